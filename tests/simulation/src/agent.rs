@@ -1,5 +1,5 @@
-//! vip-agent on one machine: its real core, with a kernel and a PBX of one unit as its verbs. Duties on the address are done at
-//! once, those on the unit take their time.
+//! Simulates vip-agent on one machine: its real core drives a simulated kernel and a PBX of one unit. Operations on the
+//! VIP complete at once, and operations on the unit take simulated time.
 
 use super::random::Random;
 use super::timers;
@@ -10,18 +10,19 @@ use std::time::Duration;
 use vip_agent_core::{AddressEvent, Core, Duty, Event, Outcome, Policy, Seen, UnitPolicy, Verb, VipPolicy};
 use vip_agent_core::{BootMs, Facts, Now, UnixMs};
 
-/// The machine's kernel, as far as the address goes: it drops it when its lifetime runs out, a little late.
+/// The kernel state that concerns the agent. The kernel removes the VIP a little after the address's lifetime expires.
 #[derive(Default)]
 pub struct Kernel {
-    /// True time.
+    /// When the kernel removes the VIP, in true time. `None` if the VIP was never added, or the agent has removed it.
     until_us: Option<u64>,
-    /// When the gate closes, by the machine's clock. Zero if there is no gate or nothing to silence.
+    /// When the gate (the packet filter that silences the VIP) closes, by the machine's clock. Zero if there is no gate
+    /// or nothing to silence.
     gate_ms: u64,
     /// The cgroup of the PBX is frozen.
     pub is_unit_frozen: bool,
 }
 
-/// A kernel with nothing else to do is at most so late.
+/// The longest delay with which an idle kernel removes an expired address.
 const OVERSHOOT_US: u64 = 250_000;
 /// A gate stops filtering this long after it has closed.
 const GATE_CLOSED_MS: u64 = 60_000;
@@ -51,19 +52,19 @@ pub struct Agent {
     report: Option<AgentReport>,
 }
 
-/// What the machine around the agent is like at this moment.
+/// The current state of the agent's machine, and the results of handling one event.
 pub struct Around<'a> {
     pub now_us: u64,
     pub now_ms: u64,
-    /// Its clock's second in true time.
+    /// The lifetime of the VIP, converted from the machine's clock to true time.
     pub valid_us: u64,
     pub kernel: &'a mut Kernel,
-    /// Another machine that can be reached has the address.
+    /// Another reachable machine answers for the VIP.
     pub other_has_it: bool,
-    /// The PBX doesn't start on it.
+    /// Every start of the PBX fails on this machine.
     pub pbx_is_broken: bool,
     pub random: &'a mut Random,
-    /// Work of the unit: in so many µs it ends.
+    /// The unit jobs that the agent has started, each as (duration in µs, unit, job, verb).
     pub later: Vec<(u64, usize, u64, Verb)>,
     pub added: bool,
 }
@@ -109,19 +110,20 @@ impl Agent {
         self.running
     }
 
-    /// The PBX ends by itself.
+    /// Simulates a crash of the PBX.
     pub fn loses_unit(&mut self) {
         self.running = false;
     }
 
-    /// One event and all that follows from it, as `vip_agent::agent` handles it.
+    /// Handles one event and all duties that follow from it, as `vip_agent::agent` does.
     pub fn happen(&mut self, event: Event, around: &mut Around<'_>) {
         let works = match self.kind {
             AgentKind::Gated => true,
             AgentKind::Ungated | AgentKind::Older => false,
             AgentKind::Flaky => self.core.is_gated() != around.random.chance(5),
         };
-        // A gate that is lost is noticed at once here. Nothing but the probe covers a gate that is taken from a frozen agent.
+        // The simulated agent notices a lost gate at once. If a real agent is frozen when it loses its gate, only the
+        // next active node's probe for the VIP prevents a duplicate address.
         if works != self.core.is_gated() {
             self.handle(Event::Gate { works }, around);
         }
@@ -215,7 +217,7 @@ impl Agent {
         self.happen(Event::Unit { unit, job, outcome }, around);
     }
 
-    /// What the daemon is to hear, if it has changed.
+    /// Returns the report for the daemon, or `None` if it has not changed since the last call.
     pub fn report(&mut self, now_ms: u64) -> Option<AgentReport> {
         let report = vip_agent_core::role_report(&self.core, at(now_ms));
         if self.report.as_ref() == Some(&report) {
@@ -229,7 +231,7 @@ impl Agent {
         self.core.take_exit_notice(BootMs(now_ms))
     }
 
-    /// Why its node isn't eligible, for people.
+    /// Describes why this node is not eligible to serve, for failure messages.
     pub fn objections(&self, now_ms: u64) -> String {
         let last_resort = self.core.is_last_resort(at(now_ms));
         let reasons = self.core.not_eligible_because(at(now_ms)).join(", ");
@@ -239,7 +241,7 @@ impl Agent {
         )
     }
 
-    /// The daemon has been started anew: it has heard nothing yet.
+    /// Makes the agent send its report again, as it does when it connects to a daemon.
     pub fn connected(&mut self) {
         self.report = None;
     }

@@ -1,4 +1,5 @@
-//! The agents in their world: their starts and ends, their events, and what they and their daemons tell each other.
+//! Starts and kills the simulated agents, delivers their events, and carries the messages between each agent and its
+//! daemon.
 
 use super::agent::{Agent, Around};
 use super::world::{What, Whom, World};
@@ -27,7 +28,7 @@ impl World {
         machine.agent_start += 1;
         machine.agent_frozen_us = 0;
         let start = machine.start;
-        // What the agent held, the machine may still hold.
+        // Tell the daemon that its agent is gone. The machine may still have the VIP and run the PBX.
         let gone = self.agent_facts(id, None);
         self.schedule(1000, Whom::Daemon(id, start), What::Daemon(Command::Agent(gone).into()));
     }
@@ -102,7 +103,7 @@ impl World {
         }
     }
 
-    /// Returns what the daemon passes on to its node.
+    /// Converts an agent's report to the facts that the daemon passes to its node. `None` means that there is no agent.
     fn agent_facts(&self, id: u64, report: Option<&AgentReport>) -> AgentFacts {
         let machine = &self.machines[id as usize - 1];
         let mut facts = AgentFacts::of(report, true);
@@ -120,7 +121,7 @@ impl World {
         machine.agent.iter_mut().for_each(Agent::connected);
     }
 
-    /// The daemon tells its agent what it is.
+    /// Sends the daemon's current role, lease and orders to its agent.
     pub(super) fn publish(&mut self, id: u64) {
         let machine = &self.machines[id as usize - 1];
         let (Some(replica), true) = (machine.replica(), machine.agent.is_some()) else {

@@ -1,4 +1,4 @@
-//! What a client does next, and what an operation touches.
+//! Chooses a client's next operation at random, and finds the inodes that an operation touches.
 
 use super::model::{Change, Files};
 use super::random::Random;
@@ -28,7 +28,7 @@ pub enum Chosen {
     Check(CheckPart),
 }
 
-/// The inode that an entry makes.
+/// Returns the inode that a log entry creates, if any.
 pub fn created(entry: &Entry) -> Option<Ino> {
     entry.effects.iter().find_map(|effect| match effect {
         Effect::Put { key, value } if key.first() == Some(&b'd') => Some(Dirent::decode(value).ok()?.ino),
@@ -123,7 +123,8 @@ fn rename((from, to): ((Ino, Bytes), (Ino, Bytes)), how: Rename) -> Chosen {
     Chosen::Change(op, change)
 }
 
-/// Directories come, go and move, one below the other, over each other too. Much of it is refused: a loop, one that isn't empty.
+/// Chooses a mkdir, rmdir or rename of a directory, which may be nested or replace another one. Many of these
+/// operations are refused, because they would create a loop or remove a directory that is not empty.
 fn choose_directory(files: &Files, random: &mut Random) -> Chosen {
     let all: Vec<Ino> = files.directories.keys().copied().collect();
     let place = |random: &mut Random| {
@@ -187,7 +188,8 @@ fn choose_attribute(ino: Ino, stamp: u64, random: &mut Random) -> Chosen {
     }
 }
 
-/// A file without a name is made, gets one, or goes: also one that has lost its name and is about to be reaped.
+/// Chooses to create an unnamed file, or to link or reap an orphan. The orphan may also be a file that was unlinked and
+/// is about to be reaped.
 fn choose_unnamed(files: &Files, (dir, name): (Ino, Bytes), random: &mut Random) -> Chosen {
     let orphans = files.orphans.iter().filter(|ino| files.files.contains_key(ino));
     let orphans: Vec<Ino> = orphans.copied().collect();
@@ -238,7 +240,7 @@ fn fallocate(ino: Ino, size: u64, random: &mut Random) -> Chosen {
     Chosen::Change(op, change)
 }
 
-/// What a client does next, of what makes sense with the files as they are.
+/// Chooses a client's next operation, based on the files that exist now.
 pub fn choose(files: &Files, stamp: u64, random: &mut Random) -> Chosen {
     let classes = [
         ("db", Class::Database),
@@ -336,7 +338,7 @@ pub fn choose(files: &Files, stamp: u64, random: &mut Random) -> Chosen {
                 offset: 0,
                 len: FILE_MAX * 2,
             },
-            // The digest, or all keys.
+            // A limit of 0 checks only the digest. The large limit checks all keys.
             of_all => CheckPart::Meta {
                 from: Bytes::new(),
                 limit: if of_all == 1 { 0 } else { 100_000 },

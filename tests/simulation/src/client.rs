@@ -1,4 +1,5 @@
-//! Programs on the node that serves: each does one thing after the other, and knows what it was told.
+//! Simulates the programs that use the file system on the active node. Each client runs one operation at a time, and
+//! every answer is checked against the promises.
 
 use super::choice::{Chosen, choose, created, touched, write};
 use super::clock::SECOND;
@@ -22,27 +23,30 @@ use std::sync::{Arc, Mutex};
 
 pub type Outcomes = Arc<Mutex<Vec<(u64, Result<Option<Reply>, Failure>)>>>;
 
-/// An operation under way, or one whose client has given it up.
+/// An operation that has been submitted and has no answer yet.
 pub struct Running {
     deadline_ms: u64,
     slot: u64,
     node: u64,
     start: u64,
-    /// No two operations that wait for an entry on one node are equal, so this tells whose an entry is.
+    /// The requested operation. Operations that wait for a log entry on one node are all different, so this field
+    /// identifies the operation to which a new entry belongs.
     op: Option<Op>,
-    /// What it changes; the number of a new inode comes with its entry.
+    /// The change to the model. The number of a new inode is known only once the log entry exists.
     change: Option<Change>,
-    /// Asked for by the client, beyond what the class wants.
+    /// The state that the client asks to wait for. The file's class may require a later one.
     wait: Wait,
-    /// Where it stands in the log, and as what it will be acknowledged.
+    /// The index and term of the operation's log entry, and the state that the entry must reach before it is
+    /// acknowledged.
     placed: Option<(u64, u64, Wait)>,
-    /// How many processes had ended by then.
+    /// How many processes had ended when the entry was sequenced.
     ends: u64,
-    /// An fsync: what it covers.
+    /// For an fsync, the index and term of each entry that it must make durable.
     covers: Vec<(u64, u64)>,
 }
 
-/// After the last fault, a full disk among them; the nodes that have started anew have to be heard.
+/// This long after the last fault, no operation may fail for lack of space. A disk may have been full until then, and
+/// restarted nodes need time to report their free space.
 const ROOM_AGAIN_US: u64 = 15 * SECOND;
 
 pub const STORM_MAX: u64 = 500;
@@ -52,29 +56,29 @@ const DURABLE: &str = "what is durable stays";
 
 #[derive(Default)]
 pub struct Clients {
-    /// The requests that ended with an unknown outcome.
+    /// The number of requests that ended with an unknown outcome.
     pub failed: u64,
     pub running: BTreeMap<u64, Running>,
-    /// Per client: the operation that it waits for.
+    /// Maps each client to the operation that it waits for.
     waits_for: BTreeMap<u64, u64>,
     next_op: u64,
     pub outcomes: Outcomes,
-    /// No new operations.
+    /// While this is true, the clients start no new operations.
     pub quiet: bool,
-    /// Nor before then.
+    /// The clients start no new operations before this time.
     pub rest_until_us: u64,
-    /// To this block of a file many writes go at this time.
+    /// A block, as inode and block number, and the period during which the clients overwrite it often.
     pub drawn_to: Option<((Ino, u64), Range<u64>)>,
 }
 
 impl Clients {
-    /// Each has its answer, and nothing new is asked.
+    /// Returns true if the clients have stopped and every operation has ended.
     pub fn are_done(&self) -> bool {
         self.quiet && self.running.is_empty()
     }
 }
 
-/// The caller of a check, who does not wait: the judge gets each replica's result directly.
+/// A caller that does not wait for the result of its check. The judge gets each replica's result directly.
 struct Gone;
 
 impl<T> Recipient<T> for Gone {
@@ -104,7 +108,7 @@ impl World {
             let role = self.machines[*id as usize - 1].replica().map(|replica| replica.role());
             !matches!(role, None | Some(Role::None | Role::Lost { .. }))
         };
-        // Programs run where there is a mount, also where it waits for its lease.
+        // Programs run on every node that has a mount, even if that node is waiting for its lease.
         let nodes: Vec<u64> = (1..=3).filter(has_role).collect();
         if nodes.is_empty() {
             self.schedule(10_000 + pause, Whom::World, What::Client(slot));
@@ -115,7 +119,7 @@ impl World {
         self.schedule(pause, Whom::World, What::Client(slot));
     }
 
-    /// Programs that come and go: each does one thing.
+    /// Submits a burst of operations at once, each from a short-lived client of its own.
     pub(super) fn storm(&mut self, id: u64, many: u64) {
         for _ in 0..many {
             let slot = FIRST_OF_A_STORM + self.clients.next_op;
@@ -209,7 +213,7 @@ impl World {
         }
     }
 
-    /// Returns the number of the operation that waits for its entry on this node and equals `op`.
+    /// Returns the number of the operation on this node that equals `op` and has no log entry yet.
     fn unplaced(&self, node: u64, op: &Op) -> Option<u64> {
         let is_it =
             |running: &Running| running.node == node && running.placed.is_none() && running.op.as_ref() == Some(op);
@@ -217,7 +221,8 @@ impl World {
         running.find_map(|(number, running)| is_it(running).then_some(*number))
     }
 
-    /// Returns `None` if an equal operation is already under way.
+    /// Registers an operation and returns the command that submits it. Returns `None` if an equal operation is already
+    /// waiting for its log entry.
     fn submit(&mut self, slot: u64, node: u64, (op, change): (Op, Change), wait: Wait) -> Option<Command> {
         if self.unplaced(node, &op).is_some() {
             return None;
@@ -269,7 +274,8 @@ impl World {
         self.machines[node as usize - 1].deadline_clock_ms(self.now_us) + timers::DEADLINE_MS
     }
 
-    /// The deadline of an operation has passed.
+    /// Handles an operation whose deadline has passed. If its daemon is still running, the missing answer breaks a
+    /// promise.
     pub(super) fn late(&mut self, op: u64) {
         let Some(running) = self.clients.running.get(&op) else {
             return;
@@ -280,7 +286,7 @@ impl World {
         let is_extended = !machine.timers.hold.is_zero()
             && machine.deadline_clock_ms(self.now_us) < running.deadline_ms + super::promises_late_ms();
         if runs && (is_extended || machine.daemon_frozen_us + 1_000_000 >= self.now_us) {
-            // The role was held, or the process stood still.
+            // A hold has extended the deadline, or the daemon was frozen. Check again later.
             self.schedule(2_000_000, Whom::World, What::Late(op));
             return;
         }
@@ -291,7 +297,8 @@ impl World {
         self.clients.waits_for.retain(|of, waits| *of != slot || *waits != op);
     }
 
-    /// What was sequenced on a node just now.
+    /// Applies the entries that a node has just sequenced to the model, and checks that the planner's answers were
+    /// correct.
     pub(super) fn placed(&mut self, id: u64, sequenced: Vec<Sequenced>) {
         let numbers: Vec<_> = sequenced.iter().map(|entry| self.unplaced(id, &entry.op)).collect();
         let mut doubted = self.answered_without_entry(id, &numbers);
@@ -315,7 +322,7 @@ impl World {
             let touched = touched(&change, files);
             let is_only_ctime = matches!(&change, Change::SetMode { ino, mode } if files.modes.get(ino) == Some(mode));
             files.apply(&change);
-            // What removes an inode leaves none that could have a class.
+            // A reap removes the inode, so no class applies to it.
             let class_wants = match change {
                 Change::Reap { .. } => Wait::Sequenced,
                 Change::Write { ino, .. }
@@ -349,7 +356,8 @@ impl World {
         }
     }
 
-    /// By the planner, in this turn. Whether there is room isn't in the model.
+    /// Returns the operations that the planner has just answered without creating a log entry. Refusals for lack of
+    /// space are left out, because the model does not track free space.
     fn answered_without_entry(&self, id: u64, placed: &[Option<u64>]) -> Vec<Answered> {
         let answered = |(op, outcome): &(u64, Result<Option<Reply>, Failure>)| {
             let running = self.clients.running.get(op).filter(|running| running.node == id)?;
@@ -367,7 +375,7 @@ impl World {
         outcomes.iter().filter_map(answered).collect()
     }
 
-    /// What clients were told just now.
+    /// Processes the answers that the clients have received since the last call.
     pub(super) fn hear_outcomes(&mut self) {
         let outcomes = std::mem::take(&mut *self.clients.outcomes.lock().expect("one thread"));
         for (op, outcome) in outcomes {
@@ -428,7 +436,7 @@ impl World {
         for (promise, verdict) in verdicts {
             self.judge.judge(now_us, promise, verdict);
         }
-        // Nobody has it open: it can go.
+        // No simulated client keeps a file open, so an inode that has lost its last name is reaped at once.
         if let Some(Reply::Done { orphaned: Some(ino) }) = reply {
             let reap = (Op::Reap { ino: *ino }, Change::Reap { ino: *ino });
             if let Some(command) = self.submit(running.slot, running.node, reap, Wait::Sequenced) {
@@ -453,7 +461,7 @@ impl World {
         }
     }
 
-    /// A process has ended: nobody answers what it had.
+    /// Forgets the operations of a daemon that has ended, because they will never be answered.
     pub(super) fn abandon(&mut self, id: u64) {
         let gone: Vec<u64> = self
             .clients

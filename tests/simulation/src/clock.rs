@@ -1,4 +1,5 @@
-//! What time it is on a machine: its own BOOTTIME, at its own rate, and a wall clock that may jump.
+//! The clocks of one machine: `CLOCK_BOOTTIME`, which runs at the machine's own rate, and a wall clock that may jump.
+//! "True time" is the simulator's global clock, in microseconds.
 
 use super::random::Random;
 use holdfast_replicator::write::sequencer::Now;
@@ -8,15 +9,15 @@ pub const SECOND: u64 = 1_000_000;
 
 pub struct Clock {
     offset_ms: u64,
-    /// Parts in a million faster (or slower) than true time.
+    /// How much faster than true time this clock runs, in parts per million. A negative value means slower.
     drift_ppm: i64,
-    /// The part of that rate which the kernel adds on purpose, and reports.
+    /// The part of `drift_ppm` that the kernel adds on purpose and reports.
     slew_ppm: i64,
     wall_offset_s: i64,
 }
 
 impl Clock {
-    /// Two of them differ in rate by at most `drift_permille`.
+    /// Returns a random clock. The rates of any two such clocks differ by at most `drift_permille`.
     pub fn drawn(drift_permille: u64, random: &mut Random) -> Self {
         let most = drift_permille * 1000 / 2;
         Self {
@@ -43,12 +44,13 @@ impl Clock {
         self.offset_ms + (true_us * (1_000_000 + self.drift_ppm) as u64 / 1_000_000) / 1000
     }
 
-    /// True time that passes while this clock counts `ms`; rounded up: a timer never fires early.
+    /// Returns the true time that passes while this clock counts `ms`. It is rounded up, so that a timer never fires
+    /// early.
     pub fn true_us(&self, ms: u64) -> u64 {
         (ms * 1000 * 1_000_000).div_ceil((1_000_000 + self.drift_ppm) as u64)
     }
 
-    /// The same of a time in µs.
+    /// Returns the true time that passes while this clock counts `us` microseconds, rounded up.
     pub fn stretched_us(&self, us: u64) -> u64 {
         (us * 1_000_000).div_ceil((1_000_000 + self.drift_ppm) as u64)
     }

@@ -1,8 +1,10 @@
-//! The simulated disk of one machine behind wires that can be cut, refuse or lie: the storage crate's own `SimDisk` keeps
-//! what was written and decides what a power cut leaves, this says which calls get there.
+//! Injects faults into the simulated disk of one machine. The storage crate's `SimDisk` stores the data and decides
+//! what survives a power failure. This wrapper decides which calls reach it, which fail, and which falsely report
+//! success.
 //!
-//! A process can die in any call (`dies_after`): the write of that call may have been done, its sync not. After that
-//! either the power was cut as well, or only the process was killed, and what it had written is still there, unsynced.
+//! A process can die in any call that changes or syncs the disk (`dies_after`). The write of that call may be done, but
+//! its sync is not. Afterwards either the power fails too, or only the process is killed and its unsynced writes
+//! remain.
 
 use super::harm::Harm;
 use super::random::Random;
@@ -11,7 +13,7 @@ use holdfast_storage::disk::{Disk, DiskFile, OpenHow, Space};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What a call is for, told by its path.
+/// The part of the store that a call accesses, derived from the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Log = 0,
@@ -29,38 +31,38 @@ fn kind(path: &str) -> Kind {
     }
 }
 
-/// Bytes of a disk that is never full.
+/// The size in bytes of a disk that never fills up.
 const LARGE: u64 = 1 << 40;
 
 type Beside = Box<dyn FnMut() + Send>;
 
 #[derive(Default)]
 struct Wires {
-    /// Calls so far that change or sync something.
+    /// The number of calls so far that changed or synced something.
     calls: u64,
     dies_at: Option<u64>,
     dead: bool,
-    /// Processes so far: files of an earlier one are closed.
+    /// Counts the processes that have used this disk. Calls on files that an earlier process opened fail.
     process: u64,
-    /// Writes and syncs of this kind fail with EIO.
+    /// For each `Kind`, whether writes and syncs fail with EIO.
     refuses: [bool; 3],
-    /// So do reads of data.
+    /// Reads of data files fail with EIO.
     unreadable: bool,
-    /// Until one fails.
+    /// How many more syncs of this kind succeed before one fails.
     good_syncs: Option<(Kind, u64)>,
-    /// Syncs say that they are done and aren't.
+    /// Syncs report success without doing anything.
     lies: bool,
-    /// What another thread of the process does just before this call.
+    /// A call number, and the work that another thread of the process does just before that call.
     beside: Option<(u64, Beside)>,
-    /// The next write of data ends up there.
+    /// The path and offset to which the next write of a data file is misdirected.
     astray: Option<(String, u64)>,
-    /// Files whose write has gone elsewhere, not asked for yet.
+    /// The files that missed a misdirected write since the last call of `unwritten`.
     unwritten: Vec<String>,
-    /// The next write of the log isn't done, and called done.
+    /// The next synced write to the log is dropped, but reports success.
     loses_log_write: bool,
-    /// Of this process's log.
+    /// The damage done to the log while the current process was running.
     harms: Vec<Harm>,
-    /// An earlier process has left such a log.
+    /// An earlier process has left a damaged log behind.
     is_harmed: bool,
 }
 
@@ -91,7 +93,7 @@ impl FaultyDisk {
         self.wires.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// So many more calls work; in the one after them the process dies.
+    /// Lets `calls` more calls succeed. The process dies in the call after them.
     pub fn dies_after(&self, calls: u64) {
         let mut wires = self.wires();
         wires.dies_at = Some(wires.calls + calls + 1);
@@ -105,7 +107,7 @@ impl FaultyDisk {
         self.wires().dead
     }
 
-    /// The process is gone; what it wrote is still there.
+    /// Simulates the end of the process. Its unsynced writes remain.
     pub fn kill(&self) {
         let mut wires = self.wires();
         let (refuses, unreadable, lies) = (wires.refuses, wires.unreadable, wires.lies);
@@ -129,7 +131,7 @@ impl FaultyDisk {
         }
     }
 
-    /// Power is cut and comes back.
+    /// Simulates a power failure. `seed` decides which unsynced writes survive.
     pub fn crash(&self, seed: u64) {
         self.kill();
         self.disk.crash(seed);
@@ -143,12 +145,12 @@ impl FaultyDisk {
         self.wires().unreadable = unreadable;
     }
 
-    /// From now on what it says of syncs isn't true.
+    /// From now on, syncs report success without making anything durable.
     pub fn lie(&self) {
         self.wires().lies = true;
     }
 
-    /// All is well again.
+    /// Ends all I/O errors and gives the disk its full size again.
     pub fn mend(&self) {
         let mut wires = self.wires();
         (wires.refuses, wires.unreadable, wires.good_syncs) = ([false; 3], false, None);
@@ -156,12 +158,13 @@ impl FaultyDisk {
         self.disk.full(LARGE);
     }
 
-    /// So many syncs of this kind work; the next one fails and drops what it was for.
+    /// Lets `syncs` more syncs of this kind succeed. The next one fails, and its data never reaches the disk.
     pub fn fail_sync_after(&self, kind: Kind, syncs: u64) {
         self.wires().good_syncs = Some((kind, syncs));
     }
 
-    /// Counted here, for the simulation's own syncs aren't to fail.
+    /// Counts down to the sync that fails. `SimDisk` cannot do the counting, because the simulator's own syncs must not
+    /// fail.
     fn before_sync(&self, kind: Kind) {
         let mut wires = self.wires();
         match wires.good_syncs.take_if(|(of, _)| *of == kind) {
@@ -171,11 +174,11 @@ impl FaultyDisk {
         }
     }
 
-    /// What the log's segments take.
+    /// Returns the total size of the log's segment files.
     pub fn log_bytes(&self) -> u64 {
         let len = |name: &String| self.disk.open(&format!("log/{name}"), OpenHow::default())?.len();
         let names = match self.disk.list("log") {
-            // It isn't formatted yet.
+            // The store is not formatted yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return 0,
             names => names.expect("the simulated disk under the wires does as it is told"),
         };
@@ -183,7 +186,7 @@ impl FaultyDisk {
         segments.map(|name| len(name).expect("it was listed")).sum()
     }
 
-    /// Somebody has said how much is free.
+    /// Returns true if `leave_free` has limited the free space.
     pub fn is_small(&self) -> bool {
         self.disk.space().is_ok_and(|space| space.total < LARGE)
     }
@@ -192,12 +195,12 @@ impl FaultyDisk {
         self.disk.rot(path, offset).is_ok()
     }
 
-    /// The next write of data is done at this place of that file instead, and called done.
+    /// Redirects the next write of a data file to this path and offset. The write still reports success.
     pub fn misdirect(&self, path: String, offset: u64) {
         self.wires().astray = Some((path, offset));
     }
 
-    /// Whose write has gone elsewhere since asked last.
+    /// Returns the paths of the files that missed a misdirected write since the last call.
     pub fn unwritten(&self) -> Vec<String> {
         std::mem::take(&mut self.wires().unwritten)
     }
@@ -206,7 +209,7 @@ impl FaultyDisk {
         self.wires().loses_log_write = true;
     }
 
-    /// Whether there was a byte to rot.
+    /// Corrupts one byte of the log. Returns false if it found no written byte to corrupt.
     pub fn rot_log(&self, dice: &mut Random) -> bool {
         let harm = Harm::rot(&self.disk, dice).ok().flatten();
         let has_rotted = harm.is_some();
@@ -214,13 +217,14 @@ impl FaultyDisk {
         has_rotted
     }
 
-    /// The log isn't all that was written, or soon won't be.
+    /// Returns true if the log differs from what was written to it, or if its next write will be lost.
     pub fn is_harmed(&self) -> bool {
         let wires = self.wires();
         wires.is_harmed || wires.loses_log_write || wires.harms.iter().any(Harm::is_there)
     }
 
-    /// Before its process ends: the harm stays for the next one to find, or is undone. Whether there is any.
+    /// Call this before a process ends. If `stays` is true, the damage to the log is left for the next process to find.
+    /// Otherwise it is undone. Returns true if the log is still damaged.
     pub fn settle_harm(&self, stays: bool) -> bool {
         let mut wires = self.wires();
         let harms = std::mem::take(&mut wires.harms);
@@ -234,19 +238,19 @@ impl FaultyDisk {
         wires.is_harmed
     }
 
-    /// The log was opened: what was harmed at its end is no part of it any more.
+    /// Call this after the log was opened successfully. Any damage at its end has then been cut off.
     pub fn forget_harm(&self) {
         self.wires().is_harmed = false;
     }
 
-    /// From now on so many bytes are free.
+    /// Resizes the disk so that `bytes` are free.
     pub fn leave_free(&self, bytes: u64) {
         if let Ok(space) = self.disk.space() {
             self.disk.full(space.total - space.free + bytes);
         }
     }
 
-    /// Does something before the call that is so many away, as another thread would.
+    /// Runs `what` after `calls` more calls and just before the next one, as another thread of the process might.
     pub fn beside(&self, calls: u64, what: Beside) {
         let mut wires = self.wires();
         wires.beside = Some((wires.calls + calls + 1, what));
@@ -256,7 +260,8 @@ impl FaultyDisk {
         self.wires().beside = None;
     }
 
-    /// Lets a call through that changes something; true if the process dies in it.
+    /// Counts a call that changes or syncs the disk, or fails it if a fault applies. Returns true if the process dies
+    /// in this call.
     fn pass(&self, process: Option<u64>, kind: Kind) -> io::Result<bool> {
         let mut wires = self.wires();
         if wires.dead || process.is_some_and(|process| process != wires.process) {

@@ -19,7 +19,7 @@ pub enum Divergence {
     Value,
     /// The metadata gets a key that no entry wrote or will overwrite. The digest is stale here too.
     StrayKey,
-    /// A block gets other bytes with a matching checksum and digest, as redo can leave it.
+    /// A block gets wrong data with a matching checksum and digest, as can happen when redo meets a corrupt block.
     Block,
 }
 
@@ -37,7 +37,8 @@ impl Machine {
 }
 
 impl World {
-    /// Returns false and does nothing unless the replica is up to date and the other two are intact.
+    /// Makes a replica diverge. Returns false and does nothing unless it has finished redo and the other two are
+    /// intact.
     pub(super) fn diverge(&mut self, id: u64, how: Divergence, dice: &mut Random) -> bool {
         let is_redone = self.machines[id as usize - 1].replica().is_some_and(Replica::is_redone);
         if !is_redone || !self.others_are_sound(id) {
@@ -65,7 +66,8 @@ impl World {
         true
     }
 
-    /// The apply worker writes the block, so that the checksums and the digest that it keeps in memory match.
+    /// Overwrites a block with wrong data. The apply worker writes it, so that the checksums and the digest that the
+    /// worker keeps in memory match the new data.
     fn falsify_block(&mut self, id: u64, (ino, number): (Ino, u64), size: u64) {
         let mut data = vec![0xa5; size.saturating_sub(number * BLOCK).min(BLOCK) as usize];
         data.resize(BLOCK as usize, 0);

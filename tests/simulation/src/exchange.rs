@@ -27,7 +27,7 @@ impl Machine {
         Some(self.local()?.status(&self.memory.trust, self.clock.at_ms(now_us)))
     }
 
-    /// Returns `None` if its replica is not running.
+    /// Returns this node's view of the membership, or `None` if its replica is not running.
     pub fn membership(&self) -> Option<Snapshot> {
         let heard = |peer: NodeId| {
             let heard = &self.memory.heard[peer.0 as usize - 1];
@@ -44,7 +44,7 @@ impl World {
         self.ask_peers(id);
         let machine = &mut self.machines[id as usize - 1];
         if let Some(replica) = machine.replica().filter(|_| !machine.has_hung_disk) {
-            // The daemon tries again in a second.
+            // An error is ignored, because the daemon tries again in a second.
             drop(replica.shared.record_lineage());
             machine.was_member |= replica.shared.lineage.knows_file_system();
             self.end_recovery(id);
@@ -54,7 +54,8 @@ impl World {
     pub(super) fn ask_peers(&mut self, id: u64) {
         for peer in (1..=3).filter(|peer| *peer != id) {
             let machine = &self.machines[peer as usize - 1];
-            // A node answers this request from any address, or one that has moved would never learn of it.
+            // A node answers this request from any address. Otherwise a node that was moved would never learn of its
+            // move.
             let answers = self.gets_through(id, peer);
             let status = answers.then(|| machine.status(self.now_us)).flatten();
             self.memory(id).heard[peer as usize - 1].is_silent = status.is_none();

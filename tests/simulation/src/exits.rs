@@ -9,7 +9,8 @@ use holdfast_replicator::raft::core::Leadership;
 use vip_agent_core::ExitNotice;
 
 impl World {
-    /// Lets the agent see the exit of the daemon that it heard last. It comes after everything that the daemon had said.
+    /// Lets the agent see the exit of the daemon that it was connected to. The event arrives after all of that daemon's
+    /// messages.
     pub(super) fn prove_exit(&mut self, id: u64) {
         let machine = &mut self.machines[id as usize - 1];
         let Some((agent_start, boot)) = machine.followed_boot.take() else {
@@ -37,7 +38,7 @@ impl World {
         }
     }
 
-    /// The notice goes to whichever daemon runs there now.
+    /// Delivers a notice to the daemon that now runs on node `to`, unless the network between the two is cut.
     pub(super) fn deliver_exit_notice(&mut self, from: u64, to: u64, ended: Leadership) {
         if self.net.reaches(from, to, self.now_us) {
             let (start, command) = (

@@ -1,4 +1,4 @@
-//! What a run, or many, came to.
+//! Statistics of one run, or the totals of many runs.
 
 use super::plan::Kind;
 use std::collections::BTreeMap;
@@ -14,12 +14,12 @@ pub struct Figures {
     pub durable: u64,
     pub sequenced: u64,
     pub reads: u64,
-    /// Whole trees compared with the model, and parts of the state between replicas.
+    /// How often a replica's whole tree was compared with the model. `checks` counts the comparisons between replicas.
     pub looks: u64,
     pub checks: u64,
     pub roles: u64,
     pub copies: u64,
-    /// Damaged blocks that got their bytes back in the midst of everything.
+    /// Corrupt blocks that were repaired with data from a peer.
     pub mended: u64,
     /// How often the digest watch has raised or changed its alarm.
     pub alarms: u64,
@@ -27,11 +27,11 @@ pub struct Figures {
     pub divergences_repaired: u64,
     /// Changes of a node's address that were accepted.
     pub moves: u64,
-    /// Starts whose recovery was cut short by another crash.
+    /// Starts during which the daemon crashed again before it had recovered.
     pub broken_starts: u64,
-    /// Received by two and lost with both, as it may be.
+    /// Entries that were acknowledged as received, and then lost in a way that the promise `received_stays` allows.
     pub lost: u64,
-    /// Of the runs' ends: the longest until all was well again.
+    /// The longest time that any run took from the end of its faults to a full recovery.
     pub well_after_us: u64,
 }
 

@@ -1,5 +1,4 @@
-//! Places of a log that aren't what was written there, without anybody having been told: a write that the disk called done and
-//! never did, or a byte that has rotted.
+//! Silent damage to the log: a write that the disk confirmed but never did, or a corrupt byte.
 
 use super::random::Random;
 use holdfast_storage::disk::aligned::AlignedBuf;
@@ -25,7 +24,7 @@ fn aligned(data: &[u8]) -> AlignedBuf {
 }
 
 impl Harm {
-    /// This write of whole blocks isn't done.
+    /// Records the loss of a write of whole blocks. The file is left unchanged.
     pub fn lost(file: &Arc<SimFile>, data: &[u8], offset: u64) -> io::Result<Self> {
         let mut is = AlignedBuf::zeroed(data.len());
         file.read_at(&mut is, offset)?;
@@ -37,7 +36,7 @@ impl Harm {
         })
     }
 
-    /// A byte of a segment rots where something was written.
+    /// Flips one bit in a non-zero byte of a random log segment. Returns `None` if that segment has no such byte.
     pub fn rot(disk: &SimDisk, dice: &mut Random) -> io::Result<Option<Self>> {
         let paths: Vec<String> = disk
             .list(LOG)?
@@ -71,7 +70,7 @@ impl Harm {
         }))
     }
 
-    /// Nothing was written there since.
+    /// Returns true if the damage has not been overwritten yet.
     pub fn is_there(&self) -> bool {
         let mut now = AlignedBuf::zeroed(self.is.len());
         let read = self.file.read_at(&mut now, self.offset);

@@ -1,4 +1,4 @@
-//! Drives the product's digest watch and `holdfast check`, and keeps each daemon's trust in the replicas.
+//! Drives the product's digest watch and `holdfast check`, and keeps each daemon's record of which replicas it trusts.
 
 use super::Store;
 use super::clock::SECOND;
@@ -51,7 +51,7 @@ async fn watch_digests(port: Port) {
 }
 
 impl World {
-    /// Starts the tasks of a daemon that has just opened its store.
+    /// Starts the digest watch and the watch over unverified blocks on a daemon that has just opened its store.
     pub(super) fn watch_integrity(&mut self, id: u64) {
         let machine = &self.machines[id as usize - 1];
         let Some(replica) = machine.replica() else { return };

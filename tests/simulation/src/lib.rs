@@ -1,9 +1,10 @@
-//! Runs the whole product in one thread under a virtual clock: for each of three machines the daemon's `Node` with its
-//! workers and store, and vip-agent's core. Only the world is modelled: the network, the disks, the kernels, the lives of
-//! the processes and the clients. The same seed gives the same run, to the byte.
+//! Runs the whole product in one thread under a virtual clock. Each of three machines has the daemon's real `Node`,
+//! with its workers and store, and the real core of vip-agent. Only their environment is simulated: the network, the
+//! disks, the kernels, the starts and exits of processes, and the clients. The same seed always gives exactly the same
+//! run.
 //!
-//! A run is a time full of faults, drawn beforehand (`plan`), in which the `promises` are looked at after each event, and then
-//! one without, in which all must become well again within a bound.
+//! A run has two phases. The first injects faults, which are chosen in advance (`plan`). In the second, the faults stop
+//! and the cluster must recover fully within a time limit. The invariants (`promises`) are checked after each event.
 
 #![allow(unreachable_pub, reason = "these modules are private, and so is what they share")]
 
@@ -58,5 +59,5 @@ fn promises_late_ms() -> u64 {
     promises::LATE_MS
 }
 
-/// The store as it is simulated.
+/// The product's store on a simulated disk and a simulated metadata database.
 type Store = holdfast_storage::store::Store<disk::FaultyDisk, holdfast_storage::meta::sim::SimMeta>;

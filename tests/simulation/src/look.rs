@@ -1,4 +1,4 @@
-//! A store as an application sees it, compared with the model.
+//! Reads a store as an application would, and compares it with the model.
 
 use super::Store;
 use super::model::Files;
@@ -11,8 +11,8 @@ use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Bytes of a file, or why they can't be read. Errors on blocks whose rot is known are no difference, nor those of a disk that
-/// `is_failing`; other bytes are.
+/// Compares a file's size and contents with the model. A read error is tolerated if the file is known to be corrupt or
+/// the disk `is_failing`. Wrong data is an error, unless `rot` marks the file as doubtful.
 pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot, is_failing: bool) -> Result<(), String> {
     if rot.is_doubtful(ino) {
         return Ok(());
@@ -47,7 +47,7 @@ pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot, is_failing: bool) 
     }
 }
 
-/// The whole tree.
+/// Compares all names, file contents and attributes with the model.
 pub fn tree(store: &Store, model: &Files, rot: &Rot, is_failing: bool) -> Result<(), String> {
     let mut names = BTreeMap::new();
     for dir in model.directories.keys() {
@@ -97,11 +97,11 @@ fn attributes(store: &Store, ino: Ino, model: &Files) -> Result<(), String> {
     }
 }
 
-/// What a directory says of its entries.
+/// Checks a directory's entry count and link count.
 fn counts(store: &Store, dir: Ino, model: &Files) -> Result<(), String> {
     let inode = match store.inode(dir) {
         Ok(inode) => inode,
-        // The first active node makes the root.
+        // The root directory does not exist until the first active node creates it.
         Err(_) if dir == Ino::ROOT && model.names.is_empty() => return Ok(()),
         Err(error) => return Err(format!("directory {dir}: {error}")),
     };
@@ -117,7 +117,7 @@ fn counts(store: &Store, dir: Ino, model: &Files) -> Result<(), String> {
     Ok(())
 }
 
-/// Inodes without a name, where all is applied.
+/// Compares the inodes that have no name with the model. All entries must have been applied.
 pub fn orphans(store: &Store, model: &Files) -> Result<(), String> {
     let found: BTreeSet<Ino> = store
         .orphans()
@@ -130,7 +130,7 @@ pub fn orphans(store: &Store, model: &Files) -> Result<(), String> {
     Ok(())
 }
 
-/// Of all keys that replicas have in common, the checksums of all blocks among them.
+/// Hashes all metadata keys that must be equal on every replica, including the checksums of all blocks.
 pub fn hash(store: &Arc<Store>) -> Result<blake3::Hash, String> {
     let source = Source::new(store.clone());
     let mut hash = blake3::Hasher::new();

@@ -1,4 +1,4 @@
-//! One machine: what outlives its processes (clock, disk, kernel), the processes themselves, and what the judges keep of it.
+//! One simulated machine: its clock, disk and kernel, its processes, and the records that the promises keep about it.
 
 use super::agent::{Agent, Kernel};
 use super::clock::Clock;
@@ -41,26 +41,26 @@ impl Daemon {
     }
 }
 
-/// What a daemon keeps in memory apart from its node. It is lost with the process.
+/// The state that a daemon keeps in memory outside its `Node`. It is lost with the process.
 #[derive(Default)]
 pub struct Memory {
     pub offers: OfferWatch,
-    /// Why it refused the last resync that it was offered.
+    /// Why the daemon refused the last resync that it was offered.
     pub(super) refusal: Option<ResyncError>,
     pub damage: Rc<RefCell<Damage>>,
     pub digests: DigestWatch,
     pub is_verifying: bool,
     pub trust: Trust,
-    /// The trust that the store has recorded.
+    /// The value of `trust` that was last saved in the store.
     pub saved_trust: Trust,
-    /// What it knows of each peer, in the order of the ids.
+    /// The latest status of each peer, indexed by node id minus one.
     pub heard: [Heard; 3],
 }
 
 #[derive(Default)]
 pub struct Heard {
     pub status: Option<NodeStatus>,
-    /// The last request for its status failed.
+    /// The last request for this peer's status failed.
     pub is_silent: bool,
 }
 
@@ -70,74 +70,80 @@ pub struct Machine {
     pub disk: FaultyDisk,
     pub meta: SimMeta,
     pub store_ids: StoreIdFile,
-    /// These take effect at the next start.
+    /// The configured timers. A change takes effect at the daemon's next start.
     pub timers: Timers,
-    /// A change to or from 0 takes effect at the next start.
+    /// The configured priority. A change to or from 0 takes effect at the daemon's next start.
     pub priority: u32,
     /// The findings whose causes are not simulated.
     pub findings: holdfast_placement::Findings,
     pub geometry: Geometry,
     pub kernel: Kernel,
     pub daemon: Option<Daemon>,
-    /// Counts starts; events of an earlier one are void.
+    /// Increases whenever the daemon starts or ends. Events that were scheduled under an earlier value are dropped.
     pub start: u64,
     pub agent: Option<Agent>,
     pub agent_start: u64,
-    /// When the last of what agent and daemon said to each other arrives: nothing overtakes that.
+    /// When the agent's latest message reaches the daemon. The next field is for the opposite direction. Later messages
+    /// arrive after these times, which keeps them in order.
     pub agent_heard_us: u64,
     pub agent_hears_us: u64,
-    /// The start of the agent and the boot number of the daemon that spoke to it last.
+    /// The agent's start counter, and the boot number of the daemon that last sent a message to that agent.
     pub followed_boot: Option<(u64, u64)>,
-    /// The PBX's unit runs, whoever looks at it.
+    /// The PBX is running, whether or not an agent is.
     pub unit_runs: bool,
     /// Another node has acknowledged a request since the unit was frozen.
     pub is_unit_superseded: bool,
-    /// Until then it doesn't start.
+    /// Every start of the PBX fails until this time.
     pub pbx_broken_until_us: u64,
-    /// Last entry that its process had applied when it ended.
+    /// The last entry that the previous daemon process had applied when it ended.
     pub applied_before: u64,
-    /// Until then the process gets no processor.
+    /// The daemon gets no CPU time until this time.
     pub daemon_frozen_us: u64,
     pub agent_frozen_us: u64,
-    /// Until then the disk completes nothing.
+    /// The disk completes no I/O until this time.
     pub disk_held_us: u64,
-    /// Not started before.
+    /// The daemon cannot be started before this time.
     pub away_until_us: u64,
-    /// Reads of its data fail, or did.
+    /// The disk returns I/O errors, or has done so since it was last repaired. Reads may therefore fail.
     pub has_faulty_reads: bool,
     pub rot: Rot,
-    /// All that it ever confirmed is on its disk: false from the loss of a disk until the copy is in order.
+    /// The store has not been discarded. This is false from the loss of the disk or the start of a resync until the
+    /// resync is complete.
     pub whole: bool,
-    /// Of what was acknowledged as received and isn't committed: what its log had when its last process ended.
+    /// The index and term of each entry that was acknowledged as received, was not yet committed, and was in this
+    /// machine's log when its last process ended.
     pub stored: BTreeMap<u64, u64>,
     pub shadow: Shadow,
-    /// While it is active: the files as they are after all that is sequenced.
+    /// While the node is active, the model of the files with all sequenced changes applied.
     pub sequenced: Option<Files>,
-    /// Of this role: index, term, and the inodes that it touched, or names.
+    /// The operations sequenced since the node became active. Each has its index, its term, the inodes that it touched,
+    /// and whether it changed a directory entry.
     pub role_ops: Vec<(u64, u64, Vec<Ino>, bool)>,
     pub memory: Memory,
     pub register: super::register::Handle,
-    /// The membership in its configuration file, which outlasts a new disk.
+    /// The membership in the machine's configuration file, which survives the replacement of the store's disk.
     pub members: Members,
-    /// Its own address at its last start.
+    /// The address that the daemon took from the configuration at its last start.
     pub address: String,
-    /// Its metadata was changed outside the log, here or on the source of its resync.
+    /// The metadata was changed without a log entry, either here or on the node from which this one was resynced.
     pub is_tampered: bool,
-    /// Its replica may have differed from the others at some time in this run.
+    /// The replica may have differed from the others at some time in this run.
     pub was_damaged: bool,
-    /// The timeline of its store. A blank store stays in that of the previous one.
+    /// The timeline of the store; see `promises::timeline`. An empty store keeps the timeline of the store that it
+    /// replaced.
     pub timeline: usize,
-    /// It got an empty store, and has neither been resynced nor committed an entry since.
+    /// The machine got an empty store, and has neither been resynced nor committed an entry since.
     pub is_blank: bool,
-    /// The last entry that it has committed.
+    /// The index of the last entry that the node has committed.
     pub committed: u64,
-    /// The last entry that it knew to be committed when it stopped for a resync.
+    /// The last entry that the node knew to be committed when it stopped for a resync.
     pub given_up: u64,
-    /// Its log may lack entries that it has synced, because it was reverted or its disk lost a write.
+    /// The log may lack entries that the node has synced, because the machine was reverted or its log was damaged.
     pub may_have_forgotten: bool,
-    /// The record next to its configuration, which outlasts a new disk.
+    /// The node has recorded that its cluster has a file system. The record is stored next to the configuration, so it
+    /// survives the replacement of the store's disk.
     pub was_member: bool,
-    /// Its disk completes nothing until it is replaced.
+    /// The disk completes no I/O until it is replaced.
     pub has_hung_disk: bool,
     /// The snapshot to which an administrator may revert this machine.
     pub image: Option<super::revert::Image>,
@@ -218,7 +224,8 @@ impl Machine {
         matches!(self.daemon, Some(Daemon::Receiver(_)))
     }
 
-    /// What `holdfast serve` does with what it finds: formats, goes on with a copy, or recovers.
+    /// Starts the daemon as `holdfast serve` does. It formats an empty disk, continues an interrupted resync, or
+    /// recovers the store.
     pub fn boot(&mut self, now_us: u64, random: &mut Random) -> Result<(), ReplicaError> {
         self.register.restart();
         self.start += 1;
@@ -260,7 +267,8 @@ impl Machine {
         Ok(identity)
     }
 
-    /// Its process is killed, or loses power, in the midst of whatever it does. `outstanding`: indexes that somebody cares for.
+    /// Kills the daemon in the middle of its work, and also cuts the power if `power` is true. `outstanding` lists the
+    /// log indexes whose terms are saved in `stored`.
     pub fn end(&mut self, power: bool, outstanding: &[u64], now_us: u64, random: &mut Random) {
         if let Some(Daemon::Replica(mut replica)) = self.daemon.take() {
             let held = |index: &u64| Some((*index, replica.shared.log.term(LogIndex(*index))?.0));
@@ -272,7 +280,8 @@ impl Machine {
         self.forget_process(power, random);
     }
 
-    /// Never for less than it is frozen already: its ticks are put off until then, and it would run without them.
+    /// Freezes the daemon, but never shortens an earlier freeze. Its ticks are already postponed to the end of that
+    /// freeze, so it would otherwise run without ticks.
     pub fn freeze_daemon(&mut self, until_us: u64) {
         self.daemon_frozen_us = self.daemon_frozen_us.max(until_us);
     }
@@ -281,7 +290,7 @@ impl Machine {
         self.agent_frozen_us = self.agent_frozen_us.max(until_us);
     }
 
-    /// What is left when its process is gone.
+    /// Discards all state that is lost with the daemon, or with the whole machine if `power` is true.
     pub fn forget_process(&mut self, power: bool, random: &mut Random) {
         self.daemon = None;
         self.start += 1;
@@ -302,14 +311,14 @@ impl Machine {
         self.meta.crash(random.next());
     }
 
-    /// It ends after a copy that it has finished and synced.
+    /// Ends the daemon gracefully after a resync that it has finished and synced.
     pub fn forget_process_in_order(&mut self) {
         self.daemon = None;
         self.start += 1;
         self.disk.kill();
     }
 
-    /// Another disk, with nothing on it.
+    /// Replaces the disk with an empty one.
     pub fn lose_disk(&mut self) {
         self.disk = FaultyDisk::default();
         self.meta = SimMeta::new();
@@ -329,12 +338,12 @@ impl Machine {
         self.register.restore(Default::default());
     }
 
-    /// Whether its kernel has the VIP and no gate silences it.
+    /// Returns true if the kernel has the VIP and no gate silences it.
     pub fn answers_for_vip(&self, now_us: u64) -> bool {
         self.kernel.holds(now_us) && !self.kernel.is_silenced(self.clock.at_ms(now_us))
     }
 
-    /// Reads the clock of the requests' deadlines.
+    /// Reads the clock by which request deadlines are measured.
     pub fn deadline_clock_ms(&self, now_us: u64) -> u64 {
         let now_ms = self.clock.at_ms(now_us);
         self.replica()

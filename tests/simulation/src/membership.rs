@@ -1,5 +1,5 @@
-//! Moves nodes to other addresses, as `holdfast node move` and the operator do. A node that looks for a peer at the wrong
-//! address does not reach it.
+//! Moves nodes to other addresses, as `holdfast node move` and the operator do. A node that looks for a peer at the
+//! wrong address does not reach it.
 
 use super::clock::SECOND;
 use super::machine::Machine;
@@ -53,7 +53,8 @@ impl World {
         Ok(changed)
     }
 
-    /// A careful operator moves a node only when the previous move is complete, and all stores have one history.
+    /// Moves a node as a careful operator would: only if the previous move is complete and all stores have the same
+    /// history.
     pub(super) fn try_to_move(&mut self, on: u64, moved: u64) {
         let known = self.machines[on as usize - 1].membership();
         if known.is_some_and(|known| known.history != 0) && self.may_lose_stores() && !self.is_split() {
@@ -64,8 +65,8 @@ impl World {
         }
     }
 
-    /// The operator restarts each node whose file gives it another address. A node that is being resynced adopts
-    /// nothing, so it gets the active node's file.
+    /// Simulates the operator, who restarts each node whose configuration file gives it a new address. A node that is
+    /// being resynced adopts no addresses, so the operator copies the active node's file to it.
     pub(super) fn finish_move(&mut self) {
         for id in 1..=3 {
             let (machine, active) = (&self.machines[id as usize - 1], self.active_or(id));

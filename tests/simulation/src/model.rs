@@ -1,4 +1,5 @@
-//! The file system in memory, from what clients asked for and not from what the planner made of it: names, links, bytes, attributes.
+//! An in-memory model of the file system's names, links, contents and attributes. It is built from the clients'
+//! requests, independently of the planner's effects.
 
 use bytes::Bytes;
 use holdfast_storage::meta::class::{Class, Wait};
@@ -6,7 +7,7 @@ use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// One sequenced operation of a client. Numbers of new inodes are the planner's choice.
+/// One sequenced operation of a client. The planner chooses the numbers of new inodes.
 #[derive(Clone, Debug)]
 pub enum Change {
     Create {
@@ -16,7 +17,7 @@ pub enum Change {
         class: Option<Class>,
         directory: bool,
     },
-    /// A file without a name.
+    /// Creates a file without a name, as `O_TMPFILE` does.
     CreateUnnamed {
         dir: Ino,
         ino: Ino,
@@ -34,7 +35,8 @@ pub enum Change {
         ino: Ino,
         size: u64,
     },
-    /// `fallocate`: whether the range reads as zeros then, and whether the file reaches to its end.
+    /// A `fallocate` call. If `zeroes` is true, the range reads as zeros afterwards. If `extends` is true, the file
+    /// grows to the end of the range.
     Range {
         ino: Ino,
         offset: u64,
@@ -42,7 +44,7 @@ pub enum Change {
         zeroes: bool,
         extends: bool,
     },
-    /// Or, without a value, removes it.
+    /// Sets an extended attribute, or removes it if `value` is `None`.
     SetXattr {
         ino: Ino,
         name: Bytes,
@@ -62,7 +64,7 @@ pub enum Change {
         one: (Ino, Bytes),
         other: (Ino, Bytes),
     },
-    /// Of a directory, too.
+    /// Removes the name of a file or of a directory.
     Unlink {
         dir: Ino,
         name: Bytes,
@@ -73,7 +75,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// The file whose bytes it changes.
+    /// Returns the file whose contents this operation changes, if any.
     pub fn writes(&self) -> Option<Ino> {
         match self {
             Self::Write { ino, .. } | Self::SetSize { ino, .. } | Self::Range { ino, .. } => Some(*ino),
@@ -85,15 +87,15 @@ impl Change {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Files {
     pub names: BTreeMap<(Ino, Bytes), Ino>,
-    /// Contents of all files, those without a name too.
+    /// The contents of all files, including those without a name.
     pub files: BTreeMap<Ino, Arc<Vec<u8>>>,
-    /// Those that have a name, and the root.
+    /// The class of the root and of each directory that has a name.
     pub directories: BTreeMap<Ino, Class>,
     pub(super) classes: BTreeMap<Ino, Class>,
     pub attributes: BTreeMap<Ino, BTreeMap<Bytes, Bytes>>,
-    /// Where they were changed.
+    /// The modes of the files on which chmod was called.
     pub modes: BTreeMap<Ino, u32>,
-    /// Without a name, and not reaped yet.
+    /// The inodes that have no name and have not been reaped yet.
     pub orphans: BTreeSet<Ino>,
 }
 
@@ -104,7 +106,8 @@ impl Files {
         files
     }
 
-    /// What a change of these inodes waits for at least; what isn't sure is called less.
+    /// Returns the earliest state in which a change to these inodes may be acknowledged. If their classes differ or are
+    /// unknown, the weakest requirement applies.
     pub fn wait_for(&self, inos: &[Ino]) -> Wait {
         let of = |ino: &Ino| {
             let class = self.classes.get(ino).or_else(|| self.directories.get(ino));

@@ -1,25 +1,26 @@
-//! The network: delay, loss, doubling, overtaking, narrow links, cuts in one or both directions; and the connections over it, which
-//! belong to one start of each of their two ends.
+//! The simulated network. It delays, loses, duplicates and reorders messages, limits bandwidth, and cuts links in one
+//! or both directions. A connection belongs to one daemon process at each end, and does not survive a restart of
+//! either.
 
 use super::clock::SECOND;
 use super::random::Random;
 use holdfast_replicator::raft::wire::PeerMessage;
 
-/// What would wait longer for a narrow link is dropped, as the product's bounded queue does.
+/// A message that would wait longer than this for a slow link is dropped, as in the product's bounded queue.
 const WAITS_AT_MOST_US: u64 = 5 * SECOND;
 
 #[derive(Clone, Copy)]
 pub struct Weather {
     pub loss_permille: u64,
     pub double_permille: u64,
-    /// Messages that take up to `slow_us` instead of a fraction of a millisecond.
+    /// The share of messages that take up to `slow_us` instead of a fraction of a millisecond.
     pub slow_permille: u64,
     pub slow_us: u64,
-    /// Messages overtake each other.
+    /// Messages may arrive out of order.
     pub reorders: bool,
-    /// Of each link, where it is so narrow that messages wait for each other.
+    /// The bandwidth of each link, or `None` if it is unlimited.
     pub bytes_per_s: Option<u64>,
-    /// On the links of this node alone.
+    /// If this is set, only the links of this node are affected.
     pub around: Option<u64>,
 }
 
@@ -50,15 +51,16 @@ impl Weather {
 pub struct Net {
     weather: Weather,
     random: Random,
-    /// `cut[from][to]`: until then.
+    /// The link is cut until the time `cut[from][to]`.
     cut: [[u64; 4]; 4],
-    /// `late[from][to]`: by so much, until then.
+    /// `late[from][to]` is the link's extra delay and the time at which that delay ends.
     late: [[(u64, u64); 4]; 4],
-    /// When the last message of a link arrives: of those that wait for their turn, and of those that may pass them.
+    /// When the last message on each link arrives. Lane 0 is for messages that queue, and lane 1 for those that may
+    /// bypass the queue.
     busy_us: [[[u64; 2]; 4]; 4],
-    /// Until then a narrow link sends what it has been given.
+    /// When each link with limited bandwidth will have sent all its queued messages.
     sends_us: [[u64; 4]; 4],
-    /// The sender's connection is up: to this start of the receiver, of this start of its own.
+    /// `links[from][to]` holds the start counters of the receiver and of the sender while the connection is up.
     links: [[Option<(u64, u64)>; 4]; 4],
 }
 
@@ -80,7 +82,7 @@ impl Net {
         *cut = (*cut).max(until_us);
     }
 
-    /// What is sent from one to the other takes so much longer: one way only.
+    /// Adds `by_us` to the latency in one direction, until `until_us`.
     pub fn delay(&mut self, from: u64, to: u64, by_us: u64, until_us: u64) {
         self.late[from as usize][to as usize] = (by_us, until_us);
     }
@@ -96,7 +98,7 @@ impl Net {
         }
     }
 
-    /// How many times as long a copy takes between these two.
+    /// Returns the factor by which limited bandwidth slows a resync between these two nodes.
     pub fn slows_copies(&self, from: u64, to: u64) -> u64 {
         match self.weather(from, to).bytes_per_s {
             None => 1,
@@ -113,7 +115,7 @@ impl Net {
         now_us < self.cut[from as usize][to as usize]
     }
 
-    /// Question and answer get through.
+    /// Returns true if neither direction between the two nodes is cut.
     pub fn reaches(&self, one: u64, other: u64, now_us: u64) -> bool {
         !self.is_cut(one, other, now_us) && !self.is_cut(other, one, now_us)
     }
@@ -122,7 +124,7 @@ impl Net {
         &mut self.links[from as usize][to as usize]
     }
 
-    /// When copies of a message that is sent now arrive.
+    /// Returns the arrival times of a message that is sent now: none if it is lost, and two if it is duplicated.
     pub fn arrivals(&mut self, from: u64, to: u64, now_us: u64, message: &PeerMessage) -> Vec<u64> {
         let weather = self.weather(from, to);
         if self.is_cut(from, to, now_us) || self.random.chance(weather.loss_permille) {
@@ -135,7 +137,8 @@ impl Net {
         (0..copies).map(|_| self.arrival(from, to, sent_us, lane)).collect()
     }
 
-    /// When the link has taken the message, and whether it passed those that wait.
+    /// Returns when the link finishes sending the message, and its lane: 1 if it bypasses the queue, otherwise 0.
+    /// Returns `None` if the queue is full.
     fn sent(&mut self, from: u64, to: u64, now_us: u64, message: &PeerMessage) -> Option<(u64, usize)> {
         let Some(rate) = self.weather(from, to).bytes_per_s else {
             return Some((now_us, 0));

@@ -1,4 +1,5 @@
-//! What the manual tells an operator to do about lost and obsolete stores and standing orders, once the faults have stopped.
+//! Simulates an operator who follows the manual once the faults have stopped. The operator deals with lost and obsolete
+//! stores, and cancels orders that are still in force.
 
 use super::clock::SECOND;
 use super::machine::Machine;
@@ -9,7 +10,8 @@ use holdfast_replicator::node::Command;
 use holdfast_replicator::resync::ResyncError;
 use holdfast_status::orders;
 
-/// The operator gives the nodes this long to choose a side, and to overwrite nothing, before a store is emptied.
+/// The operator empties an obsolete store only after the same node has been active for this long. The nodes get this
+/// time to choose a side, and to show that they overwrite no store.
 const SETTLED_US: u64 = 6 * SECOND;
 /// The operator recovers by force only when no node has served for this long.
 pub(super) const PATIENCE_US: u64 = 20 * SECOND;
@@ -18,7 +20,7 @@ pub(super) const PATIENCE_US: u64 = 20 * SECOND;
 pub struct Operator {
     /// True after faults that may leave no quorum. Otherwise the cluster must recover without a forced recovery.
     pub may_recover: bool,
-    /// The active node, or none, and since when.
+    /// The node that the operator last saw active, if any, and since when that has been so.
     seen: Option<(Option<u64>, u64)>,
     is_founding: bool,
 }
@@ -83,7 +85,8 @@ impl World {
             let is_obsolete = machine
                 .replica()
                 .is_some_and(|it| it.shared.lineage.outlived().is_some());
-            // A node also reports `history-conflict` for entries of a reused term that it does not know to be committed.
+            // A node also reports `history-conflict` for entries of a reused term that it does not know to be
+            // committed.
             let view = machine.replica().map(|it| it.node.view());
             let active_as_seen = view.as_ref().and_then(|view| view.peers.get(&active));
             let reports_conflict = self.reports_conflict(id);
@@ -95,7 +98,7 @@ impl World {
                         .blame(self.now_us, ONE_HISTORY, format!("n{id} is obsolete without a reason"));
                 }
             } else if machine.is_blank {
-                // It has met stores of the other side, and reports `store-changed`.
+                // The empty node has met stores of the other side, and reports `store-changed`.
                 if active_as_seen.is_some_and(|peer| peer.strange) {
                     self.empty_store(id);
                 }
@@ -129,7 +132,7 @@ impl World {
             .for_each(|id| self.empty_store(id));
         self.operator = Operator::default();
         match survivor {
-            // The refusal on a node with priority 0 tells the operator to raise it.
+            // The command refuses to recover a node with priority 0, and tells the operator to raise the priority.
             Some(id) => self.machines[id as usize - 1].priority = self.machines[id as usize - 1].priority.max(1),
             None => self.found_anew(),
         }

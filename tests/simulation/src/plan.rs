@@ -1,5 +1,5 @@
-//! What fate does in a run, drawn before it begins: each fault has a number, a moment, and a seed of its own for what else it
-//! needs, so that a run can leave any of them out.
+//! Chooses all faults of a run before it begins. Each fault has a number, a time, and its own seed for its other random
+//! choices, so that a run can skip any fault without changing the others.
 
 use super::clock::SECOND;
 use super::random::Random;
@@ -7,11 +7,11 @@ use std::ops::Range;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A process is killed; what it had written stays.
+    /// The daemon is killed. Its unsynced writes survive.
     Kill,
     PowerLoss,
     PowerLossOfAll,
-    /// The node that serves, of all.
+    /// The active node's daemon is killed.
     KillActive,
     PowerLossOfActive,
     Stop,
@@ -35,38 +35,39 @@ pub enum Kind {
     NewDisk,
     Away,
     HandOver,
-    /// Something else unmounts the file system of the active node.
+    /// Another program unmounts the file system on the active node.
     Unmounted,
     ClockJump,
-    /// Hundreds of changes at once, far more than may be on their way.
+    /// Clients submit hundreds of changes at once, far more than may be in flight.
     Storm,
-    /// The active node is cut off, and before its lease is over its agent hangs or is killed: its kernel still has the address.
+    /// The active node is cut off. Its agent hangs or is killed around the end of the lease, so the kernel still has
+    /// the VIP.
     CutOffThenHung,
-    /// One standby no longer hears the active node, only the other one, which is started anew again and again; nobody
-    /// changes anything meanwhile.
+    /// One standby is cut off from the active node, while the other standby is restarted repeatedly. The clients change
+    /// nothing meanwhile.
     VoterReturns,
-    /// A write of data ends up in another file, or at another place of its own.
+    /// A write of file data goes to another file, or to the wrong offset in the same file.
     Misdirect,
-    /// A write of the log is called done and never is.
+    /// The disk confirms a write to the log but never does it.
     LogWriteLost,
     LogRots,
-    /// The PBX ends where it runs, and doesn't start there for a while, or on no machine.
+    /// The PBX crashes and cannot be started for a while, either on the active node or on all nodes.
     PbxFails,
     /// The disks of both standbys hang for longer than a request may wait.
     StandbysHang,
-    /// The active node is cut off until another one serves, which is cut off in its turn.
+    /// The active node is cut off until another one serves, and then that node is cut off too.
     RoleComesBack,
-    /// The active node hears the answers to its heartbeats late, and then nothing any more.
+    /// The answers to the active node's heartbeats are delayed, and then the node is cut off.
     LateAnswers,
-    /// A standby that has lost what it had confirmed is stopped in order, while the third node lacks it, too.
+    /// A standby loses entries that it had confirmed, and is then stopped gracefully. The other standby lacks them too.
     StopsForgetful,
-    /// A block rots that programs write to at this time.
+    /// A block becomes corrupt, and clients overwrite it while it is being repaired.
     RotUnderWrites,
-    /// The small files of the store can't be written: the checkpoint, the marks.
+    /// Writes to the store's small files fail, such as the checkpoint and the marker files.
     MarksRefuse,
-    /// A sync fails once. What it was for stays in the page cache, counts as written, and never gets to the disk.
+    /// One sync fails. Its data stays in the page cache and is marked clean, but never reaches the disk.
     SyncFails,
-    /// One replica comes to differ from the others, and no checksum shows it.
+    /// One replica diverges from the others in a way that no checksum reveals.
     Diverge,
     /// An operator runs `holdfast check`, with or without `--repair`.
     Check,
@@ -74,7 +75,7 @@ pub enum Kind {
     Move,
     /// A machine is reverted to a snapshot of its disk.
     Revert,
-    /// All nodes lose each other, mostly for longer than the grace period.
+    /// The network switch restarts, so all nodes lose contact, mostly for longer than the grace period.
     SwitchRestarts,
     /// All three disks hang.
     ArrayStalls,
@@ -84,13 +85,13 @@ pub enum Kind {
     TwoAreEmptied,
     /// The operator lets a node serve alone although the other stores still exist.
     MistakenRecovery,
-    /// A disk hangs until the other two nodes have shown that they serve without it.
+    /// A disk hangs permanently. It is replaced once the other two nodes have shown that they serve without it.
     DiskHangs,
-    /// An operator gives an order.
+    /// An operator gives a test order, which must not spread to another history.
     Order,
-    /// An operator gives or takes back an order that concerns the PBX's place.
+    /// An operator gives or cancels an order that affects where the PBX runs.
     PlacementOrder,
-    /// A node gets a finding, or loses all those that it got this way.
+    /// A node gets an injected finding, or all its injected findings are cleared.
     Finding,
 }
 
@@ -165,11 +166,12 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Some runs are restless, some have long pauses in which copies end and logs wrap around.
+    /// Returns the random plan for a seed. Some plans have faults in quick succession. Others have long pauses, in
+    /// which resyncs finish and logs wrap around.
     pub fn drawn(seed: u64) -> Self {
         let mut random = Random::of(seed, 1);
         let pause_us = random.one_of(&[300_000, SECOND, 3 * SECOND]);
-        // Each run has its own taste: half of all kinds don't come up in it.
+        // Each run leaves out about half of the kinds of fault, so that the mix differs between runs.
         let kinds: Vec<Kind> = Kind::ALL.into_iter().filter(|_| random.chance(550)).collect();
         let kinds = if kinds.is_empty() { Kind::ALL.to_vec() } else { kinds };
         let total: u64 = kinds.iter().map(|kind| kind.weight()).sum();
@@ -216,7 +218,7 @@ impl Plan {
     }
 }
 
-/// In some runs, beside all else: drawn apart, so that the others are what they were without.
+/// Adds damage to logs in some runs. It uses its own random stream, so that the other faults of a seed do not change.
 fn harm_logs(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     let mut random = Random::of(seed, 2);
     if random.chance(400) {
@@ -225,13 +227,14 @@ fn harm_logs(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     }
 }
 
-/// The same for the PBX.
+/// Adds failures of the PBX in some runs, from a separate random stream.
 fn break_pbx(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     let mut random = Random::of(seed, 3);
     if random.chance(300) {
         add(&mut random, 5, SECOND..ends_us, |_| Kind::PbxFails, faults);
     }
-    // Whoever has the role when all else is well again has it for good, with the PBX as it is there.
+    // Also fail the PBX shortly before the faults stop. No later fault forces a failover, so the cluster must recover
+    // from the state that this failure leaves.
     if random.chance(200) {
         add(
             &mut random,

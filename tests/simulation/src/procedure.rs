@@ -1,4 +1,5 @@
-//! Runs the product's check and repair procedures in simulated time. Their `Environment` is the simulated network and replicas.
+//! Runs the product's check and repair procedures in simulated time. Their `Environment` is the simulated network and
+//! replicas.
 
 use super::world::{What, Whom, World};
 use bytes::Bytes;
@@ -21,12 +22,12 @@ use std::task::{Context, Poll, Waker};
 
 /// How long fetching a block usually takes.
 pub(super) const REPAIR_US: u64 = 20_000;
-/// A procedure that waits for a result looks for it at this interval, and less often the longer it has waited.
+/// A procedure polls for a result at this interval at first, and less often the longer it has waited.
 const POLL_MS: u64 = 5;
 /// A request to a peer fails after this time.
 const CALL_MS: u64 = 20_000;
 
-/// A queue through which a result gets from whoever produces it to whoever waits.
+/// The receiving end of a queue that carries results between simulated tasks.
 pub struct Slot<T>(Arc<Mutex<VecDeque<T>>>);
 struct Sender<T>(Weak<Mutex<VecDeque<T>>>);
 
@@ -76,9 +77,9 @@ struct PortState {
     view: Option<Arc<View>>,
     distrust: Distrust,
     now_ms: u64,
-    /// The procedure has nothing to do for this long, unless it has jobs.
+    /// How long to wait before the procedure is polled again, if `jobs` is empty.
     idle_ms: u64,
-    /// What the procedure wants done before it is polled again.
+    /// The closures to run on the `World` before the procedure is polled again.
     jobs: Vec<Job>,
 }
 
@@ -95,7 +96,7 @@ impl Port {
         Poll::Pending
     }
 
-    /// Waits until the slot has a value. Returns `None` if it is closed or the time is over.
+    /// Waits until the slot has a value. Returns `None` if the slot is closed or `within_ms` has passed.
     async fn receive<T>(&self, slot: &Slot<T>, within_ms: u64) -> Option<T> {
         let since_ms = self.now_ms();
         std::future::poll_fn(|_| match (slot.take(), self.now_ms() - since_ms) {
@@ -129,7 +130,7 @@ impl Port {
         self.command(command).await
     }
 
-    /// Runs a procedure on a peer, if the network and its process allow it.
+    /// Runs a procedure on a peer. Fails if the peer cannot be reached or does not answer in time.
     pub(super) async fn on_peer<T: Send + 'static, F: Future<Output = Result<T, IntegrityError>> + 'static>(
         &self,
         peer: NodeId,
@@ -240,7 +241,7 @@ impl Environment for Port {
         Ok(())
     }
 
-    /// A simulated disk that loses a write shows that itself, at the next sync or read.
+    /// Does nothing, because a simulated disk reveals its failure at the next sync or read anyway.
     fn disk_failed(&self, _: &StoreError) {}
 
     async fn fetch_block(&self, peer: NodeId, (ino, number): BlockId, sum: Sum) -> Option<Bytes> {

@@ -1,4 +1,4 @@
-//! Daemons' starts and ends, and the connections between them.
+//! Starts and ends the simulated daemons, and manages the connections between them.
 
 use super::clock::SECOND;
 use super::machine::Machine;
@@ -37,7 +37,8 @@ impl World {
                         .filter_map(|index| Some((index, replica.core().term_at(index)?)));
                     let redone = order.written(terms);
                     machine.rot.process_started(|ino| redone.contains(&ino));
-                    // The log lacks what the files have: those blocks fit no checksum until they are mended.
+                    // The log may have lost entries that were already applied to the data files. The blocks that they
+                    // wrote do not match their checksums until they are repaired.
                     let ahead = replica.core().last() + 1..=std::mem::take(&mut machine.applied_before);
                     let ahead = ahead.filter_map(|index| Some((index, order.term(index)?)));
                     for ino in order.written(ahead) {
@@ -64,7 +65,8 @@ impl World {
                     self.start_register(id);
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookForCopy);
                     self.schedule(SECOND, Whom::Daemon(id, start), What::LookAtMet);
-                    // Not drawn: seeds keep their faults' outcomes where this makes no difference.
+                    // The delay is derived from the time. Drawing a random number here would change the later random
+                    // choices of every seed.
                     let takes_us = [1000, SECOND / 2, 2 * SECOND, 5 * SECOND][self.now_us as usize / 1000 % 4];
                     self.schedule(takes_us, Whom::Daemon(id, start), What::ReadOlder);
                     self.schedule(1000, Whom::Agent(id, agent_start), What::AgentTick);
@@ -83,7 +85,7 @@ impl World {
                 if self.machines[id as usize - 1].disk.is_harmed() {
                     return self.replace_harmed(id);
                 }
-                // A disk that refuses: tried again, as systemd does.
+                // The disk is failing or full, so the start is retried, as systemd would do.
                 if self.has_a_bad_disk(id) {
                     self.end(id, false);
                     self.schedule(SECOND, Whom::World, What::Start(id));
@@ -94,7 +96,7 @@ impl World {
         }
     }
 
-    /// A process ends, by itself or with its machine.
+    /// Ends a daemon abruptly. If `power` is true, its whole machine loses power.
     pub(super) fn end(&mut self, id: u64, power: bool) {
         let outstanding: Vec<u64> = self.timeline(id).received.indexes().collect();
         let is_harmed = self.settle_harm(id);
@@ -118,7 +120,7 @@ impl World {
         for peer in (1..=3).filter(|peer| *peer != id) {
             *self.net.link(id, peer) = None;
             if let Some(link) = *self.net.link(peer, id) {
-                // A dead process's connections break at once, a dead machine's after a while.
+                // Peers notice a dead process at once, but a dead machine only after a while.
                 let pause = if self.random.chance(500) { 100_000 } else { 2 * SECOND };
                 let pause = self.random.between(100, pause);
                 self.schedule(pause, Whom::World, What::Broken(peer, id, link));
@@ -148,7 +150,7 @@ impl World {
         for at in self.net.arrivals(from, to, self.now_us, message) {
             let event = Event::peer(from, PeerEvent::Message(self.as_received(from, to, message)));
             self.schedule(at - self.now_us, Whom::Daemon(to, starts.0), What::Daemon(event));
-            // The receiver closes the connection after a state with another history.
+            // The receiver closes the connection after a state message that names another history.
             let lineage = &self.replica(to).shared.lineage;
             if matches!(message, PeerMessage::State(state) if lineage.is_foreign(state.history, false)) {
                 self.schedule(at - self.now_us + 1, Whom::World, What::Broken(from, to, starts));
@@ -162,7 +164,8 @@ impl World {
         peer != id && !is_frozen && self.net.reaches(id, peer, self.now_us) && self.finds(id, peer)
     }
 
-    /// Both ends learn which store the other one has.
+    /// Tries to open a replication connection, and retries later if that fails. In the handshake, each end learns which
+    /// store the other has.
     pub(super) fn connect(&mut self, from: u64, to: u64) {
         let (near, far) = (&self.machines[from as usize - 1], &self.machines[to as usize - 1]);
         let starts = (far.start, near.start);
@@ -171,7 +174,7 @@ impl World {
         }
         let frozen = near.daemon_frozen_us.max(far.daemon_frozen_us) > self.now_us;
         let (Some(one), Some(other)) = (near.replica(), far.replica()) else {
-            // A node that has no daemon to connect tries again when it is started.
+            // One of the two replicas is not running, so try again later.
             if near.daemon.is_some() || far.daemon.is_none() {
                 self.schedule(200_000, Whom::World, What::Connect(from, to));
             } else {
@@ -188,7 +191,7 @@ impl World {
                 .meet(peer.id, &format!("n{}", peer.id), &theirs, now_ms)
         };
         let is_open = !frozen && !self.are_streams_blocked && self.gets_through(from, to) && self.finds(to, from);
-        // A refusal carries an introduction too.
+        // Both ends meet the peer even if one refuses, because a refusal also carries the sender's introduction.
         if !is_open || !(admits(other, far, one) & admits(one, near, other)) {
             self.schedule(200_000, Whom::World, What::Connect(from, to));
             return;

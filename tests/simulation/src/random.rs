@@ -1,10 +1,10 @@
-//! The one source of chance: splitmix64, so that a seed is the whole run. Each part draws from a stream of its own, so
-//! that a fault that is left out doesn't change what else is drawn.
+//! The simulator's only source of randomness (splitmix64), so that a seed determines the whole run. Each component has
+//! its own stream, so that skipping a fault does not change the other random choices.
 
 pub struct Random(u64);
 
 impl Random {
-    /// The stream of this name within a run.
+    /// Returns the generator for one numbered stream of a seed.
     pub fn of(seed: u64, stream: u64) -> Self {
         let mut random = Self(seed ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93));
         random.next();
@@ -19,7 +19,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// In `low..high`.
+    /// Returns a number in `low..high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.next() % (high - low)
     }

@@ -1,4 +1,5 @@
-//! Runs the product's register on the simulated machines: its copies, their disks, and the daemon's tasks for it.
+//! Runs the product's register, which replicates orders and other state outside the log. This module simulates each
+//! node's copy in memory and on disk, and the daemon's tasks that maintain it.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -35,7 +36,7 @@ impl Handle {
         self.0.lock().expect("one thread")
     }
 
-    /// Gives a new process what is on the disk. The tasks of the old one keep the old state.
+    /// Reloads the register from the disk for a new process. The tasks of the old process keep the old state.
     pub fn restart(&mut self) {
         let old = std::mem::take(&mut *self.state());
         self.0 = Arc::new(Mutex::new(State {
@@ -49,7 +50,7 @@ impl Handle {
         self.state().stored.clone()
     }
 
-    /// Replaces what is on the disk. No daemon may be running.
+    /// Replaces the register on the disk. No daemon may be running.
     pub fn restore(&mut self, stored: Orders) {
         self.restart();
         let mut state = self.state();
@@ -205,7 +206,7 @@ impl Environment for Node {
         self.port.now_ms()
     }
 
-    /// The wall clocks are hours apart.
+    /// Returns a wall clock time that differs by hours between the nodes.
     fn unix_ms(&self) -> u64 {
         self.now_ms() + self.port.id().0 * 3_600_000
     }
@@ -291,7 +292,7 @@ impl World {
         })
     }
 
-    /// Stores the records of an agent's report, as the daemon does.
+    /// Stores the lasting facts of an agent's report, such as a PBX failure, in the register, as the daemon does.
     pub(super) fn keep_records(&mut self, id: u64, report: &AgentReport) {
         let replica = self.machines[id as usize - 1].replica();
         let Some(is_active) = replica.filter(|_| self.has_register).map(|it| it.role().accepts()) else {

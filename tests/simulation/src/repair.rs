@@ -14,7 +14,7 @@ impl World {
         })
     }
 
-    /// Runs the daemon's rounds of repair for the blocks that reads, applying and resyncs have met.
+    /// Runs the daemon's periodic repair of the corrupt blocks that reads, the apply worker and resyncs have found.
     pub(super) fn look_at_met(&mut self, id: u64) {
         let Some(store) = self.machines[id as usize - 1]
             .replica()
@@ -24,7 +24,8 @@ impl World {
         };
         let machine = &self.machines[id as usize - 1];
         let (whom, damage) = (Whom::Daemon(id, machine.start), machine.memory.damage.clone());
-        // Only the round that is running has another reference.
+        // The machine and this function hold two references. A third one means that the previous round is still
+        // running.
         if std::rc::Rc::strong_count(&damage) == 2 {
             let blocks = damage.borrow_mut().begin_round(store.take_rotten());
             self.spawn(id, REPAIR_US, |port| async move {

@@ -26,10 +26,11 @@ pub struct Receiving {
     target: Target<FaultyDisk, SimMeta>,
     identity: Identity,
     receiver: Receiver<FaultyDisk>,
-    /// The request that is on its way.
+    /// The receiver's pending request.
     action: Action,
     connection: Option<Connection>,
-    /// The files that have corrupt blocks after the resync: the source sent them so, or they were corrupted here.
+    /// The files that have corrupt blocks after the resync, because the source sent damaged blocks or they were
+    /// corrupted here.
     pub damaged: BTreeSet<Ino>,
 }
 
@@ -66,14 +67,15 @@ fn reported(error: impl std::fmt::Display) -> ResyncError {
 }
 
 impl World {
-    /// The peer's replica with the time on its clock, if a request from `id` gets an answer now.
+    /// Returns the peer's replica and the time on its clock, if a request from `id` would get an answer now.
     pub(super) fn reach(&self, id: u64, peer: u64) -> Option<(&Replica, u64)> {
         let machine = &self.machines[peer as usize - 1];
         let answers = self.gets_through(id, peer) && self.finds(peer, id) && !machine.has_hung_disk;
         Some((machine.replica().filter(|_| answers)?, machine.clock.at_ms(self.now_us)))
     }
 
-    /// A divergent replica serves no resync. Its refusal tells the operator to switch over.
+    /// Switches over if the active node is divergent and the cluster has not recovered. A divergent replica refuses to
+    /// be the source of a resync, and its refusal tells the operator to switch over.
     pub(super) fn unblock_resync(&mut self) {
         self.schedule(5 * SECOND, Whom::World, What::UnblockResync);
         let active = self.active_or(1);
@@ -135,7 +137,7 @@ impl World {
         let is_divergent = self.machines[peer as usize - 1].knows_it_is_divergent();
         let source = replica.shared.as_source(replica.node.view(), now_ms);
         let session = source.begin(NodeId(id), request, is_divergent)?;
-        // Pieces of a few keys make a small store take many requests.
+        // Each piece has only a few keys, so that even a small store takes many requests.
         let reader = store_resync::Source::with_pieces_of(replica.store.clone(), 1 + self.now_us as usize % 60);
         let begun = resync::begun(&reader, &session).map_err(reported)?;
         let connection = Connection {
@@ -172,7 +174,7 @@ impl World {
         }
     }
 
-    /// The receiver's disk has failed. Its process ends, and the next start continues.
+    /// Handles a failure of the receiver's disk. The process ends, and its next start continues the resync.
     fn resync_failed(&mut self, id: u64, error: &StoreError) {
         self.tell(&format!("n{id}: the resync fails: {error}"));
         let power = self.machines[id as usize - 1].disk.is_dead() && self.fate.chance(500);
@@ -180,7 +182,7 @@ impl World {
         self.schedule(500_000, Whom::World, What::Start(id));
     }
 
-    /// Delivers the request that is on its way and, if the source has answered, lets the receiver take its next step.
+    /// Delivers the pending request and, if the source has answered, lets the receiver take its next step.
     pub(super) fn copy_step(&mut self, id: u64) {
         let machine = &mut self.machines[id as usize - 1];
         if !self.calm && self.fate.chance(10) {
@@ -220,7 +222,7 @@ impl World {
         self.schedule(pause_us, whom, What::CopyStep);
     }
 
-    /// Returns `None` while the source is still working on the request.
+    /// Passes a request to the source and returns the answer, or `None` while the source is still working on it.
     fn deliver(
         &mut self,
         id: u64,
@@ -328,7 +330,8 @@ impl World {
         if finished.is_ok() && is_intact {
             machine.rot = Rot::default();
         }
-        // After a failure too, because the store may be complete except for the removal of its mark.
+        // The source's corruption is inherited even if `finish` failed, because the store may be complete except for
+        // the removal of the resync marker.
         machine.rot.spreads_from(&inherited);
         machine.is_tampered = is_tampered || (machine.is_tampered && finished.is_err());
         if let Err(error) = finished {

@@ -33,7 +33,8 @@ pub enum Step {
 }
 
 impl World {
-    /// The snapshot interrupts the network, so that of an active node holds entries that no peer has.
+    /// Schedules a snapshot and a later revert. The snapshot interrupts the network, so the snapshot of an active node
+    /// may hold entries that no peer has.
     pub(super) fn schedule_revert(&mut self, id: u64, dice: &mut Random) {
         self.isolate(id, self.now_us + dice.between(0, 3 * SECOND));
         self.schedule(SECOND / 2, Whom::World, What::Revert(id, Step::Snapshot));
@@ -44,7 +45,8 @@ impl World {
         );
     }
 
-    /// A revert counts as the loss of one disk, so it is left out while any replica is damaged.
+    /// Carries out one step of a revert. A revert counts as the loss of one disk, so it is skipped while any replica is
+    /// damaged.
     pub(super) fn revert(&mut self, id: u64, step: Step) {
         let is_at_risk = self.is_recovering() && self.machines.iter().all(Machine::is_undamaged);
         if self.has_a_bad_disk(id) || !(is_at_risk || (1..=3).all(|id| self.others_are_sound(id))) {
@@ -85,7 +87,7 @@ impl World {
         });
     }
 
-    /// The machine must be off, and have an image.
+    /// Reverts a machine to its snapshot. The machine must be off, and must have a snapshot.
     pub(super) fn restore_image(&mut self, id: u64) {
         let machine = &mut self.machines[id as usize - 1];
         let image = machine.image.take().expect("a snapshot was taken");
@@ -104,7 +106,8 @@ impl World {
         self.tell(&format!("n{id} is reverted to its snapshot"));
     }
 
-    /// Call this when a replica has started. Two backups of a lost timeline continue from the newer of their logs.
+    /// Call this when a replica has started. If two nodes run from backups of a lost timeline, they begin a new
+    /// timeline from the newer of their logs.
     pub(super) fn fork_if_only_backups_remain(&mut self, id: u64) {
         let running = on(self.machines[id as usize - 1].timeline, &self.machines);
         let running = running.filter(|machine| !machine.is_blank && machine.replica().is_some());

@@ -1,4 +1,4 @@
-//! One run from its seed to its end.
+//! Carries out one run: first the faults, then the recovery and the final checks.
 
 use super::clock::SECOND;
 use super::figures::Figures;
@@ -11,23 +11,23 @@ use super::{operator, timers};
 use holdfast_placement::Findings;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// After the last fault some node serves within this time, ...
+/// Some node must serve within this time after the last fault.
 const SERVES_WITHIN_US: u64 = 40 * SECOND;
-/// ... and all three are alike within this.
+/// All three replicas must have caught up within this time after the last fault.
 const WELL_WITHIN_US: u64 = 120 * SECOND;
-/// So many scrubs, each followed by its repairs, must leave no corrupt block.
+/// After this many scrubs, each followed by its repairs, no corrupt block may remain.
 const SCRUBS: u32 = 5;
 
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub seed: u64,
     pub broken: Option<Broken>,
-    /// The last faults and what came of them.
+    /// The most recent faults and their consequences, for the failure report.
     pub story: Vec<String>,
-    /// Of all that happened.
+    /// A hash of all events of the run.
     pub trace: String,
     pub figures: Figures,
-    /// Numbers of the faults that were planned.
+    /// The numbers of the planned faults.
     pub planned: Vec<u32>,
 }
 
@@ -142,7 +142,7 @@ fn recover(world: &mut World) {
 impl World {
     /// Returns for how long the product or the operator must wait before the recovery can begin.
     fn unavoidable_wait_us(&self) -> u64 {
-        // A node that has crashed votes only when the hung one has not been elected for three times the usual wait.
+        // A node that has crashed votes without the hung node only after three times the usual wait without a leader.
         let for_a_vote_us = 3000 * timers::FORGETFUL_WAIT_MS;
         match self.hung_disk() {
             Some(id) => for_a_vote_us + self.machines[id as usize - 1].timers.hold.as_micros() as u64,
@@ -151,7 +151,7 @@ impl World {
         }
     }
 
-    /// Faults stop, and what they left behind is put right.
+    /// Stops all faults, heals the network and the disks, and starts the processes that are down.
     fn calm_down(&mut self) {
         self.calm = true;
         self.tell("faults have stopped");
@@ -163,14 +163,15 @@ impl World {
             if self.machines[id as usize - 1].findings != Findings::NONE {
                 self.set_findings(id, Findings::NONE);
             }
-            // Who stands still goes on when its time is over: what it is told later mustn't overtake what waits for it.
+            // A frozen process stays frozen until its time is over. Otherwise new events would overtake those that were
+            // postponed for it.
             let machine = &mut self.machines[id as usize - 1];
             (machine.disk_held_us, machine.away_until_us, machine.pbx_broken_until_us) = (0, 0, 0);
             machine.disk.lives();
             machine.disk.mend();
             let halted = machine
                 .replica()
-                // `operate` judges these.
+                // An obsolete store halts on purpose. `operate` checks those.
                 .filter(|replica| replica.shared.lineage.outlived().is_none())
                 .and_then(|replica| replica.halted().map(str::to_owned));
             let ill = machine.has_faulty_reads || machine.disk.is_harmed();

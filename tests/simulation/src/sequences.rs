@@ -1,4 +1,5 @@
-//! Faults that follow each other in an order that has proved dangerous, closer than chance would bring them.
+//! Scripted sequences of faults that are known to be dangerous. Random faults would rarely come in this order and this
+//! close together.
 
 use super::clock::SECOND;
 use super::plan::Kind;
@@ -6,7 +7,7 @@ use super::random::Random;
 use super::world::{What, Whom, World};
 
 impl World {
-    /// `id`: the node that serves.
+    /// Starts the sequence `kind`. `id` is the active node.
     pub(super) fn strike_in_turn(&mut self, kind: Kind, id: u64, dice: &mut Random) {
         let (one, other) = (id % 3 + 1, (id + 1) % 3 + 1);
         let (one, other) = if dice.chance(500) { (one, other) } else { (other, one) };
@@ -20,7 +21,7 @@ impl World {
         }
     }
 
-    /// The block is asked for, and written anew before the answer is here.
+    /// Corrupts a block, and lets the clients overwrite it while the repair is fetching it from a peer.
     fn rots_under_writes(&mut self, id: u64, dice: &mut Random) {
         let Some((ino, number)) = self.rot(id, dice) else {
             return;
@@ -32,7 +33,8 @@ impl World {
         self.clients.drawn_to = Some(((ino, number), from_us..from_us + takes_us));
     }
 
-    /// Nothing becomes durable for longer than a request may wait, and the lease goes on.
+    /// Hangs both standbys' disks, so that nothing is committed for longer than a request may wait. The lease stays
+    /// valid.
     fn standbys_hang(&mut self, standbys: [u64; 2], dice: &mut Random) {
         let until_us = self.now_us + dice.between(9, 14) * SECOND;
         for id in standbys {
@@ -40,14 +42,16 @@ impl World {
         }
     }
 
-    /// While a node's role is suspended another one serves, and is cut off in its turn: the first may lead again.
+    /// Cuts the active node off until another one serves, and then cuts that one off. The first node may lead again
+    /// while it is still suspended.
     fn role_comes_back(&mut self, id: u64, dice: &mut Random) {
         self.isolate(id, self.now_us + dice.between(1_600_000, 2_800_000));
         let moment = dice.between(1_800_000, 3_200_000);
         self.schedule(moment, Whom::World, What::IsolateActive(id, 3 * SECOND));
     }
 
-    /// Its heartbeats arrive at once and their answers late, and then nothing gets through.
+    /// Delays the answers to the active node's heartbeats, but not the heartbeats themselves, and then cuts the node
+    /// off.
     fn answers_come_late(&mut self, id: u64, standbys: [u64; 2], dice: &mut Random) {
         let late_us = dice.between(200_000, 900_000);
         for standby in standbys {
@@ -57,8 +61,9 @@ impl World {
         self.schedule(moment, Whom::World, What::IsolateActive(id, 4 * SECOND));
     }
 
-    /// What two nodes have received the third one lacks. One of the two loses it with its power, and is stopped in order before it has
-    /// it again; the other can't be reached any more.
+    /// Cuts standby `lacks` off from the active node, so that only two nodes receive new entries. Standby `loses` then
+    /// loses them in a power failure, and is stopped gracefully before it gets them again. The active node is cut off
+    /// meanwhile.
     fn stops_forgetful(&mut self, id: u64, loses: u64, lacks: u64, dice: &mut Random) {
         let until_us = self.now_us + 12 * SECOND;
         self.net.cut(id, lacks, until_us);
@@ -68,7 +73,7 @@ impl World {
         self.schedule(moment, Whom::World, What::Dies(loses, true));
         let cut = moment + dice.between(0, 300_000);
         self.schedule(cut, Whom::World, What::IsolateActive(id, 12 * SECOND));
-        // It starts again 200 ms after its end.
+        // The standby restarts 200 ms after the power failure, so the stop comes later than that.
         let stop = moment + dice.between(210_000, 600_000);
         self.schedule(stop, Whom::World, What::Stop(loses, dice.between(10_000, 300_000)));
     }

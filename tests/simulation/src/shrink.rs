@@ -1,13 +1,14 @@
-//! Leaves faults out of a failing run as long as the same promise stays broken.
+//! Minimizes a failing run by removing faults for as long as the same promise still breaks.
 
 use super::run::{Outcome, run};
 use super::world::Options;
 use std::collections::BTreeSet;
 
-/// Runs that this may take.
+/// The most runs that one minimization may take.
 const PATIENCE: u32 = 300;
 
-/// `failed` is what `options` came to.
+/// Returns the smallest failing run that was found, and the numbers of the faults that it skips. `failed` is the
+/// outcome of the run with `options`.
 pub fn shrink(options: &Options, failed: Outcome) -> (Outcome, BTreeSet<u32>) {
     let Some(promise) = failed.broken.as_ref().map(|broken| broken.promise) else {
         return (failed, options.skip.clone());

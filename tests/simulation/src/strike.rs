@@ -1,4 +1,4 @@
-//! What each kind of fault does.
+//! Carries out each kind of fault.
 
 use super::agent::Agent;
 use super::client::STORM_MAX;
@@ -20,7 +20,7 @@ use holdfast_storage::types::{BLOCK, Ino};
 use std::collections::BTreeMap;
 
 impl World {
-    /// The node that serves, or else any.
+    /// Returns the active node, or `any` if there is none.
     pub(super) fn active_or(&self, any: u64) -> u64 {
         let active = |id: &u64| {
             let role = self.machines[*id as usize - 1].replica().map(|replica| replica.role());
@@ -45,7 +45,8 @@ impl World {
             fault.kind,
             pause as f64 / 1e6
         ));
-        // Whether these come to anything depends on the nodes.
+        // Some kinds of fault are skipped in certain states of the cluster. Those are counted only when they take
+        // effect.
         if !matches!(
             fault.kind,
             Kind::NewDisk
@@ -77,7 +78,7 @@ impl World {
             Kind::Stop => {
                 let id = if dice.chance(300) { self.active_or(any) } else { any };
                 if dice.chance(700) {
-                    // As the daemon does it: an active node gives the role away first.
+                    // An active node hands over its role before it stops, as the real daemon does.
                     self.switch_over(id, None);
                     self.stop_once_given(id, now_us + 10 * SECOND, pause);
                 } else {
@@ -128,7 +129,7 @@ impl World {
                 self.schedule(pause, Whom::World, What::StartAgent(any));
             }
             Kind::SlowDisk => {
-                // Some hang for longer than any request may wait.
+                // Some disks hang for longer than any request may wait.
                 let hangs = dice.chance(250).then(|| dice.between(8, 14) * SECOND);
                 self.machines[any as usize - 1].disk_held_us = now_us + hangs.unwrap_or(pause.min(3 * SECOND));
             }
@@ -140,7 +141,7 @@ impl World {
                 let machine = &mut self.machines[any as usize - 1];
                 machine.disk.fail_sync_after(of, dice.between(0, 3));
                 machine.has_faulty_reads = true;
-                // Long enough for a checkpoint to come.
+                // The fault lasts long enough for a checkpoint to run.
                 self.schedule(pause.max(3 * SECOND), Whom::World, What::DiskIsMended(any, true));
             }
             Kind::Unreadable => {
@@ -238,7 +239,7 @@ impl World {
                 let id = self.active_or(any);
                 self.isolate(id, now_us + 3 * SECOND + pause);
                 let until_us = (!dice.chance(300)).then_some(now_us + 3 * SECOND);
-                // Its lease ends 840 to 940 ms after the last answers.
+                // The node's lease ends 840 to 940 ms after the last answers to its heartbeats.
                 let moment = dice.between(500_000, 1_100_000);
                 self.schedule(moment, Whom::World, What::AgentFails(id, until_us));
             }
@@ -248,7 +249,7 @@ impl World {
                 let (voter, deaf) = if dice.chance(500) { (voter, deaf) } else { (deaf, voter) };
                 self.net.cut(id, deaf, now_us + 8 * SECOND);
                 self.net.cut(deaf, id, now_us + 8 * SECOND);
-                // With nothing to be done, what the deaf one doesn't hear doesn't make its log too short to win with.
+                // The clients pause, so that the log of the cut-off standby stays long enough to win an election.
                 self.clients.rest_until_us = now_us + 8 * SECOND;
                 for time in 1..=4 {
                     let moment = time * 1_600_000 + dice.between(0, 800_000);
@@ -287,7 +288,8 @@ impl World {
         }
     }
 
-    /// In order, with the mark of it; the process may still be killed in the midst.
+    /// Stops a daemon gracefully, so that it records a clean shutdown, and restarts it after `pause` µs. The process
+    /// may still be killed during the stop.
     pub(super) fn stop(&mut self, id: u64, pause: u64) {
         self.schedule(pause, Whom::World, What::Start(id));
         if self.machines[id as usize - 1].is_copying() || self.hung_disk() == Some(id) {
@@ -300,7 +302,8 @@ impl World {
         self.stop_replica(id);
     }
 
-    /// Whether it ended in order, with all that may have been applied before applied again.
+    /// Stops a replica gracefully. Returns true if the stop succeeded and redo had finished, so that the checksums
+    /// match the files.
     pub(super) fn stop_replica(&mut self, id: u64) -> bool {
         let now_us = self.now_us;
         let outstanding: Vec<u64> = self.timeline(id).received.indexes().collect();
@@ -322,7 +325,7 @@ impl World {
         machine.forget_process(false, &mut self.fate);
         machine.stored = if is_harmed { BTreeMap::new() } else { stored };
         self.note_unwritten(id);
-        // What it has synced isn't counted any more.
+        // A stopped node's synced entries cannot be counted, so set this time first to suspend the check in `disks`.
         self.ended_us = now_us;
         self.committed(id, &committed);
         self.ended(id);
@@ -345,13 +348,13 @@ impl World {
         self.schedule(pause, Whom::World, What::DiskIsMended(id, true));
     }
 
-    /// It refuses, or has no room for a log.
+    /// Returns true if the disk returns I/O errors, or may have no room for a log.
     pub(super) fn has_a_bad_disk(&self, id: u64) -> bool {
         let machine = &self.machines[id as usize - 1];
         machine.has_faulty_reads || machine.disk.is_small()
     }
 
-    /// The operator has seen to it, and starts the daemon anew.
+    /// Simulates an operator who repairs a disk, and restarts the daemon if `restart` is true.
     pub(super) fn disk_is_mended(&mut self, id: u64, restart: bool) {
         self.machines[id as usize - 1].disk.mend();
         if restart {
@@ -369,13 +372,15 @@ impl World {
         self.schedule(pause, Whom::World, What::DiskIsMended(id, false));
     }
 
-    /// No other machine's copy is in doubt.
+    /// Returns true if both other machines have complete, undamaged stores on working disks, and the cluster is not
+    /// split.
     pub(super) fn others_are_sound(&self, id: u64) -> bool {
         let sound = |machine: &Machine| machine.is_undamaged() && machine.whole && !machine.has_hung_disk;
         self.machines.iter().all(|machine| machine.id == id || sound(machine)) && !self.is_split()
     }
 
-    /// One of the other machines has all, and no other's copy is in doubt; one may be getting it, or lack what came since it was away.
+    /// Returns true if neither other machine has corruption, and one of them has all committed entries. The other one
+    /// may be lagging or in a resync.
     fn another_is_sound(&self, id: u64) -> bool {
         let mut others = self.machines.iter().filter(|machine| machine.id != id);
         let undamaged = |machine: &Machine| machine.rot.is_empty() && !machine.disk.is_harmed();
@@ -396,7 +401,8 @@ impl World {
             .map(|machine| machine.id)
     }
 
-    /// The disk counts as lost, although its daemon keeps running.
+    /// Hangs a disk permanently, if the cluster can tolerate that. The disk counts as lost, although its daemon keeps
+    /// running.
     fn hang_for_good(&mut self, id: u64) {
         let is_whole = self.machines[id as usize - 1].whole && !self.has_survivor() && self.may_lose_stores();
         if is_whole && self.others_are_sound(id) && self.timeline(id).order.last() > 0 {
@@ -406,7 +412,8 @@ impl World {
         }
     }
 
-    /// A byte of a file that has some, where another machine surely has it.
+    /// Chooses a byte to damage, as inode and offset. Returns `None` if all files are empty, or if no other machine is
+    /// sure to have an intact copy.
     pub(super) fn to_be_damaged(&self, id: u64, dice: &mut Random) -> Option<(Ino, u64)> {
         let files = self.files_of(id);
         let inos: Vec<_> = files
@@ -422,7 +429,7 @@ impl World {
         Some((ino, dice.between(0, size)))
     }
 
-    /// Any number of its blocks.
+    /// Records that an unknown number of a file's blocks are corrupt.
     pub(super) fn is_damaged(&mut self, id: u64, ino: Ino) {
         self.has_a_damaged_block(id, ino);
         self.machines[id as usize - 1].rot.insert_all_of(ino);
@@ -436,14 +443,15 @@ impl World {
         }
     }
 
-    /// The block, if one is damaged now.
+    /// Corrupts a random block. Returns its inode and block number, or `None` if nothing was corrupted.
     pub(super) fn rot(&mut self, id: u64, dice: &mut Random) -> Option<(Ino, u64)> {
         let (ino, offset) = self.to_be_damaged(id, dice)?;
         if !self.machines[id as usize - 1].disk.rot(&data::path(ino), offset) {
             return None;
         }
         self.has_a_damaged_block(id, ino);
-        // A copy reads the files here at its beginning alone: what rots later is still rotten at its end.
+        // A resync reads the local files only when it begins, so a block that is corrupted later is still corrupt at
+        // its end.
         if let Some(receiver) = self.machines[id as usize - 1].receiver_mut() {
             receiver.damaged.insert(ino);
         }
@@ -461,12 +469,14 @@ impl World {
         Some(block)
     }
 
-    /// What is hit has other bytes from the next write on; whose write it was has its former ones.
+    /// Misdirects the next write of file data to a random block. That block is overwritten, and the intended block
+    /// keeps its old data.
     fn misdirect(&mut self, id: u64, dice: &mut Random) {
         let Some((ino, offset)) = self.to_be_damaged(id, dice) else {
             return;
         };
-        // Redo can't tell a write that went astray from one that a crash has torn; armed for later it would still meet it.
+        // Skip this fault during redo, which cannot distinguish a misdirected write from one that a crash has torn. The
+        // fault hits the next write, which would be one of redo's.
         let replica = self.machines[id as usize - 1].replica();
         if !replica.is_some_and(super::replica::Replica::is_redone) {
             return;
@@ -480,7 +490,7 @@ impl World {
         ));
     }
 
-    /// Whose write has gone astray lacks it.
+    /// Marks the files that missed a misdirected write as corrupt.
     pub(super) fn note_unwritten(&mut self, id: u64) {
         for path in self.machines[id as usize - 1].disk.unwritten() {
             let number = path
@@ -494,13 +504,15 @@ impl World {
         }
     }
 
-    /// The two others run and have all that is committed: without this node they can go on.
+    /// Returns true if both other nodes are running and have synced all committed entries, so that they can continue
+    /// without this node.
     pub(super) fn others_have_all(&self, id: u64) -> bool {
         let mut machines = self.machines.iter();
         machines.all(|machine| machine.id == id || self.has_all(machine))
     }
 
-    /// The two others run, and one of them has all: the other one gets it by the log or as a copy, and they go on.
+    /// Returns true if both other nodes are running and one of them has synced all committed entries. The other one can
+    /// then catch up from the log or by a resync.
     fn others_can_go_on(&self, id: u64) -> bool {
         let others = self.machines.iter().filter(|machine| machine.id != id);
         let cores: Vec<_> = others.filter_map(|machine| Some(machine.replica()?.core())).collect();
@@ -508,7 +520,8 @@ impl World {
         one.durable().max(other.durable()) >= self.timeline(id).order.last()
     }
 
-    /// A node whose log isn't what it wrote keeps it until its process ends, which it does soon.
+    /// Loses the next write to a node's log if `lost` is true, and otherwise corrupts a byte of the log. The daemon is
+    /// stopped or killed after `pause` µs, so that its next start meets the damage.
     fn harm_log(&mut self, id: u64, lost: bool, pause: u64, dice: &mut Random) {
         let machine = &self.machines[id as usize - 1];
         let is_sound = machine.whole && !machine.has_hung_disk && machine.rot.is_empty() && !machine.disk.is_harmed();
@@ -537,7 +550,8 @@ impl World {
         self.schedule(pause, Whom::World, what);
     }
 
-    /// One disk's loss must not be the second: what only this one was told to keep, and hasn't, would be gone with it.
+    /// Call this before a daemon ends. Damage to its log is undone unless both other nodes have all committed entries,
+    /// because it could otherwise destroy the last copy of an entry. Returns true if the log stays damaged.
     pub(super) fn settle_harm(&mut self, id: u64) -> bool {
         let stays = self.others_have_all(id);
         let machine = &mut self.machines[id as usize - 1];
@@ -551,7 +565,8 @@ impl World {
         self.crash(id, power, 200_000);
     }
 
-    /// Its log can't be read. The operator waits until the others have all, has them scrubbed if need be, and gives it another disk.
+    /// Handles a node that cannot read its log. The operator waits until the other nodes have all committed entries,
+    /// scrubs them if necessary, and then replaces the disk.
     pub(super) fn replace_harmed(&mut self, id: u64) {
         self.end(id, false);
         if self.others_have_all(id) && (self.others_are_sound(id) || self.others_are_scrubbed(id)) {
@@ -561,7 +576,8 @@ impl World {
         self.schedule(SECOND, Whom::World, What::Start(id));
     }
 
-    /// All that a scrub can find there is mended. What redo has made of something rotten stays in doubt; none but a third copy could tell.
+    /// Scrubs the other nodes, and returns true if they are idle and have no corrupt block. Corrupt data that redo has
+    /// given a valid checksum may remain, because only a third replica could reveal it.
     fn others_are_scrubbed(&mut self, id: u64) -> bool {
         let last = self.timeline(id).order.last();
         let is_still = |machine: &Machine| {
@@ -569,12 +585,13 @@ impl World {
             applied == Some(last) && !machine.disk.is_harmed()
         };
         let mut machines = self.machines.iter();
-        // Only then can the blocks of one be compared with those of the other.
+        // The blocks of the two replicas can be compared only while both are idle at the same index.
         let are_still = self.clients.are_done() && machines.all(|machine| machine.id == id || is_still(machine));
         are_still && self.scrub().is_ok()
     }
 
-    /// Its disk is lost, if no other node's store is in doubt. During a recovery it may have had the only copy.
+    /// Replaces a node's disk with an empty one, unless another node's store is damaged. During a forced recovery, the
+    /// disk may hold the only copy of the data.
     fn new_disk(&mut self, id: u64, pause: u64) {
         let is_tolerated = self.others_are_sound(id) && self.others_can_go_on(id) && self.timeline(id).order.last() > 0;
         let others_are_undamaged = self
@@ -595,7 +612,7 @@ impl World {
         self.judge.addresses = None;
         self.process_or_disk_is_gone();
         self.tell(&format!("n{id} has a new disk"));
-        // Two empty nodes that have not recorded their membership yet may create a file system of their own.
+        // Two empty nodes that have not yet recorded that a file system exists may create one of their own.
         let is_new = |id: &u64| self.machines[*id as usize - 1].is_blank && !self.machines[*id as usize - 1].was_member;
         let new = Vec::from_iter((1..=3).filter(is_new));
         if new.len() >= 2 && new.contains(&id) {

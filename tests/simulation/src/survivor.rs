@@ -1,4 +1,5 @@
-//! The loss of two machines, and `holdfast recover --alone` on the third, rightly or by mistake.
+//! Simulates the loss of two machines and `holdfast recover --alone` on the third. The command may also be run by
+//! mistake, while the other stores still exist.
 
 use super::clock::SECOND;
 use super::plan::Kind;
@@ -12,7 +13,8 @@ use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{LogIndex, Term};
 
 impl World {
-    /// The store may lack committed entries, but the model needs it to be intact.
+    /// Returns true if this node may be chosen for a forced recovery. Its store may lack committed entries, but the
+    /// model needs it to be undamaged.
     fn could_survive(&self, id: u64) -> bool {
         let machine = &self.machines[id as usize - 1];
         let has_data = machine
@@ -22,7 +24,8 @@ impl World {
         machine.priority > 0 && has_data && is_intact && self.may_lose_stores()
     }
 
-    /// The operator does not lose track of addresses and stores at once.
+    /// Returns true if faults may destroy stores now. That is not simulated while a node is changing its address or a
+    /// disk hangs.
     pub(super) fn may_lose_stores(&self) -> bool {
         self.addresses_have_converged().is_ok() && self.hung_disk().is_none()
     }
@@ -58,8 +61,8 @@ impl World {
         }
     }
 
-    /// Recovers one node while the stores of the others still exist. They go on serving, or boot later, or one of them is
-    /// recovered too.
+    /// Recovers one node while the stores of the others still exist. They go on serving, or boot later, or one of them
+    /// is recovered too.
     pub(super) fn recover_by_mistake(&mut self, preferred: u64, dice: &mut Random) {
         let Some(id) = self.find_survivor(preferred).filter(|id| self.others_are_sound(*id)) else {
             return;
@@ -83,7 +86,7 @@ impl World {
 
     /// Empties two stores while the third machine is away.
     pub(super) fn empty_two(&mut self, preferred: u64, dice: &mut Random) {
-        // A node records its membership within a second of getting the file system.
+        // A node records that a file system exists within a second of getting it.
         let are_members = self.machines.iter().all(|machine| machine.was_member);
         let Some(id) = self.find_survivor(preferred).filter(|_| are_members) else {
             return;
@@ -109,7 +112,7 @@ impl World {
         self.recover(id);
     }
 
-    /// Recovers one machine, whatever the others do.
+    /// Recovers one machine by force, without stopping the others.
     pub(super) fn recover(&mut self, id: u64) {
         self.try_to_recover(id).expect("an intact store can be recovered");
     }
@@ -147,8 +150,8 @@ impl World {
         (1..=last.min(order.last())).rev().find(is_shared).unwrap_or(0)
     }
 
-    /// Call this when a replica has started. A survivor whose disk went back to the time of its recovery continues from
-    /// what it has, alone or with the votes of empty nodes.
+    /// Call this when a replica has started. If a survivor's disk went back to the time of its forced recovery, it
+    /// begins a new timeline with the entries that it has. It continues alone or with the votes of empty nodes.
     pub(super) fn fork_if_forgotten(&mut self, id: u64) {
         if !std::mem::take(&mut self.machines[id as usize - 1].may_have_forgotten)
             || self.replica(id).core().survivor() != Some(id)
@@ -167,7 +170,8 @@ impl World {
         timeline.order.forget_proposals_after(last);
     }
 
-    /// Ends a recovery when the daemon would. A daemon whose disk refuses that exits.
+    /// Ends a forced recovery once a second replica exists, as the daemon does. The daemon exits if it cannot write
+    /// that to its disk.
     pub(super) fn end_recovery(&mut self, id: u64) {
         let replica = self.machines[id as usize - 1].replica();
         if let Some(replica) = replica.filter(|replica| replica.node.view().has_second_replica) {
@@ -183,7 +187,8 @@ impl World {
         self.has_survivor() && self.may_lose_stores()
     }
 
-    /// Returns true while a store still names a survivor. The loss of one store may then need another recovery.
+    /// Returns true while any store records that a node was recovered to serve alone. The loss of one store may then
+    /// require another forced recovery.
     pub(super) fn has_survivor(&self) -> bool {
         self.machines
             .iter()

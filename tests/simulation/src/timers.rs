@@ -12,7 +12,8 @@ pub const FORGETFUL_WAIT_MS: u64 = 10_000;
 pub const VALID_MS: u64 = 1000;
 pub const RENEW_EVERY_MS: u64 = 200;
 pub const RENEW_MIN_LEASE_MS: u64 = 550;
-/// Valid + 300 ms − renew_min_lease.
+/// How long a new active node waits for the old VIP to expire: `VALID_MS` + 300 ms of slack for the kernel −
+/// `RENEW_MIN_LEASE_MS`.
 pub const VIP_WAIT_MS: u64 = 750;
 
 pub const UNITS_STOP_MS: u64 = 5000;
@@ -20,7 +21,8 @@ pub const UNITS_STOP_MS: u64 = 5000;
 pub const CLIENTS: usize = 4;
 pub const DEADLINE_MS: u64 = 8000;
 
-/// `seed` also decides whether the apply worker reads most entries back from the log, as one that falls behind does.
+/// Returns a node's configuration. `seed` also decides whether the apply worker reads most entries back from the log,
+/// as it does when it falls behind.
 pub fn node_config(id: u64, timers: &Timers, priority: u32, seed: u64) -> Config {
     Config {
         id: NodeId(id),
@@ -40,19 +42,19 @@ pub fn node_config(id: u64, timers: &Timers, priority: u32, seed: u64) -> Config
         never_serves: priority == 0,
         seed,
         was_member: false,
-        // They shrink with a volume that is nearly full.
+        // The node scales these floors down when a fault makes its volume small.
         floors: Floors {
             snapshots_bytes: 4 << 30,
             logs_bytes: 2 << 30,
             recordings_bytes: 1 << 30,
         },
-        // A simulated disk has a few MiB, and a run lasts a minute.
+        // The limits are small, because a simulated disk holds a few MiB and a run lasts about a minute.
         limits: Limits {
             apply_queue_bytes: [16 << 10, 256 << 10, 64 << 20][(seed % 3) as usize],
             in_flight_bytes: 0,
             checkpoint_room_bytes: 256 << 10,
             idle_checkpoint_polls: 20,
-            // Every other seed places each whole block that the rules allow.
+            // With an even seed, every whole block that qualifies is written directly to its data file.
             placement: Thresholds {
                 write_bytes: 0,
                 after_bytes: if seed.is_multiple_of(2) { 0 } else { 20_000 },

@@ -1,4 +1,5 @@
-//! What happened, as a running hash: two runs of one seed are the same exactly if their hashes are. As text only on demand.
+//! Hashes all events of a run, so that two runs can be compared by their hashes. The events are printed only on
+//! request.
 
 pub struct Trace {
     hash: blake3::Hasher,

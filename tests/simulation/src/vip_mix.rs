@@ -1,10 +1,12 @@
-//! Clusters in which not every VIP is behind a gate: some processes are of an older release, and some gates fail.
+//! Simulates clusters in which not every VIP has a gate, the packet filter that silences it when the lease ends. Some
+//! processes are of an older release, and some gates fail.
 
 use super::random::Random;
 use super::world::World;
 use holdfast_replicator::raft::wire::PeerMessage;
 
-/// Each start of a process is drawn anew, so a node is upgraded and rolled back many times in a run.
+/// Chooses the release and the kind of agent anew at each start of a process, so a node is upgraded and rolled back
+/// many times in a run.
 pub struct VipMix {
     seed: u64,
     /// The chances, in thousandths, that a daemon is of an older release and that an agent has no gate.
@@ -19,11 +21,11 @@ pub struct VipMix {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgentKind {
     Gated,
-    /// It could not install its gate.
+    /// The agent could not install its gate.
     Ungated,
-    /// Its gate is lost and repaired from time to time.
+    /// The agent's gate is lost and repaired from time to time.
     Flaky,
-    /// It knows nothing about gates, and leaves that of its predecessor alone.
+    /// The agent is of a release without gates, and does not touch a gate that an earlier agent has installed.
     Older,
 }
 
@@ -59,7 +61,7 @@ impl World {
         Random::of(self.vip_mix.seed ^ start, 3 + id).chance(self.vip_mix.older_daemons)
     }
 
-    /// An older daemon neither sets nor reads the flag about gates.
+    /// Returns a message as the receiver sees it. An older daemon neither sets nor reads the flag `vip_gated`.
     pub(super) fn as_received(&self, from: u64, to: u64, message: &PeerMessage) -> PeerMessage {
         let mut message = message.clone();
         if let PeerMessage::Raft(raft) = &mut message {

@@ -1,4 +1,5 @@
-//! Three machines, a network, clients, and true time: one event after the other, each followed by the promises.
+//! The simulated world: three machines, the network, the clients and the global clock ("true time"). It handles one
+//! event at a time, and checks the promises after each.
 
 use super::client::Clients;
 use super::clock::{Clock, SECOND};
@@ -25,7 +26,7 @@ use vip_agent_core::Verb;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whom {
     World,
-    /// Of this start.
+    /// A node id and the daemon's start counter. The event is dropped if that process has ended.
     Daemon(u64, u64),
     Agent(u64, u64),
 }
@@ -37,7 +38,7 @@ pub enum What {
     AgentCutOff,
     /// The daemon with this boot number has exited.
     AgentSeesExit(u64),
-    /// From the agent of the first node to the daemon of the second.
+    /// The agent of the first node tells the daemon of the second that its own daemon has exited.
     ExitNotice(u64, u64, holdfast_replicator::raft::core::Leadership),
     AgentUnit(usize, u64, Verb),
     Client(u64),
@@ -46,18 +47,19 @@ pub enum What {
     Revert(u64, super::revert::Step),
     Start(u64),
     StartAgent(u64),
-    /// This end tries to open its connection to that one.
+    /// The first node tries to connect to the second.
     Connect(u64, u64),
-    /// It notices that its connection to that start of the other end is gone.
+    /// The first node notices that its connection to the second is broken. The pair of start counters identifies the
+    /// connection.
     Broken(u64, u64, (u64, u64)),
     /// A daemon asks its peers for their status.
     Exchange,
     SaveTrust,
-    /// A scrub has come to the metadata.
+    /// A scrub reaches the metadata and verifies the digest.
     VerifyDigest,
     /// The operator restarts a node that has adopted a new address.
     FinishMove,
-    /// The operator looks whether a divergent active node blocks a resync.
+    /// The operator checks whether a divergent active node blocks a resync.
     UnblockResync,
     /// The operator looks for stores that are lost or obsolete.
     Operate,
@@ -65,43 +67,45 @@ pub enum What {
     LookAtMet,
     /// The recordings that were closed during a switchover are sealed.
     Sealed,
-    /// The older part of the log has been read.
+    /// The daemon finishes reading the older log segments after its start.
     ReadOlder,
     CopyStep,
     DiskIsMended(u64, bool),
-    /// A damaged block is met; what another machine gives for it is here after so many microseconds.
+    /// The daemon finds a corrupt block: inode, block number, and the microseconds that fetching it from a peer takes.
     LookAt(Ino, u64, u64),
-    /// A procedure of check or repair continues.
+    /// A check or repair procedure is polled again.
     Poll(Task),
-    /// In order; started anew after so many microseconds.
+    /// The node is stopped gracefully, and restarted after the given number of microseconds.
     Stop(u64, u64),
-    /// The same, when its role has gone or this time has come.
+    /// The node is stopped gracefully once it has handed over its role, at the latest at the time in the second field.
+    /// It is restarted after the microseconds in the third.
     StopOnceGiven(u64, u64, u64),
-    /// Its process is killed, or its power is cut.
+    /// The node's daemon is killed. If the flag is true, the machine loses power.
     Dies(u64, bool),
-    /// It hangs until then, or is killed.
+    /// The node's agent hangs until the given time, or is killed if there is none.
     AgentFails(u64, Option<u64>),
-    /// Whoever serves then, or else this one, is cut off for so many microseconds.
+    /// The active node is cut off for the given number of microseconds. If no node is active, the given node is cut
+    /// off.
     IsolateActive(u64, u64),
 }
 
-/// What a run is told.
+/// The parameters of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub seed: u64,
-    /// Numbers of faults that are left out.
+    /// The numbers of the planned faults to skip.
     pub skip: BTreeSet<u32>,
     pub shown: bool,
-    /// The disks say that they have synced and haven't.
+    /// The disks confirm syncs without doing them.
     pub lying_disks: bool,
 }
 
 pub struct World {
     pub(super) options: Options,
     pub now_us: u64,
-    /// How long things take, and what clients do.
+    /// The random stream for durations and for the clients' choices.
     pub random: Random,
-    /// What a crash leaves, and the processes' own seeds.
+    /// The random stream for the effects of crashes and for the seeds of the processes.
     pub fate: Random,
     pub machines: Vec<Machine>,
     pub net: Net,
@@ -112,10 +116,10 @@ pub struct World {
     pub judge: Judge,
     pub trace: Trace,
     pub figures: Figures,
-    /// The last faults and what came of them, for the story of a failure.
+    /// The most recent faults and their consequences, for the failure report.
     pub story: VecDeque<String>,
     pub plan: Plan,
-    /// When a process ended last.
+    /// The last time that a daemon ended.
     pub ended_us: u64,
     /// Faults have stopped.
     pub calm: bool,
@@ -134,7 +138,8 @@ impl World {
     pub fn new(options: &Options, plan: Plan) -> Self {
         let seed = options.seed;
         let mut random = Random::of(seed, 2);
-        // Small, so that logs wrap around within seconds, but a few of raft-rs's largest messages have room.
+        // The segments are small, so that logs wrap around within seconds. They still hold a few of raft-rs's largest
+        // messages.
         let segment_kib = random.one_of(&[512, 768, 1024]);
         let geometry = Geometry {
             segment_bytes: segment_kib << 10,
@@ -175,7 +180,7 @@ impl World {
         for fault in faults.into_iter().filter(|fault| !options.skip.contains(&fault.number)) {
             world.schedule(fault.at_us, Whom::World, What::Fault(fault));
         }
-        // A hold is off, shorter than many faults, or longer than all of them.
+        // The hold is disabled, shorter than many faults, or longer than all of them.
         world.set_hold(Random::of(seed, 22).one_of(&[0, 4 * SECOND, 300 * SECOND]));
         for id in 1..=3 {
             world.schedule(id * 1000, Whom::World, What::Start(id));
@@ -204,7 +209,8 @@ impl World {
         }
     }
 
-    /// Until then, or until a promise is broken, or until `done`.
+    /// Handles events until `end_us`, until a promise is broken, or until `done` is true. Returns true only in the last
+    /// case.
     pub fn run_until(&mut self, end_us: u64, done: impl Fn(&Self) -> bool) -> bool {
         while self.judge.broken.is_none() {
             if done(self) {
@@ -250,7 +256,7 @@ impl World {
             What::FinishMove => self.finish_move(),
             What::Operate => self.operate(),
             What::UnblockResync => self.unblock_resync(),
-            // The end of the faults has already repaired this disk and restarted its daemon.
+            // `calm_down` has already repaired this disk and restarted its daemon.
             What::DiskIsMended(id, true) if self.calm && !self.machines[id as usize - 1].has_faulty_reads => {}
             What::DiskIsMended(id, restart) => self.disk_is_mended(id, restart),
             What::Stop(id, pause) if !self.calm => self.stop(id, pause),
@@ -295,7 +301,8 @@ impl World {
             machine.daemon_frozen_us
         };
         if until > self.now_us {
-            // After a stall there is one tick, and it comes first.
+            // Postpone the event to the end of the stall. The one pending tick is then delivered before all other
+            // events.
             let later = until - self.now_us + u64::from(!matches!(what, What::Daemon(Event::Tick)));
             self.schedule(later, Whom::Daemon(id, start), what);
             return;
@@ -327,13 +334,13 @@ impl World {
         }
     }
 
-    /// An event of a replica, and the end of its round.
+    /// Passes an event to a replica, and then runs or schedules the node's round.
     pub(super) fn daemon(&mut self, id: u64, event: Event) {
         let name = event.name();
         if self.trace.is_shown() {
             eprintln!("{:>12.6} n{id} {}", self.now_us as f64 / 1e6, event.describe());
         }
-        // What arrives in quick succession is taken in together.
+        // Messages that arrive in quick succession are handled in one round.
         let more_follows = event.message().is_some() && self.random.chance(300);
         // A FUSE thread that finds the node busy queues its write.
         let is_node_free = !self.figures.events.is_multiple_of(4);
@@ -366,7 +373,8 @@ impl World {
         }
     }
 
-    /// Does something with a replica, and sees to all that comes of it.
+    /// Runs `what` on a replica, and then delivers the output and checks it against the promises. Returns `None` if the
+    /// replica is not running.
     pub(super) fn with_replica<T>(
         &mut self,
         id: u64,
@@ -441,7 +449,8 @@ impl World {
         }
     }
 
-    /// How many nodes have synced this entry, if no process has ended while their answers could be on their way.
+    /// Returns how many nodes have synced this entry. Returns `None` if a node may have committed it alone, or if a
+    /// daemon has ended so recently that its confirmation could still have been in flight.
     fn disks(&self, id: u64, index: u64, term: u64) -> Option<usize> {
         let has_synced = |machine: &&Machine| {
             let replica = machine.replica();
@@ -513,7 +522,8 @@ impl World {
         replica.map(|replica| replica.node.epoch()).unwrap_or_default()
     }
 
-    /// A node becomes active: what it will show is what is applied there, and it has all that was promised.
+    /// Checks that a newly promoted node has all acknowledged entries, builds the model of its files, and compares the
+    /// two.
     fn promoted(&mut self, id: u64) {
         self.figures.roles += 1;
         if self.machines[id as usize - 1].priority == 0 {

@@ -1,12 +1,13 @@
-//! The whole product in one thread under a virtual clock: a sample of seeds, and those that once found something. `make sim` runs
-//! more, and repeats one.
+//! Runs the simulator on a sample of seeds, on seeds that once found a bug, and on all scenarios. `make sim` runs more
+//! seeds, or repeats one.
 
 use holdfast_simulation::{Options, Outcome, SCENARIOS, run, run_scenario, shrink};
 
 const SAMPLE: u64 = 220;
 
-/// Found more in memory than a short log holds, nodes that nobody could copy a store from, and faults of the simulation itself. Seeds from before faults were drawn as they are now show
-/// nothing of what they found, and are gone.
+/// Seeds that once found a bug, such as more data in memory than a short log holds, a cluster in which no node could be
+/// the source of a resync, or a bug in the simulator itself. A seed stops reproducing its case when the way of choosing
+/// faults changes.
 const KNOWN: [u64; 27] = [
     219,
     316,
@@ -108,7 +109,8 @@ fn a_seed_is_a_whole_run() {
     }
 }
 
-/// No software keeps its promises on a disk that calls synced what isn't: a simulation that finds nothing here looks at nothing.
+/// Checks the simulator itself. No software can keep its promises on a disk that confirms syncs without doing them, so
+/// the simulator must report a broken promise.
 #[test]
 fn a_disk_that_lies_is_found_out() {
     let found = (1..=20).find_map(|seed| {

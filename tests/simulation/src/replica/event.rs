@@ -1,4 +1,4 @@
-//! What happens to a replica, and what comes of it.
+//! The events that a simulated replica receives, and the output that it produces.
 
 use super::workers::Work;
 use crate::random::Random;
@@ -14,12 +14,12 @@ use holdfast_storage::types::{LogIndex, Term};
 
 #[expect(clippy::large_enum_variant, reason = "most events are of the large kind")]
 pub enum Event {
-    /// This goes to the node as it is.
+    /// An event that is passed to the node unchanged.
     Node(node::Event),
     Tick,
     /// The round that the node asked for is due.
     Wake,
-    /// A worker's piece of work has taken its time.
+    /// The simulated duration of a worker's job has passed.
     Work(Work),
 }
 
@@ -93,19 +93,19 @@ pub struct Sequenced {
     pub data: Bytes,
 }
 
-/// One moment of a replica: its clocks, and everything that leaves it.
+/// The context in which a replica handles one event: the current time, and all output that the replica produces.
 pub struct Turn<'a> {
     pub now: Now,
     pub slew_ppm: i64,
     pub random: &'a mut Random,
     pub send: Vec<(u64, PeerMessage)>,
-    /// Events with their delays in microseconds.
+    /// The events to schedule, each with its delay in microseconds.
     pub later: Vec<(u64, Event)>,
     pub committed: Vec<Committed>,
     pub sequenced: Vec<Sequenced>,
     /// This replica's results of checks.
     pub parts: Vec<Part>,
-    /// True if the node has published a view, which its agent then hears of.
+    /// True if the node has published a new view, which must be sent to its agent.
     pub publish: bool,
 }
 

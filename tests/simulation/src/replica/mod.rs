@@ -40,15 +40,15 @@ pub struct Replica {
     pub store: Arc<Store>,
     pub identity: Identity,
     pub workers: Workers,
-    /// When it started, by its machine's clock.
+    /// When the replica started, by its machine's clock.
     pub began_ms: u64,
     pub ticks: u64,
-    /// True if its store had never seen a term when it started.
+    /// True if the store had never seen a Raft term when the replica started.
     pub started_new: bool,
     /// The entries that may have been applied before this start and are applied again.
     pub redo: RangeInclusive<u64>,
     timing: Timing,
-    /// The events that follow from actions.
+    /// The events that result from the node's actions and have not been fed back to it yet.
     follow_ups: VecDeque<node::Event>,
     tick_late_us: u64,
     wakes_at_ms: Option<u64>,
@@ -63,7 +63,7 @@ impl Replica {
         (now, slew_ppm): (Now, i64),
     ) -> Result<Self, ReplicaError> {
         let mut opened = open::open_with_log(disk.clone(), meta.clone(), identity, 0)?;
-        // In a single thread, a reader has nobody to wait for.
+        // The simulator has one thread, so a reader must not sleep while it waits for the apply worker.
         Arc::get_mut(&mut opened.store).expect("not shared yet").look_every = Duration::ZERO;
         let (id, identity) = (config.id.0, opened.identity.clone());
         let redo = opened.checkpoint.0 + 1..=opened.redo.until.0;
@@ -105,7 +105,8 @@ impl Replica {
         self.shared.gate.may_answer(now_ms)
     }
 
-    /// Returns true once the store has passed all that it may have held before this start, from a crash or a resync.
+    /// Returns true once the store has applied all entries that it may have held before this start, from a crash or a
+    /// resync.
     pub fn is_redone(&self) -> bool {
         !self.workers.apply().is_redoing()
     }

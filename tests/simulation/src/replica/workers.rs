@@ -1,4 +1,4 @@
-//! Gives each piece of the product's workers' work a duration, and interleaves them.
+//! Runs the product's workers in simulated time. Each job gets a random duration, so that the workers interleave.
 
 use super::{Event, Turn};
 use crate::Store;
@@ -19,10 +19,10 @@ type CheckpointWorker = worker::CheckpointWorker<FaultyDisk, SimMeta>;
 type Reader = worker::Reader<FaultyDisk, SimMeta>;
 
 const POLL_EVERY_US: u64 = POLL_EVERY_MS * 1000;
-/// There is one read of old entries per peer, and a few that a change of leader has left over.
+/// The most reads of old log entries that may be pending: one per peer, and a few left over from a change of leader.
 const ENTRY_READS_MAX: u32 = 8;
 
-/// A piece of work whose time has passed. Its calls to the disk happen at the end.
+/// A worker's job. All its disk calls are made at the end of its simulated duration.
 pub enum Work {
     Log,
     Apply,
@@ -35,7 +35,7 @@ pub enum Work {
 
 pub struct Workers {
     pub log: LogWorker,
-    /// This is shared with the disk, which runs it in the middle of a checkpoint.
+    /// The apply worker is shared with the simulated disk, which runs it in the middle of a checkpoint.
     apply: Arc<Mutex<ApplyWorker>>,
     pub checkpoint: CheckpointWorker,
     pub reader: Reader,
@@ -145,12 +145,14 @@ impl Workers {
         }
     }
 
-    /// Half of the checkpoints have a step of the apply worker between two of their calls to the disk.
+    /// Runs a checkpoint. In about half of the cases, the apply worker takes a step between two of the checkpoint's
+    /// disk calls.
     fn run_checkpoint(&mut self, due: Due, store: &Store, turn: &mut Turn<'_>) -> Vec<Report> {
         self.is_checkpointing = false;
         let during = Arc::new(Mutex::new(Vec::new()));
         let disk = store.data.disk();
-        // With placed blocks the apply worker may wait for this checkpoint, which one thread cannot model.
+        // If blocks were written directly to data files, the apply worker may wait for this checkpoint. One thread
+        // cannot simulate that.
         if turn.random.chance(500) && store.placements.bytes() == 0 {
             let (apply, reports) = (self.apply.clone(), during.clone());
             let step = move || {
@@ -172,7 +174,7 @@ impl Workers {
         reports
     }
 
-    /// The process dies in the middle of its workers' work, after a few more calls to the disk.
+    /// Lets the workers make a few more disk calls, so that the process dies in the middle of their work.
     pub fn die(&mut self, disk: &FaultyDisk, now: Now, random: &mut Random) {
         let calls = random.one_of(&[3, 12, 40]);
         disk.dies_after(random.between(0, calls));
@@ -189,8 +191,8 @@ impl Workers {
         }
     }
 
-    /// Lets the workers finish their queues after the node has stopped. An error means that the log worker would wait for
-    /// ever, so the daemon's stop times out.
+    /// Lets the workers finish their queues after the node has stopped. An error means that the log worker would wait
+    /// for ever, so the daemon's stop times out.
     pub fn drain(&mut self, turn: &mut Turn<'_>) -> Result<(), String> {
         self.apply_all(turn);
         while !self.log.has_ended() {
@@ -216,7 +218,7 @@ fn note_results(reports: &[Report], turn: &mut Turn<'_>) {
     }
 }
 
-/// The work takes at least `least_us`, and at most one of `most_us`.
+/// Schedules the end of a job. It takes at least `least_us`, and at most a limit chosen at random from `most_us`.
 fn schedule(work: Work, least_us: u64, most_us: [u64; 3], turn: &mut Turn<'_>) {
     let most_us = turn.random.one_of(&most_us);
     turn.later
