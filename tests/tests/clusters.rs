@@ -1,4 +1,5 @@
-//! Clusters of three real nodes. One program for all of it: each one would be linked with everything that the daemon has.
+//! Tests with clusters of three real nodes. They are all in one test binary, because each additional binary would have
+//! to link all of the daemon's dependencies again.
 
 mod common;
 

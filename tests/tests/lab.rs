@@ -1,4 +1,5 @@
-//! The lab itself: it leaves nothing behind, and two of them don't disturb each other.
+//! Tests the lab itself, which is the three-node test cluster on one machine. A lab must leave nothing behind, and two
+//! labs must not disturb each other.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,7 +21,7 @@ fn lab() -> Lab {
     Lab::up(LabOptions::default()).expect("the lab comes up")
 }
 
-/// What of a lab can be seen on the machine.
+/// Returns the namespaces, mounts, processes and directory of a lab that still exist on this machine.
 fn traces(dir: &Path, id: &str) -> Vec<String> {
     let namespaces = fs::read_dir("/run/netns").into_iter().flatten().flatten();
     let names = namespaces.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -36,7 +37,7 @@ fn traces(dir: &Path, id: &str) -> Vec<String> {
     found
 }
 
-/// Processes whose command line names the folder: a lab's daemons and units all do.
+/// Returns the command lines that mention `dir`. Those of a lab's daemons and units all do.
 fn processes_of(dir: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir("/proc").expect("/proc").flatten();
     let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
@@ -62,7 +63,7 @@ fn down_works_on_a_lab_in_every_bad_state() {
     lab.node("n1").kill().unwrap();
     lab.node("n2").pause().unwrap();
     lab.cut("n3").unwrap();
-    // As if its maker had died: nobody but the folder knows of it.
+    // Pretend that the process that created the lab has died, so that only its directory describes it.
     std::mem::forget(lab);
     take_down(&dir, false).unwrap();
     assert_eq!(traces(&dir, &id), Vec::<String>::new());
@@ -75,7 +76,7 @@ fn down_finds_a_lab_whose_notes_are_gone() {
     std::mem::forget(lab);
     fs::remove_file(dir.join("lab.json")).unwrap();
     take_down(&dir, false).unwrap();
-    // Without the notes nothing says that the folder was the lab's own.
+    // Without `lab.json`, nothing shows that the lab created the directory, so `take_down` leaves it.
     fs::remove_dir(&dir).expect("nothing is left in the folder");
     assert_eq!(traces(&dir, &id), Vec::<String>::new());
 }
@@ -102,7 +103,7 @@ fn a_signal_while_a_lab_is_made_leaves_nothing_behind() {
     }
 }
 
-/// The lab in a temporary folder that this process has made.
+/// Returns the directory of the temporary lab that the process `pid` has created.
 fn lab_of(pid: i32) -> Option<PathBuf> {
     let folders = fs::read_dir("/var/tmp").ok()?.flatten();
     folders.map(|folder| folder.path().join("lab")).find(|dir| {

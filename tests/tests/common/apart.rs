@@ -1,28 +1,30 @@
 //! Threads whose open files no child process inherits.
 //!
-//! A child has a copy of every file that its parent has open, and closes the copies when it starts its program. On a
-//! mount whose daemon is stopped that closing waits, and so does whoever started the child.
+//! A child process gets a copy of each of its parent's file descriptors and closes the copies at `exec`. If a file is
+//! on a mount whose daemon is stopped, that `close` blocks, and so does the thread that spawned the child.
 
 use std::sync::mpsc::channel;
 use std::thread;
 
 use super::Pending;
 
-/// As `start`, for work that opens its files by itself: none that was open before is usable in it.
+/// Runs `work` on a new thread that has its own file descriptor table. `work` must open its files itself, because
+/// descriptors that were opened earlier are not valid on that thread.
 pub(crate) fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Pending<T> {
     let (done, pending) = channel();
     thread::spawn(move || {
         own_files();
-        // Nobody listens any more after the limit.
+        // The receiver may be gone if the caller has timed out.
         drop(done.send(work()));
     });
     Pending(pending)
 }
 
-/// Gives the calling thread a table of open files of its own, with nothing but the standard streams in it.
+/// Gives the calling thread a private file descriptor table that contains only the standard streams.
 fn own_files() {
     const AFTER_STANDARD_STREAMS: libc::c_uint = 3;
-    // SAFETY: the table is this thread's alone from here on; the work that follows brings no descriptor along.
+    // SAFETY: the call unshares the table first, so other threads keep their descriptors. The work that follows on this
+    // thread uses no descriptor that was opened earlier.
     let done = unsafe {
         libc::close_range(
             AFTER_STANDARD_STREAMS,

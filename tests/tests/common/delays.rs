@@ -1,4 +1,4 @@
-//! Whether somebody's trouble delays others, on a machine that has stalls of its own.
+//! Checks that a fault on one node does not delay writes, while allowing for stalls of the test machine itself.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -12,10 +12,12 @@ use holdfast_tests::lab::{Lab, Node};
 
 use super::{PATIENCE, write_synced};
 
-/// Longer than a healthy cluster takes for a write and its sync, and shorter than any timer that somebody could have waited for.
+/// The limit for the slowest write and fsync. It is longer than a healthy cluster needs, and shorter than any timeout
+/// that the write could have waited for.
 const LONGEST: Duration = Duration::from_millis(900);
 
-/// Writes and syncs a file of the disk that all nodes share, until it is told to stop; how long each took, the slowest last.
+/// Measures the disk that all nodes share, by writing and syncing a file on it until `stop` is set. The thread returns
+/// the durations in ascending order.
 fn beside(path: PathBuf, stop: Arc<AtomicBool>) -> JoinHandle<Vec<Duration>> {
     thread::spawn(move || {
         let mut took = Vec::new();
@@ -26,17 +28,17 @@ fn beside(path: PathBuf, stop: Arc<AtomicBool>) -> JoinHandle<Vec<Duration>> {
             took.push(began.elapsed());
             pause(Duration::from_millis(20));
         }
-        // The lab leaves what isn't its own.
+        // The lab's cleanup removes only the files that the lab has created.
         fs::remove_file(&path).unwrap();
         took.sort_unstable();
         took
     })
 }
 
-/// Of half of them, so that one that each write waits for is found, too.
+/// The limit for the median write and fsync. It detects a short delay that affects every write.
 const MIDDLE: Duration = Duration::from_millis(100);
 
-/// Writes and syncs small files, none of which takes longer than a healthy cluster does.
+/// Writes and syncs 30 small files, and asserts that this takes no longer than on a healthy cluster.
 pub(crate) fn assert_nobody_waits(lab: &Lab, active: &Node, tag: &str) {
     let stop = Arc::new(AtomicBool::new(false));
     let beside = beside(lab.dir().join("beside"), Arc::clone(&stop));

@@ -1,4 +1,5 @@
-//! Disks of the nodes' own: loop devices over image files, which can be frozen, copied at any moment, or full.
+//! A separate disk for each node. The disks are loop devices over image files, so a test can freeze them, copy them at
+//! any moment or fill them.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A command that must succeed.
+/// Runs a command and returns its output. Panics if the command fails.
 pub(crate) fn command(words: &[&str]) -> String {
     run_ok(Command::new(words[0]).args(&words[1..]), LIMIT).unwrap_or_else(|error| panic!("{error:#}"))
 }
@@ -25,7 +26,8 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("a path that a test has chosen")
 }
 
-/// A file system in a sparse file, mounted; unmounted at its end. Declare it before the lab: it must outlive it.
+/// A mounted file system in a sparse image file. Dropping it unmounts it. Declare it before the lab, because it must
+/// outlive the lab.
 pub(crate) struct Disk {
     image: PathBuf,
     point: PathBuf,
@@ -71,7 +73,8 @@ impl Disk {
         self.swap(self.image.clone());
     }
 
-    /// Daemons that were killed may hold it for a moment longer.
+    /// Unmounts the disk and returns whether that succeeded. Retries for ten seconds, because a killed daemon may keep
+    /// the disk busy for a moment.
     pub(crate) fn unmount(&self) -> bool {
         let deadline = Deadline::after(Duration::from_secs(10));
         loop {
@@ -85,14 +88,14 @@ impl Disk {
         }
     }
 
-    /// Puts another image in this one's place.
+    /// Unmounts the current image and mounts `image` instead.
     pub(crate) fn swap(&mut self, image: PathBuf) {
         assert!(self.unmount(), "{} is still in use", self.point.display());
         self.image = image;
         self.mount();
     }
 
-    /// Holds all writing to this disk, syncs included, until the guard ends.
+    /// Blocks all writes and syncs on this disk until the returned guard is dropped.
     pub(crate) fn freeze(&self) -> Frozen {
         self.freezer().freeze()
     }
@@ -101,31 +104,31 @@ impl Disk {
         Freezer(self.point.clone())
     }
 
-    /// From now on every access to this disk is an I/O error, until it is mounted again.
+    /// Makes every access to this disk fail with an I/O error until the disk is mounted again.
     pub(crate) fn fail(&self) {
-        /// EXT4_IOC_SHUTDOWN: at once, without writing anything more.
+        /// EXT4_IOC_SHUTDOWN. With `NO_FLUSH`, it stops the file system at once and writes nothing more.
         const SHUTDOWN: libc::Ioctl = 0x8004_587d_u32 as libc::Ioctl;
         const NO_FLUSH: u32 = 2;
         tell(&self.point, SHUTDOWN, NO_FLUSH).unwrap();
     }
 }
 
-/// FIFREEZE and FITHAW. Not by `fsfreeze`: a child closes its copies of the test's open files when it starts, and where closing
-/// waits for the frozen disks it would never come to thaw them.
+/// The ioctls FIFREEZE and FITHAW. Running `fsfreeze` instead could deadlock: a child process closes its copies of the
+/// test's open files at `exec`, and if that `close` waits for the frozen disks, the child never thaws them.
 const FREEZE: libc::Ioctl = 0xc004_5877_u32 as libc::Ioctl;
 const THAW: libc::Ioctl = 0xc004_5878_u32 as libc::Ioctl;
 
-/// A request to the file system that is mounted there.
+/// Sends an ioctl to the file system that is mounted at `point`.
 fn tell(point: &Path, request: libc::Ioctl, mut argument: u32) -> io::Result<()> {
     let root = fs::File::open(point)?;
-    // SAFETY: this file's requests use at most one u32 behind the pointer, which lives as long as the call.
+    // SAFETY: the ioctls in this module access at most one u32 through the pointer, and `argument` outlives the call.
     match unsafe { libc::ioctl(root.as_raw_fd(), request, &raw mut argument) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// Can freeze a disk from another thread.
+/// A handle with which another thread can freeze a disk.
 pub(crate) struct Freezer(PathBuf);
 
 impl Freezer {
@@ -144,7 +147,8 @@ impl Drop for Disk {
     }
 }
 
-/// Declare it after the lab: a daemon that waits for a frozen disk can't be killed.
+/// Keeps a disk frozen until it is dropped. Declare it after the lab, so that it is dropped first: a daemon that waits
+/// for a frozen disk cannot be killed.
 pub(crate) struct Frozen(PathBuf);
 
 impl Drop for Frozen {
@@ -157,20 +161,20 @@ impl Drop for Frozen {
 
 /// A disk for each node's store.
 pub(crate) struct Disks {
-    // In this order: what is mounted goes before the folder in which it lies.
+    // Fields are dropped in this order, so the disks are unmounted before their directory is removed.
     pub(crate) of_nodes: Vec<Disk>,
     folder: TempDir,
 }
 
 impl Disks {
-    /// Of these sizes in MiB, for n1, n2 and n3.
+    /// Creates ext4 disks of these sizes in MiB for n1, n2 and n3.
     pub(crate) fn ext4(mib: [u64; 3]) -> Self {
         let folder = folder();
         let of_nodes = in_folder(folder.path(), folder.path(), mib);
         Self { of_nodes, folder }
     }
 
-    /// All with room for so many files.
+    /// Creates three ext4 disks that each have `mib` MiB and only `inodes` inodes.
     pub(crate) fn of_few_inodes(mib: u64, inodes: u64) -> Self {
         let folder = folder();
         let mkfs = [
@@ -201,14 +205,14 @@ impl Disks {
         &self.of_nodes[at]
     }
 
-    /// Mounts a node's disk again, as after a loose cable.
+    /// Unmounts and mounts a node's disk, as if a loose cable had been plugged in again.
     pub(crate) fn again(&mut self, node: &str) {
         let at = NODES.iter().position(|name| *name == node).expect("a node of the lab");
         let image = self.of_nodes[at].image().to_owned();
         self.of_nodes[at].swap(image);
     }
 
-    /// Options of a lab whose stores lie on these disks.
+    /// Returns the options for a lab whose stores are on these disks.
     pub(crate) fn options(&self) -> LabOptions {
         let store = self.folder.path().join("{node}/store");
         LabOptions::default().set("store.path", text(&store))
@@ -226,7 +230,7 @@ pub(crate) fn folder() -> TempDir {
     folder
 }
 
-/// Removes the disks of tests that died. One that is frozen keeps a daemon from being killed.
+/// Removes the disks that crashed tests have left behind. A disk that is still frozen prevents killing its daemon.
 fn sweep() {
     let Ok(entries) = fs::read_dir(FOLDERS) else { return };
     let left = entries
@@ -236,7 +240,7 @@ fn sweep() {
         for point in NODES.map(|node| folder.join(node)) {
             for words in [["fsfreeze", "--unfreeze"], ["umount", "--lazy"]] {
                 let mut command = Command::new(words[0]);
-                // It may be neither frozen nor mounted.
+                // Errors are ignored, because the disk may be neither frozen nor mounted.
                 drop(command.arg(words[1]).arg(&point).stderr(Stdio::null()).status());
             }
         }
@@ -244,7 +248,7 @@ fn sweep() {
     }
 }
 
-/// Disks mounted at FOLDER/NODE over images in another folder.
+/// Creates an ext4 image for each node in `images`, and mounts it at `folder/NODE`.
 pub(crate) fn in_folder(folder: &Path, images: &Path, mib: [u64; 3]) -> Vec<Disk> {
     let make = |(node, mib): (&str, u64)| {
         let image = images.join(format!("{node}.img"));

@@ -1,4 +1,4 @@
-//! Processes that a cgroup keeps short: of a disk, which then writes and answers no reader; of memory.
+//! Limits a process with a cgroup: either its disk reads, so that reads stall while writes still work, or its memory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,16 +7,17 @@ use std::path::{Path, PathBuf};
 use holdfast_tests::process::ProcessId;
 use rustix::fs::{Advice, fadvise, major, minor, syncfs};
 
-/// Declare it after the lab: a daemon that waits for its disk can't be killed.
+/// Limits a process until it is dropped. Declare it after the lab, so that it is dropped first: a daemon that waits for
+/// its disk cannot be killed.
 pub(crate) struct Limited {
     process: ProcessId,
     group: PathBuf,
-    /// Where the process was before.
+    /// The cgroup that the process was in before.
     home: PathBuf,
     limit: Limit,
 }
 
-/// One file of a cgroup.
+/// A control file of a cgroup, with the values that set the limit (`held`) and remove it (`lifted`).
 struct Limit {
     controller: &'static str,
     file: &'static str,
@@ -25,7 +26,7 @@ struct Limit {
 }
 
 impl Limited {
-    /// It reads a byte a second of what lies on the disk that is mounted there and isn't in memory.
+    /// Limits the process to reading one byte per second from the disk mounted at `point`. Cached data is not affected.
     pub(crate) fn reads(process: ProcessId, point: &Path) -> Self {
         let device = fs::metadata(point).unwrap().dev();
         let device = format!("{}:{}", major(device), minor(device));
@@ -44,7 +45,8 @@ impl Limited {
         Self::by(process, "reads", old, new)
     }
 
-    /// It gets so much more memory than it has; the kernel kills it if it needs more. What it has cached of files counts, and is given back.
+    /// Allows the process `mib` MiB in addition to the memory that it already has. The kernel kills it if it needs
+    /// more. Its page cache counts towards the limit, but the kernel can reclaim that.
     pub(crate) fn memory(process: ProcessId, mib: u64) -> Self {
         let held = (mib << 20).to_string();
         let old = Limit {
@@ -101,7 +103,7 @@ impl Drop for Limited {
     }
 }
 
-/// What was read or written below this folder comes from the disk the next time.
+/// Evicts all files below `folder` from the page cache, so that the next read goes to the disk.
 pub(crate) fn forget(folder: &Path) {
     syncfs(fs::File::open(folder).unwrap()).unwrap();
     for entry in fs::read_dir(folder).unwrap().flatten() {

@@ -1,5 +1,8 @@
-//! What the cluster tests share. Every access to a mount that may hang is made on a thread of its own and awaited with
-//! a limit; a thread that does hang is freed when the lab is taken down.
+//! Helpers for the cluster tests. Each test runs in a lab: a cluster of three nodes in network namespaces on this
+//! machine.
+//!
+//! Every access to a mount that may hang runs on its own thread and is awaited with a timeout. A thread that does hang
+//! is released when the lab is taken down.
 #![allow(dead_code, reason = "each test file uses its own part of this")]
 
 use std::fs::{self, File, OpenOptions};
@@ -31,7 +34,7 @@ pub(crate) mod skip;
 pub(crate) mod watch;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
-/// What a machine that is busy with other things may add to any time.
+/// The extra time that timing assertions allow for a busy test machine.
 pub(crate) const SLACK: Duration = Duration::from_secs(3);
 
 pub(crate) fn seconds(count: u64) -> Duration {
@@ -48,14 +51,15 @@ pub(crate) fn lab(options: LabOptions) -> Lab {
     lab_for(options, watch::TEST_LIMIT)
 }
 
-/// For a test that takes longer than others.
+/// Starts a lab with its own time limit, for a test that takes longer than the others.
 pub(crate) fn lab_for(options: LabOptions, limit: Duration) -> Lab {
     let lab = Lab::up(options).unwrap_or_else(|error| panic!("the lab comes up: {error:#}"));
     watch::watch(&lab, limit);
     lab
 }
 
-/// A PBX of one process, which this line of shell becomes; its number stands in the node's folder.
+/// Returns the configuration of a PBX unit that runs the shell command `line`. The unit writes its pid to `pbx.pid` in
+/// the node's directory.
 pub(crate) fn pbx(line: &str) -> String {
     let pid = "{dir}/pbx.pid";
     format!(
@@ -69,7 +73,7 @@ status = ["/bin/sh", "-c", "kill -0 $(cat {pid})"]
     )
 }
 
-/// The active node, able to write, with both others up to date.
+/// Waits until the active node is writable and both standbys are up to date. Returns the active node.
 pub(crate) fn ready(lab: &Lab) -> Node {
     let active = lab.wait_ready(PATIENCE).unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
@@ -82,7 +86,7 @@ pub(crate) fn wait_other(lab: &Lab, former: &Node) -> Node {
     lab.node(&next).clone()
 }
 
-/// Starts what doesn't run and asserts that the three replicas are the same.
+/// Starts any daemons that are not running, and asserts that the three replicas are identical.
 pub(crate) fn assert_same(lab: &Lab) {
     for node in lab.nodes() {
         node.start().unwrap();
@@ -92,7 +96,7 @@ pub(crate) fn assert_same(lab: &Lab) {
     assert_eq!(outcome.verdict, CheckVerdict::Same, "{}", outcome.said);
 }
 
-/// No daemon has ended: what was refused was refused, and nobody stopped by it.
+/// Asserts that the daemon still runs on every node. A refused request must not stop any of them.
 pub(crate) fn assert_all_run(lab: &Lab) {
     for node in lab.nodes() {
         let runs = node.daemon("holdfast").is_some();
@@ -100,11 +104,11 @@ pub(crate) fn assert_all_run(lab: &Lab) {
     }
 }
 
-/// Something that goes on elsewhere.
+/// The result of work that runs on another thread.
 pub(crate) struct Pending<T>(Receiver<T>);
 
 impl<T> Pending<T> {
-    /// None: not done by then.
+    /// Waits for the result. Returns `None` if it does not arrive within `limit`.
     pub(crate) fn within(&self, limit: Duration) -> Option<T> {
         self.0.recv_timeout(limit).ok()
     }
@@ -112,18 +116,18 @@ impl<T> Pending<T> {
 
 pub(crate) fn start<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Pending<T> {
     let (done, pending) = channel();
-    // Nobody listens any more after the limit.
+    // The receiver may be gone if the caller has timed out.
     thread::spawn(move || drop(done.send(work())));
     Pending(pending)
 }
 
-/// A plain write() into a new file.
+/// Writes a new file on another thread, without an fsync.
 pub(crate) fn write(path: PathBuf, content: impl Into<Vec<u8>>) -> Pending<io::Result<()>> {
     let content = content.into();
     apart(move || fs::write(path, content))
 }
 
-/// A write() and an fsync of a new file.
+/// Writes and fsyncs a new file on another thread.
 pub(crate) fn write_synced(path: PathBuf, content: impl Into<Vec<u8>>) -> Pending<io::Result<()>> {
     let content = content.into();
     apart(move || {
@@ -137,7 +141,7 @@ pub(crate) fn read(path: PathBuf) -> Pending<io::Result<Vec<u8>>> {
     apart(move || fs::read(path))
 }
 
-/// What `read` gives, or a panic that names the file: for a mount that ought to answer.
+/// Reads a file from a mount that is expected to respond. Panics with the file's name if the read fails or hangs.
 pub(crate) fn content(path: &Path) -> Vec<u8> {
     read(path.to_owned())
         .within(PATIENCE)
@@ -147,7 +151,7 @@ pub(crate) fn content(path: &Path) -> Vec<u8> {
 
 pub(crate) const RECORD: usize = 512;
 
-/// The bytes of a numbered record: every one depends on the number.
+/// Returns the content of a numbered record. Every byte depends on the number.
 pub(crate) fn record(number: u64) -> [u8; RECORD] {
     let mut bytes = [0; RECORD];
     blake3::Hasher::new()
@@ -157,7 +161,7 @@ pub(crate) fn record(number: u64) -> [u8; RECORD] {
     bytes
 }
 
-/// Appends numbered records, one after the other, until an error; knows how many were acknowledged.
+/// A thread that appends numbered records to a file until it is stopped or fails, and counts the acknowledged ones.
 pub(crate) struct Appender {
     acknowledged: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
@@ -165,7 +169,7 @@ pub(crate) struct Appender {
 }
 
 impl Appender {
-    /// With `sync`, each record is fsync'd before it counts.
+    /// Starts appending. With `sync`, a record counts as acknowledged only after it has been synced.
     pub(crate) fn start(path: PathBuf, sync: bool) -> Self {
         let (acknowledged, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (count, until) = (Arc::clone(&acknowledged), Arc::clone(&stop));
@@ -188,7 +192,7 @@ impl Appender {
         reached.unwrap_or_else(|error| panic!("{error:#}, there are {}", self.acknowledged()));
     }
 
-    /// The number of acknowledged records at the end, and the error that ended it, if one did.
+    /// Stops appending. Returns the number of acknowledged records, and the error if one ended the thread.
     pub(crate) fn finish(self) -> (u64, Option<io::Error>) {
         self.stop.store(true, Ordering::SeqCst);
         let error = self.ended.within(PATIENCE).expect("a write ends by its deadline");
@@ -212,7 +216,7 @@ fn append(path: &Path, sync: bool, count: &AtomicU64, until: &AtomicBool) -> io:
     Ok(())
 }
 
-/// All acknowledged records are there, and nothing but records follows.
+/// Asserts that the file has at least `acknowledged` records, and that all its bytes are correct.
 pub(crate) fn assert_records(path: &Path, acknowledged: u64) {
     let bytes = content(path);
     let name = path.display();
@@ -229,7 +233,7 @@ pub(crate) fn assert_records(path: &Path, acknowledged: u64) {
     }
 }
 
-/// Reads a file again and again, opening it anew each time; for what a mount answers that shouldn't.
+/// A thread that repeatedly opens and reads a file. Tests use it to detect a mount that answers when it should not.
 pub(crate) struct Reader {
     answers: Arc<Mutex<Vec<Answer>>>,
     stop: Arc<AtomicBool>,
@@ -263,14 +267,14 @@ impl Reader {
         Self { answers, stop }
     }
 
-    /// What was read successfully. Doesn't wait for a read that hangs.
+    /// Stops reading and returns the successful reads. Does not wait for a read that hangs.
     pub(crate) fn finish(self) -> Vec<Answer> {
         self.stop.store(true, Ordering::SeqCst);
         self.answers.lock().unwrap().clone()
     }
 }
 
-/// A file that is open, and whose closing may hang: closed on a thread of its own.
+/// An open file whose `close` may hang. Dropping it closes the file on a separate thread.
 pub(crate) struct Held(Option<File>);
 
 impl Held {
@@ -304,13 +308,13 @@ impl Drop for Held {
     }
 }
 
-/// What `holdfast status` says there, with each wrapped entry and its advice joined into one line.
+/// Returns the output of `holdfast status` on this node, with each wrapped entry and its advice joined into one line.
 pub(crate) fn status(node: &Node) -> String {
     let output = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();
     String::from_utf8_lossy(&output.stdout).replace("\n    ", " ")
 }
 
-/// Waits until that has all these words in one line.
+/// Waits until one line of `holdfast status` contains all these words.
 pub(crate) fn wait_status(node: &Node, words: &[&str]) {
     let has_all = |line: &str| words.iter().all(|word| line.contains(word));
     let shown = wait_for("a line of status", PATIENCE, || {
@@ -319,18 +323,20 @@ pub(crate) fn wait_status(node: &Node, words: &[&str]) {
     shown.unwrap_or_else(|error| panic!("{error:#} with {words:?}:\n{}", status(node)));
 }
 
-/// Waits until status has the problem `id`, with these details in its line. The detail "!" asks for an alarm.
+/// Waits until status has the problem `id`, with these details in its line. The detail "!" matches the mark with which
+/// status shows an alarm.
 pub(crate) fn wait_problem(node: &Node, id: &str, details: &[&str]) {
     wait_status(node, &[&[format!("[{id}]").as_str()], details].concat());
 }
 
-/// The text of a daemon's log.
+/// Returns the text of a daemon's log file.
 pub(crate) fn log(node: &Node, daemon: &str) -> String {
     let text = fs::read(node.files().log(daemon)).unwrap_or_default();
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// For whoever waits for a line that an earlier life of the daemon has written, too. The node must be dead.
+/// Deletes a daemon's log file, so that `wait_logged` does not match a line from an earlier run of the daemon. The node
+/// must not be running.
 pub(crate) fn forget_log(node: &Node, daemon: &str) {
     fs::remove_file(node.files().log(daemon)).unwrap();
 }
@@ -353,7 +359,7 @@ pub(crate) fn wait_logged(node: &Node, daemon: &str, words: &[&str]) {
     }
 }
 
-/// Ends the node's daemon in order.
+/// Stops the node's daemon gracefully and waits until it has exited.
 pub(crate) fn stop(node: &Node) {
     node.signal_daemon("holdfast", Signal::TERM).unwrap();
     let ended = wait_for("the end of the daemon", PATIENCE, || {
@@ -362,7 +368,7 @@ pub(crate) fn stop(node: &Node) {
     ended.unwrap();
 }
 
-/// Whether the node's interface holds the address.
+/// Returns whether one of the node's interfaces has the VIP.
 pub(crate) fn holds_vip(lab: &Lab, node: &str) -> bool {
     let output = lab.exec(node, &["ip", "-o", "-4", "addr", "show"]).unwrap();
     String::from_utf8_lossy(&output.stdout).contains(&format!(" {}/", lab.vip()))

@@ -1,4 +1,4 @@
-//! The idiom by which programs replace a file: write another one, rename it over the first.
+//! The usual way in which programs replace a file: they write a new file and rename it over the old one.
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,7 +21,8 @@ pub(crate) fn version(number: u64) -> Vec<u8> {
     bytes
 }
 
-/// Replaces a file by rename, without any fsync, until that fails; the last version that was there on return. Returns after the first time.
+/// Starts a thread that keeps replacing a file by rename, without any fsync, until an error occurs. Returns after the
+/// first replacement. The thread's result is the last version whose rename succeeded.
 pub(crate) fn replace(dir: PathBuf) -> Pending<u64> {
     let (replaced, first) = channel();
     let pending = apart(move || {
@@ -31,9 +32,10 @@ pub(crate) fn replace(dir: PathBuf) -> Pending<u64> {
             if done.is_err() {
                 return number - 1;
             }
-            // Nobody listens after the first.
+            // The receiver is gone after the first message.
             let _ = replaced.send(());
-            // Not more than the shortest log holds between the copies of two disks.
+            // The power cut test copies the nodes' disks one after the other. This pause keeps the data that is written
+            // between two such copies below the smallest log size.
             pause(Duration::from_millis(20));
         }
         0
@@ -42,7 +44,7 @@ pub(crate) fn replace(dir: PathBuf) -> Pending<u64> {
     pending
 }
 
-/// Which version these bytes are, whole and nothing else.
+/// Returns the version number if `bytes` are exactly one complete version.
 pub(crate) fn version_in(bytes: &[u8]) -> Option<u64> {
     let number = u64::from_le_bytes(bytes.get(..8)?.try_into().ok()?);
     (bytes == version(number)).then_some(number)

@@ -1,5 +1,5 @@
-//! The demo's sampler as a process of its own: it looks at all nodes every 10 ms, and decides at the end whether two
-//! ever held the address, or took writes, at the same time.
+//! Runs the demo's sampler as a separate process. The sampler probes all nodes every 10 ms, and reports at the end
+//! whether two nodes ever held the VIP or accepted writes at the same time.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -23,7 +23,7 @@ impl Sampler {
         Self(command.spawn().unwrap())
     }
 
-    /// Ends the sampling; panics if a promise was seen broken.
+    /// Ends the sampling. Panics if the sampler saw a violation, or if one kind of its probes never found anything.
     pub(crate) fn finish(mut self) {
         drop(self.0.stdin.take());
         let output = self.0.stdout.take().expect("a pipe");
@@ -46,7 +46,7 @@ impl Sampler {
 
 impl Drop for Sampler {
     fn drop(&mut self) {
-        // Not waited for: one of its writes may hang until the mounts are gone.
+        // Do not wait for the process, because one of its writes may hang until the mounts are gone.
         drop(self.0.kill());
     }
 }

@@ -1,5 +1,5 @@
-//! Ends a test program that hangs: with what its labs' logs say, and with its mounts let go, so that what waits for
-//! them can end too. Without it a thread in an uninterruptible wait keeps the whole run.
+//! A watchdog that ends the test program when a test hangs. It prints the logs of all labs and removes their mounts, so
+//! that blocked threads can exit. Otherwise one thread in uninterruptible sleep would block the whole test run.
 
 use std::io::{Write, stderr};
 use std::path::PathBuf;
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use holdfast_tests::clock::{now, pause};
 use holdfast_tests::lab::{Lab, take_down::take_down};
 
-/// Several times what the longest test takes on a busy machine.
+/// The default time limit of a lab. It is several times the duration of the longest test on a busy machine.
 pub(crate) const TEST_LIMIT: Duration = Duration::from_secs(600);
 
 static LABS: Mutex<Vec<(PathBuf, Instant)>> = Mutex::new(Vec::new());
 
-/// From now on the lab may be up for `limit`.
+/// Ends the test program if the lab is still up after `limit`.
 pub(crate) fn watch(lab: &Lab, limit: Duration) {
     static WATCHER: Once = Once::new();
     WATCHER.call_once(|| drop(thread::spawn(watch_labs)));
@@ -36,7 +36,7 @@ fn watch_labs() {
 fn give_up(labs: &[(PathBuf, Instant)]) -> ! {
     for lab in labs.iter().filter_map(|(dir, _)| Lab::open(dir).ok()) {
         let (dir, tails) = (lab.dir().display(), lab.log_tails(40));
-        // Not eprintln: what a test prints is shown when the test ends.
+        // `eprintln!` would not work here: the test harness captures its output and shows it only when the test ends.
         drop(writeln!(
             stderr(),
             "a test hangs; the logs of its lab at {dir}:\n{tails}"
