@@ -70,7 +70,7 @@ fn a_healthy_node_passes_and_each_network_fault_is_named() {
     );
     ip(&peer, "link set eth0 mtu 1500");
 
-    // With its daemon stopped, doctor listens in its place.
+    // When the node's daemon is not running, doctor listens on the daemon's ports itself.
     here.kill().unwrap();
     let config = here.files().config();
     let (_, findings) = doctor(&here, &["--config", config.to_str().unwrap()]);

@@ -1,4 +1,5 @@
-//! Acknowledged data is never overwritten, and one side goes on when two have served.
+//! Restored backups and forced recoveries never overwrite acknowledged data. If two sides of a cluster have both
+//! served, only one of them continues.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! `holdfast import`: a tree with everything that a file system can hold comes in as it is, through changes,
-//! interruptions and a failover; and what can't be done is said before anything is.
+//! Tests `holdfast import`. A tree with every kind of file and attribute is copied exactly, despite concurrent changes,
+//! interruptions and a failover. An import that cannot work is refused before it changes anything.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -22,7 +22,7 @@ use rustix::fs::{SeekFrom, XattrFlags, lgetxattr, lsetxattr, seek};
 use tempfile::TempDir;
 
 fn folder() -> TempDir {
-    // Where extended attributes, ACLs and holes are: /tmp may have none of them.
+    // The tests need extended attributes, ACLs and holes, which /tmp may not support.
     tempfile::Builder::new()
         .prefix("holdfast-import-")
         .tempdir_in("/var/tmp")
@@ -42,7 +42,7 @@ fn bytes(len: usize, seed: u64) -> Vec<u8> {
     bytes
 }
 
-/// Everything that can be in a tree.
+/// Fills `source` with every kind of file and attribute that a tree can contain.
 fn tree(source: &Path) {
     let at = |name: &str| source.join(name);
     for directory in ["postgresql/base/1", "pbx/recordings/2026", "pbx/log", "empty", "odd"] {
@@ -95,7 +95,7 @@ fn tree(source: &Path) {
         command(&["touch", "-h", "-d", time, text(&at(path))]);
     }
     command(&["chmod", "750", text(source)]);
-    // A file that was written just now could be written again without its time showing it.
+    // Backdate the new files. Import does not trust a recent mtime, because another write might not change it.
     command(&[
         "find",
         text(source),
@@ -111,14 +111,14 @@ fn tree(source: &Path) {
     ]);
 }
 
-/// What rsync would still change: nothing.
+/// Asserts that `mount` is an exact copy of `source`, so that rsync would change nothing.
 fn assert_as_in(source: &Path, mount: &Path) {
     let said = command(&[
         "rsync",
         "-aHAXn",
         "--checksum",
         "--delete",
-        // To the nanosecond.
+        // Compare times to the nanosecond.
         "--modify-window=-1",
         "--exclude=/lost+found",
         "--itemize-changes",
@@ -126,7 +126,7 @@ fn assert_as_in(source: &Path, mount: &Path) {
         &format!("{}/", text(mount)),
     ]);
     assert_eq!(said, "", "rsync would change the copy of {}", source.display());
-    // Names that are one file in the copy and not in the source, it doesn't see.
+    // rsync does not notice names that are hard links in the copy but separate files in the source.
     let groups = |top: &Path| {
         let said = command(&["find", text(top), "-type", "f", "-printf", "%P:%n\\n"]);
         let mut lines: Vec<_> = said.lines().map(str::to_owned).collect();
@@ -150,7 +150,7 @@ fn imported(lab: &Lab, node: &Node, words: &[&str]) -> String {
     said
 }
 
-/// Writes on and on to a file, as a PBX does.
+/// A thread that keeps appending to a file, as a PBX does.
 struct Writer {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -183,7 +183,7 @@ impl Drop for Writer {
 
 #[test]
 fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
-    // As the volume of a PBX that has one is: a file system of its own.
+    // The source is a separate file system, like the data volume of a PBX.
     let aside = folder();
     let (image, point) = (aside.path().join("image"), aside.path().join("volume"));
     let volume = Disk::make(image, point, 200, &["mkfs.ext4", "-q", "-F", "-b", "4096", "-I", "256"]);
@@ -196,16 +196,18 @@ fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
     let writer = Writer::start(source.join("pbx/log/live"));
     let said = imported_or_changing(&lab, &active, text(source));
     assert!(said.contains("pbx/log/live") && said.contains("--final"), "{said}");
-    // With somebody writing it can't be final.
+    // A final pass is refused while a process writes to the source.
     fs::write(source.join("pbx/log/new"), "a line\n").unwrap();
     let (code, said) = import(&lab, &active, &[text(source), "--final"]);
     assert!(code == Some(1) && said.contains("Stop the PBX"), "{code:?} {said}");
     drop(writer);
-    // What was written just now may be written again without its time showing it: the next pass mustn't take it for brought in.
+    // A file that was just written could change again without a new mtime. Its copy therefore gets a different mtime,
+    // so that the next pass does not skip it.
     let modified = |root: &Path| fs::metadata(root.join("pbx/log/new")).unwrap().modified().unwrap();
     assert_ne!(modified(source), modified(&mount));
 
-    // Between the passes: grown, shrunk, changed in the middle, punched, renamed, removed, become something else.
+    // Change the source between the passes: overwrite, punch a hole, shrink, rename, remove, and change file types and
+    // attributes.
     let at = |name: &str| source.join(name);
     let call = OpenOptions::new()
         .write(true)
@@ -236,7 +238,7 @@ fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
     command(&["setfacl", "-b", text(&at("pbx/log/day"))]);
     lsetxattr(at("pbx/log/day"), "user.note", b"changed", XattrFlags::empty()).unwrap();
     command(&["chown", "5:6", text(&at("postgresql/base/1/20"))]);
-    // A change of content that neither size nor time show: found by --thorough alone.
+    // Change a file's content but not its size or mtime. Only `--thorough` finds this.
     let time = fs::metadata(at("postgresql/base/1/200")).unwrap().modified().unwrap();
     let hidden = OpenOptions::new()
         .write(true)
@@ -245,7 +247,7 @@ fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
     hidden.write_all_at(b"hidden", 100).unwrap();
     hidden.set_modified(time).unwrap();
     drop(hidden);
-    // What changes as the pass begins counts as changed beside it.
+    // Without this pause, the changes above could count as made during the pass.
     pause(std::time::Duration::from_millis(50));
 
     let report = aside.path().join("report");
@@ -272,7 +274,7 @@ fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
         "it is the PBX's now: {said}"
     );
 
-    // And the way back, from any node's store.
+    // `holdfast export` copies the tree back out, from the store of any node.
     let standby = lab.others(active.name())[0].clone();
     standby.kill().unwrap();
     let (config, back) = (standby.files().config(), folder());
@@ -287,7 +289,7 @@ fn a_tree_comes_in_as_it_is_while_it_is_in_use_and_at_its_end() {
     assert_as_in(source, &out);
 }
 
-/// A pass beside a writer: one file or another is changing.
+/// Runs an import pass while a writer is active, and asserts that the pass reports changed files.
 fn imported_or_changing(lab: &Lab, node: &Node, source: &str) -> String {
     let (code, said) = import(lab, node, &[source]);
     assert_eq!(code, Some(1), "{said}");
@@ -301,7 +303,7 @@ fn awkward_names_are_escaped_reversibly_and_never_split_a_line() {
     let name = OsStr::from_bytes(b"a\nproblem\tb\x1b[31m\\n\xe9\xe2\x80\xae");
     let shown = r"a\nproblem\tb\x1b[31m\\n\xe9\xe2\x80\xae";
     fs::create_dir(source.path().join(name)).unwrap();
-    // A link that leaves the source gets a note, with both its name and its target.
+    // Import prints a note for a symbolic link that points outside the source. The note has its name and its target.
     let link = source.path().join(name).join("link");
     fs::write(elsewhere.path().join(name), "").unwrap();
     symlink(elsewhere.path().join(name), &link).unwrap();
@@ -344,7 +346,7 @@ fn an_import_goes_on_where_it_was_killed_and_on_another_node() {
     command(&["find", text(source), "-exec", "touch", "-d", "-1 day", "{}", "+"]);
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
-    // Outside of the node, whose death it is to outlive.
+    // The command runs outside the node's namespace, so that it survives when the node is killed.
     let begin = |node: &Node| {
         let mut command = Command::new(find_binaries(None).unwrap().join("holdfast"));
         command.args(["import", text(source), "--socket", text(&node.files().socket())]);
@@ -395,13 +397,14 @@ fn what_there_is_no_room_for_is_not_begun() {
     let (code, said) = import(&lab, &active, &[text(source.path())]);
     assert!(code == Some(1) && said.contains("nothing was imported"), "{said}");
     assert_eq!(fs::read_dir(active.mnt()).unwrap().count(), 0);
-    // Holes need no room.
+    // Holes need no disk space.
     command(&["fallocate", "--punch-hole", "-o", "0", "-l", "600M", text(&huge)]);
     imported(&lab, &active, &[text(source.path()), "--final"]);
     assert_as_in(source.path(), &active.mnt());
 }
 
-/// On a file system that holds larger files than this one does.
+/// `--accept` completes an import without the files that cannot be imported. The source is on tmpfs, which allows
+/// larger files than Holdfast does.
 #[test]
 fn what_cannot_be_brought_in_can_be_done_without() {
     let lab = lab(LabOptions::default());
@@ -419,9 +422,9 @@ fn what_cannot_be_brought_in_can_be_done_without() {
     );
     assert!(said.contains("points to /usr"), "{said}");
     assert!(said.contains("points to ../../../etc/passwd"), "{said}");
-    // An earlier pass brought in what can't be read any more.
+    // Pretend that an earlier pass has copied this file, which now cannot be imported.
     fs::write(active.mnt().join("huge"), "earlier").unwrap();
-    // Of this one an earlier pass had set aside what there was.
+    // For this second file, pretend that an earlier pass has already set a partial copy aside.
     File::create(source.path().join("larger"))
         .unwrap()
         .set_len(18 << 40)
@@ -482,7 +485,8 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
     assert!(second.contains("; 0 B written"), "{second}");
     assert_as_in(source.path(), &mount.join("part"));
 
-    // A volume that isn't mounted, on the same path; one that is gone from inside; a part while the whole is under way.
+    // Import refuses to continue if a volume inside the source is no longer mounted, if its mount point is gone, or if
+    // the source itself was replaced. It also refuses to import into a subdirectory of an unfinished import.
     let volume = source.path().join("volume");
     fs::create_dir(&volume).unwrap();
     command(&["mount", "-t", "tmpfs", "none", text(&volume)]);
@@ -525,7 +529,8 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
         &[text(source.path()), "--into", "whole", "--final"],
         "check that its volume is mounted",
     );
-    // Nor with what `mkfs` makes; and what is mounted inside the copy isn't the copy's, however deep.
+    // A source that contains only the `lost+found` of `mkfs` is refused too. Then check that import deletes nothing
+    // from a file system that is mounted deep inside the copy.
     fs::create_dir(source.path().join("lost+found")).unwrap();
     refused(
         &active,
@@ -540,10 +545,10 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
     let (code, said) = import(&lab, &active, &[text(source.path()), "--into", "whole"]);
     let kept = fs::read(deep.join("archive"));
     command(&["umount", text(&deep)]);
-    // The earlier volume's mark may be met first: either way nothing of it goes.
+    // Import may first fail on the volume that was unmounted above. In both cases it must delete nothing.
     assert!(code == Some(1) && said.contains("mounted"), "{said}");
     assert_eq!(kept.unwrap(), b"kept");
-    // The mount by another name.
+    // The source contains a bind mount of the Holdfast mount itself.
     let again = other.path().join("again");
     fs::create_dir(&again).unwrap();
     command(&["mount", "--bind", text(&mount), text(&again)]);
@@ -556,7 +561,8 @@ fn what_cannot_be_imported_is_said_before_anything_is_done() {
     assert_same(&lab);
 }
 
-/// As one who moves in with a PBX does: its database is copied while it runs, stopped, copied once more, and goes on from the mount.
+/// Follows a real migration: the database is imported while it runs, then stopped, imported again and started from the
+/// mount.
 #[test]
 fn a_database_goes_on_from_where_it_was_imported() {
     const SERVER: &str = r#"
@@ -594,7 +600,7 @@ fn a_database_goes_on_from_where_it_was_imported() {
         "initdb -k -A trust $data >/dev/null; run start; pgbench -i -s 2 -q -h $sockets -p 5499 postgres 2>/dev/null
         pgbench -T 600 -c 4 -h $sockets -p 5499 postgres >/dev/null 2>&1 & echo $! >$sockets/pgbench";
     server(&database, begin);
-    // Whatever it finds changing: the last pass is the one that counts.
+    // This pass may report changed files. Only the final pass must succeed.
     let (code, said) = import(&lab, &active, &[text(source.path())]);
     assert!(matches!(code, Some(0 | 1)), "{said}");
     let before = server(

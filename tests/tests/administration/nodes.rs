@@ -1,4 +1,4 @@
-//! Nodes are replaced, moved, taken out, and given other certificates, while the cluster is in use.
+//! Replaces, readdresses and removes nodes, and renews their certificates, while the cluster is in use.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use crate::common::{
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 
-/// Whether it succeeded, and all that it said.
+/// Runs `holdfast node` with these arguments. Returns whether it succeeded, and all its output.
 fn call(node: &Node, words: &[&str]) -> (bool, String) {
     let config = node.files().config();
     let config = ["--config", config.to_str().expect("UTF-8")];
@@ -66,7 +66,7 @@ fn wait_status(node: &Node, words: &str) {
     seen.unwrap_or_else(|error| panic!("{error:#}: {words:?} isn't in:\n{}", status(node)));
 }
 
-/// A node that was just started isn't fit yet.
+/// Switches over, with retries: a node that has just started is not yet ready to take over.
 fn switch(from: &Node, to: &Node) {
     let switched = wait_for("the switch", PATIENCE, || {
         Ok(called(from, &["holdfast", "switchover", "--to", to.name()])
@@ -81,7 +81,7 @@ fn token_of(said: &str) -> String {
     line.unwrap_or_else(|| panic!("no token in: {said}")).to_owned()
 }
 
-/// On the new machine: the paths of the lab's nodes differ.
+/// Runs `holdfast join` on the new machine. The paths are explicit, because each node of a lab has its own.
 fn join(node: &Node, token: &str) -> (bool, String) {
     let path = |name: &str| node.dir().join(name).display().to_string();
     let words = [
@@ -97,10 +97,10 @@ fn join(node: &Node, token: &str) -> (bool, String) {
     called(node, &[words.as_slice(), &more].concat())
 }
 
-/// What the machine that died would be if somebody repaired it: its store and its configuration, elsewhere in the lab.
+/// A dead machine that could be repaired and started again: its store and configuration, kept in another directory.
 struct Old {
     folder: PathBuf,
-    /// As it was when the machine died.
+    /// The configuration from the time when the machine died, with its paths changed to `folder`.
     configuration: String,
 }
 
@@ -117,7 +117,7 @@ impl Old {
         Self { folder, configuration }
     }
 
-    /// Until some seconds after it was refused; what it logged.
+    /// Runs the old machine's daemon until a few seconds after its peers have refused it. Returns its log output.
     fn run(&self, node: &Node) -> String {
         let log = self.folder.join("log");
         fs::write(self.folder.join("holdfast.toml"), &self.configuration).unwrap();
@@ -128,7 +128,8 @@ impl Old {
             .arg(self.folder.join("holdfast.toml"));
         command.stdout(Stdio::null()).stderr(File::create(&log).unwrap());
         let mut daemon = command.spawn().unwrap();
-        // Its start waits for the disk that all nodes share. Whoever reads the log says what is missing there.
+        // The start may be slow, because all nodes share one disk. A timeout is ignored here, because the caller checks
+        // the log and reports what is missing.
         let _ = wait_for("its peers to refuse it", PATIENCE, || {
             Ok(fs::read_to_string(&log)?.contains(NOT_HEARD).then_some(()))
         });
@@ -165,7 +166,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     dead.kill().unwrap();
     wait_problem(&active, "node-unreachable", &[&name]);
 
-    // Another cluster's CA, before anything was changed.
+    // The CA of another cluster is refused before anything is changed.
     let other = active.dir().join("other");
     let other_out = other.display().to_string();
     let nodes = [
@@ -192,7 +193,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     );
 
     let old = Old::keep(&dead);
-    // On any node, not on the active one alone.
+    // The command works on any node, not only on the active one.
     let third = lab.others(active.name())[1].clone();
     let said = done(call(&third, &replace));
     assert!(
@@ -200,7 +201,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
         "{said}"
     );
     let token = token_of(&said);
-    // It comes back before the new one is there: it is told nothing but that, and gets no copy in the other's place.
+    // The old machine returns before the new one has joined. Its peers refuse it, and it gets no resync.
     not_heard(&old.run(&dead));
     refused(join(&dead, &token[..token.len() - 4]), "Copy the whole token");
     refused(join(&dead, &token), &format!("does not have the address {address}"));
@@ -219,7 +220,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     dead.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
 
-    // The machine that was given up comes back: it is heard nowhere, and the new one isn't disturbed.
+    // The old machine returns again. Its peers refuse it, and the new machine is not disturbed.
     not_heard(&old.run(&dead));
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let (written, error) = load.finish();
@@ -229,7 +230,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     assert_same(&lab);
 }
 
-/// A file that not even root changes, for as long as this lives.
+/// Makes a file immutable, even for root, until this value is dropped.
 struct Fixed(PathBuf);
 
 impl Fixed {
@@ -250,7 +251,8 @@ impl Drop for Fixed {
     }
 }
 
-/// Or each of the two that go on would count another machine of that name.
+/// A new machine counts only after both remaining nodes have adopted its address. Otherwise each of them could count a
+/// different machine under the same name.
 #[test]
 fn a_new_machine_counts_only_when_all_go_by_its_place() {
     let lab = lab(LabOptions {
@@ -265,7 +267,7 @@ fn a_new_machine_counts_only_when_all_go_by_its_place() {
     wait_problem(&active, "node-unreachable", &[&name]);
     let old = Old::keep(&dead);
     let fixed = Fixed::new(third.files().config());
-    // Its connections end a moment later.
+    // Retry, because the dead node's connections end a moment after the kill.
     let said = wait_for("the replacement", PATIENCE, || {
         Ok(Some(call(&active, &replace)).filter(|(done, _)| *done))
     });
@@ -286,14 +288,15 @@ fn a_new_machine_counts_only_when_all_go_by_its_place() {
         ),
     );
     refused(call(&third, &["remove", &name]), "has not adopted the newest addresses");
-    // The old one can come to nothing either: it isn't heard where the new place is known.
+    // The old machine cannot take part either, because the node that knows the new address refuses it.
     not_heard(&old.run(&dead));
     drop(fixed);
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     assert_same(&lab);
 }
 
-/// Two machines are gone for good, as the manual describes: the last one's history goes on, and new machines take their places.
+/// Follows the manual for two permanently lost machines: the last node is recovered, and new machines replace the
+/// others.
 #[test]
 fn new_machines_take_the_places_of_all_but_the_last() {
     let lab = lab(LabOptions {
@@ -330,7 +333,7 @@ fn new_machines_take_the_places_of_all_but_the_last() {
         give_address(node, &address);
         done(join(node, &token_of(&said)));
         node.start().unwrap();
-        // Nothing is served before the first of them has a whole copy.
+        // The cluster serves only after the first new machine has completed its resync.
         let serving = lab.node(&lab.wait_ready(PATIENCE).unwrap()).clone();
         let content = crate::common::content(&serving.mnt().join("call.wav"));
         assert_eq!(content, b"what was there");
@@ -372,7 +375,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
     second.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     relocate(&lab, &first, &active);
-    // One that was away meanwhile hears of it from the others.
+    // A node that has missed the change learns the new address from its peers.
     stop(&second);
     fs::write(second.files().config(), before).unwrap();
     second.start().unwrap();
@@ -387,7 +390,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
     relocate(&lab, &active, &first);
     assert_same(&lab);
     switch(&first, &active);
-    // The former active node has just given its role away.
+    // Status may still report problems, because a switchover has only just happened.
     let all_is_well = wait_for("a status without a complaint", PATIENCE, || {
         let shown = status(&second);
         let all = lab.nodes().iter().all(|node| shown.contains(&spare(&lab, node)));
@@ -395,7 +398,7 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
     });
     all_is_well.unwrap_or_else(|error| panic!("{error:#}\n{}", status(&second)));
     assert_records(&records, written);
-    // A template from before all that is rolled out to all three at once.
+    // Roll out an outdated configuration to all three nodes at once. The daemons must restore the current addresses.
     let (moved, before) = (spare(&lab, &first), lab.id().address(first.name()).to_string());
     for node in lab.nodes() {
         let file = node.files().config();
@@ -414,12 +417,12 @@ fn all_nodes_move_to_other_addresses_one_after_the_other() {
     back.unwrap();
 }
 
-/// This follows the manual.
+/// Moves `node` to its spare address as the manual describes. The command runs on `asked`.
 fn relocate(lab: &Lab, node: &Node, asked: &Node) {
     let (to, from) = (spare(lab, node), lab.id().address(node.name()).to_string());
     let said = done(call(asked, &["move", node.name(), "--addr", &to]));
     assert!(said.contains("The change is in effect on"), "{said}");
-    // It isn't there yet.
+    // The node does not use its new address yet, so a move of another node is refused.
     let third = lab
         .nodes()
         .iter()
@@ -433,7 +436,8 @@ fn relocate(lab: &Lab, node: &Node, asked: &Node) {
     assert!(text.contains(&to), "its own file has it, too: {text}");
     wait_problem(node, "address-change-pending", &[&to.to_string()]);
     stop(node);
-    // In this order: with the first address of a network the kernel takes those away that came after it.
+    // Remove the old address first. When a subnet's primary address is removed, the kernel also removes the addresses
+    // that were added to that subnet later.
     take_address(node, &from);
     give_address(node, &to);
     // The kernel has removed the default route together with the old address.
@@ -480,7 +484,7 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
         call(&asked, &["move", gone.name(), "--addr", "10.0.0.9"]),
         "was removed",
     );
-    // The only other one that is left: without it nobody would serve.
+    // The only remaining peer cannot be moved, because the cluster would have no quorum without it.
     let left = lab
         .nodes()
         .iter()
@@ -492,11 +496,11 @@ fn a_node_that_was_taken_out_is_not_heard_until_it_is_taken_in() {
     done(call(&asked, &["replace", gone.name(), "--ca", &ca(&lab)]));
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     assert_same(&lab);
-    // Not reached from one node alone, it isn't gone.
+    // A node cannot be removed if only one of its peers has lost contact with it.
     lab.cut_between(left.unwrap().name(), gone.name()).unwrap();
     wait_status(left.unwrap(), &format!("cannot connect to {}", gone.name()));
     let reached = format!("{} still reaches it", asked.name());
-    // Its connection ends a moment later.
+    // Retry, because the connection to that node ends a moment after the cut.
     let said = wait_for("the other node's word", PATIENCE, || {
         let (done, said) = call(left.unwrap(), &["remove", gone.name()]);
         assert!(!done, "a node that serves was thrown out: {said}");
@@ -511,7 +515,7 @@ fn certificate(node: &Node) -> Vec<u8> {
     fs::read(conf).unwrap()
 }
 
-/// The CA itself is exchanged: at the end nothing of the old one is accepted, and no daemon was started anew.
+/// Replaces the CA itself. At the end the nodes trust only the new CA, and no daemon has been restarted.
 #[test]
 fn certificates_are_exchanged_without_an_interruption() {
     let lab = lab(LabOptions::default());
@@ -532,7 +536,7 @@ fn certificates_are_exchanged_without_an_interruption() {
     assert_ne!(certificate(&active), had);
     wait_logged(&active, "holdfast", &["reloaded the addresses and certificates"]);
 
-    // In a folder that goes with the lab.
+    // The new CA is in a directory that is removed together with the lab.
     let new = lab.dir().join("conf/new");
     let nodes = [
         "--node",
@@ -565,14 +569,14 @@ fn certificates_are_exchanged_without_an_interruption() {
     }
     pause(seconds(3));
     trust(&new_pem);
-    // Nothing that was agreed before counts any more: each connection is made anew.
+    // Force every connection to be made again, so that none relies on a handshake with the old certificates.
     for node in lab.others(active.name()) {
         lab.cut(node.name()).unwrap();
         pause(seconds(5));
         lab.heal().unwrap();
         lab.wait_all_up_to_date(PATIENCE).unwrap();
     }
-    // A file that can't be used changes nothing, and is said.
+    // An unusable key file is reported and changes nothing.
     let key = lab.dir().join("conf").join(active.name()).join("node.key");
     let had = fs::read_to_string(&key).unwrap();
     put(&key, "no key");
@@ -590,7 +594,7 @@ fn certificates_are_exchanged_without_an_interruption() {
     assert_same(&lab);
 }
 
-/// At once, with the mode that it had.
+/// Replaces a file atomically and keeps its mode.
 fn put(path: &Path, text: &str) {
     let new = path.with_extension("put");
     fs::copy(path, &new).unwrap();

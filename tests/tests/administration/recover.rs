@@ -1,5 +1,5 @@
-//! Two nodes are gone for good. The third goes on by `holdfast recover`, on two disks again before anything is acknowledged,
-//! and the old stores of the lost nodes are refused for ever.
+//! Two nodes are lost permanently, and the third continues after `holdfast recover`. Nothing is acknowledged until the
+//! data is on two disks again. The old stores of the lost nodes are refused from then on.
 
 use std::fs;
 use std::io::Write as _;
@@ -22,7 +22,7 @@ pub(crate) fn recover(node: &Node, words: &[&str], typed: &str) -> (bool, String
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // One that refuses before it asks may have ended.
+    // The write may fail, because the command exits without reading its input if it refuses the recovery.
     drop(child.stdin.take().unwrap().write_all(typed.as_bytes()));
     let output = child.wait_with_output().unwrap();
     let said = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text).into_owned());
@@ -35,7 +35,7 @@ pub(crate) fn confirm_empty(node: &Node) {
     wait_for("the confirmation", PATIENCE, is_confirmed).unwrap();
 }
 
-/// Writes more than the log holds, so that nobody can come back by it.
+/// Writes more than the log holds, so that a node that has missed these writes needs a resync.
 fn beyond_the_log(active: &Node) {
     let path = active.mnt().join("large");
     let written = start(move || {
@@ -56,10 +56,10 @@ pub(super) fn put_aside(lab: &Lab, node: &Node) -> std::path::PathBuf {
 }
 
 fn goes_on_alone(beyond: bool) {
-    // An old store that counted would vote by then.
+    // With this short wait, an old store that was wrongly accepted would vote during the test.
     let lab = lab(LabOptions::default().set("timers.forgetful_wait_ms", 2000));
     let active = ready(&lab);
-    // More than are named.
+    // Write more files than `holdfast recover` lists by name.
     for number in 0..24 {
         let written = write_synced(active.mnt().join(format!("older-{number}")), "x");
         written.within(PATIENCE).expect("ends").unwrap();
@@ -72,7 +72,7 @@ fn goes_on_alone(beyond: bool) {
         beyond_the_log(&active);
     }
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    // The active one is among the lost.
+    // The active node is one of the two lost nodes.
     let lost = [active.clone(), lab.others(active.name())[0].clone()];
     let last = lab.others(active.name())[1].clone();
     let (ok, said) = recover(&last, &["--force"], "lab\n");
@@ -112,7 +112,7 @@ fn goes_on_alone(beyond: bool) {
     assert!(begun.contains("begun") && begun.contains("epoch"), "{record}");
     assert!(done.contains("done") && done.contains("last_index"), "{record}");
 
-    // Alone it serves nobody, and says what it waits for.
+    // The recovered node does not serve alone, and reports what it waits for.
     last.start().unwrap();
     let waits = wait_for("the notice", PATIENCE, || {
         Ok(status(&last).contains("[recovery-waiting]").then_some(()))
@@ -121,7 +121,7 @@ fn goes_on_alone(beyond: bool) {
     pause(seconds(2));
     assert!(status(&last).contains("no node is active"), "{}", status(&last));
 
-    // A lost node's old store is refused: it doesn't help it to a majority.
+    // A lost node's old store is refused, so it does not form a quorum with the recovered node.
     fs::rename(&aside[0], lost[0].dir().join("store")).unwrap();
     lost[0].start().unwrap();
     wait_refused(&lab, 0);
@@ -129,7 +129,7 @@ fn goes_on_alone(beyond: bool) {
     assert!(status(&last).contains("no node is active"), "{}", status(&last));
     put_aside(&lab, &lost[0]);
 
-    // One new node is enough; before anything is acknowledged it has all.
+    // One node with an empty store is enough. It receives all data before anything is acknowledged.
     lost[1].start().unwrap();
     let serving = lab.wait_ready(seconds(60)).unwrap();
     let serving = lab.node(&serving).clone();
@@ -146,7 +146,7 @@ fn goes_on_alone(beyond: bool) {
     });
     over.unwrap();
 
-    // And the third.
+    // The third node joins with an empty store too.
     lost[0].start().unwrap();
     lab.wait_all_up_to_date(seconds(60)).unwrap();
     assert_same(&lab);
@@ -158,13 +158,14 @@ fn goes_on_alone(beyond: bool) {
     assert_eq!(content(&lost[0].mnt().join("call-1.wav")), b"what was there");
     assert_eq!(content(&lost[0].mnt().join("after")), b"goes on");
 
-    // Both old stores, long after: a majority of what there was. They hear that it has been gone on from.
+    // Much later, both old stores return. They are a quorum of the old cluster, but must learn that the recovery has
+    // made them obsolete.
     for (node, old) in lost.iter().zip(&aside) {
         node.kill().unwrap();
         fs::remove_dir_all(node.dir().join("store")).unwrap();
         fs::rename(old, node.dir().join("store")).unwrap();
     }
-    // All have been off, so nobody has led the last one since its start.
+    // Restart the recovered node too, as after a shutdown of all nodes. It has then seen no leader since its start.
     last.kill().unwrap();
     last.start().unwrap();
     for node in &lost {
@@ -172,7 +173,7 @@ fn goes_on_alone(beyond: bool) {
     }
     let are_outlived = || {
         for node in &lost {
-            // Status shows the other one's notice, too.
+            // Match the node's name, because status also shows the notice of the other lost node.
             let is_own = |line: &str| line.contains(&format!("[store-obsolete] {}", node.name()));
             if !status(node).lines().any(is_own) {
                 return Ok(None);
@@ -189,7 +190,7 @@ fn goes_on_alone(beyond: bool) {
             .then_some(()))
     };
     wait_for("a note of it", PATIENCE, noted).unwrap();
-    // Also when nobody tells them any more.
+    // The old stores stay obsolete after a restart, even when the recovered node is not there to tell them.
     last.kill().unwrap();
     for node in &lost {
         node.kill().unwrap();
@@ -201,7 +202,8 @@ fn goes_on_alone(beyond: bool) {
     }
 }
 
-/// One node is cut off, recovered, and told there that one of the others is elsewhere; then the network is back. The active node, the mistaken one, the third, and that address.
+/// Isolates a standby, forces a recovery on it and replaces a peer's address there. Then restores the network. Returns
+/// the active node, the wrongly recovered node, the third node and the wrong address for the third node.
 fn recovered_by_mistake(lab: &Lab) -> (Node, Node, Node, String) {
     let active = ready(lab);
     lab.wait_all_up_to_date(PATIENCE).unwrap();
@@ -232,7 +234,7 @@ fn recovered_by_mistake(lab: &Lab) -> (Node, Node, Node, String) {
     let replaced = replaced.unwrap();
     assert!(replaced.status.success(), "{replaced:?}");
     lab.heal().unwrap();
-    // They ask each other once a second.
+    // The nodes poll each other once a second.
     pause(seconds(6));
     let written = write_synced(active.mnt().join("call-1.wav"), "since then");
     written.within(PATIENCE).expect("ends").unwrap();
@@ -247,7 +249,8 @@ fn a_node_that_was_recovered_by_mistake_sends_nobody_away() {
     assert!(!text.contains(&spare), "{text}");
     assert!(status(&active).contains("active"), "{}", status(&active));
 
-    // Its file still says so when it comes back with an empty store, as the manual describes.
+    // The node returns with an empty store, as the manual describes. Its configuration file still has the wrong
+    // address.
     mistaken.kill().unwrap();
     fs::remove_dir_all(mistaken.dir().join("store")).unwrap();
     mistaken.start().unwrap();
@@ -260,7 +263,8 @@ fn a_node_that_was_recovered_by_mistake_sends_nobody_away() {
     assert_same(&lab);
 }
 
-/// As above; then the active node loses its disk, and hears the mistaken one, which says where the third is not.
+/// After a mistaken recovery, the active node loses its disk. It must not adopt the wrong address for the third node
+/// from the wrongly recovered node.
 #[test]
 fn an_empty_node_does_not_go_by_the_places_of_one_that_was_recovered_by_mistake() {
     let lab = lab(LabOptions::default());
@@ -272,7 +276,7 @@ fn an_empty_node_does_not_go_by_the_places_of_one_that_was_recovered_by_mistake(
     assert!(elected.is_err(), "{elected:?} has what was there before");
     let text = fs::read_to_string(active.files().config()).unwrap();
     assert!(!text.contains(&spare), "{text}");
-    // The operator stops the wrong one and makes the right one the truth.
+    // The operator stops the wrongly recovered node, and forces a recovery on the node that has the correct data.
     mistaken.kill().unwrap();
     other.kill().unwrap();
     let (ok, said) = recover(&other, &["--force"], "lab\n");
@@ -282,7 +286,8 @@ fn an_empty_node_does_not_go_by_the_places_of_one_that_was_recovered_by_mistake(
     assert_eq!(content(&lab.node(&serving).mnt().join("call-1.wav")), b"since then");
 }
 
-/// Recovered while both others served; then one of these loses its disk. The empty node mustn't help the old state to a majority.
+/// One node is recovered while the other two serve, and then one of those two loses its disk. The empty node must not
+/// form a quorum with the outdated, recovered node.
 #[test]
 fn an_empty_node_does_not_decide_whose_data_is_right() {
     let lab = lab(LabOptions::default());
@@ -305,7 +310,7 @@ fn an_empty_node_does_not_decide_whose_data_is_right() {
     pause(seconds(3));
     assert!(status(&emptied).contains("no node is active"), "{}", status(&emptied));
 
-    // The wrong one is stopped, and the operator says that the other one counts.
+    // The operator stops the wrongly recovered node, and forces a recovery on the node that has the correct data.
     mistaken.kill().unwrap();
     active.kill().unwrap();
     let (ok, said) = recover(&active, &["--force"], "lab\n");
@@ -315,8 +320,9 @@ fn an_empty_node_does_not_decide_whose_data_is_right() {
     assert_eq!(content(&lab.node(&serving).mnt().join("call-1.wav")), b"since then");
 }
 
-/// Two nodes are lost while the third, which was behind the log, is getting a copy from one of them; that one comes back and is made the truth. What
-/// the third had is half overwritten, so nobody has to decide about it.
+/// Two nodes are lost while the third is being resynced from one of them. The source of the resync returns and is
+/// recovered. The third node's own data is already partly overwritten, so its resync continues without a decision by
+/// the operator.
 #[test]
 fn a_copy_that_had_begun_goes_on_after_a_recovery() {
     let lab = lab(LabOptions::default());
@@ -327,7 +333,7 @@ fn a_copy_that_had_begun_goes_on_after_a_recovery() {
     beyond_the_log(&active);
     lab.slow_down(100).unwrap();
     behind.start().unwrap();
-    // Its last word says from where something has come.
+    // The last word of the file `copying` is the source checkpoint from which data may have arrived, or 0 for none.
     let copying = || {
         let mark = fs::read_to_string(behind.dir().join("store/copying")).unwrap_or_default();
         let reached = mark.split_whitespace().last().is_some_and(|reached| reached != "0");
@@ -348,7 +354,7 @@ fn a_copy_that_had_begun_goes_on_after_a_recovery() {
     assert_eq!(content(&lab.node(&serving).mnt().join("large")).len(), 110 << 20);
 }
 
-/// How often any node has said that another one's file system isn't its own.
+/// Counts how often the nodes have logged that a peer's store belongs to another file system.
 fn refusals(lab: &Lab) -> usize {
     let words = "created at another time";
     let counts = lab
@@ -373,7 +379,7 @@ fn the_last_node_goes_on_with_a_young_store() {
     goes_on_alone(false);
 }
 
-/// The one with the data was off when they were started with empty disks.
+/// The node that has the data is off while the other two start with empty disks and create a new file system.
 #[test]
 fn the_last_node_goes_on_where_the_others_have_begun_anew() {
     let lab = lab(LabOptions::default());

@@ -1,11 +1,12 @@
-//! The daemons as systemd runs them, with the shipped unit files, on booted machines; the PBX is a unit of systemd.
+//! Runs the daemons under systemd on booted machines, with the shipped unit files. The PBX is a systemd service too.
 
 use std::time::Duration;
 
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::machines::{Machine, Machines};
 
-/// The probe passes as soon as anything was ever written, running or not: that the unit runs has to be asked as well.
+/// The probe passes once the PBX has written anything, even if it no longer runs. The agent must therefore also ask
+/// systemd whether the service runs.
 const CONFIGURATION: &str = r#"
 [[unit]]
 name = "pbx"
@@ -40,7 +41,7 @@ fn wait_state(machine: &Machine, unit: &str, expected: &str) {
     .unwrap();
 }
 
-/// Each start of the PBX writes one, a moment after its process is there.
+/// Waits until the PBX's log has exactly `count` lines. Each start writes one line, shortly after the process appears.
 #[track_caller]
 fn wait_lines(machine: &Machine, count: usize) {
     wait_for("the PBX's next line", PATIENCE, || {
@@ -68,7 +69,7 @@ fn runs_on_one_alone(machines: &Machines, active: &str) {
     }
 }
 
-/// One course, for booting takes its time.
+/// All scenarios are in one test, because booting the machines is slow.
 #[test]
 fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
     let machines = Machines::boot(CONFIGURATION, &[("pbx.service", PBX)]).unwrap();
@@ -195,7 +196,7 @@ fn a_service_that_misses_the_signal_during_a_manual_restart_is_stopped_without_a
     stop_during("systemctl restart --no-block pbx");
 }
 
-/// Stops a PBX that the command is starting and that ignores the first signal.
+/// Stops the PBX while the command `start` is still starting it. The PBX ignores the first SIGTERM.
 fn stop_during(start: &str) {
     let machines = Machines::boot(CONFIGURATION, &[("pbx.service", PBX)]).unwrap();
     let active = machines.wait_active_other_than("nobody").unwrap();

@@ -25,7 +25,8 @@ struct Delivery {
 struct Receiver(Arc<Mutex<Vec<Delivery>>>);
 
 impl Receiver {
-    /// `answer` gets the deliveries so far, including the current one. It returns a status code, or `None` to hang.
+    /// Starts the receiver and configures all nodes to use it. `answer` gets the deliveries so far, including the
+    /// current one. It returns an HTTP status code, or `None` to hang.
     fn start(lab: &Lab, settings: &str, answer: impl Fn(&[Delivery]) -> Option<u16> + Send + 'static) -> Self {
         let address = lab.id().address("client");
         let listener = lab.client_netns().run(|| Ok(TcpListener::bind((address, 0))?)).unwrap();
@@ -58,7 +59,7 @@ impl Receiver {
         Self(deliveries)
     }
 
-    /// Returns the kinds of all alerts, except for the slow disk of a busy test machine.
+    /// Returns the kinds of all alerts, except for `disk-slow`, which a busy test machine can cause.
     fn incidents(&self) -> Vec<Value> {
         let all = self.0.lock().unwrap();
         let events = all.iter().map(|delivery| &delivery.event);
@@ -147,7 +148,7 @@ fn an_alert_outlives_its_sender_and_retries_are_bounded() {
     let answer = move |all: &[Delivery]| (all.last()?.event["sent_by"] != old_name).then_some(500);
     let receiver = Receiver::start(&lab, settings, answer);
 
-    // Neither the webhook nor the command answers, and the second alert is sent all the same.
+    // Neither the webhook nor the command answers, but the second alert must still be sent.
     holdfast(&old, &["maintenance", "off"]);
     holdfast(&old, &["clear"]);
     wait_until("both alerts", || receiver.of_kind("command").len() == 2);

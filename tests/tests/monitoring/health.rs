@@ -45,7 +45,7 @@ fn repair(lab: &Lab, node: &Node) {
     lab.nodes().iter().for_each(|node| wait_health(node, 0));
 }
 
-/// Waits until the node reports exactly this problem, and asserts that it stays, with one start time.
+/// Waits until this is the only problem that the node reports. Asserts that it stays, with an unchanged start time.
 fn steady_problem(node: &Node, id: &str, words: &str) -> Value {
     let look = || {
         let view = cluster_status::of_node(node).unwrap();
@@ -64,7 +64,7 @@ fn steady_problem(node: &Node, id: &str, words: &str) -> Value {
     first
 }
 
-/// Every node shows the problem and the standby's lag, and no switchover picks the standby.
+/// Asserts that every node shows the problem and the standby's lag, and that a switchover to the standby is refused.
 fn assert_shunned(lab: &Lab, standby: &Node, id: &str, words: &str) {
     for node in lab.nodes() {
         let view = steady_problem(node, id, words);
@@ -154,7 +154,7 @@ fn health_follows_a_pulled_cable_a_stopped_pbx_and_a_dead_daemon() {
 #[test]
 fn a_user_who_may_open_the_socket_can_read_and_change_nothing() {
     let (lab, active, _) = healthy_lab(LabOptions::default());
-    // The build directory may be closed to other users.
+    // Copy the program, because other users may have no access to the build directory.
     let program = lab.dir().join("holdfast-copy");
     let found = run(&active, &["sh", "-c", "command -v holdfast"]).1;
     fs::copy(found.trim(), &program).unwrap();
@@ -169,7 +169,7 @@ fn a_user_who_may_open_the_socket_can_read_and_change_nothing() {
         run(&active, &Vec::from_iter(user.into_iter().chain(command.split(' '))))
     };
     assert_eq!(as_nobody("health").0, 3);
-    // This stands in for membership, because a test must not add a group to the machine.
+    // This stands in for membership of the group `holdfast`, because a test must not add a group to the machine.
     fs::set_permissions(active.files().socket(), Permissions::from_mode(0o666)).unwrap();
     for command in ["health", "status", "status --json"] {
         assert_eq!(as_nobody(command).0, 0, "{command}");
@@ -209,7 +209,7 @@ fn addresses_and_a_log_size_that_one_node_does_not_share_are_reported() {
         assert!(text.contains(from), "{text}");
         fs::write(node.files().config(), text.replace(from, to)).unwrap();
     };
-    // The first node in the file is never this standby.
+    // This edits the entry of n1, which is never the chosen standby.
     let port = |port: u16| format!("name = \"n1\"\nreplication_port = {port}");
     edit(&standby, &port(7400), &port(7500));
     wait_problem(&active, "membership-differs", &[standby.name()]);
@@ -227,7 +227,7 @@ fn addresses_and_a_log_size_that_one_node_does_not_share_are_reported() {
     edit(&standby, "[alerts]\nattempts = 2\n", "");
     wait_health(&active, 0);
 
-    // A log grows only after a graceful stop.
+    // The store's log is enlarged only after a graceful stop, so after this kill it keeps its old size.
     standby.kill().unwrap();
     edit(&standby, "log_mib = 64", "log_mib = 128");
     standby.start().unwrap();

@@ -22,13 +22,13 @@ const COUNT: u64 = 500;
 const KEY_ID: &str = "holdfast-test";
 const SECRET: &str = "the-secret-of-the-test";
 
-/// An archive as the test sees it, without Holdfast.
+/// The test's direct access to an archive, which bypasses Holdfast.
 trait Store {
     fn stop(&mut self);
     fn start(&mut self);
-    /// The names in `recordings/`, each with something that changes when the object is uploaded again.
+    /// Returns the names in `recordings/`, each with a value that changes when the object is uploaded again.
     fn objects(&self) -> Vec<(String, String)>;
-    /// The contents of these objects, one after the other.
+    /// Returns the concatenated contents of these objects.
     fn contents(&self, names: &[String]) -> Vec<u8>;
 }
 
@@ -36,7 +36,7 @@ fn name(number: u64) -> String {
     format!("call-{number:03}.wav")
 }
 
-/// The first is large enough for an upload in parts.
+/// Returns the content of a numbered recording. Recording 0 is large enough for a multipart upload.
 fn recording(number: u64) -> Vec<u8> {
     noise(
         number,
@@ -241,7 +241,7 @@ impl Drop for Minio<'_> {
     }
 }
 
-/// `test` gets the keys of `[archive]` for a bucket with versioning.
+/// Starts a lab and a MinIO server with a versioned bucket. `test` gets the `[archive]` settings for that bucket.
 fn with_minio(test: impl FnOnce(&Lab, &str, &mut Minio<'_>)) {
     let path = std::env::var_os("PATH").unwrap();
     let mut candidates = std::env::split_paths(&path).map(|directory| directory.join("minio"));
@@ -419,7 +419,7 @@ fn the_copies_of_a_renamed_directory_are_listed_under_its_new_name() {
     run(&active, &["restore"], &path);
     assert!(content(&path) == recording(1));
 
-    // The copy of a recording that a restore has set aside keeps its path.
+    // When a restore sets a recording aside, its archived copy keeps the original path.
     wait_archived(&active, 1);
     let aside = active.mnt().join(holdfast_config::defaults::SET_ASIDE);
     fs::create_dir(&aside).unwrap();

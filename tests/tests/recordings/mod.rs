@@ -23,7 +23,7 @@ fn options() -> LabOptions {
     }
 }
 
-/// Bytes that depend on the seed.
+/// Returns pseudo-random bytes that depend only on the seed.
 fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     let mut hasher = blake3::Hasher::new();
@@ -58,7 +58,7 @@ pub(crate) fn run(node: &Node, words: &[&str], path: &Path) -> String {
     printed
 }
 
-/// `part` is `recordings` or `versions`.
+/// Returns one array from the output of `holdfast recordings verify --json`. `part` is `recordings` or `versions`.
 pub(crate) fn listed(node: &Node, path: &Path, part: &str) -> Vec<Value> {
     let document: Value = serde_json::from_str(&run(node, &["verify", "--json"], path)).unwrap();
     document[part].as_array().unwrap().clone()

@@ -39,7 +39,7 @@ pub(super) fn place(lab: &Lab) -> Place {
     }
 }
 
-/// Does what the timers of the three nodes do.
+/// Runs the backup script on all three nodes at once, as their systemd timers do.
 fn back_up_from_all(lab: &Lab, directory: &Path) {
     let begin = |node: &Node| {
         let (node, directory) = (node.clone(), directory.to_owned());
@@ -61,7 +61,7 @@ fn tags(node: &Node, directory: &Path) -> Vec<String> {
     listed.iter().map(|it| it["tags"][0].as_str().unwrap().into()).collect()
 }
 
-/// The option that gives a backup an earlier time.
+/// Returns the restic option that backdates a backup by this many days.
 fn days_ago(days: u32) -> String {
     format!("--time \"$(date -d '{days} days ago' '+%F %T')\"")
 }
@@ -167,7 +167,7 @@ fn one_file_can_be_restored_and_a_backup_whose_snapshot_ended_is_not_marked_comp
     back_up_from_all(&lab, work);
     assert_eq!(tags(&active, work), ["complete"], "only one node makes a backup");
 
-    // This restic deletes the snapshot after it has read it, which is the latest moment for an early end.
+    // This wrapper deletes the snapshot just after restic has read it, the last moment at which it can end too early.
     let real = sh(&standby, work, "command -v restic");
     let wrapper = format!(
         "#!/bin/sh\n{} \"$@\" || exit\n[ $1 != backup ] || holdfast snapshot delete backup\n",
@@ -227,7 +227,7 @@ fn a_job_prunes_only_old_backups_of_its_own_file_system() {
     let lost = lab(without_agent());
     let (active, standby) = roles(&lost);
     sh(&active, &active.mnt(), "echo calls >data");
-    // This is what the job of an earlier release leaves.
+    // Create a backup as the job of an earlier release does, without a tag for the file system.
     let untagged = format!("cd ..; restic backup --host lab --tag complete {} backup", days_ago(9));
     fs::write(work.join("untagged"), untagged).unwrap();
     run(
@@ -311,7 +311,7 @@ fn health_degrades_until_backups_start_succeed_and_are_recent() {
     assert!(run(&active, &format!("{} {}", settings(&active.dir()), script())));
     wait_gone("[backup-failed]");
 
-    // The snapshot's name is taken, so the job fails before its turn.
+    // The snapshot's name is in use, so the job fails before its turn to make the backup.
     let blocked = format!(
         "holdfast snapshot create backup; {} {}",
         settings(&standby.dir()),

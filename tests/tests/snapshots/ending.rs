@@ -22,7 +22,8 @@ fn wait_ended(node: &Node) -> String {
 
 #[test]
 fn a_snapshot_gives_its_space_up_before_the_live_file_system_is_full() {
-    // After the log and the file, about 170 MiB are free. A snapshot leaves 128 MiB, and the live file system 64 MiB.
+    // After the log and the file, about 170 MiB are free. A snapshot must leave 128 MiB free, and the live file system
+    // 64 MiB.
     let disks = Disks::ext4([400; 3]);
     let lab = lab(LabOptions {
         agent: false,
@@ -36,7 +37,7 @@ fn a_snapshot_gives_its_space_up_before_the_live_file_system_is_full() {
     write("file", 120);
     let views = [&active, &standby].map(|node| (node, create(node, "full")));
     let open = File::open(views[1].1.join("file")).unwrap();
-    // The copies would take the volume below its reserve, and the new file would then fail.
+    // If the snapshot kept the overwritten data, the volume would fall below its reserve and the new file would fail.
     write("file", 120);
     write("new", 60);
     for (node, view) in &views {

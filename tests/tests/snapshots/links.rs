@@ -1,4 +1,5 @@
-//! Another user swaps directories for links while root's commands write below them. Nothing outside may change.
+//! Another user swaps directories for symbolic links while commands that run as root write below them. Nothing outside
+//! those directories may change.
 
 use std::fs;
 use std::os::unix::fs::{lchown, symlink};
@@ -18,7 +19,7 @@ const SEED: u64 = 1;
 const PBX_USER: u32 = 60104;
 const DIRECTORIES: [&str; 2] = ["monday", "tuesday"];
 
-/// A shell command that creates the same names with this content in the working directory.
+/// Returns a shell command that creates a fixed set of files with this content in the working directory.
 fn populate(content: &str) -> String {
     format!("mkdir -p sub; for n in $(seq 25); do echo {content} $n | tee $n.wav >sub/$n.wav; done; ln -sf 1.wav link")
 }
@@ -31,7 +32,7 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Runs `work` while each of `DIRECTORIES` in these places is a link to `outside` for a part of the time.
+/// Runs `work` while a thread keeps swapping the `DIRECTORIES` in each of `places` with a symbolic link to `outside`.
 fn while_swapping(places: &[PathBuf], outside: &Path, random: &mut StdRng, work: impl FnOnce()) {
     let (has_ended, mut swaps) = (AtomicBool::new(false), 0);
     std::thread::scope(|threads| {

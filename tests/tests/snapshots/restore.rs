@@ -64,7 +64,7 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
     })
     .unwrap();
 
-    // Even nodes that know nothing of the stop order leave the PBX stopped.
+    // The PBX stays stopped even if all nodes have lost the stop order, which is stored in `orders.json`.
     for node in lab.nodes() {
         node.kill().unwrap();
         fs::remove_file(node.files().store().join("orders.json")).unwrap();

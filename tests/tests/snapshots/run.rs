@@ -10,7 +10,7 @@ use holdfast_tests::lab::{Lab, Node};
 use holdfast_tests::process::{ProcessId, wait_child};
 use rustix::process::Signal;
 
-/// Starts a script in a snapshot named `job`, and returns `holdfast` and the script's shell.
+/// Starts a script in a snapshot named `job`. Returns the `holdfast` process and the script's shell.
 pub(super) fn begin(node: &Node, script: &str) -> (Child, ProcessId) {
     let noted = node.dir().join("job.pid");
     let _ = fs::remove_file(&noted);

@@ -122,13 +122,14 @@ fn a_fourth_machine_serves_the_database_without_the_deleted_recordings() {
         );
         assert!(output.contains(words), "{output}");
     }
-    // Without the archive, the database comes back and the recordings wait.
+    // While the archive is unavailable, the database is restored, and the recordings are left for a later run.
     let output = on_bare_server(work, &format!("mount -t tmpfs none archive; ! {RESTORE} --to data"));
     assert!(
         output.contains(&vip) && output.contains("--without-archive"),
         "{output}"
     );
-    // A database that has been removed is missed, and an empty directory begins again.
+    // A repeated restore reports that the database was removed since the last run. In an empty directory, it starts
+    // over.
     let output = on_bare_server(work, &format!("rm -r data/postgresql/data; ! {RESTORE} --to data"));
     assert!(output.contains("has gone"), "{output}");
     on_bare_server(

@@ -98,7 +98,7 @@ fn wait(node: &Node, what: &str, holds: impl Fn() -> bool) {
     held.unwrap_or_else(|error| panic!("{error:#} on {}:\n{}", node.name(), status(node)));
 }
 
-/// The services that have noted this event on `node`, in order. The log is read through the mount of `active`.
+/// Returns the services that have logged this event on `node`, in order. The log is read through the mount of `active`.
 fn events(active: &Node, node: &Node, event: &str) -> Vec<String> {
     let log = String::from_utf8(content(&active.mnt().join("pbx/log"))).unwrap();
     let prefix = format!("{} {event} ", node.name());
@@ -147,7 +147,7 @@ fn only_a_critical_container_causes_a_failover() {
     a_lost_role_kills_every_container_even_while_docker_hangs(&cluster, &first);
 }
 
-/// The hold outlasts the retries of Docker's health checks, and the agent that began it.
+/// The hold lasts longer than the retries of Docker's health checks, and the agent is restarted during it.
 fn a_hold_restarts_no_container(cluster: &Cluster, node: &Node) {
     let started = events(node, node, "start");
     crate::failover::holds::cut_all(&cluster.lab);
@@ -218,7 +218,7 @@ fn a_hung_container_is_restarted_and_then_fails_over(cluster: &Cluster, node: &N
         [2, 1, 2]
     );
 
-    // This service has no health check, and Docker goes on calling it running.
+    // This service has no Docker health check, so Docker keeps reporting it as running.
     cluster.engine(node).docker("kill --signal STOP callmanager");
     wait(node, "the restart", || starts(node, "voicemail") == 3);
     cluster.wait_serving(node, &LONG_RUNNING);
@@ -233,7 +233,7 @@ fn a_switchover_stops_the_services_in_reverse_order(cluster: &Cluster, from: &No
         cluster_status::entry(&view, to.name())["could_take_over"] == true
     });
     holdfast(from, &["switchover", "--to", to.name()]);
-    // The containers there were last run on the mount of an earlier role. They exit if they cannot write.
+    // The containers on `to` last ran on a mount that has since ended. They exit if they cannot write.
     assert_eq!(cluster.wait_failover(from).name(), to.name());
     assert_eq!(starts(to, "database"), 2);
     let stopped = events(to, from, "stop");

@@ -17,7 +17,8 @@ use rustix::process::Signal;
 
 use crate::common::{PATIENCE, holds_vip, lab, ready, seconds, status, wait_other, wait_problem, wait_status};
 
-/// A foreground process that notes each start with its environment. It fails its probe where the file `hung` exists.
+/// A PBX unit that runs in the foreground and logs each start with its environment. Its probe fails on a node that has
+/// the file `hung`.
 const PBX: &str = r#"
 [[unit]]
 name = "pbx"
@@ -134,7 +135,7 @@ fn stop_start_and_restart_work_from_any_node_and_outlast_a_failover_and_a_restar
     let switchover = format!("switchover --to {}", crashed.name());
     wait_for("a switchover", PATIENCE, || Ok(holdfast(&active, &switchover).ok())).unwrap();
     wait_unit(&lab, &crashed, "healthy");
-    // The crash of all three nodes was an alarm until `clear`.
+    // The crash of all three nodes raised an alarm, which `holdfast clear` has removed.
     wait_no_alarm(&crashed);
 }
 
@@ -179,7 +180,7 @@ fn a_drained_node_gives_the_role_away_and_does_not_take_it() {
     second.kill().unwrap();
     pause(seconds(5));
     assert!(!holds_vip(&lab, first.name()) && !holds_vip(&lab, third.name()));
-    // An order needs a quorum, but no active node.
+    // An operator's order needs a quorum, but no active node.
     holdfast(third, &format!("node undrain {}", first.name())).unwrap();
     assert_eq!(wait_other(&lab, &second).name(), first.name());
     third.kill().unwrap();

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{holdfast, lab_with};
 use crate::common::{PATIENCE, seconds, start};
 
-/// It exits where the file `broken` exists, and is still starting where `slow` exists.
+/// A PBX unit that exits if the node has the file `broken`, and does not finish starting while it has the file `slow`.
 const PBX: &str = r#"
 [[unit]]
 name = "pbx"
@@ -17,7 +17,7 @@ health_command = ["/bin/test", "!", "-e", "{dir}/slow"]
 health_every_ms = 200
 "#;
 
-/// Returns the active node first.
+/// Starts a lab and waits until both standbys are ready. Returns the nodes with the active one first.
 fn cluster() -> (Lab, [Node; 3]) {
     let (lab, active) = lab_with(PBX);
     let [second, third] = [0, 1].map(|at| lab.others(active.name())[at].clone());
@@ -107,7 +107,7 @@ fn a_drill_of_all_nodes_returns_to_the_first_and_finds_a_broken_one() {
     assert_eq!(failed, ["n1", "n2", "n3"]);
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), first.name());
     if let Err(why) = holdfast(&first, "wait --timeout 20") {
-        // Other programs that write to the lab's disk degrade its health.
+        // Other programs that write to the lab's disk can degrade the cluster's health.
         assert!(why.contains("[space-low]") || why.contains("[disk-slow]"), "{why}");
     }
 

@@ -29,7 +29,7 @@ fn a_node_with_priority_zero_needs_no_pbx_and_never_serves() {
     assert_eq!(holdfast(small, "if-active echo -n ran").unwrap(), "");
     assert_eq!(holdfast(small, "if-active").unwrap_err(), "");
 
-    // Only the small node has the last write, so it must win the election.
+    // Only the node with priority 0 gets the last write besides the active node, so it must win the next election.
     let second = lab.others(first.name())[0];
     lab.cut_between(first.name(), second.name()).unwrap();
     crate::common::write_synced(first.mnt().join("last"), "kept")

@@ -1,4 +1,4 @@
-//! A standby on which the PBX would not work says so beforehand.
+//! A standby on which the PBX would not work reports that before any failover.
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};

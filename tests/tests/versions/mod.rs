@@ -12,7 +12,7 @@ use holdfast_replicator::runtime::net::PROTOCOL;
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 
-/// The node goes on as one of another release.
+/// Restarts the node with another protocol number, so that it acts as a node of another release.
 fn restart_as(node: &Node, protocol: u32) {
     stop(node);
     node.start_release(protocol).unwrap();
@@ -35,7 +35,7 @@ pub(crate) fn switch_to(lab: &Lab, to: &Node) {
     lab.wait_writable(to.name(), PATIENCE).unwrap();
 }
 
-/// The active node of another release gives a copy, and then gets one.
+/// The active node `other`, which uses another protocol number, is first the source of a resync and then the receiver.
 fn copies_go_both_ways(lab: &Lab, other: &Node, protocol: u32, third: &Node) {
     lose_store(third);
     third.start().unwrap();
@@ -62,12 +62,12 @@ fn works_as(protocol: u32) {
         "holdfast",
         &["connected to a node of another release", other.name()],
     );
-    // It alone makes the majority: what is synced is synced there.
+    // With the third node stopped, every commit depends on the node with the other protocol number.
     stop(third);
     put(&active, "received-there");
     third.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    // And it alone is what this node writes to.
+    // Now swap the roles: that node is active, and every commit depends on the former active node.
     switch_to(&lab, other);
     stop(third);
     put(other, "written-there");
@@ -77,7 +77,7 @@ fn works_as(protocol: u32) {
         assert_eq!(content(&other.mnt().join(name)), name.as_bytes());
     }
     copies_go_both_ways(&lab, other, protocol, third);
-    // The upgrade's end: this release again, on all of them.
+    // Finish the upgrade, so that all nodes use the current protocol number again.
     restart_as(other, PROTOCOL);
     assert_same(&lab);
 }
@@ -109,7 +109,7 @@ fn two_releases_apart_is_refused_in_words_and_the_others_go_on() {
         &[&format!("cannot connect to {}", far.name()), &theirs, &own, &way],
     );
     wait_logged(&active, "holdfast", &[&theirs, &own, &way]);
-    // It hears the same from them.
+    // The refused node shows the same explanation, which it gets from its peers.
     wait_status(far, &["the peer refused the connection", &theirs, &own, &way]);
     put(&active, "without-it");
     assert!(!log(far, "holdfast").contains("panicked"));

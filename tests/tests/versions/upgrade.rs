@@ -32,7 +32,8 @@ fn old_lab(binaries: &Path) -> Lab {
     lab
 }
 
-/// Restarts a standby gracefully. The returned handle starts the new binaries, whereas the lab's start the old ones.
+/// Stops a standby gracefully and starts it from `binaries`. The returned `Node` starts those binaries from now on,
+/// whereas the lab's own `Node` values still start the old ones.
 fn upgrade(lab: &Lab, node: &Node, binaries: &Path) -> Node {
     println!("upgrading {}", node.name());
     node.signal_daemon("vip-agent", Signal::TERM).unwrap();

@@ -150,7 +150,7 @@ fn registrations_voicemail_call_records_and_recordings_survive_a_cut() {
     assert_eq!(sh(n1, CALL_RECORDS), "101>500,102>101");
     a_wrong_password_is_banned(&machines, n1, 202);
 
-    // As after an attended transfer, no channel of this call runs the dialplan.
+    // In this call no channel runs the dialplan, as is the case after an attended transfer. It must still be counted.
     sh(
         n1,
         "asterisk -rx 'channel originate PJSIP/101 application Dial PJSIP/102'",

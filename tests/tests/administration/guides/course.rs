@@ -6,7 +6,7 @@ use holdfast_tests::process::run_ok;
 
 use super::*;
 
-/// Raises the package's version, and gives its programs another commit if they have one.
+/// A script that raises the package's version, and replaces the Git commit in its programs if they contain one.
 const MAKE_NEWER: &str = r#"cd /tmp; dpkg-deb --raw-extract holdfast.deb newer
 sed -i '/^Version:/s/$/.1/' newer/DEBIAN/control
 if commit=$(holdfast --version | grep -Eo '[0-9a-f]{7}'); then LC_ALL=C sed -i "s/$commit/unknown/g" newer/usr/bin/*; fi

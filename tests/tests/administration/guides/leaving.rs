@@ -18,7 +18,7 @@ fn leaving_is_undone_or_completed_and_the_server_can_begin_again() {
     sh(n1, "mkdir /small; mount -t tmpfs -o size=4k none /small");
     refused(n1, "holdfast leave --yes --to /small", "is free");
     refused(n1, "holdfast leave --yes --to /home", "cannot see /home");
-    // A failure after the final pass makes the data writable again.
+    // A failure after the final copy pass makes the data writable again.
     sh(
         n1,
         r#"printf '#!/bin/sh\ntest $1 != enable && /bin/systemctl "$@"' >/root/systemctl; chmod +x /root/systemctl"#,
@@ -109,7 +109,8 @@ fn a_lost_node_fails_over_while_leaving_and_restored_standbys_leave_the_address_
         n1,
         &format!("holdfast migrate /var/lib/pbx --service pbx --vip {VIP}/24 --yes; holdfast wait"),
     );
-    // The command waits after its final pass until the others have taken over.
+    // This wrapper for `systemctl` blocks `holdfast leave` after its final copy pass, until another node has taken
+    // over.
     let slow = "#!/bin/sh\n[ $1 != enable ] || until [ -e /root/go ]; do sleep 1; done\nexec /bin/systemctl \"$@\"\n";
     write(n1, "/root/systemctl", slow);
     sh(n1, "chmod +x /root/systemctl");

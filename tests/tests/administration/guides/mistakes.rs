@@ -82,7 +82,7 @@ fn a_migration_is_refused_undone_or_completed_and_says_how_to_go_back() {
     refused(n2, &migrate.replace("pbx.service", "typo"), "does not exist");
 
     let migrate = migrate + " --yes";
-    // Every obstacle is named at once, while the PBX runs.
+    // One run reports all obstacles, and does not stop the PBX.
     sh(
         n2,
         "systemd-run --unit other sh -c 'exec sleep 1000 >>/var/lib/pbx/other'",
@@ -117,7 +117,8 @@ fn a_migration_is_refused_undone_or_completed_and_says_how_to_go_back() {
     sh(n2, "holdfast procedure abort; systemctl is-active pbx; holdfast wait");
     slow.finish(1);
 
-    // The daemon completes a migration whose command has died. This PBX starts nowhere at first.
+    // The daemon completes a migration whose command has died. `/root/broken` makes the PBX fail on every node at
+    // first.
     for machine in [n1, n2, n3] {
         write(machine, "/root/broken", "");
     }
@@ -165,7 +166,7 @@ fn a_migration_of_several_directories_is_completed_without_its_command_and_one_n
         format!("holdfast migrate --service pbx --vip {VIP}/24 --yes /var/spool/pbx /var/lib/pbx /etc/pbx /opt/empty");
     refused(n1, &format!("{migrate} /var/spool"), "overlaps");
     refused(n1, &format!("{migrate} /var/typo"), "is not a directory");
-    // The second server is down from the cut-over on, and is prepared when it returns.
+    // The second server is stopped during the cut-over. It must be prepared for the PBX when it returns.
     let migration = Terminal::start(n1, &migrate, "");
     migration.wait("Setting the old data aside");
     sh(n2, "systemctl stop vip-agent holdfast");
@@ -187,7 +188,7 @@ fn a_migration_that_an_earlier_release_has_left_is_completed() {
     set_up(&machines, QUICK_SETUP, "");
     start_single_server(n1);
     wait_output(n1, "cat /var/lib/pbx/calls", "0");
-    // This is what 5a04c3b has done when it has set the directory aside.
+    // Recreate the state that an earlier release leaves after it has set the directory aside.
     sh(
         n1,
         "holdfast status | grep '^n1 is active' || holdfast switchover n1

@@ -1,4 +1,4 @@
-//! The manual, followed on three booted machines. The commands are read from its pages.
+//! Tests that follow the manual on three booted machines. They read the commands from the manual's pages.
 
 mod asterisk;
 mod course;
@@ -22,7 +22,7 @@ const ADDRESSES: [&str; 3] = ["10.0.0.131", "10.0.0.132", "10.0.0.133"];
 const VIP: &str = "10.0.0.130";
 const QUICK_SETUP: &str = "holdfast setup --node 10.0.0.132 --node 10.0.0.133 --log-mib 64";
 
-/// The PBX notes each start, and notes each call in its data and then outside it.
+/// A stand-in PBX. It records each start, and records each call first in its data directory and then in `/root/calls`.
 const PBX: &str = "
 [Service]
 ExecStartPre=/usr/bin/test ! -e /root/broken
@@ -32,7 +32,7 @@ ExecStart=/bin/sh -ec 'cd /var/lib/pbx; hostname >>starts; exec 3>>calls; \
 WantedBy=multi-user.target
 ";
 
-/// Returns the shell blocks of a section, and fails if it has others than the test expects.
+/// Returns the shell code blocks of a section of the manual. Panics unless there are exactly `N`.
 #[track_caller]
 fn blocks<const N: usize>(page: &str, heading: &str) -> [String; N] {
     let page = fs::read_to_string(format!("../docs/{page}.md")).unwrap();
@@ -125,7 +125,7 @@ impl<'a> Terminal<'a> {
         self.finish(137);
     }
 
-    /// Returns the page's command with each token that setup has printed.
+    /// Returns the manual's join command once for each token that `holdfast setup` has printed.
     fn joins(&self) -> Vec<String> {
         let ([join], output) = (blocks("install", "3. Join the other two"), self.wait("Each token"));
         output
@@ -176,7 +176,7 @@ fn active(machines: &Machines) -> &Machine {
     machines.wait_active_other_than("nobody").unwrap()
 }
 
-/// Waits until the VIP answers a phone that accepts answers from no other address.
+/// Waits until a SIP request to the VIP is answered. Like a real phone, the test accepts an answer only from the VIP.
 #[track_caller]
 fn wait_phone(machines: &Machines) {
     let ask = || {

@@ -9,7 +9,8 @@ systemd = "pbx.service"
 links = ["/var/lib/pbx"]
 version_command = ["/bin/cat", "/etc/pbx-version"]
 "#;
-/// Like MariaDB's, the package's scripts stop the service and need its directory. They wait while /root/slow exists.
+/// A script that builds and installs a stand-in PBX package. As in MariaDB's package, the maintainer scripts stop the
+/// service and need its directory. `postinst` waits while /root/slow exists.
 const PACKAGE: &str = r#"mkdir -p /root/pbx/DEBIAN; cd /root/pbx/DEBIAN; echo 1 >/etc/pbx-version
 printf 'Package: pbx\nVersion: 1\nArchitecture: all\nMaintainer: root\nDescription: PBX\n' >control
 printf '#!/bin/sh -e\nsystemctl stop pbx\n' >prerm
@@ -91,13 +92,13 @@ fn an_update_or_restart_of_the_active_node_moves_nothing(node: &Machine) {
         wait_ok(node);
     }
     assert_eq!(starts(), before + 4);
-    // A kill is still a fault, and finds the whole budget.
+    // A kill still counts as a fault. The updates and manual restarts above have not used up the unit's restart limit.
     sh(node, "systemctl kill --signal KILL pbx");
     wait_output(node, "holdfast status || true", "unit-restarted");
     wait_ok(node);
 }
 
-/// The daemon's crash also shows that the binds are detached.
+/// The failover is caused by killing the daemon, so this also checks that a crash detaches the bind mounts.
 fn a_stop_outlasts_a_failover(machines: &Machines, node: &Machine) {
     sh(
         node,

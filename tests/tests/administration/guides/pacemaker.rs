@@ -27,7 +27,7 @@ fn a_pbx_is_taken_from_pacemaker_with_the_commands_that_migrate_prints() {
             "mkdir /var/lib/pbx; ufw allow 5405/udp; ufw --force enable; systemctl enable --now corosync pacemaker",
         );
     }
-    // The device ends with the machine, because only that process keeps it open after the `--detach`.
+    // After `--detach`, only the `sleep` process keeps the loop device open, so the device goes away with the machine.
     let device = sh(
         n1,
         "mkfs.ext4 -q /var/lib/volume 64M >/dev/null; mknod /dev/loop-control c 10 237

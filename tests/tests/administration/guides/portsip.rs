@@ -8,7 +8,7 @@ use crate::common::skip::skip;
 const COMPOSE_FILE: &str = "/opt/portsip/pbx/docker-compose-portsip-pbx.yml";
 const IM_FILE: &str = "/opt/portsip/im-server-only/docker-compose.yml";
 const DOCKER: &str = r#"{"storage-driver": "vfs", "iptables": false, "bridge": "none", "ip-forward": false}"#;
-/// The stand-ins speak no SIP, so this answers while the call manager runs.
+/// The stand-in containers do not speak SIP, so this script answers SIP requests while the call manager runs.
 const SIP: &str = r"use IO::Socket::INET; my $sip = IO::Socket::INET->new(Proto => 'udp', LocalAddr => '0.0.0.0:5060', ReuseAddr => 1);
 while ($sip->recv(my $text, 4096)) { $text =~ s/^.*/SIP\/2.0 200 OK\r/; $sip->send($text) if IO::Socket::INET->new('127.0.0.1:8080') }";
 const SIP_UNIT: &str = "[Service]\nExecStart=perl /root/sip\n[Install]\nWantedBy=multi-user.target\n";
@@ -118,7 +118,7 @@ fn the_readme_leads_from_one_server_to_a_passed_drill_and_back() {
     wait_output(active(&machines), COUNT, "18");
     sh(n1, "sed -i 2,3d /etc/network/interfaces; holdfast wait");
 
-    // The replacement has another address, and only Docker and firewalld.
+    // The replacement machine has another address, and has Docker and firewalld but nothing of PortSIP.
     sh(
         n3,
         &format!(

@@ -132,7 +132,7 @@ fn a_moved_tag_upgrades_nothing(cluster: &Cluster, active: &Node, standby: &Node
     assert_eq!(cluster.version(standby), "old");
 }
 
-/// Only `lagging` has yet to get the new image.
+/// Upgrades the PBX on `active` during maintenance. `lagging` is the only node that does not have the new image yet.
 fn an_upgrade_during_maintenance_is_followed(cluster: &Cluster, active: &Node, lagging: &Node) {
     holdfast(active, &["maintenance", "on"]);
     let mut compose = active.command(containers::compose_program().unwrap()).unwrap();
@@ -155,7 +155,7 @@ fn an_upgrade_during_maintenance_is_followed(cluster: &Cluster, active: &Node, l
     wait(lagging, "the new image", || {
         cluster.engine(lagging).docker("images --quiet").lines().count() == 2
     });
-    // Each node takes its inventory every five seconds.
+    // Each node lists its installed software every five seconds.
     pause(seconds(8));
     wait_ready(active, lagging);
     holdfast(active, &["maintenance", "off"]);

@@ -1,4 +1,5 @@
-//! A vendor's scripts, which know nothing of Holdfast, on a project whose services note their software and data.
+//! Runs a vendor's scripts, which know nothing of Holdfast, on a Compose project. At each start, its services log the
+//! version of their software and of their data.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -95,7 +96,7 @@ fn accept_version(active: &Node, description: &str) {
 fn cut(cluster: &Cluster, node: &Node) -> Node {
     cluster.lab.cut(node.name()).unwrap();
     let next = wait_other(&cluster.lab, node);
-    // A start that must not happen gets its time.
+    // Leave enough time for a wrong start of the PBX to happen.
     pause(seconds(4));
     cluster.lab.heal().unwrap();
     cluster.wait_nothing_runs(node);
@@ -318,7 +319,7 @@ fn a_failed_image_copy_local_data_and_a_difference_from_compose_are_reported() {
         return skip(containers::NO_COMPOSE);
     };
     wait_ok(&active);
-    // This is n1 or n2, which have a directory in `files`.
+    // This standby is n1 or n2. Only those two have a directory in `cluster.files`.
     let standby = cluster.lab.others(active.name())[0];
     let docker = cluster.files.path().join(standby.name()).join("docker");
     let script = format!(

@@ -1,6 +1,7 @@
-//! A year of ordinary operation: seeded administration and faults at an Asterisk site, judged from outside.
+//! Simulates a year of ordinary operation at an Asterisk site. Administration tasks and faults are chosen from a seed,
+//! and the result is judged from outside the cluster.
 //!
-//! `events.toml` has the events, and docs/testing.md the four rules.
+//! `events.toml` lists the events. docs/testing.md describes the four rules that must hold.
 
 mod observer;
 mod plan;

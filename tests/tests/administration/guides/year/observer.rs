@@ -1,4 +1,4 @@
-//! The phones behind NAT, the ledger of their calls, and the monitoring system.
+//! Observes the site from outside: it simulates phones behind NAT, records their calls and polls `holdfast health`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
@@ -17,14 +17,14 @@ use super::site::Site;
 use super::timeline::Timeline;
 use crate::common::seconds;
 
-/// Half of the time for which a phone registers.
+/// Half of the lifetime of a phone's registration.
 const REGISTER_EVERY: Duration = Duration::from_secs(1800);
 
 pub(super) struct Observer<'a> {
     site: &'a Site,
     network: Network,
     timeline: Mutex<Timeline>,
-    /// The phone that is called after each round, and when it registers again.
+    /// The phone that is called after each round, and the time at which it must register again.
     callee: Mutex<(Arc<Phone>, Deadline)>,
 }
 
@@ -87,16 +87,18 @@ impl<'a> Observer<'a> {
         self.timeline.lock().unwrap()
     }
 
-    /// The dialplan answers only after it has written a recording and committed a row.
+    /// Makes one call and records it if it is answered. The dialplan answers only after it has written a recording and
+    /// committed a database row.
     fn call(&self, phone: &Phone, number: u32) {
         if let Ok(call) = PbxCall::dial_within(&self.network, phone, &number.to_string(), seconds(3)) {
             self.timeline().calls.push((self.site.time(), number));
-            // An outage that begins now shows in the next call.
+            // The error is ignored, because the next call detects an outage that begins now.
             let _ = call.hang_up();
         }
     }
 
-    /// An isolated node is rightly critical while the others serve, so the best verdict counts.
+    /// Records whether any node reports service. An isolated node correctly reports a critical state while the others
+    /// serve, so the best verdict counts.
     fn ask_health(&self) {
         let mut verdict = None;
         for machine in self.site.machines.all() {
@@ -114,7 +116,8 @@ impl<'a> Observer<'a> {
             .extend(verdict.map(|it| (self.site.time(), it)));
     }
 
-    /// The switch floods what this address sends to the VIP, so each PBX that has the VIP answers.
+    /// Sends one SIP request to the VIP and counts the answers. The switch floods this address's packets to all
+    /// machines, so every PBX that has the VIP answers.
     fn count_answers(&self, number: u32) -> Result<()> {
         let socket = self
             .site
@@ -174,7 +177,8 @@ impl<'a> Observer<'a> {
         Ok(())
     }
 
-    /// Finds the data of every answered call. Returns how many runs of Asterisk have answered since that time.
+    /// Verifies that every answered call has its database row and its recording. Returns how many different runs of
+    /// Asterisk have answered calls since the time `since`.
     pub(super) fn verify_ledger(&self, active: &Machine, since: f64) -> Result<usize> {
         let calls = self.timeline().calls.clone();
         let rows = active.try_run("mysql -Ne 'SELECT number, run, recorded FROM pbx.ledger'")?;

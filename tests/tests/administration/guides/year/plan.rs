@@ -8,11 +8,11 @@ use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::Deserialize;
 
-/// The seconds in which calls must work again once a quorum is back.
+/// The time in seconds within which calls must work again once a quorum is back.
 const AFTER_QUORUM_LOSS: u32 = 60;
 const ROLES: [&str; 3] = ["active", "standby1", "standby2"];
 
-/// The head of `events.toml` explains the fields.
+/// An entry of `events.toml`. The comment at the top of that file explains the fields.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Event {
@@ -56,14 +56,14 @@ pub(super) fn table() -> Table {
     toml::from_str(&std::fs::read_to_string(format!("{}/events.toml", super::site::FILES)).unwrap()).unwrap()
 }
 
-/// An event with all that chance decides about it.
+/// An event together with its randomly chosen parameters.
 pub(super) struct Draw<'a> {
     pub(super) name: &'a str,
     pub(super) event: &'a Event,
-    /// The position in `ROLES` of the node's role when the round begins.
+    /// The role that the event's node has when the round begins, as an index into `ROLES`.
     pub(super) role: usize,
     pub(super) delay_ms: u64,
-    /// The command after `$interrupt` is killed after this time, unless it is 0.
+    /// The time after which a command marked with `$interrupt` is killed. 0 means never.
     pub(super) interrupt_ms: u64,
 }
 
@@ -78,13 +78,13 @@ impl Draw<'_> {
         }
     }
 
-    /// Returns true if `holdfast why` can be told of the event, or need not be.
+    /// Returns true if the event can be passed to `holdfast why --if`, or if it cannot affect which node serves.
     pub(super) fn is_predictable(&self) -> bool {
         self.event.suppose.is_some() || (self.event.outage == 0 && self.event.takes == Takes::Nothing)
     }
 }
 
-/// No event is repeated until all have been drawn.
+/// Picks `count` random events and groups them into rounds. No event is repeated until all have been picked.
 pub(super) fn draw(table: &Table, seed: u64, count: usize) -> Vec<Vec<Draw<'_>>> {
     let (mut random, mut deck, mut rounds) = (StdRng::seed_from_u64(seed), Vec::new(), Vec::<Vec<Draw<'_>>>::new());
     for _ in 0..count {
@@ -161,9 +161,9 @@ pub(super) fn parse<'a>(table: &'a Table, text: &str) -> Result<Vec<Vec<Draw<'a>
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Allowance {
-    /// The seconds without service. With 0, the PBX must not be restarted either.
+    /// The allowed time without service, in seconds. With 0, the PBX must not be restarted either.
     pub(super) seconds: u32,
-    /// The seconds count only from the end of the events.
+    /// Whether the allowed time counts from the end of the events instead of from their start.
     pub(super) lasts: bool,
 }
 
@@ -177,7 +177,7 @@ pub(super) fn allowance(round: &[Draw<'_>]) -> Allowance {
             lasts: false,
         };
     }
-    // One event may move the PBX to the node of the other.
+    // The outages of all events are added up, because one event may move the PBX to the node that the other one hits.
     Allowance {
         seconds: events()
             .map(|it| it.outage)

@@ -1,4 +1,5 @@
-//! Plays one event or two overlapping ones, follows the advice of status, and applies the four rules.
+//! Plays one round, which is one event or two overlapping ones. It then follows the advice of `holdfast status`, and
+//! checks the four rules in docs/testing.md.
 
 use std::collections::BTreeMap;
 use std::sync::{RwLock, mpsc};
@@ -14,15 +15,15 @@ use super::plan::{Draw, allowance};
 use super::site::Site;
 use crate::common::seconds;
 
-/// One event may wait for the end of the other, so the round goes on after this time.
+/// The longest wait for two overlapping events to begin. One of them may be blocked until the other has ended.
 const OVERLAP_MAX: Duration = Duration::from_secs(40);
-/// An outage of this length shows a wrong verdict.
+/// An outage of this length is long enough to detect a wrong verdict of `holdfast health`.
 const VERDICT_DUE: Duration = Duration::from_secs(22);
 const RECOVERY_MAX: Duration = Duration::from_secs(180);
-/// The administrator acts when status has shown the same problems for this long.
+/// The simulated administrator acts when status has shown the same problems for this long.
 const REACTION: Duration = Duration::from_secs(8);
 
-/// Adds the broken rules to `broken`. An error means that the site is not fit for another round.
+/// Plays a round and adds the violated rules to `broken`. An error means that the site cannot play another round.
 pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], broken: &mut Vec<String>) -> Result<()> {
     let (allowed, active, began) = (allowance(round), site.active()?, site.time());
     let mut nodes = Vec::from_iter(site.machines.all());
@@ -69,7 +70,8 @@ pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], bro
             });
             broken.extend(outcome.err().map(|error| format!("rule 3: {error:#}")));
         }
-        // The faults stay until calls work despite them. Otherwise they outlast the bound, or the time that status has.
+        // Keep the faults until calls work despite them. If calls do not, keep them longer than the allowed outage. If
+        // no service is possible during the faults, keep them until status must have reported the outage.
         let patience = if allowed.lasts {
             VERDICT_DUE.saturating_sub(Duration::from_secs_f64(
                 observer.timeline().downtime(began, site.time()),
@@ -153,7 +155,8 @@ fn insist(site: &Site, step: &str, node: &Machine, other: &Machine) -> Result<()
     })
 }
 
-/// Returns the nodes of which one will serve according to `holdfast why`. `None` among them means no service.
+/// Returns the nodes of which one will serve according to `holdfast why`. An element `None` stands for no service. The
+/// whole result is `None` if the round needs no prediction or cannot be predicted.
 fn predict(
     site: &Site,
     round: &[Draw<'_>],

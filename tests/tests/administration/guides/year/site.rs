@@ -20,7 +20,7 @@ pub(super) struct Site {
     commands: Mutex<Vec<String>>,
 }
 
-/// Returns a shell outside the machines that knows the functions of `host.sh`.
+/// Returns a command that runs `script` outside the machines, in a shell that has the functions of `host.sh`.
 fn host(machine: &Machine, script: &str) -> Command {
     let mut command = Command::new("sh");
     command
@@ -89,7 +89,8 @@ impl Site {
 
     pub(super) fn run(&self, machine: &Machine, script: &str) -> Result<()> {
         self.log(&format!("{}# {script}", machine.name()));
-        // Like a command in a terminal, it runs in the machine's cgroup and so pauses with it.
+        // Like a command in a terminal, the script runs in the machine's cgroup, so it pauses when the machine is
+        // paused.
         let quoted = script.replace('\'', r"'\''");
         machine
             .try_run(&format!(
@@ -98,7 +99,7 @@ impl Site {
             .map(drop)
     }
 
-    /// Carries out one step, which is `PLACE: COMMAND`.
+    /// Carries out one step. A step has the form `TARGET: COMMAND`, where the target selects the machines.
     pub(super) fn step(&self, step: &str, node: &Machine, other: &Machine) -> Result<()> {
         let step = step.replace("$node", node.name());
         let (place, command) = step.split_once(": ").context("a step begins with its place")?;

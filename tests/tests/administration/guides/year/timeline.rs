@@ -1,4 +1,5 @@
-//! What was seen from outside, and what follows from it. Times are seconds since the site was built.
+//! The calls and health verdicts that were observed from outside, and the outages derived from them. Times are seconds
+//! since the site was built.
 
 /// The phone calls every second. A longer time than this between two answered calls is an outage.
 pub(super) const GAP: f64 = 5.0;
@@ -8,7 +9,7 @@ const AGREE_WITHIN: f64 = 15.0;
 pub(super) struct Timeline {
     /// The time and the number of each answered call.
     pub(super) calls: Vec<(f64, u32)>,
-    /// Whether any node reported service. There is no entry while no daemon answers.
+    /// The time of each health check, and whether any node reported service. There is no entry while no daemon answers.
     pub(super) verdicts: Vec<(f64, bool)>,
     /// The largest number of answers to one request that was sent to all machines.
     pub(super) most_answers: usize,
@@ -36,7 +37,7 @@ impl Timeline {
             .fold(0.0, |sum, (start, end)| sum + end - start)
     }
 
-    /// Returns the first verdict that went on contradicting the phone for too long.
+    /// Returns the first health verdict that contradicted the phone's calls for longer than `AGREE_WITHIN`.
     pub(super) fn disagreement(&self, from: f64, to: f64) -> Option<(f64, bool)> {
         let outages = self.outages(from, to);
         let is_wrong = |(time, serves): &(f64, bool)| {
