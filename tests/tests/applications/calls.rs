@@ -30,7 +30,7 @@ fn recorded_calls_survive_a_cut_of_the_active_node() {
     assert_eq!(outcome.recoveries[0].recovered, 4);
 }
 
-/// Kamailio leaves such a row behind when an ACK overtakes a slow write of its dialog.
+/// Kamailio leaves a dialog row with a past timeout behind when an ACK overtakes a slow write of that dialog.
 #[test]
 fn a_call_that_was_stored_with_a_past_timeout_survives_a_restart() {
     let lab = lab(site::lab_options());
@@ -55,7 +55,7 @@ fn a_call_that_was_stored_with_a_past_timeout_survives_a_restart() {
     assert_eq!(call.hang_up(Side::Caller, PATIENCE).unwrap(), 200);
 }
 
-/// Sends one request from the lab's client to its own Kamailio, and returns the first line of the response.
+/// Sends one SIP request from the lab's client to Kamailio at the VIP, and returns the first line of the response.
 fn response_to(lab: &Lab, method: &str, to_tag: &str) -> String {
     let ask = || {
         let socket = std::net::UdpSocket::bind((lab.id().address("client"), 0))?;
@@ -112,7 +112,7 @@ fn the_kamailio_profile_serves_only_subscribers() {
 struct LabDirectory(std::path::PathBuf);
 
 impl LabDirectory {
-    /// `holdfast-lab up` with one file of this content for each option.
+    /// Returns a `holdfast-lab up` command. Each pair is an option and the content of the file that is passed to it.
     fn up(&self, files: &[(&str, &str)]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-lab"));
         command.args(["up", "--log-mib", "64", "--dir"]).arg(self.0.join("lab"));

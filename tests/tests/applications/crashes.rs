@@ -1,5 +1,6 @@
-//! PostgreSQL on the mount, killed again and again: the server alone, its whole family, the node. No committed
-//! transaction is lost, none is half there, and its own tools find nothing wrong. `HOLDFAST_CYCLES` says how often.
+//! Kills PostgreSQL on the mount repeatedly: the postmaster alone, all its processes, or the whole node. No committed
+//! transaction may be lost or partly present, and PostgreSQL's own checking tools must find no error. `HOLDFAST_CYCLES`
+//! sets the number of crashes.
 
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader, Write};
@@ -21,10 +22,11 @@ use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 const CYCLES: u64 = 10;
-/// They commit at the same time: their commits share syncs, and all of them change one row.
+/// The number of clients that commit concurrently. Their commits share syncs, and they all update the same row.
 const CLIENTS: usize = 4;
 const TOOL: Duration = Duration::from_secs(120);
-/// So many numbers are offered to a server; it is killed long before it has taken them.
+/// The number of transactions that each client offers to a server. The server is killed long before it has run them
+/// all.
 const OFFERED: u64 = 200_000;
 
 fn program(name: &str) -> PathBuf {
@@ -38,7 +40,7 @@ fn as_postgres(program: &Path) -> Command {
     command
 }
 
-/// A server on a node's mount, spoken to through a socket outside of it.
+/// A PostgreSQL server whose data is on a node's mount and whose socket is outside the mount.
 pub(crate) struct Server {
     process: Child,
     sockets: PathBuf,
@@ -50,10 +52,10 @@ impl Server {
     }
 
     fn of(node: &Node, data: &Path, sockets: &Path) -> Self {
-        // Left by a server that was killed; its process id may be somebody else's now.
+        // Remove the lock files of a killed server. Another process may have its pid by now.
         drop(fs::remove_file(data.join("postmaster.pid")));
         drop(fs::remove_file(sockets.join(".s.PGSQL.5432.lock")));
-        // Unlike an option on the command line, this one can be changed by a test.
+        // A test can change this setting later, which it could not if the setting were on the command line.
         fs::write(data.join("postgresql.auto.conf"), "checkpoint_timeout = 30s\n").unwrap();
         let mut command = node.command("unshare").unwrap();
         let [setpriv, options @ ..] = AS_POSTGRES;
@@ -76,7 +78,8 @@ impl Server {
             process: command.spawn().unwrap(),
             sockets: sockets.to_owned(),
         };
-        // So it is shown with this test if that fails, and buries no other one's failure.
+        // Forward the server's errors through `eprintln!`. They then appear only if this test fails, and do not hide
+        // the failure of another test.
         let said = BufReader::new(server.process.stderr.take().unwrap());
         std::thread::spawn(move || said.lines().map_while(Result::ok).for_each(|line| eprintln!("{line}")));
         wait_for("PostgreSQL to recover", PATIENCE * 2, || Ok(server.try_sql("SELECT 1"))).unwrap();
@@ -112,13 +115,13 @@ impl Server {
         run_ok(&mut self.client(name, arguments), TOOL).unwrap_or_else(|error| panic!("{error:#}"))
     }
 
-    /// PostgreSQL's own load, for as long as this server lives.
+    /// Starts pgbench, which runs until this server ends.
     fn benchmark(&self) -> Child {
         let mut command = self.client("pgbench", &["-n", "-c", "2", "-T", "600", "postgres"]);
         command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
     }
 
-    /// In order.
+    /// Stops the server gracefully.
     fn stop(mut self) {
         let stopped = Command::new("kill")
             .args(["-INT", &self.process.id().to_string()])
@@ -126,7 +129,8 @@ impl Server {
         assert!(stopped.unwrap().success() && wait_child(&mut self.process, seconds(60)).unwrap());
     }
 
-    /// `-m immediate`, as `pg_ctl` does it, or without a word to the server or to any of its family.
+    /// Crashes the server: either as `pg_ctl stop -m immediate` does, or with SIGKILL to the postmaster alone or to all
+    /// its processes.
     pub(crate) fn crash(mut self, how: Crash) {
         let server = self.process.id().to_string();
         let listed = Command::new("pgrep").args(["-P", &server]).output().unwrap();
@@ -144,8 +148,9 @@ impl Server {
             self.process.kill().unwrap();
         }
         assert!(wait_child(&mut self.process, PATIENCE).unwrap(), "the server goes");
-        // Who is busy notices late that its server is gone, and writes until then. A new one must not begin beside it:
-        // what would tell it, the shared memory, is another one's here.
+        // A busy backend notices late that the postmaster is gone, and keeps writing until then. A new server must not
+        // start meanwhile. It would normally detect the backend through shared memory, but here each server has its own
+        // IPC namespace.
         let gone = wait_for("the server's family to go", PATIENCE, || {
             Ok(family.iter().all(|process| !process.alive()).then_some(()))
         });
@@ -160,7 +165,7 @@ pub(crate) enum Crash {
     Family,
 }
 
-/// The last number of each client.
+/// The number of each client's last transaction.
 type Numbers = [u64; CLIENTS];
 
 struct Committers(Vec<Committer>);
@@ -185,7 +190,7 @@ impl Committers {
     }
 }
 
-/// Commits numbers one after the other until the server goes; knows the last one whose commit was acknowledged.
+/// A client that commits numbered transactions until the server ends, and tracks the last acknowledged number.
 struct Committer {
     process: Child,
     last: Arc<AtomicU64>,
@@ -203,7 +208,8 @@ impl Committer {
         let (mut statements, answers) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
         std::thread::spawn(move || {
             for number in after + 1..after + OFFERED {
-                // Three tables, one of them in a tablespace of its own: together or not at all.
+                // Each transaction changes three tables, one of them in a separate tablespace, so that a partial one
+                // can be detected.
                 let transaction = format!(
                     "BEGIN; INSERT INTO one VALUES ({client}, {number}, repeat(md5('{number}'), 20)); \
                      UPDATE counter SET value = value + 1; INSERT INTO other VALUES ({client}, {number}); COMMIT;\n\\echo {number}\n"
@@ -239,7 +245,7 @@ impl Committer {
     }
 }
 
-/// All that was acknowledged is there, and of each transaction everything or nothing. The last numbers.
+/// Asserts that every acknowledged transaction is present and that none is partial. Returns each client's last number.
 fn verify(server: &Server, acknowledged: Numbers) -> Numbers {
     let halves = server.sql(
         "SELECT count(*) FROM one FULL JOIN other USING (client, number) WHERE one.text IS NULL OR other.here IS NULL",
@@ -250,7 +256,7 @@ fn verify(server: &Server, acknowledged: Numbers) -> Numbers {
         ["0", "0"],
         "a transaction is half there"
     );
-    // Each transaction of pgbench adds the same amount to all four.
+    // Each pgbench transaction adds the same amount to all four tables.
     let sums = server.sql(
         "SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers), \
          (SELECT sum(bbalance) FROM pgbench_branches), (SELECT coalesce(sum(delta), 0) FROM pgbench_history)",
@@ -296,7 +302,8 @@ pub(crate) fn initialise(active: &Node) {
     run_ok(initdb.arg(folder.join("data")), TOOL).unwrap();
 }
 
-/// A tablespace is a symbolic link with an absolute path: here each node's mount lies elsewhere, on servers nowhere else.
+/// Points the tablespace links to this node's mount. The links are absolute, and in a lab each node has a different
+/// mount path. On real servers the path is the same.
 fn point_tablespace(node: &Node) {
     let links = node.mnt().join("postgresql/data/pg_tblspc");
     for link in fs::read_dir(links).unwrap().map(|entry| entry.unwrap().path()) {
@@ -314,7 +321,7 @@ fn postgresql_loses_no_commit_and_tears_none_however_often_it_is_killed() {
     let mut random = StdRng::seed_from_u64(seed);
     let sockets = TempDir::new_in("/var/tmp").unwrap();
     fs::set_permissions(sockets.path(), Permissions::from_mode(0o777)).unwrap();
-    // A cycle takes a second or two, one that kills the node ten.
+    // A cycle takes one or two seconds, or ten if it kills the node.
     let lab = lab_for(LabOptions::default(), TEST_LIMIT.max(seconds(30 * cycles)));
     let mut active = ready(&lab);
     initialise(&active);
@@ -345,7 +352,7 @@ fn postgresql_loses_no_commit_and_tears_none_however_often_it_is_killed() {
             Ok(all.then_some(()))
         });
         some.unwrap_or_else(|error| panic!("cycle {cycle}: {error:#}\n{}", lab.log_tails(30)));
-        // Some crash while a table is being written anew, some during a checkpoint.
+        // Some crashes happen during a table rewrite, and some during a checkpoint.
         let beside = ["VACUUM FULL one", "VACUUM FULL other", "CHECKPOINT", "SELECT 1"][random.random_range(0..4)];
         let beside = server
             .psql()
@@ -377,7 +384,7 @@ fn postgresql_loses_no_commit_and_tears_none_however_often_it_is_killed() {
             server = Server::start(&active, sockets.path());
             last = verify(&server, acknowledged);
         }
-        // As the crashes have left it: to write a table anew makes its indexes anew.
+        // Check the indexes as the crashes have left them, because the final `VACUUM FULL` rebuilds them.
         if cycle % 10 == 9 || cycle + 1 == cycles {
             server.tool("pg_amcheck", &["--install-missing", "--heapallindexed", "--all"]);
         }
@@ -399,7 +406,7 @@ fn postgresql_loses_no_commit_and_tears_none_however_often_it_is_killed() {
     server.stop();
     reap(benchmark);
     run_ok(as_postgres(&program("pg_verifybackup")).arg(&backup), TOOL).unwrap();
-    // It holds one moment of all that was changed meanwhile.
+    // The backup was taken under load, and must contain one consistent state.
     let restored = Server::of(&active, &backup, sockets.path());
     verify(&restored, last);
     restored.stop();

@@ -1,4 +1,4 @@
-//! PostgreSQL on the mount, under vip-agent, through failovers without warning.
+//! Runs PostgreSQL on the mount under vip-agent, through unplanned failovers.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ use rustix::process::Signal;
 
 const FAILOVERS: u64 = 3;
 
-/// PostgreSQL alone of the demo's units.
+/// Returns the demo's unit configuration, reduced to the PostgreSQL unit.
 pub(crate) fn unit() -> String {
     let all = service::units(Path::new(env!("CARGO_BIN_EXE_holdfast-demo")), 1).unwrap();
     let mut table: toml::Table = all.parse().unwrap();
@@ -35,7 +35,8 @@ pub(crate) fn sql(place: &Place, limit: Duration, statement: &str) -> String {
     answer.unwrap_or_else(|error| panic!("{error:#}"))
 }
 
-/// Stops the server in order, with nobody to start it again, and has all pages' checksums verified.
+/// Stops the server gracefully and verifies the checksums of all pages. The agent is paused meanwhile, so that it does
+/// not restart the server.
 fn verify_checksums(active: &Node) {
     let data = active.mnt().join("postgresql/data");
     let noted = fs::read_to_string(data.join("postmaster.pid")).unwrap();

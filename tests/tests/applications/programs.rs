@@ -1,4 +1,4 @@
-//! Real programs beside PostgreSQL, with their data on the mount, through failovers without warning.
+//! Runs real programs other than PostgreSQL with their data on the mount, through unplanned failovers.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -41,7 +41,7 @@ fn every_message_that_nats_acknowledged_is_there_once_after_three_failovers() {
             more.unwrap_or_else(|error| panic!("{what} {failover}: {error:#}\n{}", lab.log_tails(30)));
         };
         wait_for_more("before killing the server");
-        // It acknowledges before it syncs: what it had written must be there for the next one.
+        // NATS acknowledges before it syncs, so the next server must find everything that the killed one has written.
         let server = fs::read_to_string(active.dir().join("nats.pid")).unwrap();
         let server = ProcessId::of(server.trim().parse().unwrap()).expect("it runs");
         assert!(server.signal(Signal::KILL).unwrap());
@@ -60,7 +60,7 @@ fn every_message_that_nats_acknowledged_is_there_once_after_three_failovers() {
     assert_same(&lab);
 }
 
-/// Stores numbers in transactions of their own and prints each when its commit has returned.
+/// A script that stores each number in its own transaction, and prints the number when the commit has returned.
 const SQLITE: &str = r"
 import sqlite3, sys
 database = sqlite3.connect(sys.argv[1], isolation_level=None, timeout=30)
@@ -83,7 +83,8 @@ print(database.execute('PRAGMA integrity_check').fetchone()[0])
 print(*database.execute('SELECT count(*), coalesce(max(number), 0) FROM numbers').fetchone())
 ";
 
-/// LMDB's files are shared mappings: of what is read, of its lock, and in one of its modes of what is written, too.
+/// A script that commits and prints numbers with LMDB. LMDB uses shared mappings for reads and for its lock file, and
+/// in the mode `writemap` also for writes.
 const LMDB: &str = r"
 import lmdb, sys
 database = lmdb.open(sys.argv[1], map_size=1 << 28, writemap=sys.argv[2] == 'writemap')
@@ -106,7 +107,7 @@ with lmdb.open(sys.argv[1], map_size=1 << 28).begin() as transaction:
 print('ok', last, last)
 ";
 
-/// A program that is killed when it is dropped; its output is read to its end.
+/// A child process that commits numbers, and the last number that it has printed. Dropping it kills the process.
 struct Inserter {
     child: Child,
     acknowledged: Arc<AtomicU64>,
@@ -198,7 +199,7 @@ fn no_commit_is_lost(store: &str, examine: &'static str, modes: [&'static str; 2
     assert_same(&lab);
 }
 
-/// What a script says in a folder of the class `default`, and in one of the class `logs`.
+/// Runs a script in a directory of the class `default` and in one of the class `logs`. Returns both outputs.
 fn in_log_folders(script: &'static str) -> [String; 2] {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
@@ -214,7 +215,7 @@ fn in_log_folders(script: &'static str) -> [String; 2] {
     said
 }
 
-/// Rotated by renaming, under a program that goes on writing.
+/// logrotate renames the log while a program keeps writing to it.
 #[test]
 fn logrotate_keeps_every_line() {
     let script = r#"
@@ -232,10 +233,11 @@ fn logrotate_keeps_every_line() {
     }
 }
 
-/// Rotated by copying and cutting, under a program that keeps the file open.
+/// logrotate copies and truncates the log while a program keeps it open.
 #[test]
 fn logrotate_cuts_a_log_that_is_held_open() {
-    // What is written between copying and cutting is lost by design, on any file system: so nothing is.
+    // The script writes nothing while logrotate runs. On any file system, `copytruncate` loses what is written between
+    // the copy and the truncation.
     let script = r#"
         cd "$0"; umask 022; exec 3>> held.log
         printf '"%s/held.log" {\n rotate 1000\n copytruncate\n size 1\n nodateext\n su root root\n}\n' "$0" > rotate.conf
@@ -251,7 +253,8 @@ fn logrotate_cuts_a_log_that_is_held_open() {
     }
 }
 
-/// What a container has: a bind mount of a folder. It is of one role, and says so when that is over.
+/// Containers use bind mounts of directories. Such a mount works only until its node stops being active, and then
+/// returns errors instead of hanging.
 #[test]
 fn a_bind_mount_of_a_folder_ends_with_the_role() {
     let lab = lab(LabOptions::default());

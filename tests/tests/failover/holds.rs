@@ -13,7 +13,8 @@ use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::run_ok;
 use rustix::process::Signal;
 
-/// One process syncs writes and ends the unit at its first error. Another notes outside the mount that it runs.
+/// Returns options with a PBX of two processes. One syncs writes to the mount and ends the unit at its first error. The
+/// other appends to the file `ticks` outside the mount, which shows whether the unit is running.
 fn with_writer() -> LabOptions {
     let ticker = "while :; do echo >>{dir}/ticks; sleep 0.05; done";
     let writer = "while echo >>{mnt}/data && sync {mnt}/data; do sleep 0.05; done";
@@ -51,7 +52,7 @@ fn a_held_pbx_continues_after_an_outage_and_never_after_a_failover() {
     let frozen_at = ticks(&active);
     active.kill_daemon("vip-agent").unwrap();
     active.start().unwrap();
-    // The waiting request outlives its deadline.
+    // Wait until the PBX's blocked request is older than the normal request deadline.
     pause(seconds(7));
     assert!(ticks(&active) == frozen_at && !holds_vip(&lab, active.name()));
     lab.heal().unwrap();

@@ -1,5 +1,5 @@
-//! What a failover keeps and what it ends: nothing acknowledged is lost, there is one writer and one owner of the
-//! address, and the former active node answers nothing any more.
+//! Tests the guarantees of a failover: nothing acknowledged is lost, there is only one writer and one holder of the
+//! VIP, and the former active node answers no more requests.
 
 pub(crate) mod holds;
 pub(crate) mod takeover;
@@ -26,10 +26,10 @@ use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::ProcessId;
 use rustix::process::Signal;
 
-/// Doesn't start where somebody says so.
+/// A PBX command that fails to start if the file `broken` exists in the node's directory.
 const SLEEPER: &str = "test ! -e {dir}/broken && exec sleep 100000";
 
-/// An image that is missing there, a port that is taken: nobody is told until the PBX is to start.
+/// Some faults, such as a missing image or a port that is in use, may show only when the PBX is started.
 #[test]
 fn a_pbx_that_does_not_start_on_the_new_active_node_is_started_on_another() {
     let lab = lab(LabOptions {
@@ -54,7 +54,7 @@ fn a_pbx_that_does_not_start_on_the_new_active_node_is_started_on_another() {
         Ok(next.filter(is_well).map(str::to_owned))
     });
     let next = served.unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(40)));
-    // And there it stays.
+    // The PBX stays on that node.
     pause(seconds(8));
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), next);
     let written = write(lab.node(&next).mnt().join("file"), *b"served").within(PATIENCE);
@@ -67,7 +67,8 @@ fn pbx_is(state: &str, lab: &Lab, node: &str) -> anyhow::Result<bool> {
     Ok(units.contains(&format!("\"{state}\"")))
 }
 
-/// An address that nobody has helps no operator; what is wrong may be mended meanwhile.
+/// If the PBX has failed on every available node, one of them must still become active. An unassigned VIP would help
+/// nobody, and the fault may have been fixed meanwhile.
 #[test]
 fn a_node_on_which_the_pbx_failed_serves_where_no_other_can() {
     let lab = lab(LabOptions {
@@ -93,12 +94,12 @@ fn a_node_on_which_the_pbx_failed_serves_where_no_other_can() {
         Ok((is_active && pbx_is("failed", &lab, second.name())?).then_some(()))
     })
     .unwrap();
-    // What failed right before a file system ended is excused.
+    // The agent forgets a PBX failure if the mount ends within five seconds of it, so wait longer than that.
     pause(seconds(7));
     let mount = second.mnt().display().to_string();
     let ended = lab.exec(second.name(), &["umount", "--lazy", &mount]).unwrap();
     assert!(ended.status.success(), "{ended:?}");
-    // Whichever of the two is elected now.
+    // Fix the PBX on both nodes, because either may be elected now.
     for node in [&first, &second] {
         fs::remove_file(node.dir().join("broken")).unwrap();
     }
@@ -131,7 +132,8 @@ fn what_was_acknowledged_survives_the_death_of_the_active_node() {
     assert_records(&active.mnt().join("round-0/durable"), 30);
 }
 
-/// Writes growing numbers into a file until it is told to stop, and notes when each was acknowledged.
+/// Starts a thread that overwrites a file with increasing numbers until `stop` is set or a write fails. Returns the
+/// shared list of acknowledged numbers and their times.
 fn number(path: PathBuf, from: u64, stop: Arc<AtomicBool>) -> Arc<Mutex<Vec<(u64, Instant)>>> {
     let written = Arc::new(Mutex::new(Vec::new()));
     let into = Arc::clone(&written);
@@ -149,12 +151,14 @@ fn number(path: PathBuf, from: u64, stop: Arc<AtomicBool>) -> Arc<Mutex<Vec<(u64
 
 const SECOND_LIFE: u64 = 1_000_000;
 
-/// No read of the old node that was asked after the new one's first write may be answered with what was before it.
+/// Asserts that the old active node returned no stale data to a read that began after the new active node's first
+/// write.
 fn assert_no_stale_read(answers: &[crate::common::Answer], written: &[(u64, Instant)]) {
     let first = written.first().expect("the new active node has written").1;
     for answer in answers.iter().filter(|answer| answer.asked > first) {
         let text = String::from_utf8_lossy(&answer.content);
-        // Between opening for truncation and the write the file is empty: the same life, then.
+        // An empty result fails too. The file is empty between its truncation and the next write, so the old node would
+        // have returned its own outdated state.
         let fresh = text.parse().is_ok_and(|version: u64| version >= SECOND_LIFE);
         assert!(
             fresh,
@@ -164,7 +168,7 @@ fn assert_no_stale_read(answers: &[crate::common::Answer], written: &[(u64, Inst
     }
 }
 
-/// Takes a lock of each kind on the file, says so, and holds them.
+/// A script that takes a `flock` lock and a POSIX record lock, prints `held` and keeps both locks.
 const HOLD_LOCKS: &str = r"
 import fcntl, sys, time
 held = [open(sys.argv[1] + kind, 'w') for kind in ('.flock', '.record')]
@@ -174,11 +178,11 @@ print('held', flush=True)
 time.sleep(1000)
 ";
 
-/// A process that holds the locks; it ends with this value.
+/// A process that holds the locks. Dropping this value kills it.
 struct Holder(Child);
 
 impl Holder {
-    /// None if a lock couldn't be had.
+    /// Starts the process. Returns `None` if it could not get a lock.
     fn start(node: &Node) -> Option<Self> {
         let child = Command::new("python3")
             .args(["-c", HOLD_LOCKS])
@@ -260,13 +264,13 @@ fn a_cut_active_node_falls_silent_and_gives_the_address_up() {
     pause(seconds(1));
     lab.cut(old.name()).unwrap();
     let cut = now();
-    // The numbers may stand at a change that just got through and is kept; this one can't have.
+    // The last write to `number` may have reached a standby just before the cut. This write certainly cannot.
     let unheard = alone.write_at(b"unheard", 0);
     wait_for("the cut node to lose the address", seconds(20), || {
         Ok((!holds_vip(&lab, old.name())).then_some(()))
     })
     .unwrap();
-    // At most the lease and the lifetime of the address; the rest is a busy machine's.
+    // The limit is the lease plus the lifetime of the VIP. `SLACK` allows for a busy machine.
     assert!(
         cut.elapsed() < seconds(3) + SLACK,
         "the address was there for {:?}",
@@ -283,14 +287,14 @@ fn a_cut_active_node_falls_silent_and_gives_the_address_up() {
         .unwrap();
     assert!(pinged.status.success(), "the address answers on the new node");
     pause(seconds(4));
-    // By now the grace is over: the old mount must not even hang any more.
+    // The grace period is over by now, so a read on the old mount must fail instead of hanging.
     let answer = read(old.mnt().join("number"))
         .within(seconds(10))
         .expect("the lost role's mount has ended");
     assert!(answer.is_err(), "the cut node answered {answer:?}");
     lab.heal().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    // What it had sequenced alone is gone, and that is said.
+    // The old node has dropped the changes that reached no other node, and reports that.
     let said = crate::common::status(&old);
     let is_said = said.contains("never reached a quorum") && said.contains("/alone");
     assert!(is_said, "{said}");
@@ -310,13 +314,13 @@ fn unit_pid(node: &Node) -> Option<i32> {
     fs::read_to_string(node.dir().join("pbx.pid")).ok()?.trim().parse().ok()
 }
 
-/// The PBX's process on a node, once it runs.
+/// Waits until the PBX runs on the node, and returns its process.
 fn unit(node: &Node) -> ProcessId {
     let found = wait_for("the PBX unit", PATIENCE, || Ok(unit_pid(node).and_then(ProcessId::of)));
     found.unwrap_or_else(|error| panic!("{error:#}"))
 }
 
-/// What the daemons cache of their stores counts as well, and is given back.
+/// The page cache of a daemon's store counts towards its memory limit too, but the kernel can reclaim it.
 #[test]
 fn a_daemon_without_memory_is_killed_and_nothing_else_happens() {
     let lab = lab(LabOptions::default());
@@ -358,7 +362,7 @@ fn a_cut_shorter_than_the_grace_leaves_the_pbx_running() {
     let lab = lab(options);
     let active = ready(&lab);
     let pbx = unit(&active);
-    // The switch reboots: nobody reaches anyone, and the lease runs out.
+    // Simulate a reboot of the network switch: no node reaches another, and the lease expires.
     let all: Vec<_> = lab.nodes().iter().map(|node| node.name().to_owned()).collect();
     lab.cut_together(&all).unwrap();
     let waiting = write(active.mnt().join("waits"), "over the cut");
@@ -407,7 +411,8 @@ fn without_a_majority_nothing_is_acknowledged_and_all_waiters_end() {
             .within(deadline + SLACK)
             .unwrap_or_else(|| panic!("writer {at} still waits"));
         let errno = outcome.expect_err("nothing is acknowledged").raw_os_error();
-        // A write that came when the mount had ended already sees the end of the connection, or of the role.
+        // A write that arrives after the mount has ended gets the errno of an aborted connection or of an inactive
+        // node.
         let known = [libc::EIO, libc::ENOTCONN, libc::ECONNABORTED, libc::EAGAIN, libc::EROFS];
         assert!(known.contains(&errno.unwrap_or(0)), "writer {at}: errno {errno:?}");
     }
@@ -436,7 +441,7 @@ fn a_switchover_keeps_every_byte_and_never_has_two_owners() {
         let appender = Appender::start(active.mnt().join(&name), round == 1);
         appender.wait_for(30);
         let to = lab.others(active.name())[0].clone();
-        // To a node that has just started nobody hands the role over.
+        // Retry, because a switchover to a node that has just started is refused.
         wait_for("a switch", PATIENCE, || {
             let output = lab.exec(active.name(), &["holdfast", "switchover", "--to", to.name()])?;
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -457,7 +462,7 @@ fn a_switchover_keeps_every_byte_and_never_has_two_owners() {
     assert_same(&lab);
 }
 
-/// Nothing serves without it, though the daemon is well.
+/// Another program unmounts the file system. The daemon is still healthy, but cannot serve without its mount.
 #[test]
 fn a_mount_that_somebody_ends_is_brought_up_again() {
     let lab = lab(LabOptions::default());
@@ -483,7 +488,8 @@ fn a_mount_that_somebody_ends_is_brought_up_again() {
     assert_same(&lab);
 }
 
-/// Its node would keep a role that nobody can reach: the address has run out.
+/// The VIP expires when the agent hangs. Without a failover, the node would stay active although no client can reach
+/// it.
 #[test]
 fn a_role_without_an_agent_goes_where_one_is() {
     let lab = lab(LabOptions::default());
@@ -503,14 +509,15 @@ fn a_role_without_an_agent_goes_where_one_is() {
     assert!(!holds_vip(&lab, active.name()));
 }
 
-/// What a node lacks is on its way to it for ten seconds. Heartbeats that waited behind that would end the lease, and with it the role.
+/// A standby needs ten seconds to catch up over a slow link. If heartbeats queued behind that data, the lease would
+/// expire and the active node would lose its role.
 #[test]
 fn catching_up_over_a_slow_link_costs_no_lease() {
     let options = LabOptions {
         log_mib: 256,
         ..LabOptions::default()
     };
-    // A lease of nearly two seconds, which outlasts a machine that stands still for one.
+    // This gives a lease of nearly two seconds, which survives a one-second stall of the test machine.
     let lab = lab(options.set("timers.election_ticks", 40));
     let active = ready(&lab);
     let others = lab.others(active.name());
@@ -536,7 +543,7 @@ fn catching_up_over_a_slow_link_costs_no_lease() {
     let since = now();
     let few = wait_for("its end", seconds(90), || Ok(lacks()?.filter(|bytes| *bytes < 1 << 20)));
     few.unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(40)));
-    // Longer than any lease.
+    // The catch-up must have taken longer than a lease, or the test proves nothing.
     assert!(since.elapsed() > seconds(2), "{:?}", since.elapsed());
     assert_eq!(suspensions(), before, "{}", lab.log_tails(40));
     assert!(holds_vip(&lab, active.name()));
@@ -567,7 +574,7 @@ fn a_standby_that_was_away_catches_up() {
         "a standby's comings and goings disturb nobody: {error:?}"
     );
     assert_same(&lab);
-    // And it can take over.
+    // The standby that has caught up can take part in a failover.
     let third = lab.others(active.name())[1].clone();
     third.kill().unwrap();
     active.kill().unwrap();
@@ -576,7 +583,8 @@ fn a_standby_that_was_away_catches_up() {
     assert_records(&next.mnt().join("records"), acknowledged);
 }
 
-/// A node that crashed may lack what it had confirmed from memory. Started out of everybody's reach and stopped in order it still does.
+/// After a crash, a node may lack entries that it had acknowledged from memory. If it is then started in isolation and
+/// stopped gracefully, it still lacks them, so it must not record a clean shutdown.
 #[test]
 fn an_end_in_order_vouches_for_nothing_that_a_crash_took() {
     let lab = lab(LabOptions::default());
@@ -652,7 +660,8 @@ fn when_all_three_come_back_from_a_crash_status_names_those_files_too() {
     what_is_said_after_all_have_crashed(3, 30_000, "the longest of the three logs decided");
 }
 
-/// So many of them start again, and wait so long for the others.
+/// Crashes all nodes, restarts `started` of them and expects `sentence` in status. `wait_ms` is how long a node waits
+/// for the others after an unclean shutdown.
 fn what_is_said_after_all_have_crashed(started: usize, wait_ms: i64, sentence: &str) {
     let lab = lab(LabOptions::default().set("timers.forgetful_wait_ms", wait_ms));
     let active = ready(&lab);
@@ -670,7 +679,7 @@ fn what_is_said_after_all_have_crashed(started: usize, wait_ms: i64, sentence: &
             .unwrap()
             .unwrap();
     }
-    // What is written before is with a second node by then.
+    // After 20 more records, the writes above have reached a second node.
     appender.wait_for(appender.acknowledged() + 20);
     for node in lab.nodes() {
         node.pause().unwrap();
@@ -693,7 +702,7 @@ fn what_is_said_after_all_have_crashed(started: usize, wait_ms: i64, sentence: &
         "{status}"
     );
     assert!(status.contains("unsynced-writes-lost"), "{status}");
-    // Status names a few of them, the log output all.
+    // Status names only a few of the files, but the log output names all of them.
     let is_whole = |line: &str| (0..30).all(|number| line.contains(&format!("/pbx/short-{number}.wav")));
     let logged = wait_for("all names in a log", PATIENCE, || {
         let mut nodes = lab.nodes().iter();

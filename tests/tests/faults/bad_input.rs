@@ -1,5 +1,5 @@
-//! What a daemon meets that isn't as it should be: each is refused or survived with a clear message, and nothing is
-//! lost. What is wrong in a configuration file alone is tested in `config`.
+//! A daemon must refuse or survive a bad store, mount point, peer or network input, with a clear message and without
+//! losing data. The `config` crate tests mistakes that concern only the configuration file.
 
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -17,7 +17,7 @@ use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status, mounts};
 use holdfast_tests::process::run_ok;
 
-/// A lab and one of its standbys, dead; and data that must be there at the end.
+/// Starts a lab, writes the file that `assert_kept` checks, and kills a standby. Returns the lab and that standby.
 fn with_dead_standby() -> (Lab, Node) {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
@@ -37,9 +37,9 @@ fn assert_kept(lab: &Lab) {
     assert_eq!(content(&lab.node(&active).mnt().join("kept")), b"kept");
 }
 
-/// Starts the node's daemon, which must end by itself and say this.
+/// Starts the node's daemon, and asserts that it logs these words and exits.
 fn assert_refuses(node: &Node, words: &[&str]) {
-    // It may end before it was seen to run.
+    // `start` may fail, because the daemon can exit before it is seen running.
     let _ = node.start();
     wait_logged(node, "holdfast", words);
     let ended = wait_for("the daemon to end", seconds(20), || {
@@ -49,7 +49,7 @@ fn assert_refuses(node: &Node, words: &[&str]) {
     node.kill().unwrap();
 }
 
-/// What journald leaves of it when it is stopped.
+/// Every write to the daemons' standard error fails, as it does when journald is stopped.
 #[test]
 fn daemons_whose_log_takes_nothing_go_on() {
     let (_lab, standby) = with_dead_standby();
@@ -57,7 +57,7 @@ fn daemons_whose_log_takes_nothing_go_on() {
     for daemon in ["holdfast serve", "vip-agent"] {
         let words = format!("exec timeout 5 {daemon} --config {config} 2>/dev/full");
         let ended = standby.exec_within(&["sh", "-c", &words], PATIENCE).unwrap();
-        // Of `timeout`: it still ran.
+        // `timeout` exits with 124 if the daemon was still running.
         assert_eq!(ended.status.code(), Some(124), "{daemon}: {ended:?}");
     }
 }
@@ -73,7 +73,7 @@ fn a_mount_point_that_is_not_free_is_refused_until_it_is() {
     wait_logged(&standby, "holdfast", &["is not empty", "precious"]);
     assert_eq!(fs::read(&precious).unwrap(), b"someone's");
     fs::remove_file(&precious).unwrap();
-    // It is tried again by itself.
+    // The daemon retries automatically.
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     standby.kill().unwrap();
     mounts::remove_below(&standby.mnt(), seconds(10)).unwrap();
@@ -90,7 +90,7 @@ fn a_mount_point_that_is_not_free_is_refused_until_it_is() {
     assert_kept(&lab);
 }
 
-/// The text of an identity file whose body was changed, with the right checksum.
+/// Replaces `from` with `to` in the text of an identity file, and recomputes the checksum.
 fn identity(text: &str, from: &str, to: &str) -> String {
     let body = text.rsplit_once("blake3 ").expect("an identity").0;
     assert!(body.contains(from), "{body}");
@@ -125,7 +125,7 @@ fn a_store_of_another_cluster_node_or_version_is_refused() {
     assert_kept(&lab);
 }
 
-/// Configuration folders of another cluster with the same names and addresses.
+/// Creates the configuration directories of another cluster that has the same node names and addresses.
 fn stranger(lab: &Lab) -> PathBuf {
     let out = lab.dir().join("n1/stranger");
     let mut command = lab.client_command("holdfast").unwrap();
@@ -157,7 +157,7 @@ fn set(table: &mut toml::Table, section: &str, key: &str, value: &str) {
     table[section].as_table_mut().unwrap().insert(key.into(), value.into());
 }
 
-/// What `mkfs.ext4` makes on a small volume.
+/// The store is on ext4 with 1 KiB blocks, which `mkfs.ext4` chooses for a small volume.
 #[test]
 fn a_file_system_that_can_t_hold_the_largest_file_is_refused() {
     let (lab, standby) = with_dead_standby();
@@ -176,7 +176,7 @@ fn a_file_system_that_can_t_hold_the_largest_file_is_refused() {
     assert_kept(&lab);
 }
 
-/// Somebody began to delete it, on the wrong node perhaps.
+/// The store has lost its identity file, as if somebody had begun to delete it, perhaps on the wrong node.
 #[test]
 fn what_is_left_of_a_store_is_no_place_for_a_new_one() {
     let (lab, standby) = with_dead_standby();
@@ -190,7 +190,8 @@ fn what_is_left_of_a_store_is_no_place_for_a_new_one() {
     assert_kept(&lab);
 }
 
-/// A new store under the mount point would have a vote, and two of them begin an empty file system.
+/// The daemon must not create a new store in the empty mount point. Such a store could vote, and two of them could
+/// start an empty file system.
 #[test]
 fn a_store_whose_volume_is_not_mounted_is_missed() {
     let disks = Disks::ext4([700; 3]);
@@ -224,7 +225,7 @@ fn a_peer_with_a_wrong_certificate_or_cluster_is_refused() {
         .unwrap()
         .parse()
         .unwrap();
-    // Its certificates are another CA's.
+    // First case: the standby's certificates come from another CA.
     let own = edit(&standby, |table| {
         for key in ["ca", "cert", "key"] {
             let path = theirs.join(text["tls"][key].as_str().unwrap());
@@ -240,7 +241,7 @@ fn a_peer_with_a_wrong_certificate_or_cluster_is_refused() {
     wait_logged(&standby, "holdfast", &["not connected"]);
     goes_on_without_the_stranger(&lab, &active);
     standby.kill().unwrap();
-    // Its certificates are right, its cluster is another one, and so is its store.
+    // Second case: the certificates are correct, but the cluster id and the store belong to another cluster.
     fs::write(standby.files().config(), &own).unwrap();
     let empty = standby.dir().join("store-of-a-stranger");
     edit(&standby, |table| {
@@ -284,13 +285,13 @@ fn a_port_that_another_process_has_is_named() {
     assert_kept(&lab);
 }
 
-/// The active node accepts writes, and the stranger isn't counted among the standbys.
+/// Asserts that the active node accepts writes, and that the foreign node does not count as a standby.
 fn goes_on_without_the_stranger(lab: &Lab, active: &Node) {
     write_synced(active.mnt().join("meanwhile"), "x")
         .within(PATIENCE)
         .unwrap()
         .unwrap();
-    // Status may show for a moment what the node said before it was killed.
+    // For a moment, status may still show what the node reported before it was killed.
     let refused = (0..20).any(|_| {
         holdfast_tests::clock::pause(Duration::from_millis(500));
         lab.wait_all_up_to_date(Duration::ZERO).is_err()
@@ -298,14 +299,14 @@ fn goes_on_without_the_stranger(lab: &Lab, active: &Node) {
     assert!(refused, "the stranger is no standby");
 }
 
-/// Connects from a place that is no node and sends this; what comes back doesn't matter.
+/// Connects from the lab's client, which is not a node, and sends `garbage`. The response is ignored.
 fn throw(lab: &Lab, to: SocketAddr, garbage: Vec<u8>) {
     let netns = lab.client_netns();
     let sent = start(move || {
         netns.enter_thread().unwrap();
         let mut stream = TcpStream::connect_timeout(&to, seconds(3)).unwrap();
         stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-        // It may be closed before all is sent.
+        // The daemon may close the connection before everything is sent.
         drop(stream.write_all(&garbage));
         drop(stream.read(&mut [0; 256]));
     });
@@ -363,7 +364,7 @@ fn a_full_disk_is_said_before_anything_diverges() {
         .within(PATIENCE)
         .unwrap()
         .unwrap();
-    // A store that makes room of its own (a compaction ended) takes writes again, and is filled again.
+    // A store can regain space, for example when a compaction ends. So keep writing until `statfs` shows no free space.
     let mut refused = None;
     for number in 0..500 {
         let chunk: Vec<u8> = (0..250_000_u32).flat_map(|at| (at ^ number).to_le_bytes()).collect();
@@ -395,14 +396,14 @@ fn a_full_disk_is_said_before_anything_diverges() {
     );
     assert_same(&lab);
     assert_eq!(content(&active.mnt().join("kept")), b"kept");
-    // What makes room is allowed.
+    // Deleting files still works on a full disk.
     for number in 0..=count {
         let file = active.mnt().join(format!("fill-{number}"));
         let removed = start(move || fs::remove_file(file))
             .within(PATIENCE)
             .expect("unlink ends");
         match removed {
-            // One that was refused when it was created.
+            // The creation of this file was refused.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             removed => removed.unwrap_or_else(|error| panic!("removing a file on a full disk: {error}")),
         }
@@ -420,7 +421,8 @@ fn a_full_disk_is_said_before_anything_diverges() {
 
 const BATCH_MAGIC: &[u8] = b"HFBATCH\x01";
 
-/// The last batch of a stopped node's log: its segment and where it begins. As `storage::log` describes the format.
+/// Returns the segment file and the offset of the last batch in a stopped node's log. `storage::log` describes the
+/// format.
 fn last_batch(store: &Path) -> (PathBuf, u64) {
     let mut last = None;
     for entry in fs::read_dir(store.join("log")).unwrap() {

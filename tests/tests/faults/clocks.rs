@@ -1,4 +1,5 @@
-//! Clocks that are wrong by hours, and jump: files carry the active node's time, and nothing else depends on any.
+//! The nodes' clocks are wrong by hours, and jump. Files get the active node's time, but failover and replication do
+//! not depend on any wall clock.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -42,7 +43,7 @@ impl Clocks {
         self.0.path().join(name)
     }
 
-    /// Hours before or after the true time, from this moment on.
+    /// Sets the node's clock to the true time plus `hours`, with immediate effect.
     fn set(&self, node: &str, hours: i64) {
         let file = OpenOptions::new()
             .create(true)
@@ -55,14 +56,14 @@ impl Clocks {
     fn options(&self) -> LabOptions {
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         LabOptions::default()
-            // A loaded machine may stand still for a second, which isn't the clocks' doing.
+            // Use a longer election timeout, so that a one-second stall of a busy machine is not blamed on the clocks.
             .set("timers.election_ticks", 40)
             .env("LD_PRELOAD", &text(self.path("wrong_clock.so")))
             .env("WRONG_CLOCK", &text(self.path("{node}")))
     }
 }
 
-/// How many hours the file's time is after the true time, to the nearest.
+/// Returns by how many hours the file's mtime is ahead of the true time, rounded to the nearest hour.
 fn hours_ahead(path: &Path) -> i64 {
     let modified = fs::metadata(path).unwrap().mtime();
     let now = clock_gettime(ClockId::Realtime).tv_sec;
@@ -128,7 +129,7 @@ fn clocks_that_jump_by_hours_move_no_role_and_lose_nothing() {
     assert_same(&lab);
 }
 
-/// The lab's certificates are made for twenty years of 365 days.
+/// The lab's certificates are valid for twenty years of 365 days.
 #[test]
 fn a_certificate_that_runs_out_soon_is_warned_of() {
     let clocks = Clocks::new();
@@ -147,7 +148,8 @@ fn a_certificate_that_runs_out_soon_is_warned_of() {
     wait_problem(&node, "clock-skew", &["ahead of"]);
 }
 
-/// Earlier releases gave certificates a start date. One in the future is the same as a clock that is behind.
+/// Certificates from earlier releases have a start date. A start date in the future has the same effect as a clock that
+/// is behind.
 #[test]
 fn certificates_that_are_not_valid_yet_work_for_every_connection() {
     let lab = lab(LabOptions::default());

@@ -1,4 +1,4 @@
-//! Limits and inputs that all three nodes share must stop none of them.
+//! A resource limit or an input that affects all three nodes at once must not stop any of them.
 
 use crate::common::disks::{Disk, command, folder};
 use crate::common::{PATIENCE, assert_same, content, lab, log, ready, seconds, start, write_synced};
@@ -40,7 +40,8 @@ fn few_descriptors_suffice_and_none_at_all_only_delay_applying() {
     assert!(log(&active, "holdfast").contains("waits for file descriptors"));
 }
 
-/// The test starts itself as the daemon. The store's disk is a loop device whose backing file system is frozen.
+/// The test starts its own binary as a stand-in for the daemon. The store's disk is a loop device whose backing file
+/// system is frozen, so a write stays in flight.
 #[test]
 fn a_store_stays_locked_until_the_writes_of_a_killed_process_have_landed() {
     const STORE: &str = "HOLDFAST_TEST_STORE";

@@ -1,5 +1,5 @@
-//! A disk that stops answering, gets slow, fails or can't be read: the node says so and isn't active any more,
-//! nobody waits for it, and nothing acknowledged is lost.
+//! A disk stalls, becomes slow, fails or cannot be read. Its node must report that and stop being active. No write may
+//! wait for that node, and nothing acknowledged may be lost.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -26,7 +26,7 @@ use rustix::fs::{XattrFlags, setxattr};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
-/// What the cluster says about a node: its role, and every notice.
+/// Returns the node's role and its whole status entry, which includes its notices.
 pub(crate) fn said_of(lab: &Lab, node: &Node) -> anyhow::Result<(String, String)> {
     let view = lab.status()?;
     let entry = cluster_status::entry(&view, node.name());
@@ -42,7 +42,9 @@ pub(crate) fn wait_said(lab: &Lab, node: &Node, words: &str) -> String {
     role.unwrap_or_else(|error| panic!("{error:#}\n{:?}\n{}", said_of(lab, node), lab.log_tails(30)))
 }
 
-/// Records written and synced while `break_disk` takes the active node's disk away are all on the next active node.
+/// Calls `break_disk` on the active node while records are written and synced. Asserts that another node takes over
+/// with all acknowledged records, and that status gives `why` as the reason. Returns the old active node, the new one
+/// and the result of `break_disk`.
 fn assert_role_moves<T>(lab: &Lab, break_disk: impl FnOnce(&Node) -> T, why: &str) -> (Node, Node, T) {
     let old = ready(lab);
     let records = |node: &Node| node.mnt().join("records");
@@ -52,7 +54,7 @@ fn assert_role_moves<T>(lab: &Lab, break_disk: impl FnOnce(&Node) -> T, why: &st
     let new = wait_other(lab, &old);
     let (acknowledged, _error) = appender.finish();
     assert_records(&records(&new), acknowledged);
-    // What the disk does now is said while it does it; why the role moved stays.
+    // Status reports a disk fault only while it lasts, but it keeps the reason for the failover.
     wait_for(&format!("status to say {why:?}"), PATIENCE, || {
         Ok(lab.status()?.to_string().contains(why).then_some(()))
     })
@@ -73,7 +75,7 @@ fn an_active_node_gives_the_role_away_when_its_disk_stops_answering() {
             .contains(&format!("{} handed over: its disk does not respond", old.name())),
         "{view:#}"
     );
-    // As a standby it delays nobody.
+    // The node with the frozen disk is now a standby, and delays no write.
     assert_nobody_waits(&lab, &new, "stalled-standby");
     drop(frozen);
     assert_same(&lab);
@@ -93,7 +95,7 @@ fn a_slow_disk_moves_the_role_and_a_slow_standby_delays_nobody() {
     assert_same(&lab);
 }
 
-/// A disk that writes only for a moment three times a second.
+/// Simulates a slow disk: it is frozen, except for 5 ms about three times a second.
 struct Slow {
     stop: Arc<AtomicBool>,
     thread: Option<thread::JoinHandle<()>>,
@@ -131,18 +133,18 @@ fn a_node_whose_disk_fails_stops_by_itself_and_says_why() {
     let lab = lab(disks.options());
     let fail = |node: &Node| disks.of(node.name()).fail();
     let (old, new, ()) = assert_role_moves(&lab, fail, "Input/output error");
-    // Until its mount has ended the role is lost.
+    // The node reports the role `lost` until its mount has ended, and only then `halted`.
     wait_for("the node to halt", PATIENCE, || {
         Ok((said_of(&lab, &old)?.0 == "halted").then_some(()))
     })
     .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
     assert!(old.daemon("holdfast").is_some(), "it stays, to be asked");
     assert_nobody_waits(&lab, &new, "failed");
-    // The disk was only loose.
+    // The disk comes back, as if its cable had only been loose.
     old.kill().unwrap();
     disks.again(old.name());
     assert_same(&lab);
-    // And on a standby.
+    // Repeat the fault on a standby.
     let standby = lab.others(new.name())[0].clone();
     disks.of(standby.name()).fail();
     assert_nobody_waits(&lab, &new, "failed-standby");
@@ -204,7 +206,8 @@ fn a_scrub_that_cannot_read_the_metadata_fails_and_is_reported() {
     wait_problem(standby, "scrub-failed", &["!", "reading the store failed"]);
 }
 
-/// A PBX that waits for its disk when it is told to: nobody can stop it then, nor kill it. (A read through the page cache could be killed.)
+/// A PBX that starts a direct read when the file `read` appears. While that read waits for the disk, the PBX can be
+/// neither stopped nor killed. (A read through the page cache could be killed.)
 const READER: &str = "until test -e {dir}/read; do sleep 0.1; done; exec dd if={mnt}/file iflag=direct";
 
 #[test]
@@ -220,7 +223,7 @@ fn an_active_node_whose_disk_answers_no_reader_gives_the_role_away() {
         .unwrap()
         .unwrap();
     let second = active_without_memory(&lab, &first, |_| {});
-    // It still writes, so one other node is enough for it to give the role away.
+    // The node's disk still accepts writes, so it and one other node are a quorum for the handover.
     first.kill().unwrap();
     let point = disks.of(second.name()).point();
     limits::forget(&point.join("store"));
@@ -237,8 +240,8 @@ fn an_active_node_whose_disk_answers_no_reader_gives_the_role_away() {
     assert_same(&lab);
 }
 
-/// Where nobody else could take the role sooner: what is needed isn't in memory, and the disk doesn't say it. There are more readers than
-/// the mount has threads.
+/// Requests need data that is not in memory, and the disk answers no reads. The long stall timeout prevents an earlier
+/// failover, so the requests must fail at their deadline. There are more readers than the mount has threads.
 #[test]
 fn what_waits_for_a_mute_disk_ends_by_its_deadline() {
     let disks = Disks::ext4([700; 3]);
@@ -247,7 +250,7 @@ fn what_waits_for_a_mute_disk_ends_by_its_deadline() {
     let first = ready(&lab);
     let name = |node: &Node, number: usize| node.mnt().join(format!("file{number}"));
     let mark = |path: PathBuf| apart(move || setxattr(path, "user.mark", &[7; 400], XattrFlags::empty()));
-    // So many that a file and its attributes lie in different parts of the metadata.
+    // With this many files, a file's inode and its extended attributes are in different parts of the metadata database.
     for number in 0..200 {
         write(name(&first, number), "x").within(PATIENCE).unwrap().unwrap();
         mark(name(&first, number)).within(PATIENCE).unwrap().unwrap();
@@ -281,18 +284,18 @@ fn what_waits_for_a_mute_disk_ends_by_its_deadline() {
         let error = read.unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::EIO), "{error}");
         assert!(opening < seconds(4) + SLACK, "opening took {opening:?}");
-        // The kernel asks twice for a page that doesn't come.
+        // The kernel retries a failed page read once, so the read can take two deadlines.
         assert!(reading < 2 * seconds(4) + SLACK, "reading took {reading:?}");
     }
     drop(held);
     assert_same(&lab);
 }
 
-/// Makes another node the active one, whose daemon and kernel have nothing of the files in memory. `prepare` is called while its daemon is
-/// down.
+/// Restarts a standby and makes it active, so that neither its daemon nor its mount has cached any of the files.
+/// `prepare` is called while that daemon is stopped.
 fn active_without_memory(lab: &Lab, first: &Node, prepare: impl FnOnce(&Node)) -> Node {
     let second = lab.others(first.name())[0].clone();
-    // A check is an entry of the log: all before it is carried out, so nothing is written to the files later on.
+    // A check is a log entry, so all earlier entries are applied when it ends. Nothing writes to the data files later.
     assert_same(lab);
     let daemon = second.daemon("holdfast").unwrap().id;
     daemon.signal(Signal::TERM).unwrap();
@@ -317,7 +320,7 @@ fn spoil_largest(folder: &Path) {
     let folders = fs::read_dir(folder).unwrap().flatten();
     let files = folders.flat_map(|folder| fs::read_dir(folder.path()).unwrap().flatten());
     let largest = files.max_by_key(|file| file.metadata().unwrap().len()).expect("a file");
-    // Whoever opens it for reading is refused, as by a disk that can't find the sector.
+    // A directory instead of the data file makes reads fail, as a bad sector would.
     fs::remove_file(largest.path()).unwrap();
     fs::create_dir(largest.path()).unwrap();
 }
@@ -348,7 +351,7 @@ fn memory_stays_bounded_on_all_nodes_while_a_standby_takes_nothing() {
     let resident = |node: &Node| {
         let process = node.daemon("holdfast").expect("it runs").id.pid;
         let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-        // Its greatest moment.
+        // `VmHWM` is the peak resident memory of the process.
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let kib = peak.and_then(|peak| peak.trim().strip_suffix(" kB")).unwrap();
         kib.parse::<u64>().unwrap() >> 10

@@ -1,4 +1,5 @@
-//! Disks without room, for bytes or for inodes: what needs some is refused in time, what makes some goes on, and no node stops for it.
+//! Disks run out of space or inodes. Operations that need space are refused in time, operations that free space still
+//! work, and no node stops.
 
 mod floors;
 
@@ -65,7 +66,8 @@ fn a_standby_with_a_smaller_disk_delays_nobody_and_goes_on_when_it_has_room() {
     assert_same(&lab);
 }
 
-/// Its log can't be trimmed while nothing is applied, and fills up; votes must not wait behind what doesn't fit.
+/// The standby cannot trim its log while it applies nothing, so the log fills up too. Votes must not queue behind the
+/// entries that do not fit.
 #[test]
 fn a_standby_whose_disk_and_log_are_full_still_votes() {
     let disks = Disks::ext4([1400, 1400, 700]);
@@ -83,7 +85,7 @@ fn a_standby_whose_disk_and_log_are_full_still_votes() {
             .within(PATIENCE)
             .unwrap()
             .unwrap_or_else(|error| panic!("write {number}: {error}\n{}", lab.log_tails(20)));
-        // A log of 64 MiB and half of one more.
+        // Count the writes after n3 has stopped applying. Forty of them are about one and a half times its 64 MiB log.
         beyond += usize::from(
             said_of(&lab, &small)
                 .unwrap()
@@ -104,7 +106,7 @@ fn a_standby_whose_disk_and_log_are_full_still_votes() {
         Ok(own.filter(|own| own["leader"] == "n2").map(drop))
     });
     follows.unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
-    // What n2 sequences n3 can't take: nothing is served before another node is back.
+    // n3 cannot store the entries of n2, so the cluster serves only after the killed node is back.
     active.start().unwrap();
     lab.wait_ready(PATIENCE)
         .unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
@@ -114,13 +116,14 @@ fn a_standby_whose_disk_and_log_are_full_still_votes() {
     assert_same(&lab);
 }
 
-/// Writes and syncs until there is no room, and that has to be the reason.
+/// Writes and syncs files until a write is refused, and asserts that the reason is a full disk.
 fn fill_until_refused(lab: &Lab, active: &Node) {
     let refused = (0..150_u8).find_map(|number| {
         let file = active.mnt().join(format!("file-{number}"));
         let outcome = write_synced(file, vec![number; 2_500_000]).within(PATIENCE);
         let refused = outcome.expect("a write ends").err()?;
-        // Bytes that are being applied count twice, so on a busy machine the first refusal can come while there is room.
+        // Bytes that are being applied count twice, so on a busy machine the first refusal can come while there is
+        // space.
         pause(seconds(1));
         let is_full = said_of(lab, active).unwrap().1.contains("below the reserve");
         (is_full || refused.raw_os_error() != Some(libc::ENOSPC)).then_some(refused)
@@ -157,7 +160,7 @@ fn two_standbys_that_are_full_refuse_what_needs_room_before_anything_stops() {
         fs::write(file, vec![1; 420 << 20]).unwrap();
     }
     fill_until_refused(&lab, &active);
-    // What needs no room goes on, and so do the nodes; and the next write finds the room that was made.
+    // Deleting files still works, the next write can use the freed space, and all daemons keep running.
     let mount = active.mnt();
     crate::common::start(move || (0..8).try_for_each(|number| fs::remove_file(mount.join(format!("file-{number}")))))
         .within(PATIENCE)
@@ -167,7 +170,7 @@ fn two_standbys_that_are_full_refuse_what_needs_room_before_anything_stops() {
     next.expect("a write ends").unwrap();
     assert_all_run(&lab);
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), "n1");
-    // One of them that has room again is enough.
+    // Writes continue as soon as one of the two standbys has space again.
     fs::remove_file(&ballast[0]).unwrap();
     wait_room(&lab, &active);
     fs::remove_file(&ballast[1]).unwrap();
@@ -176,7 +179,7 @@ fn two_standbys_that_are_full_refuse_what_needs_room_before_anything_stops() {
     assert_same(&lab);
 }
 
-/// So that so many MiB are left there.
+/// Allocates the file `name` on the disk, so that only `mib` MiB stay free.
 fn leave_free(disk: &Disk, name: &str, mib: u64) {
     let space = rustix::fs::statvfs(disk.point()).unwrap();
     let taken = (space.f_bavail * space.f_frsize).saturating_sub(mib << 20);
@@ -184,7 +187,7 @@ fn leave_free(disk: &Disk, name: &str, mib: u64) {
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, taken).unwrap();
 }
 
-/// What it has to give up for its copy makes the room for what comes.
+/// The resync deletes outdated data on the standby, which frees the space for the new data.
 #[test]
 fn a_standby_that_comes_back_full_gets_its_copy() {
     let disks = Disks::ext4([700; 3]);
@@ -198,7 +201,7 @@ fn a_standby_that_comes_back_full_gets_its_copy() {
     put("old", 150);
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     away.kill().unwrap();
-    // Less than a node keeps, and than comes.
+    // 40 MiB are less than the node's reserve, and less than the new data that it will receive.
     leave_free(disks.of(away.name()), "ballast", 40);
     let old = active.mnt().join("old");
     let removed = crate::common::start(move || fs::remove_file(old)).within(PATIENCE);
@@ -212,8 +215,9 @@ fn a_standby_that_comes_back_full_gets_its_copy() {
     assert_same(&lab);
 }
 
-/// They are short in the log, and while nothing is committed nothing of them is on the disk: they must be counted all the same, or no node has room
-/// to apply what would make some.
+/// Writes of zeros take little space in the log, and none in the data files until they are committed. They must still
+/// count against the free space. Otherwise no node would have the space to apply them, or the later deletion that frees
+/// space.
 #[test]
 fn zeros_on_their_way_do_not_fill_a_disk_for_good() {
     let disks = Disks::ext4([700; 3]);
@@ -248,8 +252,8 @@ fn zeros_on_their_way_do_not_fill_a_disk_for_good() {
     assert_all_run(&lab);
 }
 
-/// A database that may not write over what it has can't even be brought to its end. With a log of 512 MiB that goes on from the
-/// reserve of as much down to 384 MiB.
+/// A database that cannot overwrite its files cannot even shut down. With a log of 512 MiB, the reserve is 512 MiB too,
+/// and overwrites still work until only 384 MiB are free.
 #[test]
 fn a_full_store_lets_what_is_there_be_written_over() {
     let disks = Disks::ext4([2400; 3]);
@@ -287,7 +291,7 @@ fn a_full_store_lets_what_is_there_be_written_over() {
         Ok((over(0, 4096) == Err(Some(libc::ENOSPC))).then_some(()))
     })
     .unwrap();
-    // What makes room goes on.
+    // Deleting a file still works.
     let removed = path.clone();
     crate::common::start(move || fs::remove_file(removed))
         .within(PATIENCE)
@@ -296,7 +300,8 @@ fn a_full_store_lets_what_is_there_be_written_over() {
     assert_all_run(&lab);
 }
 
-/// Recordings have taken all the room. What the database has said yes to is there afterwards, whether it stopped for it or not.
+/// Recordings have used all the space. Every commit that the database has acknowledged must be present afterwards,
+/// whether or not the full disk stopped the database.
 #[test]
 fn a_database_on_a_full_store_keeps_every_commit() {
     let disks = Disks::ext4([2400; 3]);
@@ -312,7 +317,7 @@ fn a_database_on_a_full_store_keeps_every_commit() {
     server.sql("CREATE TABLE calls (number int PRIMARY KEY, text text)");
     server.sql("CREATE TABLE counter (value int)");
     server.sql("INSERT INTO counter VALUES (0)");
-    // Random text, for what is repeated is stored short: 100 KiB a row.
+    // Each row has 100 KiB of random text, because PostgreSQL would compress repeated text.
     let insert = |number: i32| {
         let text = "SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 3200)";
         server.try_sql(&format!("INSERT INTO calls VALUES ({number}, ({text}))"))
@@ -321,11 +326,11 @@ fn a_database_on_a_full_store_keeps_every_commit() {
     for node in lab.nodes() {
         leave_free(disks.of(node.name()), "ballast", 512 + 40);
     }
-    // A checkpoint creates files, so PostgreSQL would panic as it does on any full disk. None must fall due.
+    // A PostgreSQL checkpoint creates files and would panic, as on any full disk. So none may become due.
     server.sql("ALTER SYSTEM SET checkpoint_timeout = '1h'");
     server.sql("SELECT pg_reload_conf()");
     fill_until_refused(&lab, &active);
-    // What changes rows in their place goes on; what needs room is refused.
+    // Updates of existing rows still work, but inserts that need more space are refused.
     let counted = (0..200)
         .filter(|_| server.try_sql("UPDATE counter SET value = value + 1").is_some())
         .count();
@@ -350,7 +355,7 @@ fn a_database_on_a_full_store_keeps_every_commit() {
     server.crash(Crash::Family);
     let server = Server::start(&active, sockets.path());
     let rows = server.sql("SELECT count(*), min(length(text)), (SELECT value FROM counter) FROM calls");
-    // The last one may have been committed and not acknowledged.
+    // The last insert may have been committed without being acknowledged.
     let whole = |count| format!("{count}|102400|{counted}");
     let committed = before + more;
     assert!(
@@ -371,7 +376,7 @@ fn an_active_node_that_is_full_alone_hands_over_once_both_standbys_have_room() {
     leave_free(standby, "ballast", 40);
     leave_free(disks.of(active.name()), "ballast", 40);
     wait_said(&lab, &active, "below the reserve");
-    // The third node alone could not accept writes either.
+    // The role stays, because only one standby has space, and writes need two nodes with space.
     pause(seconds(3));
     assert_eq!(lab.wait_active(PATIENCE).unwrap(), active.name());
     fs::remove_file(standby.point().join("ballast")).unwrap();
@@ -386,7 +391,7 @@ fn an_active_node_that_is_full_alone_hands_over_once_both_standbys_have_room() {
 
 #[test]
 fn stores_without_free_inodes_refuse_new_files_and_go_on_when_some_are_removed() {
-    // 2048 of them are kept free.
+    // Each store keeps 2048 of these inodes free as its reserve.
     let disks = Disks::of_few_inodes(900, 8_000);
     let lab = lab(disks.options());
     let active = ready(&lab);
@@ -406,7 +411,7 @@ fn stores_without_free_inodes_refuse_new_files_and_go_on_when_some_are_removed()
     assert!(count > 1000, "only {count} files");
     wait_said(&lab, &active, "of bytes or inodes");
     assert_all_run(&lab);
-    // A node that is as full takes over: what makes room is done through its mount.
+    // A node that is equally full must still take over, because files can only be deleted through its mount.
     active.kill().unwrap();
     let next = lab.wait_active_other_than(active.name(), PATIENCE).unwrap();
     let next = lab.node(&next).clone();

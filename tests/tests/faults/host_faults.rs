@@ -1,4 +1,4 @@
-//! Faults of the machine around a healthy daemon: its mount path is diverted, or its log is not read.
+//! Faults of the machine around a healthy daemon: its mount is detached or covered, or nothing reads its log output.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -81,7 +81,7 @@ fn restart_with_unread_logs(node: &Node) -> [File; 2] {
         pipe
     });
     node.start().unwrap();
-    // The daemons keep the full pipes. The lab would hang in reading them for a report.
+    // The daemons keep the full pipes open. Remove the names, because the lab would hang if it read them for a report.
     logs.iter().for_each(|log| fs::remove_file(log).unwrap());
     pipes
 }

@@ -1,4 +1,4 @@
-//! Classes on a real cluster: each line of docs/semantics.md about them, and that a failover keeps them.
+//! Tests on a real cluster what docs/semantics.md says about file classes, and that classes survive a failover.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ use holdfast_tests::lab::{LabOptions, Node};
 use rustix::fs::lgetxattr;
 
 const MIB: usize = 1 << 20;
-/// Long enough for anything that isn't held.
+/// Enough time for any call that is not blocked.
 const SOON: Duration = Duration::from_secs(3);
 
 fn attribute(path: &Path, name: &str) -> io::Result<String> {
@@ -35,7 +35,7 @@ fn seal(path: &Path) -> Option<String> {
     attribute(path, "holdfast.seal").ok()
 }
 
-/// The seal follows the last close.
+/// Waits until the file has the seal of `bytes`. The seal is added shortly after the last `close`.
 fn assert_sealed(path: &Path, bytes: &[u8]) {
     let expected = blake3::hash(bytes).to_hex().to_string();
     let sealed = holdfast_tests::clock::wait_for("a seal", PATIENCE, || {
@@ -44,16 +44,16 @@ fn assert_sealed(path: &Path, bytes: &[u8]) {
     sealed.unwrap_or_else(|error| panic!("{error:#}: {:?}, not {expected}", seal(path)));
 }
 
-/// A directory of each class, of the same name.
+/// Creates one directory for each class, named after the class.
 fn directories(active: &Node) {
     for class in CLASSES {
         directory_of(class, &active.mnt());
     }
 }
 
-/// close(2) with its outcome, which dropping a file doesn't tell.
+/// Closes the file and returns the result of close(2), which dropping a `File` would discard.
 fn close(file: File) -> io::Result<()> {
-    // SAFETY: the descriptor was given up by its owner just now, and is closed here once.
+    // SAFETY: `into_raw_fd` transfers ownership of the descriptor, and it is closed only here.
     match unsafe { libc::close(file.into_raw_fd()) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -68,8 +68,8 @@ fn write_and_close(path: PathBuf) -> Pending<io::Result<()>> {
     })
 }
 
-/// In a process of its own: whatever this one starts meanwhile would close its copies of the descriptors first, and
-/// wait for that.
+/// Writes and syncs a file in a separate process. If the test process held the descriptor, any child that it spawned
+/// meanwhile would close its copy at `exec` and block there.
 fn write_and_sync(path: PathBuf) -> Pending<bool> {
     start(move || {
         let mut command = Command::new("dd");
@@ -79,7 +79,7 @@ fn write_and_sync(path: PathBuf) -> Pending<bool> {
     })
 }
 
-/// With the peers stopped, only what waits for no peer returns while the lease runs.
+/// Both standbys are paused. While the lease lasts, only writes in classes that wait for no standby may return.
 #[test]
 fn only_sequenced_classes_return_what_no_other_node_has() {
     let options = LabOptions::default().set("mount.request_deadline_ms", 6000);
@@ -93,7 +93,7 @@ fn only_sequenced_classes_return_what_no_other_node_has() {
     let pending = files.each_ref().map(|file| file.write_at(b"here alone", 0));
     for (class, pending) in CLASSES.iter().zip(&pending) {
         let sequenced = ["database", "logs", "prompts"].contains(class);
-        // Some of the lease is left for certain; a loaded machine may use that up.
+        // These waits are shorter than the lease, although a busy machine may use up the margin.
         let outcome = pending.within(Duration::from_millis(if sequenced { 1500 } else { 100 }));
         if sequenced {
             assert!(matches!(outcome, Some(Ok(_))), "{class}: {outcome:?}");
@@ -109,7 +109,7 @@ fn only_sequenced_classes_return_what_no_other_node_has() {
         lab.wait_ready(PATIENCE).unwrap()
     };
     if resume() == active.name() {
-        // Nor do these run ahead without a bound: of more than 4 MiB, no second node having any, the rest waits.
+        // Even these classes are bounded: once 4 MiB have reached no second node, further writes wait.
         static MUCH: [u8; 6 * MIB] = [b'm'; 6 * MIB];
         for standby in lab.others(active.name()) {
             standby.pause().unwrap();
@@ -171,7 +171,7 @@ fn write_behind_on_one_node_is_reported_until_it_is_applied() {
     assert!(waited.status.success(), "{waited:?}");
 }
 
-/// With the peers' disks held, what waits for a second disk doesn't return; all else does.
+/// The disks of both standbys are frozen. Calls that wait for a second disk must block, and all others must return.
 #[test]
 fn closing_and_writing_wait_for_disks_where_the_class_says_so() {
     let disks = Disks::ext4([900; 3]);
@@ -198,7 +198,8 @@ fn closing_and_writing_wait_for_disks_where_the_class_says_so() {
         let early = synced.within(Duration::from_millis(300));
         assert!(early.is_none(), "{class}: fsync returned with one disk: {early:?}");
     }
-    // Logs run ahead of the disks by no more than a MiB; the second that has passed by now ends that, too.
+    // In the class `logs`, a write waits if more than 1 MiB is uncommitted, or if any change has been uncommitted for
+    // over a second. That second has passed by now.
     static LINES: [u8; MIB] = [b'l'; MIB];
     let first = logs[0]
         .write_at(&LINES[..MIB / 2], 0)
@@ -214,7 +215,7 @@ fn closing_and_writing_wait_for_disks_where_the_class_says_so() {
         assert!(synced.within(PATIENCE).expect("fsync returns"));
     }
 
-    // The time alone: a few bytes, and a few more right after their second.
+    // Test only the time limit: write a few bytes, and a few more just over a second later.
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
     let early = logs[0].write_at(&LINES[..10], 0).within(SOON);
@@ -226,7 +227,7 @@ fn closing_and_writing_wait_for_disks_where_the_class_says_so() {
     drop(frozen);
     late.within(PATIENCE).expect("the write returns").unwrap();
 
-    // The amount alone: quicker than a second.
+    // Test only the size limit: write more than 1 MiB in less than a second.
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
     let within = logs[0].write_at(&LINES[..MIB / 2], 0);
@@ -236,7 +237,7 @@ fn closing_and_writing_wait_for_disks_where_the_class_says_so() {
         beyond.within(Duration::from_millis(300)),
     ];
     drop(frozen);
-    // They began side by side, so either may be the one that is within.
+    // The two writes run concurrently, so either may be the one that fits within the limit.
     let returned = outcomes.iter().filter(|outcome| matches!(outcome, Some(Ok(_)))).count();
     assert_eq!(
         returned, 1,
@@ -254,7 +255,7 @@ fn classes_and_seals_outlive_their_node() {
     let call = |node: &Node| node.mnt().join("recordings/call.wav");
     let mut file = File::create(call(&active)).unwrap();
     file.write_all(&bytes).unwrap();
-    // A call goes on while the node dies.
+    // This recording is still open when the node dies.
     let mut open = File::create(active.mnt().join("recordings/open.wav")).unwrap();
     open.write_all(&bytes[..64_000]).unwrap();
     let open = Held::new(open);
@@ -274,7 +275,7 @@ fn classes_and_seals_outlive_their_node() {
     assert_eq!(seal(&call(&next)), Some(blake3::hash(&bytes).to_hex().to_string()));
     assert_eq!(content(&call(&next)), bytes);
     assert_eq!(content(&next.mnt().join("prompts/hello.wav")), bytes);
-    // What was received of the call is there, and that nobody ended it can be seen.
+    // The received part of the open recording is present. It has no seal, which shows that it was never closed.
     let open = next.mnt().join("recordings/open.wav");
     assert_eq!(content(&open), &bytes[..64_000]);
     assert_eq!(seal(&open), None);
@@ -287,7 +288,8 @@ fn classes_and_seals_outlive_their_node() {
     assert_same(&lab);
 }
 
-/// The PBX ends all calls at once when it is stopped for a planned switch: their recordings are sealed before the role goes.
+/// A PBX that is stopped for a switchover ends all its calls at once. Their recordings must be sealed before the other
+/// node takes over.
 #[test]
 fn a_planned_switch_leaves_no_recording_without_a_seal() {
     let lab = lab(LabOptions::default());
@@ -315,7 +317,7 @@ fn a_planned_switch_leaves_no_recording_without_a_seal() {
     assert_same(&lab);
 }
 
-/// A file that got its class after it was opened.
+/// The files get their class after they were opened.
 #[test]
 fn closing_goes_by_the_class_that_the_file_has_by_then() {
     let disks = Disks::ext4([900; 3]);
@@ -332,7 +334,7 @@ fn closing_goes_by_the_class_that_the_file_has_by_then() {
     assert!(good, "{said}");
     let standbys: Vec<_> = lab.others(active.name()).into_iter().cloned().collect();
     let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
-    // Still open when the disks are thawed, as `both` itself is where its thread is slow.
+    // This duplicate stays open until the disks are thawed, as `both` itself would if its thread were slow.
     let _copy = Held::new(both.try_clone().unwrap());
     let ended = [both, written].map(|mut file| {
         start(move || {
@@ -358,7 +360,7 @@ fn what_was_not_closed_after_writing_has_no_seal_and_a_renamed_directory_keeps_i
     fs::write(&call, [7; 5000]).unwrap();
     assert_sealed(&call, &[7; 5000]);
     let name = std::ffi::CString::new(call.to_str().unwrap()).unwrap();
-    // SAFETY: the name ends with its zero and lives on.
+    // SAFETY: `name` is NUL-terminated and outlives the call.
     assert_eq!(unsafe { libc::truncate(name.as_ptr(), 4000) }, 0);
     assert_eq!(seal(&call), None, "cut without being opened");
     let reopen = |path: &Path| close(OpenOptions::new().write(true).open(path).unwrap()).unwrap();
@@ -387,7 +389,7 @@ fn what_was_not_closed_after_writing_has_no_seal_and_a_renamed_directory_keeps_i
     assert_same(&lab);
 }
 
-/// `holdfast classes` on a node, its output, and whether it succeeded.
+/// Runs `holdfast classes` on a node. Returns its output and whether it succeeded.
 fn classes(lab: &holdfast_tests::lab::Lab, node: &Node, words: &[&str]) -> (String, bool) {
     let command = [&["holdfast", "classes"], words].concat();
     let output = lab.exec(node.name(), &command).unwrap();
@@ -458,7 +460,7 @@ fn the_operator_sees_and_changes_classes() {
     assert!(refused(&["set", "logs", &text("archive/old/deep/file")]).contains("expected a directory"));
     assert!(refused(&["show", "/proc"]).contains("not on a Holdfast file system"));
 
-    // From a standby the list can be had, the files can't.
+    // A standby can list the classes, but cannot show the class of a path.
     let standby = lab.others(active.name())[0].clone();
     let (said, good) = classes(&lab, &standby, &[]);
     assert!(good && said.contains("/archive/own"), "{said}");
@@ -469,7 +471,7 @@ fn the_operator_sees_and_changes_classes() {
     );
     assert!(!good && said.contains("this node is not active"), "{said}");
 
-    // As a program that isn't root's: it may look and not touch.
+    // A user other than root may read the class, but not change it.
     let as_nobody = |words: &[&str]| {
         let all = [
             &["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"],

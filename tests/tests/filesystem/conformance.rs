@@ -1,4 +1,4 @@
-//! What system calls answer on the mount and on a local file system: line by line the same.
+//! Runs the same system calls on the mount and on a local file system, and compares the results line by line.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,14 @@ use holdfast_tests::process::run_ok;
 
 const CALLS: &str = include_str!("conformance/calls.py");
 
-/// What the kernel's protocol (FUSE_HANDLE_KILLPRIV_V2) leaves out: S_ISGID where the group may not execute, which isn't
-/// a set-id bit but a mark for mandatory locks, which Linux no longer has. For `fallocate` the protocol leaves all to the daemon,
-/// which does the same, for it isn't told the caller's groups, by which ext4 decides.
-/// What semantics.md says isn't there is refused.
+/// The output lines that may differ from a local file system.
+///
+/// `known_to_differ` covers the features that docs/semantics.md lists as unsupported. The mount refuses them.
+///
+/// The other lines concern S_ISGID on a file that its group may not execute. That combination is not a set-id bit, but
+/// the mark for mandatory locking, which Linux no longer has. FUSE_HANDLE_KILLPRIV_V2 does not clear it. For
+/// `fallocate`, the protocol leaves the decision to the daemon. The daemon keeps the bit too, because it does not know
+/// the caller's groups, on which ext4 bases its decision.
 const DIFFERENT: &[&str] = &[
     "known_to_differ:",
     "set_id_bits: 2767 written by another:",
@@ -22,7 +26,8 @@ const DIFFERENT: &[&str] = &[
     "set_id_bits: 2767 allocated by another:",
 ];
 
-/// Recordings and logs are written from their beginning to their end: what they take isn't asked of the disk.
+/// The output lines that may also differ for recordings. Recordings and logs are written sequentially, so the mount
+/// reports them as having no holes instead of asking the disk how much space they use.
 const WITHOUT_HOLES: &[&str] = &[
     "space_taken: not the hole behind it:",
     "space_taken: what was written into it:",
@@ -43,7 +48,7 @@ fn fresh(inside: &Path) -> tempfile::TempDir {
         .prefix("conformance-")
         .tempdir_in(inside)
         .unwrap();
-    // The calls of other users come through it.
+    // The script also makes calls as other users, who must be able to enter the directory.
     std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
     folder
 }
@@ -54,7 +59,8 @@ fn system_calls_answer_as_on_a_local_file_system() {
     let active = ready(&lab);
     let there = fresh(Path::new("/var/tmp"));
     let there = calls(there.path().to_owned());
-    // What a class promises beyond, no call says. Recordings differ in their close and in how holes are reported.
+    // The results of these calls do not show a class's extra guarantees. Recordings differ only in what `close` waits
+    // for and in how holes are reported.
     for class in ["default", "database", "recordings"] {
         println!("class {class}");
         let here = fresh(&directory_of(class, &active.mnt()));
@@ -70,7 +76,7 @@ fn must_be_the_same(here: &[String], there: &[String], known: &[&str]) {
         .zip(there)
         .filter(|(here, there)| here != there)
         .filter(|(here, _)| !DIFFERENT.iter().chain(known).any(|known| here.starts_with(known)))
-        // FUSE passes on birth times from Linux 6.6.
+        // FUSE reports birth times only since Linux 6.6.
         .filter(|(here, _)| linux_is_at_least([6, 6]) || !here.starts_with("births:"))
         .map(|(here, there)| format!("mount: {here}\nlocal: {there}"))
         .collect();

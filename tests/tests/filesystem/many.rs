@@ -1,4 +1,5 @@
-//! `make many` in small: files that are all open at once, within the daemons' memory, through a failover and a check.
+//! A small version of `make many`. It opens many files at once, checks the daemons' memory use, and then runs a
+//! failover and a check.
 
 use std::process::Command;
 

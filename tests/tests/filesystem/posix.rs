@@ -1,5 +1,5 @@
-//! What PostgreSQL, tar, git, rsync and a recorder do, as real system calls on the mount of an active node. One lab
-//! serves all cases; at the end another node must show the same tree.
+//! Makes the system calls of PostgreSQL, tar, git, rsync and a call recorder on the mount of an active node. All cases
+//! share one lab. After a failover at the end, the next node must show the same tree.
 
 mod growing;
 mod punching;
@@ -32,7 +32,7 @@ type Case = (&'static str, fn(&Path));
 
 const LARGEST_DIRECTORY: &str = "a hundred thousand names";
 
-/// Each gets a folder of its own.
+/// The test cases. Each runs in its own directory.
 const CASES: &[Case] = &[
     ("open flags", open_flags),
     ("appending", appending),
@@ -72,7 +72,8 @@ fn what_applications_do_works_and_is_the_same_on_the_next_node() {
     run_and_fail_over(CASES);
 }
 
-/// Creating and listing the largest directory takes most of the other test's time, so the gate runs this one.
+/// Creating and listing the largest directory takes most of the other test's time, so the quick test selection
+/// (`tests/gate.txt`) runs this one instead.
 #[test]
 fn the_same_without_the_largest_directory() {
     let small = CASES.iter().filter(|(name, _)| *name != LARGEST_DIRECTORY);
@@ -118,10 +119,10 @@ fn run_and_fail_over(cases: &[Case]) {
     assert_same(&lab);
 }
 
-/// For a hundred thousand names, on a machine that is busy with other things.
+/// Enough time to handle a hundred thousand names on a busy machine.
 const LONG: Duration = Duration::from_secs(300);
 
-/// Every name with what `stat` says of it, its attributes with the ACLs, and the hash of all content.
+/// Lists every name below `root` with its `stat` fields, extended attributes, ACLs and content hash.
 fn tree(root: PathBuf) -> String {
     let script = r#"cd "$0" && find . -mindepth 1 -path './.lab-probe*' -prune -o -path './case*' -printf '%p %y %m %U %G %n %s %T@ %l\n' | sort
         find . -path './case*' -print0 | sort -z | xargs -0 getfattr --no-dereference --dump --match=- --encoding=hex
@@ -144,7 +145,7 @@ fn errno<T: std::fmt::Debug>(outcome: io::Result<T>) -> i32 {
     outcome.expect_err("it ought to fail").raw_os_error().expect("an errno")
 }
 
-/// So that what is read comes from the daemon.
+/// Drops the kernel's caches, so that the next read goes to the daemon.
 fn drop_caches() {
     fs::write("/proc/sys/vm/drop_caches", "3").unwrap();
 }
@@ -229,7 +230,8 @@ fn shared_mapping(folder: &Path) {
         let path = folder.join(name);
         fs::write(&path, [0; 12288]).unwrap();
         let file = options().truncate(false).custom_flags(flags).open(&path).unwrap();
-        // SAFETY: a new mapping of 12 KiB at an address of the kernel's choice, used within and ended below.
+        // SAFETY: the kernel chooses the address of this new 12 KiB mapping. All accesses are in bounds and precede
+        // `munmap`.
         unsafe {
             let both = ProtFlags::READ | ProtFlags::WRITE;
             let at = mmap(std::ptr::null_mut(), 12288, both, MapFlags::SHARED, &file, 0).unwrap();
@@ -245,8 +247,8 @@ fn shared_mapping(folder: &Path) {
     }
 }
 
-/// Records that lie across pages and blocks, each written by one of several threads: by write, through a mapping, with syncs
-/// between; each sees its own as it left it, through every way to read.
+/// Several threads share a file of records that cross page and block boundaries. Each thread changes its own records
+/// with `write` or through a mapping, and syncs in between. It must read back what it last wrote, by either method.
 fn shared_by_many(folder: &Path) {
     const WRITERS: usize = 6;
     const RECORD: usize = 700;
@@ -258,7 +260,8 @@ fn shared_by_many(folder: &Path) {
         let mut random = StdRng::seed_from_u64(writer as u64);
         let file = options().truncate(false).open(&path).unwrap();
         let both = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: a new mapping at an address of the kernel's choice; the file is never shorter; ended below.
+        // SAFETY: the kernel chooses the address of this new mapping. The file never shrinks, and the mapping is
+        // removed below.
         let mapped = unsafe { mmap(std::ptr::null_mut(), LENGTH, both, MapFlags::SHARED, &file, 0) }.unwrap();
         let mut own = vec![[0; RECORD]; RECORDS / WRITERS];
         for _ in 0..1500 {
@@ -272,11 +275,11 @@ fn shared_by_many(folder: &Path) {
                 }
                 4..6 => {
                     random.fill(&mut own[slot][..]);
-                    // SAFETY: within the mapping, and no other thread touches this record.
+                    // SAFETY: the record is within the mapping, and no other thread accesses it.
                     unsafe { mapped.cast::<u8>().add(at).copy_from(own[slot].as_ptr(), RECORD) }
                 }
                 6 => {
-                    // SAFETY: as above.
+                    // SAFETY: the record is within the mapping, and no other thread accesses it.
                     unsafe { mapped.cast::<u8>().add(at).copy_to(seen.as_mut_ptr(), RECORD) }
                     assert_eq!(seen, own[slot], "record at {at} through the mapping");
                 }
@@ -287,7 +290,7 @@ fn shared_by_many(folder: &Path) {
                 _ => file.sync_data().unwrap(),
             }
         }
-        // SAFETY: made above, and nothing uses it after this.
+        // SAFETY: the mapping was created above and is not used after this call.
         unsafe { munmap(mapped, LENGTH) }.unwrap();
         own
     };
@@ -404,7 +407,7 @@ fn big_directory(folder: &Path) {
             .collect()
     };
     assert_eq!(names().len(), COUNT);
-    // Removing while reading leaves out nothing that stays.
+    // Removing entries during `readdir` must not make it skip any of the remaining ones.
     let mut seen = 0;
     for (at, entry) in fs::read_dir(folder).unwrap().enumerate() {
         let entry = entry.unwrap();
@@ -417,7 +420,7 @@ fn big_directory(folder: &Path) {
     assert_eq!((seen, names().len()), (COUNT, COUNT - COUNT.div_ceil(3)));
 }
 
-/// Names and the place behind each, from a place on.
+/// Lists a directory from the `readdir` offset `place`. Returns each name with the offset of the next entry.
 fn names_from(dir: &File, place: u64) -> Vec<(Vec<u8>, u64)> {
     seek(dir, SeekFrom::Start(place)).unwrap();
     let mut buffer = [MaybeUninit::uninit(); 1 << 16];
@@ -446,7 +449,7 @@ fn hundred_thousand_names(folder: &Path) {
     let all = names_from(&dir, 0);
     let different: BTreeSet<_> = all.iter().map(|(name, _)| name).collect();
     assert_eq!((all.len(), different.len()), (NAMES + 2, NAMES + 2));
-    // A place in the middle stays where it is while names before and behind it go.
+    // An offset in the middle of the directory stays valid while names before and after it are removed.
     let (before, behind) = all.split_at(NAMES / 2);
     let place = before[before.len() - 1].1;
     assert_eq!(names_from(&dir, place), behind);
@@ -459,7 +462,7 @@ fn hundred_thousand_names(folder: &Path) {
     assert_eq!(names_from(&dir, 0).len(), all.len() - gone.len());
 }
 
-/// What semantics.md says isn't supported is refused, not done by half.
+/// Operations that docs/semantics.md lists as unsupported must be refused, without any partial effect.
 fn not_there(folder: &Path) {
     let file = open(&folder.join("file"));
     file.write_all_at(&[9; 16384], 0).unwrap();
@@ -470,13 +473,13 @@ fn not_there(folder: &Path) {
         );
     }
     assert_eq!(fs::read(folder.join("file")).unwrap(), [9; 16384]);
-    // As the kernel keeps them: VFS_CAP_REVISION_2, and CAP_NET_BIND_SERVICE permitted.
+    // A file capability in the kernel's format: VFS_CAP_REVISION_2, with CAP_NET_BIND_SERVICE permitted.
     let value = [0, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let capability = setxattr(folder.join("file"), "security.capability", &value, XattrFlags::empty());
     assert_eq!(errno(capability.map_err(io::Error::from)), libc::EOPNOTSUPP);
 }
 
-/// Holes stay holes, onto the mount and off it, without a program being asked for them.
+/// cp, rsync and tar preserve holes when they copy to and from the mount.
 fn sparse_copies(folder: &Path) {
     let script = r#"aside=$(mktemp -d); trap 'rm -rf "$aside"' EXIT
         truncate -s 8M "$aside/from"; printf x | dd of="$aside/from" bs=1 seek=5000000 conv=notrunc status=none
@@ -505,7 +508,7 @@ fn modes_and_owners(folder: &Path) {
     chown(&path, Some(1234), Some(4321)).unwrap();
     let found = fs::metadata(&path).unwrap();
     assert_eq!((found.uid(), found.gid()), (1234, 4321));
-    // A change of owner takes the right to run as the owner away.
+    // A change of owner clears the set-user-ID bit.
     assert_eq!(found.mode() & 0o7777, 0o751);
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     fs::set_permissions(folder, Permissions::from_mode(0o755)).unwrap();
@@ -528,7 +531,7 @@ fn modes_and_owners(folder: &Path) {
     assert_eq!(fs::metadata(folder.join("shared/file")).unwrap().gid(), 77);
 }
 
-/// It leaves no trace, and finds nothing that could be run with another's rights or reach a device.
+/// Reading does not update the access time, and the mount honours neither set-id bits nor device nodes.
 fn reading(folder: &Path) {
     let path = folder.join("file");
     fs::write(&path, "x").unwrap();
@@ -554,7 +557,7 @@ fn reading(folder: &Path) {
         "{shown:?}"
     );
     shell(folder, "mknod null c 1 3; ! cat null && ! cp file null");
-    // Set-group-ID goes when somebody who isn't in the group changes the list.
+    // The set-group-ID bit is cleared when a user outside the file's group changes the ACL.
     shell(
         folder,
         "touch list; chown 1234:4321 list; chmod 2755 list
@@ -616,7 +619,7 @@ fn extended_attributes(folder: &Path) {
     assert_eq!(errno(get("user.one")), libc::ENODATA);
 }
 
-/// The same commands on a local file system say the same.
+/// The same ACL commands must print the same output on the mount and on a local file system.
 fn access_control_lists(folder: &Path) {
     let script = r#"
         umask 027; touch plain; mkdir dir; setfacl -m u:1000:rw,g:100:r plain; getfacl -n plain; stat -c %A plain
@@ -633,7 +636,7 @@ fn access_control_lists(folder: &Path) {
         setfacl -m u::rw-,g::r--,o::- plain; stat -c %a plain; (umask 077; mkdir -p deep/er; stat -c %a deep/er)
     "#;
     let local = tempfile::tempdir_in("/var/tmp").unwrap();
-    // The way to a file of someone else's.
+    // The script also runs commands as another user, who must be able to enter the directory.
     fs::set_permissions(local.path(), Permissions::from_mode(0o755)).unwrap();
     let (here, there) = (shell(folder, script), shell(local.path(), script));
     for (number, (here, there)) in here.lines().zip(there.lines()).enumerate() {
@@ -649,7 +652,7 @@ fn figures(folder: &Path) {
     let path = folder.join("file");
     fs::write(&path, [1; 10_000]).unwrap();
     assert!(fs::metadata(&path).unwrap().blocks() >= 20);
-    // A listing while somebody may write shows no holes; what was shown then mustn't stay.
+    // A file that is open for writing is reported without holes. That block count must not stay cached after the close.
     let sparse = File::create(folder.join("sparse")).unwrap();
     sparse.set_len(1 << 20).unwrap();
     let listed = fs::read_dir(folder)
@@ -769,11 +772,11 @@ fn rsync(folder: &Path) {
     shell(folder, script);
 }
 
-/// As SQLite in WAL mode does: a shared mapping that grows with its file, locks, and a log that is reset.
+/// Imitates SQLite in WAL mode: shared mappings of one file, and a log that is repeatedly written and truncated.
 fn sqlite_like(folder: &Path) {
     let shared = open(&folder.join("db-shm"));
     shared.set_len(32768).unwrap();
-    // SAFETY: two new mappings of 32 KiB of the same file, used within and ended below.
+    // SAFETY: both are new 32 KiB mappings of the same file. All accesses are in bounds and precede `munmap`.
     unsafe {
         let both = ProtFlags::READ | ProtFlags::WRITE;
         let map = || mmap(std::ptr::null_mut(), 32768, both, MapFlags::SHARED, &shared, 0).unwrap();

@@ -1,4 +1,5 @@
-//! Lines of docs/semantics.md that no program here happens to need: times of mappings, holes, free space, files without names.
+//! Tests the statements in docs/semantics.md that no application test covers: timestamps with mappings, holes, free
+//! space and unnamed files.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -21,7 +22,7 @@ fn read_write(path: &Path) -> File {
     how.read(true).write(true).create(true).open(path).unwrap()
 }
 
-/// The kernel tells of a store into a mapping when it writes it back.
+/// The daemon learns of a write through a mapping only at writeback, so the mtime changes then.
 #[test]
 fn a_time_that_was_set_is_overwritten_by_what_a_mapping_has_stored_before() {
     let lab = lab(LabOptions::default());
@@ -38,9 +39,10 @@ fn a_time_that_was_set_is_overwritten_by_what_a_mapping_has_stored_before() {
     };
     futimens(&file, &times).unwrap();
     assert_eq!(file.metadata().unwrap().mtime(), 1000);
-    // The kernel may have written the page back before the time is set: seldom, and not each time.
+    // Try several times, because the kernel occasionally writes the page back before the time is set.
     let is_overwritten = (0..10).any(|_| {
-        // SAFETY: a new mapping of a page of a file that has one; it is written inside and unmapped once.
+        // SAFETY: this is a new mapping of the file's existing first page. The write is in bounds, and it is unmapped
+        // once.
         unsafe {
             let (read, write) = (ProtFlags::READ, ProtFlags::WRITE);
             let at = mmap(std::ptr::null_mut(), 4096, read | write, MapFlags::SHARED, &file, 0).unwrap();
@@ -55,7 +57,8 @@ fn a_time_that_was_set_is_overwritten_by_what_a_mapping_has_stored_before() {
     assert_same(&lab);
 }
 
-/// Files of which the first and the last page were written. Who asks where the holes are is always told.
+/// Only the first and the last page of each file are written. `SEEK_HOLE` always finds the hole, but `st_blocks` shows
+/// it only for large files that are not open for writing.
 #[test]
 fn what_a_file_takes_is_shown_of_large_ones_that_nobody_writes() {
     let lab = lab(LabOptions::default());
@@ -88,7 +91,7 @@ fn what_a_file_takes_is_shown_of_large_ones_that_nobody_writes() {
     assert_same(&lab);
 }
 
-/// The worst standby's disk limits nobody: writes go on without it.
+/// The standby with the least space does not limit the reported free space, because writes continue without it.
 #[test]
 fn free_is_what_this_node_and_the_better_standby_can_take() {
     let disks = Disks::ext4([1400, 1100, 800]);
@@ -108,7 +111,8 @@ fn free_is_what_this_node_and_the_better_standby_can_take() {
             .collect();
         let own = free(disks.of(active.name()).point());
         stores.sort_unstable();
-        // Of the others the better one, or this one if it has less. A reserve as long as the log is kept.
+        // Expect the free space of the better standby, or of the active node if it has less. The reserve, which equals
+        // the log size of 64 MiB, is not reported as free.
         let least = own.min(if own == stores[2] { stores[1] } else { stores[2] });
         let shown = free(&active.mnt());
         println!("{shown} MiB free of {stores:?}");

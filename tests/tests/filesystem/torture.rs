@@ -1,5 +1,5 @@
-//! Random operations against a model: on a local file system, which tests the model, and on a cluster under faults. A
-//! longer run is `make torture`.
+//! Compares random operations with a model: on a local file system, which tests the model itself, and on a cluster with
+//! injected faults. `make torture` is a longer run.
 
 use std::path::PathBuf;
 
@@ -7,8 +7,8 @@ use crate::common::{classes, lab, ready, seconds};
 use holdfast_tests::lab::LabOptions;
 use holdfast_tests::torture::course::{CLASSES, Course, Figures};
 
-/// They have found something once: a hole that got its old bytes back, and one of which EAGAIN was said although it was there. A
-/// seed gives the operations and the faults, not how they meet.
+/// Seeds that have found bugs: a punched hole that got its old bytes back, and a punch that returned EAGAIN although it
+/// had taken effect. A seed determines the operations and the faults, but not their relative timing.
 const KEPT: [u64; 2] = [20_261_220, 20_261_221];
 
 fn drawn() -> u64 {
@@ -41,7 +41,7 @@ fn a_local_file_system_does_what_the_model_says() {
     assert!(figures.operations > 10_000, "{figures:?}");
 }
 
-/// Without faults nothing is excused.
+/// No faults are injected, so every operation must have exactly the outcome that the model predicts.
 #[test]
 fn each_class_does_what_the_model_says() {
     let lab = lab(LabOptions {

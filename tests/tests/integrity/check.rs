@@ -1,4 +1,4 @@
-//! `holdfast check` on a real cluster: what it says of replicas that agree, and of one that doesn't.
+//! Tests what `holdfast check` reports on a real cluster, for identical replicas and for a divergent one.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -14,7 +14,7 @@ use holdfast_storage::types::Ino;
 use holdfast_tests::clock::now;
 use holdfast_tests::lab::{CheckVerdict, LabOptions};
 
-/// A file's last byte, behind a hole that nobody can walk through.
+/// The offset of a file's last data, after a hole that is far too large to read through.
 const FAR: u64 = 5 << 40;
 
 #[test]
@@ -62,10 +62,10 @@ fn a_byte_behind_a_hole_of_terabytes_is_compared() {
         })
     });
     longest.within(PATIENCE).expect("truncating ends").unwrap();
-    // Within the limit that every command of the lab has.
+    // The check must finish within the lab's normal timeout for commands.
     assert_same(&lab);
 
-    // On a running node: one that starts anew may mend it by redoing its log.
+    // Corrupt the file on a running node, because a restart could repair it by replaying the log.
     let odd = lab.others(active.name())[0].clone();
     let stored = OpenOptions::new()
         .write(true)
@@ -82,10 +82,10 @@ fn a_byte_behind_a_hole_of_terabytes_is_compared() {
     );
 }
 
-/// One change in a folder, the next one for the next number.
+/// A function that makes one change in a directory. The round number selects the change.
 type Step = fn(&Path, u64) -> io::Result<()>;
 
-/// All that changes data, names and attributes, as fast as it goes, until it is told to stop.
+/// Threads that change data, names and attributes as fast as possible until they are stopped.
 struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -126,14 +126,14 @@ fn opened(path: PathBuf) -> io::Result<File> {
     OpenOptions::new().create(true).truncate(false).write(true).open(path)
 }
 
-/// Pieces of a file of 64 MiB, at places that look random.
+/// Overwrites a piece of a 64 MiB file at a pseudo-random offset.
 fn overwrite(folder: &Path, round: u64) -> io::Result<()> {
     let at = round.wrapping_mul(0x9e37_79b9_7f4a_7c15) % (64 << 20);
     let len = 1 + (at % 40_000) as usize;
     opened(folder.join("file"))?.write_all_at(&vec![round as u8; len], at)
 }
 
-/// A file is made, gets another one's name, and one goes.
+/// Creates a file, renames it over another one, and removes a third.
 fn rename(folder: &Path, round: u64) -> io::Result<()> {
     let path = |number: u64| folder.join((number % 97).to_string());
     fs::write(folder.join("new"), round.to_le_bytes())?;
@@ -144,14 +144,14 @@ fn rename(folder: &Path, round: u64) -> io::Result<()> {
     })
 }
 
-/// A file grows, is cut, and grows again.
+/// Writes to a file and then sets its length, so that it keeps growing and shrinking.
 fn cut(folder: &Path, round: u64) -> io::Result<()> {
     let file = opened(folder.join("file"))?;
     file.write_all_at(&[round as u8; 10_000], (round % 61) * 7_777)?;
     file.set_len((round % 53) * 9_001)
 }
 
-/// Attributes of some files.
+/// Changes the mode and an extended attribute of one of several files.
 fn dress(folder: &Path, round: u64) -> io::Result<()> {
     let path = folder.join((round % 11).to_string());
     let file = opened(path.clone())?;
@@ -165,10 +165,10 @@ fn dress(folder: &Path, round: u64) -> io::Result<()> {
     )?)
 }
 
-/// What `holdfast check` exits with if a node didn't answer in time.
+/// The exit code of `holdfast check` when a node did not answer in time.
 const INCOMPLETE: i32 = 2;
 
-/// While everything changes all the time a check sees no difference, and no alarm is raised. `scripts/checks.sh` does it for an hour.
+/// Under constant changes, checks must find no difference and raise no alarm. `scripts/checks.sh` runs this for longer.
 #[test]
 fn under_the_heaviest_load_no_difference_is_seen() {
     let length = std::env::var("HOLDFAST_CHECK_SECONDS").map_or(15, |text| text.parse().expect("a number of seconds"));
@@ -185,7 +185,8 @@ fn under_the_heaviest_load_no_difference_is_seen() {
                 .map(|text| String::from_utf8_lossy(text).into_owned())
                 .concat();
             if output.status.code() == Some(INCOMPLETE) {
-                // Nobody is told that something differs because a busy node was silent for too long.
+                // A busy node that answers too late must make the check incomplete, and must not be reported as a
+                // difference.
                 incomplete += 1;
                 assert!(incomplete < 10, "{words:?}: {text}");
                 continue;

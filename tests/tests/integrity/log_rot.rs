@@ -1,4 +1,4 @@
-//! A node whose log can't be read where a peer needs it.
+//! A node's log is corrupt in an entry that a lagging peer needs.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -9,10 +9,10 @@ use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::LabOptions;
 
 const MIB: usize = 1 << 20;
-/// Stands at the beginning of each MiB.
+/// A marker at the beginning of each MiB, by which `damage` finds the data in the log.
 const MARK: &[u8] = b"what a peer lacks, once in each MiB";
 
-/// Enough that the active node's memory no longer has the first of it.
+/// The size of the file in MiB. It is so large that the active node no longer has the first entries in memory.
 const MIBS: usize = 64;
 
 fn write(path: PathBuf) {
@@ -28,7 +28,7 @@ fn write(path: PathBuf) {
     written.within(seconds(60)).expect("writing ends").unwrap();
 }
 
-/// Flips a bit of the first entry with the mark, in whichever segment has it.
+/// Flips a bit in the first log entry that contains `MARK`.
 fn damage(log: &Path) {
     let mut segments: Vec<PathBuf> = fs::read_dir(log)
         .unwrap()
@@ -48,8 +48,8 @@ fn damage(log: &Path) {
     panic!("no segment of {} has what was written", log.display());
 }
 
-/// It gives its role to the other one, which has what the peer lacks; at its next start it says that its log is damaged, and with
-/// an empty store it comes back.
+/// The active node hands over to the standby whose log is intact, so that the lagging peer can catch up. At its next
+/// start, the former active node reports its corrupt log. It then rejoins with an empty store.
 #[test]
 fn the_role_moves_to_a_node_whose_log_can_be_read() {
     let lab = lab(LabOptions {
@@ -77,7 +77,7 @@ fn the_role_moves_to_a_node_whose_log_can_be_read() {
     assert_same(&lab);
 }
 
-/// Nobody else has it: the peer gets a copy.
+/// Both logs that have the missing entries are corrupt, so the lagging peer gets a resync.
 #[test]
 fn a_peer_gets_a_copy_where_no_log_can_be_read() {
     let lab = lab(LabOptions {
@@ -92,7 +92,7 @@ fn a_peer_gets_a_copy_where_no_log_can_be_read() {
     damage(&other.dir().join("store/log"));
     away.start().unwrap();
     wait_logged(&away, "holdfast", &["the resync has transferred all differences"]);
-    // The only one whose disk can be read gets the role, and a comparison would be broken off by that.
+    // The resynced node has the only intact log, so it becomes active. Wait for that, because it would abort a check.
     let sound = wait_for("the role to go there", seconds(90), || {
         Ok(lab.wait_active(PATIENCE)?.eq(away.name()).then_some(()))
     });

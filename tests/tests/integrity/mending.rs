@@ -1,4 +1,5 @@
-//! Rot and differences put in by hand, on a real cluster in use: found, said, and put right with what the others have.
+//! Injects corruption and divergence into a running cluster. Holdfast must detect and report them, and repair them with
+//! data from the peers.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -22,14 +23,14 @@ use rustix::process::Signal;
 
 const BLOCKS: u64 = 64;
 
-/// Every block is its own.
+/// Returns the content of the test file. No two blocks are equal.
 fn bytes() -> Vec<u8> {
     let mut bytes = vec![0; (BLOCKS * BLOCK) as usize - 1000];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
     bytes
 }
 
-/// Written on the active node and applied everywhere.
+/// Writes the test file on the active node, and waits until every node has applied it. Returns its inode number.
 fn with_file(lab: &Lab, active: &Node, name: &str) -> Ino {
     let path = active.mnt().join(name);
     let written = start(move || {
@@ -49,7 +50,7 @@ fn with_file(lab: &Lab, active: &Node, name: &str) -> Ino {
     ino
 }
 
-/// Where a node keeps the bytes of an inode.
+/// Returns the path of an inode's backing file in the node's store.
 fn stored(node: &Node, ino: Ino) -> PathBuf {
     node.dir().join("store").join(data::path(ino))
 }
@@ -66,7 +67,7 @@ fn is_sound(node: &Node, ino: Ino) -> bool {
     std::fs::read(stored(node, ino)).unwrap() == bytes()
 }
 
-/// As the daemon gives it: the kernel's own copy is left out.
+/// Reads a file with O_DIRECT, so that the data comes from the daemon and not from the page cache.
 fn read_through(path: &Path) -> std::io::Result<Vec<u8>> {
     let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path)?;
     let len = file.metadata()?.len() as usize;
@@ -89,7 +90,7 @@ fn holdfast(node: &Node, words: &[&str]) -> (Output, String) {
     (output, said.concat())
 }
 
-/// A node that was just started isn't fit yet.
+/// Switches over, with retries: a node that has just started is not yet ready to take over.
 fn switch(from: &Node, to: &Node) {
     let switched = wait_for("the switch", PATIENCE, || {
         let (output, _) = holdfast(from, &["switchover", "--to", to.name()]);
@@ -102,7 +103,8 @@ fn notices(node: &Node) -> String {
     crate::common::status(node)
 }
 
-/// The alarm is to come within ten seconds.
+/// Waits until status contains `words`, or no longer contains them if `there` is false. That must take at most ten
+/// seconds.
 fn wait_notice(node: &Node, words: &str, there: bool) {
     let seen = wait_for("the notice", seconds(10) + SLACK, || {
         Ok((notices(node).contains(words) == there).then_some(()))
@@ -130,7 +132,8 @@ fn a_read_that_meets_rot_gets_what_was_written() {
     assert_same(&lab);
 }
 
-/// Else two nodes would lack those blocks until a scrub, and the third would be the only one that has them.
+/// The source of a resync must repair its corrupt blocks before it sends them. Otherwise two nodes would lack those
+/// blocks until the next scrub, and only the third would have them.
 #[test]
 fn rot_that_a_copy_meets_is_mended_before_it_is_given() {
     let lab = lab(LabOptions::default());
@@ -147,7 +150,8 @@ fn rot_that_a_copy_meets_is_mended_before_it_is_given() {
     assert_same(&lab);
 }
 
-/// Nobody reads it and nobody asks: each node reads all that it has from time to time, and begins a minute after its start.
+/// No reader or operator touches the corrupt block. The periodic scrub finds it, and first runs a minute after the
+/// start.
 #[test]
 fn rot_that_nobody_meets_is_mended_too() {
     let lab = lab(LabOptions::default());
@@ -164,7 +168,7 @@ fn rot_that_nobody_meets_is_mended_too() {
     assert_same(&lab);
 }
 
-/// Until status shows the node's scrub like that. The first one begins a minute after its start.
+/// Waits until the node's scrub status satisfies `is_so`. The first scrub begins a minute after the node's start.
 fn wait_scrub(lab: &Lab, node: &Node, is_so: impl Fn(&serde_json::Value) -> bool) {
     let shown = wait_for("the scrub in status", seconds(150), || {
         Ok(is_so(&cluster_status::entry(&lab.status()?, node.name())["scrub"]).then_some(()))
@@ -172,7 +176,8 @@ fn wait_scrub(lab: &Lab, node: &Node, is_so: impl Fn(&serde_json::Value) -> bool
     shown.unwrap_or_else(|error| panic!("{error:#}: {}", notices(node)));
 }
 
-/// It was told the figures of a further one that had just begun: "sound".
+/// `holdfast scrub` must report the results of the scrub that it requested. It must not report "intact" from a further
+/// scrub that has only just begun.
 #[test]
 fn a_scrub_asked_for_during_the_daily_one_tells_its_own_findings() {
     let lab = lab(LabOptions::default().set("scrub.mib_s", 1));
@@ -182,7 +187,7 @@ fn a_scrub_asked_for_during_the_daily_one_tells_its_own_findings() {
     written.within(PATIENCE).expect("writing ends").unwrap();
     let standby = lab.others(active.name())[0];
     wait_scrub(&lab, standby, |scrub| scrub["bytes"].as_u64() > Some(1 << 20));
-    // Where the daily one has been.
+    // The daily scrub has already passed this block.
     rot(standby, ino, &[5]);
     let (output, said) = holdfast(standby, &["scrub"]);
     assert!(
@@ -194,7 +199,8 @@ fn a_scrub_asked_for_during_the_daily_one_tells_its_own_findings() {
     assert_eq!(scrub["running"], false, "another one has begun: {scrub}");
 }
 
-/// Nobody has what was written: EIO, as long as that is so, and status says why.
+/// The block is corrupt on all nodes. Reads fail with EIO until a peer has the correct data, and status gives the
+/// reason.
 #[test]
 fn rot_without_a_peer_is_an_error_and_is_mended_when_one_is_back() {
     let lab = lab(LabOptions::default());
@@ -211,7 +217,7 @@ fn rot_without_a_peer_is_an_error_and_is_mended_when_one_is_back() {
     let said = notices(&active);
     assert!(said.contains("1 corrupt block could not be repaired yet"), "{said}");
     assert!(said.contains("[corrupt-blocks]"), "{said}");
-    // Somebody has it after all.
+    // Restore the correct data on one standby.
     let odd = lab.others(active.name())[0];
     let file = OpenOptions::new().write(true).open(stored(odd, ino)).unwrap();
     file.write_all_at(&bytes()[3 * BLOCK as usize..4 * BLOCK as usize], 3 * BLOCK)
@@ -251,7 +257,7 @@ fn a_scrub_finds_rot_on_a_standby_and_mends_it_under_load() {
     assert_same(&lab);
 }
 
-/// Of the sixth block. Returns what the file is then.
+/// Overwrites a part of the sixth block. Returns the file's new content.
 fn overwrite_in_part(active: &Node) -> Vec<u8> {
     const PART: &[u8] = b"in part";
     let path = active.mnt().join("file");
@@ -266,8 +272,8 @@ fn overwrite_in_part(active: &Node) -> Vec<u8> {
     expected
 }
 
-/// What the block should be is known at one index of the log alone, and only to the others.
-/// The sixth block of the file is rotten on this node.
+/// Partly overwrites the sixth block, which is corrupt on `node`, and waits for its repair. Only the peers know the
+/// block's correct content then, and it is valid only for one log index.
 fn overwritten_in_part_it_is_mended(active: &Node, node: &Node, ino: Ino) {
     let expected = overwrite_in_part(active);
     wait_logged(node, "holdfast", &["partly overwritten", "checksum mismatch"]);
@@ -277,7 +283,7 @@ fn overwritten_in_part_it_is_mended(active: &Node, node: &Node, ino: Ino) {
     right.unwrap();
 }
 
-/// The third node is connected and says nothing: it isn't waited for longer than the one that asks waits.
+/// The third node is connected but does not answer. The repair must give up on it before the requesting node times out.
 #[test]
 fn a_standby_is_mended_beside_a_mute_node() {
     let lab = lab(LabOptions::default());
@@ -301,7 +307,7 @@ fn rot_that_was_overwritten_in_part_is_mended_by_all_three() {
     for node in [&standby, &active] {
         rot(node, ino, &[5]);
         overwritten_in_part_it_is_mended(&active, node, ino);
-        // Back to where it was, for the next one.
+        // Restore the original content for the next iteration.
         let path = active.mnt().join("file");
         let written = start(move || {
             let file = OpenOptions::new().write(true).open(path)?;
@@ -316,15 +322,16 @@ fn rot_that_was_overwritten_in_part_is_mended_by_all_three() {
     assert_same(&lab);
 }
 
-/// A block rots, a part of it is overwritten, and the node crashes before its next checkpoint: redo takes the rot for what the crash has torn, and
-/// gives it a checksum that fits. Nobody asks and nobody repairs.
+/// A block is corrupted and partly overwritten, and the node crashes before its next checkpoint. Redo mistakes the
+/// corruption for a torn write and gives the block a matching checksum. The node must still repair the block without
+/// any command from the operator.
 #[test]
 fn rot_that_redo_took_for_torn_is_mended_by_itself() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
     let ino = with_file(&lab, &active, "file");
     let standby = lab.others(active.name())[0].clone();
-    // Stopped in order it has a checkpoint behind the file.
+    // A graceful stop takes a checkpoint, so redo will not write the whole file again.
     stop_same(&lab, &standby);
     standby.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
@@ -335,7 +342,8 @@ fn rot_that_redo_took_for_torn_is_mended_by_itself() {
     applied.unwrap();
     standby.kill().unwrap();
     rot(&standby, ino, &[5]);
-    // The repair needs two comparisons, so this clean restart comes first. The second redo sees no mismatch.
+    // The repair needs two comparisons with the peers, so the graceful restart below happens before it. The second redo
+    // sees no checksum mismatch, so the node must remember the block in the file `unverified`.
     standby.start().unwrap();
     let list = standby.dir().join("store/unverified");
     wait_for("the list", PATIENCE, || Ok(list.exists().then_some(()))).unwrap();
@@ -357,13 +365,14 @@ fn rot_that_redo_took_for_torn_is_mended_by_itself() {
     assert_same(&lab);
 }
 
-/// In order, and with all applied: a standby that is stopped before it hears that an entry is committed has it in its log alone.
+/// Stops a node gracefully after it has applied everything. A standby that is stopped before it learns of a commit
+/// would have that entry only in its log.
 fn stop_same(lab: &Lab, node: &Node) {
     assert_same(lab);
     stop(node);
 }
 
-/// Stops a node, changes its store by hand, and starts it.
+/// Stops a node, applies `change` directly to its metadata database, and starts the node again.
 fn change_store(lab: &Lab, node: &Node, change: impl FnOnce(&Rocks) -> Vec<Change>) {
     stop_same(lab, node);
     let meta = Rocks::open(&node.dir().join("store/meta")).unwrap();
@@ -376,7 +385,8 @@ fn change_store(lab: &Lab, node: &Node, change: impl FnOnce(&Rocks) -> Vec<Chang
     lab.wait_all_up_to_date(PATIENCE).unwrap();
 }
 
-/// A byte with a checksum that fits it, an xattr, a time and a name: as a fault of the software would leave it.
+/// Makes four differences that a software bug could cause: a changed byte with a matching checksum, a changed extended
+/// attribute, a changed mtime and a missing name.
 fn differences(meta: &Rocks, store: &Path, ino: Ino) -> Vec<Change> {
     let file = OpenOptions::new()
         .read(true)
@@ -422,7 +432,8 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     change_store(&lab, &odd, |meta| differences(meta, &odd.dir().join("store"), ino));
 
     let active = ready(&lab);
-    // The same was applied; that the store holds something else shows when it is read.
+    // All nodes have applied the same entries, so their digests agree. Only a scrub, which reads the store, finds the
+    // change.
     let (output, said) = holdfast(&active, &["check", "--quick"]);
     assert!(output.status.success(), "{said}");
     let (output, said) = holdfast(&odd, &["scrub"]);
@@ -431,7 +442,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
         said.contains("different: ") && said.contains("holdfast check --repair"),
         "{said}"
     );
-    // Two that differ are an alarm, also while the third is connected and says nothing.
+    // A difference between two replicas raises an alarm, even while the third node is connected but does not answer.
     let mute = lab.others(active.name())[1].clone();
     mute.signal_daemon("holdfast", Signal::STOP).unwrap();
     wait_notice(&active, "[replicas-differ]", true);
@@ -463,7 +474,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     }
     assert!(said.contains("different: 4 differences"), "{said}");
 
-    // It takes the role from none that is as good as the third.
+    // The divergent node must not become active while a node with a correct replica can.
     let because = format!("{}: no, because its replica differs", odd.name());
     wait_notice(&active, &because, true);
     let (output, said) = holdfast(&active, &["switchover", "--to", odd.name()]);
@@ -478,7 +489,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
             .into_iter()
             .find(|node| node.name() != odd.name())
             .expect("a third");
-        // Where the third can't, the odd one rightly does.
+        // If the third node could not take over, it would be correct for the divergent node to do so.
         wait_for("the third node to be able to take over", PATIENCE, || {
             let view = lab.status()?;
             Ok((cluster_status::entry(&view, third.name())["could_take_over"] == true).then_some(()))
@@ -504,7 +515,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     let (output, said) = holdfast(&active, &["check", "--quick"]);
     assert!(output.status.success(), "{said}");
     wait_notice(&active, "[replicas-differ]", false);
-    // As a reader sees it there.
+    // Read the repaired files through the mount of the formerly divergent node.
     switch(&active, &odd);
     assert!(content(&odd.mnt().join("file")) == bytes());
     assert!(content(&odd.mnt().join("second")).is_empty());
@@ -512,8 +523,8 @@ fn differences_put_in_by_hand_are_named_and_mended() {
     assert_eq!(outcome.verdict, CheckVerdict::Same, "{}", outcome.said);
 }
 
-/// One replica has another byte in a block, with a checksum that fits, as if it had applied something wrongly. Nobody asks and nothing reads it
-/// there: the next change of that block tells.
+/// One replica has a wrong byte with a matching checksum, as if it had applied an entry incorrectly. No check or read
+/// is needed to detect this: the next write to that block makes the digests differ.
 #[test]
 fn replicas_that_differ_raise_the_alarm_by_themselves() {
     let lab = lab(LabOptions::default());
@@ -554,7 +565,8 @@ fn replicas_that_differ_raise_the_alarm_by_themselves() {
     assert_same(&lab);
 }
 
-/// A third node gets its store as a copy from one of two that differ: those two agree then, and may both be wrong.
+/// Two replicas differ, and the third is resynced from one of them. The copy and its source then agree, but both may be
+/// wrong, so they must not outvote the other replica.
 #[test]
 fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
     let lab = lab(LabOptions::default());
@@ -577,7 +589,7 @@ fn a_copy_of_one_of_two_that_differ_outvotes_nobody() {
         said.contains("the correct data is unknown") && said.contains("the correct replica is unknown"),
         "{said}"
     );
-    // Somebody has decided.
+    // The operator decides which replica is wrong, and wipes it.
     apart.kill().unwrap();
     std::fs::remove_dir_all(apart.dir().join("store")).unwrap();
     apart.start().unwrap();
@@ -645,7 +657,7 @@ fn a_replica_resynced_before_the_divergence_was_found_outvotes_nobody() {
     resynced.start().unwrap();
     wait_logged(&resynced, "holdfast", &["the resync is complete"]);
     lab.nodes().iter().for_each(|node| node.kill().unwrap());
-    // The receiver's own record is enough.
+    // The `trust` file of the resynced node must be enough, so remove those of the other two.
     for node in [&wrong, &good] {
         let _may_be_absent = std::fs::remove_file(node.dir().join("store/trust"));
     }
@@ -655,7 +667,7 @@ fn a_replica_resynced_before_the_divergence_was_found_outvotes_nobody() {
     assert!(content(&good.mnt().join("file")) == bytes());
 }
 
-/// After the restart, the divergent node and one other have a vote each, so only the record tells which is wrong.
+/// After the restart, the divergent node and one other have a vote each, so only the `trust` file tells which is wrong.
 #[test]
 fn a_divergent_replica_stays_known_across_a_restart() {
     let lab = lab(LabOptions::default());
@@ -681,7 +693,7 @@ fn a_divergent_replica_stays_known_across_a_restart() {
     assert!(content(&wrong.mnt().join("file")) == bytes());
 }
 
-/// While it is active its differences may be in the kernel's memory and the PBX's.
+/// An active node cannot be repaired, because its kernel and its PBX may have cached the wrong data.
 #[test]
 fn an_active_node_that_differs_is_mended_after_it_gave_the_role_away() {
     let lab = lab(LabOptions::default());
@@ -689,7 +701,7 @@ fn an_active_node_that_differs_is_mended_after_it_gave_the_role_away() {
     with_file(&lab, &active, "file");
     let odd = lab.others(active.name())[0].clone();
     change_store(&lab, &odd, |_| vec![Change::Delete(key::dirent(Ino::ROOT, b"file"))]);
-    // Nobody has looked yet.
+    // The switchover is allowed, because the divergence has not been detected yet.
     switch(&ready(&lab), &odd);
     let (output, said) = holdfast(&odd, &["check", "--repair"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
@@ -699,7 +711,7 @@ fn an_active_node_that_differs_is_mended_after_it_gave_the_role_away() {
     );
     let (output, said) = holdfast(&odd, &["scrub"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    // What changes has the digests compared.
+    // A change makes the nodes compare their digests.
     let path = odd.mnt().join("other");
     start(move || File::create(path))
         .within(PATIENCE)
@@ -719,7 +731,8 @@ fn document_in(said: &str) -> &str {
     &said[begin.expect("a document")..=end.expect("its end")]
 }
 
-/// What can be seen and put right with one disk alone, and the rest when the peers are there.
+/// `holdfast check --store` finds and repairs what it can with one stopped store. The rest is repaired later from the
+/// peers.
 #[test]
 fn the_store_of_a_stopped_node_is_looked_at() {
     let lab = lab(LabOptions::default());
@@ -764,7 +777,7 @@ fn the_store_of_a_stopped_node_is_looked_at() {
         assert!(said.contains(wrong), "{wrong} isn't in: {said}");
     }
     assert!(stray.exists(), "nothing was to be changed");
-    // What isn't sound may be what belonged to the stray.
+    // The stray file is not moved, because it may belong to the corrupt metadata.
     let (code, said) = check(&["--repair"]);
     assert!(code == Some(1) && said.contains("not moved"), "{said}");
     assert!(stray.exists());

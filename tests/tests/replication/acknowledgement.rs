@@ -1,4 +1,5 @@
-//! What write and fsync wait for: one more machine, and one more disk; and that they wait for the faster of the two.
+//! A write waits until a second node has the data in memory, and an fsync until a second disk has it. Both wait only
+//! for the faster of the two standbys.
 
 use std::fs::File;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +10,8 @@ use crate::common::disks::Disks;
 use crate::common::{Held, PATIENCE, SLACK, assert_same, lab, ready, seconds, write, write_synced};
 use holdfast_tests::lab::LabOptions;
 
-/// One at a time: `apart` may close copies of another test's files, and waits for that where their mount stands still.
+/// Makes these tests run one at a time. `apart` may close copies of another test's open files, which blocks while that
+/// test's mount is stalled.
 fn turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -26,7 +28,7 @@ fn a_write_is_not_acknowledged_while_both_standbys_are_stopped() {
     for standby in lab.others(active.name()) {
         standby.pause().unwrap();
     }
-    // At once: the lease still runs, only the acknowledgement is missing.
+    // Write at once, while the lease is still valid, so that only the standbys' acknowledgement is missing.
     let writes = [
         file.write_at(b"not on two machines", 0),
         file.write_at(b"neither", 4096),
@@ -99,7 +101,7 @@ fn a_write_waits_for_memory_and_an_fsync_for_the_disk() {
     let created = write(active.mnt().join("created"), "x").within(seconds(3));
     let synced = file.sync();
     let early = synced.within(Duration::from_millis(1500));
-    // Into another file: the kernel itself holds a write back while it waits for an fsync of the same one.
+    // Write to another file, because the kernel itself blocks a write while an fsync of the same file is in progress.
     let more = other.write_at(b"more", 0).within(seconds(3));
     drop((first, second));
     assert!(
@@ -123,7 +125,7 @@ fn a_write_waits_for_memory_and_an_fsync_for_the_disk() {
     assert_same(&lab);
 }
 
-/// The kernel reports a failed sync once; what isn't on two disks stays so, however often one asks.
+/// The kernel reports a failed sync only once. Holdfast must fail every fsync until the data is on two disks.
 #[test]
 fn no_fsync_says_yes_after_one_that_failed_until_two_disks_have_it() {
     let _turn = turn();
@@ -134,7 +136,8 @@ fn no_fsync_says_yes_after_one_that_failed_until_two_disks_have_it() {
         .set("timers.hold_ms", 0));
     let active = ready(&lab);
     let file = Held::new(File::create(active.mnt().join("open")).unwrap());
-    // Where each single write is synced a write waits for the disks at once, but not for those that don't answer.
+    // After several writes that are each synced, the fsync predictor makes the next write wait for the disks. That
+    // write must still return if the disks do not respond.
     for at in 0..6 {
         file.write_at(b"x", at).within(PATIENCE).unwrap().unwrap();
         file.sync().within(PATIENCE).unwrap().unwrap();

@@ -1,4 +1,5 @@
-//! Nodes that can't come back by the log get a copy of the active node's store, by differences, while it is in use.
+//! A node that cannot catch up from the log gets a resync: the differences from the active node's store are transferred
+//! while that store is in use.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,10 +16,10 @@ use holdfast_tests::lab::{Lab, LabOptions, Node};
 use holdfast_tests::process::run_ok;
 
 const MIB: usize = 1 << 20;
-/// More than the log of a lab holds.
+/// The size of a lab's log in MiB.
 const LOG: usize = 64;
 
-/// Bytes that look random, the same for the same seed.
+/// Returns pseudo-random bytes that depend only on the seed.
 fn bytes(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut out = Vec::with_capacity(len + 8);
@@ -32,7 +33,7 @@ fn bytes(seed: u64, len: usize) -> Vec<u8> {
     out
 }
 
-/// A large file, many small ones, holes, links, modes.
+/// Creates a large file, many small ones, a sparse file, links and an unusual mode.
 fn make_tree(mnt: PathBuf) {
     let made = apart(move || {
         fs::write(mnt.join("large"), bytes(1, 40 * MIB))?;
@@ -52,7 +53,7 @@ fn make_tree(mnt: PathBuf) {
     made.within(seconds(120)).expect("making the tree ends").unwrap();
 }
 
-/// A lab, its active node with the tree, and a standby.
+/// Starts a lab and creates the test tree. Returns the lab, the active node and a standby.
 fn with_tree() -> (Lab, Node, Node) {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
@@ -69,7 +70,7 @@ fn third(lab: &Lab, one: &Node, other: &Node) -> Node {
         .clone()
 }
 
-/// Overwrites one file until no log of the lab reaches back to where it began.
+/// Overwrites one file with three times the log size, so that a node that has missed this needs a resync.
 pub(crate) fn outrun_the_log(mnt: PathBuf) {
     let made = apart(move || {
         let file = File::create(mnt.join("churned"))?;
@@ -87,7 +88,7 @@ pub(crate) fn lose_store(node: &Node) {
     fs::remove_dir_all(node.dir().join("store")).unwrap();
 }
 
-/// What the node's daemon said at the end of its last copy: bytes of data that came.
+/// Returns the number of data bytes that the node received in its last resync, according to its log output.
 fn bytes_copied(node: &Node) -> usize {
     let text = log(node, "holdfast");
     let line = text
@@ -99,9 +100,9 @@ fn bytes_copied(node: &Node) -> usize {
     rest.split(' ').next().expect("a word").parse().expect("a number")
 }
 
-/// The copied node can be the only one that is left of the two that had the data, and serves it.
+/// Switches over to the resynced node, and asserts that it serves the test tree.
 fn serves_alone_with(lab: &Lab, copied: &Node) {
-    // To a node that has just started nobody hands the role over.
+    // Retry, because a switchover to a node that has just started is refused.
     wait_for("a switch to the copied node", PATIENCE, || {
         let words = ["holdfast", "switchover", "--to", copied.name()];
         Ok(lab.exec(copied.name(), &words)?.status.success().then_some(()))
@@ -128,13 +129,14 @@ fn a_node_whose_disk_is_new_gets_a_whole_copy() {
         !log(&active, "holdfast").contains("started without"),
         "a new disk forgets nothing"
     );
-    // It is a member like any other: with its help alone another node may be lost.
+    // The resynced node is a full member, so the cluster survives the loss of another node.
     third(&lab, &active, &lost).kill().unwrap();
     serves_alone_with(&lab, &lost);
     assert_same(&lab);
 }
 
-/// The one node that has all finds no majority for what it has: the other one first needs a copy, and gets it all the same.
+/// Only one node has all the data, and it has no quorum until another node is resynced. The resync must work without a
+/// quorum.
 #[test]
 fn where_the_third_disk_is_lost_a_node_that_was_away_too_long_is_copied_and_helps() {
     let (lab, active, away) = with_tree();
@@ -143,7 +145,7 @@ fn where_the_third_disk_is_lost_a_node_that_was_away_too_long_is_copied_and_help
     outrun_the_log(active.mnt());
     let third = third(&lab, &active, &away);
     lose_store(&third);
-    // Longer than a role waits for its lease to come back.
+    // Wait longer than the grace period in which the active node could regain its lease.
     pause(seconds(5));
     away.start().unwrap();
     wait_logged(&away, "holdfast", &["the resync is complete"]);
@@ -172,23 +174,24 @@ fn a_node_that_was_away_too_long_gets_what_differs() {
     serves_alone_with(&lab, &away);
 }
 
-/// How many copies the daemon says that it has begun to give.
+/// Returns how many resyncs this node has begun as the source, according to its log output.
 fn begun(source: &Node) -> usize {
     log(source, "holdfast")
         .matches("a resync from this node begins")
         .count()
 }
 
-/// Killed in the middle, and its source killed in the middle; under a load that goes on.
+/// First the receiver and then the source is killed during a resync, while writes continue.
 #[test]
 fn a_copy_that_is_broken_off_goes_on() {
     let (lab, active, lost) = with_tree();
     lose_store(&lost);
-    // The whole takes seconds then.
+    // On the slowed link, the whole resync takes several seconds.
     lab.slow_down(60).unwrap();
     let is_whole = || log(&lost, "holdfast").contains("the resync is complete");
     let writer = Appender::start(active.mnt().join("records"), true);
-    // The first time it asks beforehand whether a copy would be given.
+    // At its first start, the node asks in advance whether the source would serve a resync. The source logs that as a
+    // beginning too.
     for asks in [2, 1, 1] {
         lost.kill().unwrap();
         let before = begun(&active);
@@ -199,7 +202,7 @@ fn a_copy_that_is_broken_off_goes_on() {
         .unwrap_or_else(|error| panic!("{error:#}\n{}", lost.log_tails(20)));
         assert!(!is_whole(), "it was to be broken off");
     }
-    // Nobody but the source and a third node have all: the copy waits until both are back.
+    // Only the source and the third node have all the data, so the resync waits until both are running again.
     active.kill().unwrap();
     assert!(!is_whole(), "its source was to die in the middle");
     let (acknowledged, _) = writer.finish();
@@ -215,7 +218,7 @@ fn a_copy_that_is_broken_off_goes_on() {
     assert_eq!(content(&lab.node(&now_active).mnt().join("large")), bytes(1, 40 * MIB));
 }
 
-/// A large store would never arrive over a link that breaks now and then.
+/// An interrupted resync must keep its progress. Otherwise a large store would never arrive over an unreliable link.
 #[test]
 fn what_has_come_of_a_copy_is_not_sent_again() {
     let (lab, _, lost) = with_tree();
@@ -248,13 +251,14 @@ fn what_has_come_of_a_copy_is_not_sent_again() {
     assert_same(&lab);
 }
 
-/// The cable is pulled in the middle: status says that it stands still, and why, and it goes on by itself.
+/// The network is cut during a resync. Status must report that the resync is blocked and why, and the resync must
+/// continue automatically afterwards.
 #[test]
 fn a_copy_that_stands_still_says_so_and_goes_on() {
     let (lab, active, lost) = with_tree();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     lose_store(&lost);
-    // It takes seconds then.
+    // On the slowed link, the resync takes several seconds.
     lab.slow_down(60).unwrap();
     lost.start().unwrap();
     wait_for("a copy under way", PATIENCE, || {
@@ -267,7 +271,7 @@ fn a_copy_that_stands_still_says_so_and_goes_on() {
         let said = lost.exec_within(&["holdfast", "status"], seconds(20)).unwrap();
         String::from_utf8_lossy(&said.stdout).replace("\n    ", " ")
     };
-    // At first that nothing comes, and as soon as an answer is overdue, what that node's silence is.
+    // At first, status reports only that no data arrives. Once a response is overdue, it names the silent node.
     let why = wait_for("status to say why", PATIENCE, || {
         let said = status();
         let why = said
@@ -285,7 +289,7 @@ fn a_copy_that_stands_still_says_so_and_goes_on() {
     assert_same(&lab);
 }
 
-/// A disk that was lost comes back with an old store: nobody listens to it.
+/// A replaced disk returns with its old store. The peers do not trust that store, and resync it.
 #[test]
 fn an_old_store_that_comes_back_after_a_copy_is_copied_over() {
     let (lab, active, node) = with_tree();
@@ -306,13 +310,13 @@ fn an_old_store_that_comes_back_after_a_copy_is_copied_over() {
     .unwrap_or_else(|error| panic!("{error:#}\n{}", node.log_tails(20)));
     assert!(bytes_copied(&node) < MIB, "it had all of the files");
     assert_same(&lab);
-    // And a failover to it works.
+    // The cluster then survives a failover.
     active.kill().unwrap();
     let next = wait_other(&lab, &active);
     assert_eq!(content(&next.mnt().join("large")), bytes(1, 40 * MIB));
 }
 
-/// A machine restored from a snapshot has the store that it had, without what it confirmed since.
+/// A machine that is restored from a snapshot has the same store, but lacks entries that it has acknowledged since.
 #[test]
 fn an_older_store_that_is_put_back_is_told_of() {
     let lab = lab(LabOptions::default());
@@ -352,7 +356,7 @@ fn an_older_store_that_is_put_back_is_told_of() {
     assert_same(&lab);
 }
 
-/// A disk is lost while another node is behind: of what was acknowledged meanwhile one disk is left, and without it nobody serves.
+/// One disk is lost while another node lags, so only one disk has all acknowledged data. No node may serve without it.
 #[test]
 fn nobody_serves_without_the_only_disk_that_has_all() {
     let (lab, active, behind) = with_tree();
@@ -397,7 +401,7 @@ fn a_tail_that_is_given_up_for_a_copy_is_told_of() {
     assert_same(&lab);
 }
 
-/// A cluster of which one node has never run, and the two others; the active one first.
+/// Starts a cluster in which one node has never run. Returns the active node, the standby and the node that never ran.
 fn before_the_third_node() -> (Lab, [Node; 3]) {
     let lab = lab(LabOptions::default());
     ready(&lab);
@@ -419,7 +423,8 @@ fn before_the_third_node() -> (Lab, [Node; 3]) {
     (lab, [active, standby, late])
 }
 
-/// The node with all data needs the help of one that has never got an entry, and the empty third one mustn't stand in the way.
+/// The only node with all the data needs a quorum with a node that has never received an entry. The third node, whose
+/// store is empty, must not prevent that.
 #[test]
 fn a_node_that_has_never_got_an_entry_is_copied_and_helps() {
     let (lab, [lost, last, late]) = before_the_third_node();
@@ -435,13 +440,14 @@ fn a_node_that_has_never_got_an_entry_is_copied_and_helps() {
     assert_same(&lab);
 }
 
-/// Two of the three have never met, so neither could tell a new disk of the other from its first one; the active node has told them.
+/// Two nodes have never connected, so neither could tell the other's replaced disk from its original one. They must
+/// learn each other's store ids from the active node.
 #[test]
 fn a_new_disk_is_not_taken_for_the_first_by_a_node_that_never_met_that() {
     let (lab, [active, behind, late]) = before_the_third_node();
     lab.cut_between(behind.name(), late.name()).unwrap();
     late.start().unwrap();
-    // If that never comes, the rest shows what it costs.
+    // A timeout is ignored here, because the rest of the test shows the consequence of a missing store id.
     let _told = wait_for("the word of the third store", PATIENCE, || {
         let known = fs::read_to_string(behind.dir().join("store/peers"))?;
         Ok((known.lines().count() == 2).then_some(()))
@@ -462,8 +468,8 @@ fn a_new_disk_is_not_taken_for_the_first_by_a_node_that_never_met_that() {
     assert_same(&lab);
 }
 
-/// Two nodes that lost their disks begin nothing beside the third, which has the data; and where they did, because it wasn't
-/// there, its data stays.
+/// Two nodes that have lost their disks must not create a new file system while the third has the data. If the operator
+/// makes them create one in its absence, its data must not be overwritten.
 #[test]
 fn the_last_node_with_the_data_is_not_copied_over() {
     let (lab, active, _) = with_tree();
@@ -484,7 +490,7 @@ fn the_last_node_with_the_data_is_not_copied_over() {
     let elected = lab.wait_active(seconds(8));
     assert!(elected.is_err(), "{elected:?} begins an empty file system");
 
-    // Nor when they are started anew without it.
+    // They create no file system either when they are restarted without the third node.
     lab.nodes().iter().for_each(|node| node.kill().unwrap());
     emptied.iter().for_each(|node| drop(node.start().unwrap()));
     let elected = lab.wait_active(seconds(15));

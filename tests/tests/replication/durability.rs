@@ -1,5 +1,5 @@
-//! docs/semantics.md, line by line and in each class: what each call has waited for when it returns. The calls run while what
-//! they have to wait for can't happen; none of those may return before it can.
+//! Tests for each class what a call has waited for when it returns, as docs/semantics.md specifies. The calls run while
+//! the standbys or their disks are frozen, and those that must wait may not return before the thaw.
 
 use std::ffi::c_void;
 use std::fs::{self, File, OpenOptions};
@@ -23,14 +23,15 @@ use holdfast_tests::lab::{Lab, LabOptions, Node};
 use rustix::fs::{FallocateFlags, RenameFlags, XattrFlags, fallocate, lremovexattr, lsetxattr, renameat_with};
 use rustix::mm::{MapFlags, MsyncFlags, ProtFlags, mmap, msync, munmap};
 
-/// Far longer than any of these calls takes.
+/// How long the calls are kept blocked. It is far longer than any of them normally takes.
 const HELD: Duration = Duration::from_millis(700);
 const SOON: Duration = Duration::from_secs(3);
 
-/// A call, given a directory of its own in which lie the files `old` and `other` (10,000 bytes each) and the directory `dir`.
+/// A call under test. It gets its own directory, which contains the files `old` and `other` (10,000 bytes each) and the
+/// directory `dir`.
 type Call = fn(&Path) -> io::Result<()>;
 
-/// It stays open until the call has been timed: in some classes closing it waits for more than the call does.
+/// Opens the file `old` and never closes it, because in some classes `close` waits for more than the call under test.
 fn open(dir: &Path) -> io::Result<ManuallyDrop<File>> {
     let file = OpenOptions::new().read(true).write(true).open(dir.join("old"))?;
     Ok(ManuallyDrop::new(file))
@@ -41,15 +42,18 @@ fn write_with(dir: &Path, flags: i32) -> io::Result<()> {
         .write(true)
         .custom_flags(flags)
         .open(dir.join("old"))?;
-    // The kernel gives the descriptor up on a thread of its own: it may be held as well.
+    // The file is not closed here, because `close` could block too. The kernel releases it later, on a thread of its
+    // own.
     let written = file.write_at(b"new", 100).map(drop);
     std::mem::forget(file);
     written
 }
 
-/// Into the file's first byte. `then` writes it back: else `munmap` does, during which no thread of this process could be started.
+/// Writes the file's first byte through a mapping. `then` must write the page back. Otherwise `munmap` would do that,
+/// and this process could start no thread while it blocks.
 fn store_in_a_mapping(file: &File, then: impl FnOnce(*mut c_void) -> io::Result<()>) -> io::Result<()> {
-    // SAFETY: a new mapping of one page at an address of the kernel's choice, used within and ended below.
+    // SAFETY: the kernel chooses the address of this new one-page mapping. All accesses are in bounds and precede
+    // `munmap`.
     unsafe {
         let at = mmap(
             std::ptr::null_mut(),
@@ -66,7 +70,7 @@ fn store_in_a_mapping(file: &File, then: impl FnOnce(*mut c_void) -> io::Result<
     }
 }
 
-/// Every call that promises two disks for bytes, whatever the class.
+/// The calls that guarantee, in every class, that file data is on two disks.
 const BYTES: [(&str, Call); 5] = [
     ("fsync", |dir| {
         let file = open(dir)?;
@@ -82,12 +86,12 @@ const BYTES: [(&str, Call); 5] = [
     ("O_DSYNC", |dir| write_with(dir, libc::O_DSYNC)),
     ("msync", |dir| {
         let file = open(dir)?;
-        // SAFETY: the mapping is there until this has returned.
+        // SAFETY: the mapping exists until this closure has returned.
         store_in_a_mapping(&file, |at| Ok(unsafe { msync(at, 4096, MsyncFlags::SYNC) }?))
     }),
 ];
 
-/// And for names.
+/// The calls that guarantee, in every class, that directory entries are on two disks.
 const NAMES: [(&str, Call); 2] = [
     ("fsync of a directory", |dir| {
         fs::create_dir(dir.join("dir/new"))?;
@@ -100,7 +104,7 @@ const NAMES: [(&str, Call); 2] = [
     }),
 ];
 
-/// And these, where the kernel passes them on.
+/// The calls that sync the whole file system. Only newer kernels pass them on to the mount.
 const WHOLE: [(&str, Call); 2] = [
     ("syncfs", |dir| {
         open(dir)?.write_all_at(b"new", 0)?;
@@ -117,7 +121,7 @@ fn is_sync_passed_on() -> bool {
     linux_is_at_least([6, 18])
 }
 
-/// Every call that changes something.
+/// The calls that change the file system.
 const CHANGES: [(&str, Call); 23] = [
     ("write", |dir| open(dir)?.write_all_at(b"new", 0)),
     ("append", |dir| {
@@ -127,16 +131,16 @@ const CHANGES: [(&str, Call); 23] = [
     ("close after a store into a mapping", |dir| {
         let file = open(dir)?;
         store_in_a_mapping(&file, |_| {
-            // SAFETY: the descriptor is this function's own and not used again.
+            // SAFETY: this function owns the descriptor and does not use it again.
             match unsafe { libc::close(file.as_raw_fd()) } {
                 0 => Ok(()),
                 _ => Err(io::Error::last_os_error()),
             }
         })
     }),
-    // In a process of its own, for meanwhile it can start no thread.
+    // This runs in a separate process, because a process cannot start threads while it is blocked in `munmap`.
     ("munmap after a store", |dir| {
-        // No descriptor is left whose closing would wait instead.
+        // The script closes its descriptors first, so that only `munmap` can block, and not a later `close`.
         let store = "import mmap, os, sys; mapped = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 4096); \
                      os.closerange(3, 100); mapped[0] = 3; mapped.close()";
         let stored = Command::new("python3")
@@ -207,7 +211,7 @@ const CHANGES: [(&str, Call); 23] = [
     ("removexattr", |dir| Ok(lremovexattr(dir.join("old"), "user.old")?)),
 ];
 
-/// A directory for each class and call, ready for the call.
+/// Creates a directory for each combination of class and call, with the files that a `Call` expects.
 fn prepare(active: &Node, calls: &[(&str, Call)]) -> Vec<(String, PathBuf, Call)> {
     let mut prepared = Vec::new();
     for class in CLASSES {
@@ -256,14 +260,16 @@ fn no_sync_of_any_kind_returns_before_a_second_disk_has_it_in_any_class() {
     let mut bytes = prepare(&active, &BYTES);
     if is_sync_passed_on() {
         bytes.extend(prepare(&active, &WHOLE));
-        // Else the machine's other file systems would hold `sync` for long enough.
+        // Sync now, or the machine's other file systems could delay the `sync` under test enough to look like a correct
+        // wait.
         rustix::fs::sync();
     }
     let changes = prepare(&active, &CHANGES).into_iter();
     let mut names = prepare(&active, &NAMES);
     names.extend(changes.filter(|(name, _, _)| name.ends_with("durable")));
     let standbys: Vec<_> = lab.others(active.name()).into_iter().cloned().collect();
-    // One after the other: each sync waits for all names, so a single new one would hold it whether it minds its bytes or not.
+    // Test data and names separately. Every sync waits for all directory changes, so one new name would block a sync
+    // even if that sync ignored its own data.
     for prepared in [bytes, names] {
         lab.wait_all_up_to_date(PATIENCE).unwrap();
         let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
@@ -293,13 +299,15 @@ fn no_change_returns_before_a_second_node_has_it_where_the_class_says_so() {
         standby.pause().unwrap();
     }
     let began = holdfast_tests::clock::now();
-    // These first: 100 ms after one of the others was answered every change waits, whatever its class.
+    // Start the calls that must wait first. Once a change in another class has been unreplicated for 100 ms, all
+    // changes wait, whatever their class.
     let waiting = call_all(waiting);
     pause(Duration::from_millis(150));
     let mut free = call_all(free);
     pause(Duration::from_millis(400));
     assert_held(&waiting);
-    // So it was the class that held the others, and not the end of the lease.
+    // Some calls in the other classes must have returned. That shows that the class blocked the first calls, and not an
+    // expired lease.
     let before = free.len();
     free.retain(|(name, call)| match call.within(Duration::ZERO) {
         Some(outcome) => outcome.map_err(|error| panic!("{name}: {error}")).is_err(),
@@ -309,7 +317,7 @@ fn no_change_returns_before_a_second_node_has_it_where_the_class_says_so() {
     for standby in lab.others(active.name()) {
         standby.resume().unwrap();
     }
-    // Else the role is lost by rule, and that is another test's.
+    // After the grace period the node would correctly lose its role, which another test covers.
     assert!(began.elapsed() < seconds(15), "this machine is too busy for this test");
     assert_all_succeed(&lab, waiting);
     assert_all_succeed(&lab, free);
@@ -330,7 +338,7 @@ fn an_fsync_waits_for_every_name_whatever_file_it_is_of() {
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let standbys: Vec<_> = lab.others(active.name()).into_iter().cloned().collect();
     let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
-    // By itself this waits for memory alone.
+    // Without an fsync, creating the file waits only until a standby has it in memory.
     let named = write(root.join("dir/new"), "new").within(SOON);
     assert!(matches!(named, Some(Ok(()))), "{named:?}");
     let sync = |path: &str| {
@@ -374,7 +382,8 @@ fn a_file_replaced_by_rename_is_the_old_or_the_new_one_after_a_crash_in_every_cl
             let last = replaced.within(PATIENCE).expect("it ends with its mount");
             let found = content(&next.mnt().join(class).join("file"));
             let number = version_in(&found).unwrap_or_else(|| panic!("{class}: empty, or a mixture of versions"));
-            // What was only sequenced may be lost; what a second node had isn't.
+            // In the other classes, a rename that was only sequenced may be lost. In these, a second node had received
+            // it.
             if ["default", "recordings", "durable"].contains(class) {
                 assert!(number >= last, "{class}: version {number}, but {last} had been renamed");
             }

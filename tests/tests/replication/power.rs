@@ -1,5 +1,5 @@
-//! Power cuts: of all three machines at once, in every class, and of one, two and all three again and again under a
-//! load (`holdfast_tests::power`; more of them in `make power`).
+//! Simulates power cuts: once of all three machines with every class in use, and repeatedly of one, two or all three
+//! under load. The latter uses `holdfast_tests::power`, and `make power` runs more such cuts.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -17,9 +17,9 @@ use holdfast_tests::lab::LabOptions;
 use holdfast_tests::process::{ProcessId, run, wait_child};
 use rustix::process::Signal;
 
-/// Every disk is an image on an XFS that can copy a file in one moment.
+/// The nodes' disks. Each is an image file on XFS, where a reflink copies it instantly.
 struct Machine {
-    // In this order: what lies on another one goes first.
+    // Fields are dropped in this order, so each file system is unmounted before the one that contains it.
     disks: Vec<Disk>,
     _ground: Disk,
     folder: tempfile::TempDir,
@@ -43,7 +43,7 @@ impl Machine {
         }
     }
 
-    /// The disks as they are now.
+    /// Copies the disk images in their current state, and returns the paths of the copies.
     fn snapshot(&self) -> Vec<std::path::PathBuf> {
         let copies = self.disks.iter().map(|disk| {
             let copy = disk.image().with_extension("cut");
@@ -58,7 +58,7 @@ impl Machine {
         copies.collect()
     }
 
-    /// Turns the machines on again with those disks.
+    /// Mounts the copies instead of the disks, as if the power had been cut when they were made.
     fn restore(&mut self, copies: Vec<std::path::PathBuf>) {
         for (disk, copy) in self.disks.iter_mut().zip(copies) {
             disk.swap(copy);
@@ -73,7 +73,7 @@ fn what_was_synced_survives_a_power_cut_of_all_three() {
     let lab = lab(LabOptions::default().set("store.path", store.to_str().unwrap()));
     let active = ready(&lab);
     let path = |name: &str| active.mnt().join(name);
-    // Old content that is written over, so that a lost write would show what was there before.
+    // Write a file with a recognizable pattern first, as old content that a lost write could expose.
     write(path("received"), vec![0xEE; 1 << 20])
         .within(PATIENCE)
         .unwrap()
@@ -118,7 +118,7 @@ fn what_was_synced_survives_a_power_cut_of_all_three() {
         let number = version_in(&found).unwrap_or_else(|| panic!("{class}: empty, or a mixture of versions"));
         println!("{class}: version {number}");
     }
-    // Records that were only received may be fewer, but what is there is right.
+    // Records that were never synced may be missing, but those that are present must be correct.
     assert_records(&lab.node(&active).mnt().join("received.records"), 0);
     assert_same(&lab);
 }
@@ -153,7 +153,7 @@ fn interrupted_it_leaves_nothing_behind() {
         .nth(1)
         .and_then(|rest| rest.split(',').next());
     let dir = Path::new(dir.expect("it says where")).to_owned();
-    // In the midst of a cut, perhaps, or of the load.
+    // The signal comes at a random moment, during either a power cut or the load.
     lines.find(|line| line.contains("cut 1: ")).expect("it cuts");
     pause(Duration::from_millis(rand::random_range(0..6000)));
     let process = ProcessId::of(child.id().cast_signed()).unwrap();
@@ -163,7 +163,7 @@ fn interrupted_it_leaves_nothing_behind() {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(!mounts.contains(name), "{mounts}");
     assert!(!dir.exists(), "{name} is still there");
-    // The kernel lets them go by itself, each a moment after the file system on it is gone.
+    // The kernel detaches each loop device automatically, shortly after its file system is unmounted.
     wait_for("its loop devices to go", PATIENCE, || {
         let list = ["--list", "--noheadings", "--output", "BACK-FILE"];
         let said = run(Command::new("losetup").args(list), PATIENCE)?.stdout;

@@ -1,4 +1,5 @@
-//! Large files: they are written once on each node, with and without io_uring, and survive what small ones survive.
+//! Large appends are written directly to their data files, so each node writes them only once. That must work with and
+//! without io_uring, and be as safe as small writes.
 
 use crate::common::disks::Disks;
 use crate::common::{PATIENCE, assert_same, content, lab, log, ready, stop, wait_logged, wait_status};
@@ -19,7 +20,7 @@ fn bytes(len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Starts a lab and waits until every node has upgraded its store for placed blocks.
+/// Starts a lab and waits until every node has upgraded its store to the format that allows direct writes.
 fn placing_lab() -> (Lab, Node) {
     let lab = lab(LabOptions {
         log_mib: 128,
@@ -89,7 +90,7 @@ fn a_standby_that_missed_a_stream_catches_up_although_the_file_was_changed() {
     let mut data = bytes(40 * MIB);
     let mut file = std::fs::File::create(active.mnt().join("stream")).unwrap();
     file.write_all(&data[..10 * MIB]).unwrap();
-    // The others notice the silence only after a while, and go on placing blocks until then.
+    // The other nodes notice the pause only after a while, and keep writing blocks directly until then.
     away.pause().unwrap();
     file.write_all(&data[10 * MIB..]).unwrap();
     for at in (0..data.len()).step_by(MIB) {
@@ -118,7 +119,8 @@ fn a_stream_goes_through_the_log_while_a_standby_is_away() {
     assert_same(&lab);
 }
 
-/// A direct read that meets the end of a file must not continue there when the file has grown.
+/// Reads a file with direct I/O while it grows. A read that reaches the end of the file must not continue from that
+/// offset when the file has grown meanwhile.
 fn read_directly_during_appends(directory: &std::path::Path) {
     let mut file = std::fs::File::create(directory.join("appended")).unwrap();
     let disk = RealDisk::open(directory).unwrap();
@@ -148,7 +150,7 @@ fn read_directly_during_appends(directory: &std::path::Path) {
 
 #[test]
 fn a_growing_file_is_read_from_a_disk_with_4_kib_sectors() {
-    // The file mostly ends at an offset that only a disk with 512-byte sectors accepts for direct I/O.
+    // With this size, the file mostly ends at an offset that only a disk with 512-byte sectors accepts for direct I/O.
     const PIECE: usize = 300 * 1024 + 512;
     let mut disks = Disks::ext4([2400; 3]);
     disks.of_nodes[0].set_sector_bytes(4096);
@@ -169,7 +171,7 @@ fn a_growing_file_is_read_from_a_disk_with_4_kib_sectors() {
     assert_same(&lab);
 }
 
-/// `make kernel` runs this on Linux 6.1, whose ext4 ignores such a hole in the store's own files.
+/// `make kernel` runs this on Linux 6.1, whose ext4 ignores a hole that is punched beyond 4 TiB of a backing file.
 #[test]
 fn a_hole_beyond_4_tib_leaves_no_old_data() {
     const FAR: u64 = 5 << 40;

@@ -1,4 +1,4 @@
-//! The address goes by itself when its agent can't renew it, and takes none of the node's own routes with it.
+//! The VIP expires automatically when its agent cannot renew it, and the node's own routes stay intact.
 
 mod neighbours;
 mod reachability;
@@ -12,7 +12,7 @@ use holdfast_tests::clock::{now, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use rustix::process::Signal;
 
-/// The main table and the addresses that don't expire, as `ip` shows them, without what belongs to the VIP.
+/// Returns the node's main routing table and its addresses as `ip` shows them, without the lines that mention the VIP.
 fn own_network(lab: &Lab, node: &Node) -> Vec<String> {
     let show = |words: &[&str]| {
         let output = lab.exec(node.name(), words).unwrap();
@@ -34,7 +34,8 @@ fn wait_held(lab: &Lab, node: &Node) {
     held.unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(20)));
 }
 
-/// Gives each node a second interface for the address alone, whose other end is in the same machine, and starts all anew with that.
+/// Gives each node a separate interface for the VIP, and restarts all nodes with it. The interface is a veth pair whose
+/// other end, `far0`, is on the same node.
 fn with_an_interface_for_the_address(lab: &Lab) {
     for node in lab.nodes() {
         node.kill().unwrap();
@@ -58,7 +59,7 @@ fn with_an_interface_for_the_address(lab: &Lab) {
     }
 }
 
-/// The nodes still reach each other: only who calls the PBX doesn't.
+/// Only the VIP's interface loses its link. The nodes still reach each other, but callers cannot reach the PBX.
 #[test]
 fn a_lost_link_is_reported_and_moves_the_role_to_a_standby_that_has_one() {
     let lab = lab(LabOptions::default());
@@ -118,7 +119,7 @@ fn expires_and_leaves_the_routes(signal: Signal) {
         before,
         "the node's own routes and addresses"
     );
-    // What the node sends by itself must not carry an address that is gone, or another node's.
+    // The node's own packets must not use the VIP as their source, because it is gone or belongs to another node.
     let gateway = lab.id().address("switch").to_string();
     let ping = lab
         .exec(active.name(), &["ping", "-c", "3", "-i", "0.3", "-W", "1", &gateway])
@@ -163,7 +164,8 @@ fn an_agent_that_hangs_loses_the_address_and_nothing_else() {
     expires_and_leaves_the_routes(Signal::STOP);
 }
 
-/// A kernel looks for addresses that have run out when it likes: here it doesn't for as long as the test wants.
+/// The kernel may remove an expired address late. The test simulates that by making the VIP permanent, and the new
+/// active node must wait until the address is gone.
 #[test]
 fn an_address_without_a_gate_that_outlives_its_time_is_waited_for() {
     let lab = lab(LabOptions::default().set("vip.gate", false));

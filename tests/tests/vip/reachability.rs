@@ -1,4 +1,5 @@
-//! The active node is judged from outside: firewalls, gateways, routes, and the source address of containers.
+//! Tests that the active node is judged by whether it can be reached from outside: firewalls, gateways, routes, and the
+//! source address of containers.
 //!
 //! The lab's switch is the nodes' default gateway, and forwards nothing.
 
@@ -47,7 +48,7 @@ fn holdfast(node: &Node, arguments: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Waits until these are all the problems with the VIP, each with its node.
+/// Waits until the VIP problems that need action are exactly `expected`, given as pairs of problem id and node.
 fn wait_problems(asked: &Node, expected: &[(&str, &Node)]) {
     let found = wait_for("the problems", PATIENCE, || {
         let view = cluster_status::of_node(asked)?;
@@ -61,7 +62,7 @@ fn wait_problems(asked: &Node, expected: &[(&str, &Node)]) {
     found.unwrap_or_else(|error| panic!("{error:#}:\n{}", status(asked)));
 }
 
-/// Gives every check the time to pass, and returns the active node and the standbys.
+/// Waits until all reachability checks have had time to pass. Returns the active node and the standbys.
 fn settled(lab: &Lab) -> [Node; 3] {
     let active = ready(lab);
     wait_status(&active, &["OK"]);

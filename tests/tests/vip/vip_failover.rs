@@ -34,7 +34,8 @@ fn wait_held(lab: &Lab, node: &Node) {
     assert!(holds_vip(lab, node.name()));
 }
 
-/// The addresses are made permanent, so nothing but the gate can silence them.
+/// Asserts that the former holder of the VIPs stops answering after `fault`. The addresses are made permanent, so only
+/// the gate (the kernel's packet filter for the VIP) can silence them.
 fn the_former_holder_falls_silent(fault: fn(&Node)) {
     let lab = lab(with_ipv6());
     let old = ready(&lab);
@@ -69,7 +70,8 @@ fn the_former_holder_falls_silent(fault: fn(&Node)) {
     assert_eq!(vips.map(|address| answers_at(address, &old_mac)), [false; 2]);
     assert_eq!(vips.map(|address| answers_at(address, &new_mac)), [true; 2]);
 
-    // Without its copy of the address, the former holder is a client like any other, although its gate is closed.
+    // Once the former holder has deleted the address, it reaches the VIP like any other client, although its gate is
+    // closed.
     run(
         &lab,
         old.name(),
@@ -156,7 +158,7 @@ fn each_of_two_vips_on_one_interface_is_the_source_for_its_own_network() {
     let lab = lab(LabOptions::default().set("vip.additional_addresses", vec!["192.168.5.10/24 dev eth0"]));
     let active = ready(&lab);
     wait_status(&active, &["VIP 192.168.5.10/24 on n"]);
-    // The routes are checked again every five seconds, and must not displace each other then.
+    // The agent checks its routes again every five seconds. One VIP's routes must not replace the other's then.
     for _ in 0..2 {
         run(
             &lab,

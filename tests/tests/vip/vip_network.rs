@@ -96,7 +96,8 @@ fn the_vip_is_restored_in_place_when_its_network_is_rearranged() {
     plug_in(&lab, node);
     wait_answer(&lab, "recreating the interface");
 
-    // An instance without a lifetime would stay when the node hangs.
+    // A second instance of the VIP without a lifetime would not expire when the node hangs, so the agent must remove
+    // it.
     ip(&lab, node, &["address add 10.78.0.10/32 dev lo"]);
     wait_for("the second instance to go", PATIENCE, || {
         Ok((!ip(&lab, node, &["address show dev lo"]).contains(VIP)).then_some(()))
@@ -155,11 +156,11 @@ fn a_rule_that_drops_the_vips_traffic_causes_a_failover() {
     wait_gone(&second, "VIP failed");
 }
 
-/// The node has a link and correct routes, so only the standbys can tell.
+/// The node has a link and correct routes, so only the standbys can detect the fault.
 #[test]
 fn a_switch_port_that_stops_forwarding_causes_a_failover() {
     let (lab, first) = lab_with_a_network_for_the_phones();
-    // Every node has probed by then.
+    // Wait until every node has sent its first probes.
     holdfast_tests::clock::pause(crate::common::seconds(5));
     ip(&lab, "switch", &[&format!("link set q-{} nomaster", first.name())]);
     let second = wait_other(&lab, &first);

@@ -1,6 +1,7 @@
-//! Disks that fill together: status warns first, and the classes give way in order.
+//! All disks fill up together. Status warns first, and then kept versions, logs and new recordings give way in that
+//! order, each at its floor (a threshold of free space above the reserve).
 //!
-//! On these volumes, the floors that `holdfast init` writes shrink to about 64, 48 and 32 MiB.
+//! On these small volumes, the floors that `holdfast init` writes shrink to about 64, 48 and 32 MiB.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -117,7 +118,8 @@ fn one_short_standby_causes_no_refusal_and_no_deletion() {
     for class in ["logs", "recordings"] {
         fs::write(directory_of(class, &active.mnt()).join("new"), "data").unwrap();
     }
-    // Without the other standby, the database depends on the short one. The floors protect it, but delete nothing.
+    // Without the other standby, the database depends on the standby that is short of space. The floors now refuse
+    // other writes to protect the database, but delete no kept version.
     standbys[1].kill().unwrap();
     wait_problem(&active, "space-below-floor", &[]);
     pause(seconds(5));
@@ -129,7 +131,7 @@ fn the_floors_hold_for_inodes_and_the_role_moves_only_to_more_of_them() {
     // The floors are 1,600, 1,200 and 800 inodes.
     let disks = Disks::of_few_inodes(VOLUME_MIB, 16_000);
     let mut options = disks.options();
-    // A floor moves only a PBX without calls at once.
+    // Falling below a floor moves the PBX at once only if the PBX reports no calls.
     options.units = crate::failover::takeover::with_pbx().units + "calls_command = ['/bin/echo', '0']\n";
     let lab = lab(options);
     let active = ready(&lab);

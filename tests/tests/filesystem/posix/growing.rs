@@ -1,5 +1,5 @@
-//! A file that one program writes to its end, and that others read and have mapped meanwhile: whatever is read is what
-//! was written, and what a write has returned for is there.
+//! One thread appends to a file while others read it and map it. Readers must see only bytes that were written, and all
+//! bytes whose write has returned.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -15,12 +15,12 @@ use rustix::fs::{XattrFlags, setxattr};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 
 const LENGTH: usize = 1 << 20;
-/// Their seeds, and whether they look at a mapping.
+/// Each reader's random seed, and whether it reads through a mapping.
 const READERS: [(u64, bool); 3] = [(1, false), (2, true), (3, true)];
-/// How far from the end readers look.
+/// The maximum distance from the end of the file at which readers read.
 const TAIL: usize = 3 * 4096;
 
-/// Never zero, and not the same on two pages.
+/// Returns the expected byte at an offset. It is never zero, and the pattern does not repeat from one page to the next.
 fn byte(at: usize) -> u8 {
     (at % 251) as u8 + 1
 }
@@ -44,7 +44,7 @@ fn write(file: &File, path: &Path, acknowledged: &AtomicUsize) {
 }
 
 fn read(file: &File, start: usize, end: usize) {
-    // As far as the file goes: a write may be under way.
+    // Read beyond the acknowledged end too, because a write may be in progress there.
     let mut bytes = vec![0; end + TAIL - start];
     let len = file.read_at(&mut bytes, start as u64).unwrap();
     assert!(start + len >= end, "{len} bytes read at {start}, written up to {end}");
@@ -57,7 +57,8 @@ fn read(file: &File, start: usize, end: usize) {
 
 fn look(mapped: *const u8, start: usize, end: usize) {
     for at in start..end {
-        // SAFETY: within the mapping and the file, which never gets shorter; volatile, for somebody else changes it.
+        // SAFETY: the offset is within the mapping and the file, which never shrinks. The read is volatile, because
+        // another thread writes to the file.
         let found = unsafe { mapped.add(at).read_volatile() };
         assert_eq!(found, byte(at), "at {at} of {end}, in the mapping");
     }
@@ -66,7 +67,7 @@ fn look(mapped: *const u8, start: usize, end: usize) {
 fn observe(path: &Path, is_mapped: bool, seed: u64, ready: &Barrier, acknowledged: &AtomicUsize) {
     let file = File::open(path).unwrap();
     let mut random = StdRng::seed_from_u64(seed);
-    // SAFETY: a new mapping at an address of the kernel's choice; ended below.
+    // SAFETY: the kernel chooses the address of this new mapping, which is removed below.
     let mapped = unsafe {
         mmap(
             std::ptr::null_mut(),
@@ -92,11 +93,11 @@ fn observe(path: &Path, is_mapped: bool, seed: u64, ready: &Barrier, acknowledge
             read(&file, start, end);
         }
     }
-    // SAFETY: made above, and nothing uses it after this.
+    // SAFETY: the mapping was created above and is not used after this call.
     unsafe { munmap(mapped, LENGTH) }.unwrap();
 }
 
-/// `readers_first`: they have it open before the writer.
+/// Runs the writer and the readers on one file. With `readers_first`, the readers open the file before the writer does.
 fn run(path: &Path, flags: i32, readers_first: bool) {
     fs::write(path, "").unwrap();
     let writer = || {
@@ -113,7 +114,7 @@ fn run(path: &Path, flags: i32, readers_first: bool) {
         ready.wait();
         let file = early.unwrap_or_else(writer);
         let outcome = catch_unwind(|| write(&file, path, acknowledged));
-        // Readers end, whatever happened.
+        // Let the readers end, even if the writer has panicked.
         acknowledged.store(LENGTH, Ordering::Release);
         outcome.unwrap();
     });

@@ -1,10 +1,11 @@
-//! A hole beside mappings: what the kernel writes back of the same page, from processes that change other bytes of it, must not bring back
-//! what was there before.
+//! Punches a hole in a page while other processes change other bytes of that page through mappings. The kernel's
+//! writeback of the page must not bring the old bytes back into the hole.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Processes of their own, for one that ends a mapping can't start threads meanwhile. Prints how often old bytes were stored after the hole.
+/// The test script, which prints how often it found old bytes in the hole. It uses separate processes, because a
+/// process cannot start threads while it is blocked in `munmap`.
 const PUNCH: &str = r"
 import ctypes, mmap, os, sys, time
 fallocate = ctypes.CDLL(None, use_errno=True).fallocate
