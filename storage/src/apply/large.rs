@@ -7,7 +7,7 @@ use std::ops::Range;
 /// The queue is written when it holds this many bytes.
 const BYTES_MAX: usize = 8 << 20;
 
-/// Writes that do not overlap each other, each with its inode and offset.
+/// The queued writes, each with its inode and offset. They never overlap.
 #[derive(Default)]
 pub(super) struct LargeWrites {
     writes: Vec<(Ino, u64, Bytes)>,

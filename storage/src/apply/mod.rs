@@ -1,8 +1,8 @@
-//! Committed effects become state: bytes into data files, checksums and metadata into one batch that also
-//! holds the applied index. The same code runs on every node; it decides nothing.
+//! Applies committed log entries to the store. File contents go to the data files. Checksums and metadata go into one
+//! atomic batch, together with the applied index. Every node runs this code, and it makes no decisions of its own.
 //!
-//! Nothing is synced here. A crash at any line leaves data files ahead of the metadata; redo from the
-//! published checkpoint writes the same bytes again and ends in the same state.
+//! Syncing the applied state is left to the checkpoint. A crash at any point may leave the data files ahead of the
+//! metadata. Redo then writes the same bytes again from the published checkpoint on, and reaches the same state.
 
 mod large;
 mod redo;
@@ -40,26 +40,28 @@ pub struct Committed {
     pub data: Bytes,
 }
 
-/// Checks that one batch carries out; nobody waits for more. The older ones of a node that was away are given up.
+/// The most checks that one batch answers; no requester waits for more at a time. A node that catches up after an
+/// absence answers the older ones with `BEHIND`.
 const CHECKS_MAX: usize = 128;
 
-/// What a replica says that has come to a question long after it was asked.
+/// The answer to a check that this replica reaches long after it was requested.
 pub const BEHIND: &str = "it has fallen behind, and many more were asked since";
 
-/// What a replica says that is asked for a part of its state at an entry at or below which it may have applied more before.
+/// The answer to a check during redo, when the store may already contain changes of later entries.
 pub const REDOING: &str = "it is still doing again what it had done before it was stopped or copied";
 
 pub struct Applier<D: Disk, M: Meta> {
     store: Arc<Store<D, M>>,
     sums: Working,
-    /// Whole ranges of checksums that go with this batch.
+    /// The deletions of whole ranges of checksums that belong to this batch.
     ranges: Vec<Change>,
-    /// Writes of this batch that haven't reached their files yet.
+    /// The writes of this batch that have not reached their data files yet.
     runs: Runs,
-    /// What this batch changes, for the metadata store and then for the overlay.
+    /// The changes of this batch. They are written to the metadata database, and then reported to the overlay.
     settled: Settled,
     redo: Redo,
-    /// Whether somebody still waits for what checks find. Not where much more of the log is still to be applied.
+    /// True if checks are to be answered. It is false while much more of the log remains to be applied, because nobody
+    /// waits for those answers any more.
     pub answers: bool,
     digest: Digest,
     /// The next batch must store the ancestry's spans.
@@ -87,7 +89,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             redo,
             answers: true,
             digest,
-            // The stored spans may be outdated.
+            // The stored spans may be outdated, so the first batch stores them again.
             has_new_ancestry: true,
             block: vec![0; BLOCK as usize],
             scratch: Vec::new(),
@@ -96,20 +98,23 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         })
     }
 
-    /// Applies entries that follow each other and what is applied already. Returns the answers to check
-    /// effects among them. After an error nothing more may be applied: the caller halts with status alive.
+    /// Applies consecutive entries, starting right after the applied index. Returns the answers to the checks among
+    /// them.
+    ///
+    /// After an error, nothing more may be applied. The caller halts the node, which then only reports its status.
     pub fn apply(&mut self, entries: &[Committed]) -> Result<Vec<Part>, StoreError> {
         let mut parts = Vec::new();
         self.apply_answering(entries, |part| parts.push(part))?;
         Ok(parts)
     }
 
-    /// As `apply`, but each answer is given as soon as it is known.
+    /// Works like `apply`, but passes each answer to `answer` as soon as it is known.
     pub fn apply_answering(&mut self, entries: &[Committed], answer: impl FnMut(Part)) -> Result<(), StoreError> {
         self.apply_paced(entries, answer, &mut || {})
     }
 
-    /// As `apply_answering`. It calls `pause` between small pieces of work, unless a reader waits for this batch.
+    /// Works like `apply_answering`, but calls `pause` between small pieces of work, unless a reader waits for the
+    /// batch.
     pub fn apply_paced(
         &mut self,
         entries: &[Committed],
@@ -125,7 +130,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         let checks = entries.iter().filter(|entry| effects::is_check(&entry.data)).count();
         let mut too_late = checks.saturating_sub(CHECKS_MAX);
         let mut applied = self.store.applied();
-        // Checks that follow each other with nothing in between are answered together.
+        // Consecutive checks are collected and answered together.
         let mut questions = Vec::new();
         for entry in entries {
             if entry.index != applied.next() {
@@ -135,19 +140,21 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 });
             }
             pause();
-            // The log has no other copy of placed blocks, so redo must not need them once they are changed.
+            // This entry changes blocks that the log wrote directly to a data file. The log has no other copy of them,
+            // so a checkpoint must first ensure that redo no longer needs them.
             if self.store.placements.is_changed_by(entry.index, &entry.data) {
                 self.answer(&mut questions, &mut answer, pause)?;
                 self.commit(applied, pause)?;
                 checkpoint::run(&self.store)?;
             }
             applied = entry.index;
-            // A run counts as its first entry: none may lead from redo to where old blocks are verified.
+            // A run is written under the index of its first entry, so no run may cross the end of redo. Its later
+            // writes would otherwise be treated as redo, which tolerates checksum mismatches in old blocks.
             self.redo.meet(entry.index, entry.term);
             if entry.index == self.redo.until.next() {
                 self.write_runs(pause)?;
             }
-            // The entry at the start of a term or a section carries nothing.
+            // The entry at the start of a term or a section is empty.
             let effects = match entry.data.is_empty() {
                 true => Vec::new(),
                 false => self.decode(entry)?,
@@ -178,7 +185,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         self.commit(applied, pause)
     }
 
-    /// All that came before them is stored first; nothing that came after them has been looked at.
+    /// Answers the collected checks. All earlier entries are stored first, and no later entry has been applied yet.
     fn answer(
         &mut self,
         questions: &mut Vec<Question>,
@@ -205,10 +212,10 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(decoded.effects)
     }
 
-    /// Writes what has gathered in one batch, then lets readers see it there.
+    /// Writes the queued file data, stores the collected metadata in one atomic batch, and advances the applied index.
     fn commit(&mut self, index: LogIndex, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
         self.write_runs(pause)?;
-        // Once the new checksums are stored, a second redo no longer sees that these blocks did not match.
+        // Save the list first. Once the new checksums are stored, a second redo no longer sees the mismatches.
         self.store.unverified.save(self.store.data.disk())?;
         let mut changes = std::mem::take(&mut self.ranges);
         self.sums.flush(&mut changes, &mut self.digest);
@@ -267,8 +274,9 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(())
     }
 
-    /// Sends the whole blocks of a large write to the queue for large writes, unless the log has placed them already.
-    /// Everything else joins the runs. The two never hold the same block, so they may be written in any order.
+    /// Queues a write. The whole blocks of a large write go to `large`, unless the log has already written them
+    /// directly to the data file. Everything else goes to `runs`. The two queues never hold the same block, so they may
+    /// be written in any order.
     fn queue_write(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &Bytes) -> Result<(), StoreError> {
         if self.large.overlaps(ino, &(offset..offset + data.len() as u64)) {
             self.write_large()?;
@@ -357,7 +365,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         }
     }
 
-    /// A run counts as its first entry: during redo the blocks before it may be torn.
+    /// Writes a run under the index of its first entry. That index decides whether the old blocks may be torn, as in
+    /// redo.
     fn write_run(&mut self, ino: Ino, run: &Run) -> Result<(), StoreError> {
         let mut scratch = std::mem::take(&mut self.scratch);
         let written = self.write(run.index, ino, run.offset, run.assemble(&mut scratch));
@@ -376,11 +385,12 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 self.sums.set(&self.store.meta, ino, at / BLOCK, sum)?;
             }
         }
-        // After the checks of the old blocks, which read what stands there now.
+        // The write comes last, because `sum_with` must read the old content of the blocks.
         self.store.data.write_any(ino, data, offset)
     }
 
-    /// Checksum of a block after `part` was laid over it; the old block is verified first, so that rot isn't laundered.
+    /// Returns the checksum that a block has after `part` is written at the offset `inside`. The old block is verified
+    /// first, and a corrupt one gives `DAMAGED`, so that corruption never gets a valid checksum.
     fn sum_with(
         &mut self,
         index: LogIndex,
@@ -396,18 +406,19 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(sums::of(&self.block))
     }
 
-    /// Brings a block into `self.block`; false if it is rotten.
+    /// Reads a block into `self.block`. Returns false if it is corrupt or damaged. During redo, a checksum mismatch
+    /// only adds the block to the list of unverified blocks.
     fn load(&mut self, index: LogIndex, ino: Ino, block: u64) -> Result<bool, StoreError> {
         let old = self.sums.get(&self.store.meta, ino, block)?;
         if old == sums::HOLE {
-            // During redo the file may hold bytes that a later entry wrote; that entry comes again.
+            // During redo, the data file may hold bytes of a later entry here. Redo will write them again.
             self.block.fill(0);
             return Ok(true);
         }
         if old == sums::DAMAGED {
             return Ok(false);
         }
-        // What can't be read now may be readable again: an error stops this node here, and no mark says that the block is lost.
+        // A read error may be temporary. It therefore halts this node, and does not mark the block as damaged.
         self.store.data.read(ino, &mut self.block, block * BLOCK)?;
         if old == sums::of(&self.block) {
             return Ok(true);
@@ -444,7 +455,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         let end = offset.saturating_add(len);
         let whole = offset.div_ceil(BLOCK)..end / BLOCK;
         if whole.start >= whole.end {
-            // At most two blocks, neither of them whole.
+            // The range touches at most two blocks, and covers neither of them completely.
             let middle = (offset / BLOCK + 1) * BLOCK;
             self.zero_inside(index, ino, offset, end.min(middle))?;
             return self.zero_inside(index, ino, middle, end);
@@ -458,7 +469,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             .punch(ino, whole.start * BLOCK, (whole.end - whole.start) * BLOCK)
     }
 
-    /// Zeros within one block.
+    /// Writes zeros to a range that lies within one block.
     fn zero_inside(&mut self, index: LogIndex, ino: Ino, from: u64, to: u64) -> Result<(), StoreError> {
         if from >= to || self.sums.get(&self.store.meta, ino, from / BLOCK)? == sums::HOLE {
             return Ok(());

@@ -1,21 +1,26 @@
-//! What a start has to do again, and where that ends.
+//! Tracks the end of redo, which is the replay of the log from the checkpoint after a start.
 
 use crate::types::{LogIndex, Term};
 
-/// Entries up to `until` may have been applied before a crash or by a copy's source, in part and in any order: their blocks may be torn
-/// until redo has passed them, so an old block that doesn't fit its checksum is no sign of rot.
+/// The extent of redo.
+///
+/// Entries up to `until` may already be in the store, partly and in any order, from before a crash or from a resync.
+/// Their blocks may be torn until redo has passed them, so a checksum mismatch in an old block does not prove
+/// corruption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Redo {
     pub until: LogIndex,
-    /// Of the last entry that the log held at the start.
+    /// The term of the last entry that was in the log at the start.
     pub last_term: Term,
-    /// As far as a copy's source had applied.
+    /// The index at which the last resync ended. The store may hold changes up to it, so redo never ends earlier.
     pub joined: LogIndex,
 }
 
 impl Redo {
-    /// This entry is the next to be applied. One of a later term than the log held has taken the place of its end, which nobody had
-    /// committed: nothing from there on was ever applied here.
+    /// Call this for each entry before it is applied.
+    ///
+    /// An entry with a term above `last_term` has replaced the uncommitted end of the log. This node never applied the
+    /// replaced entries, so redo can end before this index.
     pub(super) fn meet(&mut self, index: LogIndex, term: Term) {
         if term > self.last_term && index <= self.until {
             self.until = self.joined.max(LogIndex(index.0 - 1));

@@ -1,5 +1,5 @@
-//! Puts what a peer has in the place of what is damaged here. Between two batches of entries nothing is under way, so what
-//! stands on the disk, what is stored of it and what was applied are of one moment.
+//! Replaces corrupt or divergent blocks and keys with those from a peer. Repairs run between two batches, when no write
+//! is in progress, so the data files, the checksums and the applied index all describe the same state.
 
 use super::Applier;
 use crate::data::sums;
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 impl<D: Disk, M: Meta> Applier<D, M> {
-    /// True until the store has passed all that it may have held before this start, from a crash or a resync.
+    /// True until redo has passed every entry whose changes a crash or a resync may have left in the store.
     pub fn is_redoing(&self) -> bool {
         self.store.applied() < self.redo.until
     }
@@ -43,8 +43,11 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         read.is_ok() && sums::of(&block) == sum
     }
 
-    /// What became of each. The bytes are on the disk before their checksum says so: after a crash between the two the block is
-    /// what it was, damaged. An error is the metadata store's; what the data's disk refuses doesn't hold.
+    /// Repairs blocks, and returns the outcome for each.
+    ///
+    /// The data is synced before its checksum is stored, so a crash between the two steps leaves the block still in
+    /// need of repair. An `Err` comes from the metadata database or a checkpoint. A failed write or sync of a block
+    /// gives `Mended::DoesNotHold`.
     pub fn mend_blocks(&mut self, blocks: &[Block], since: &Since) -> Result<Vec<Mended>, StoreError> {
         self.release_placed(blocks.iter().map(|block| block.ino))?;
         let placements = self.store.placements.clone();
@@ -58,7 +61,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             }
             outcomes.push(outcome);
         }
-        // Left are those that couldn't be synced.
+        // Keep only the files whose sync fails.
         files.retain(|ino| !said(&self.store.data.sync_through(*ino)));
         for (block, outcome) in blocks.iter().zip(&mut outcomes) {
             let (ino, number) = (block.ino, block.number);
@@ -80,8 +83,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(outcomes)
     }
 
-    /// Publishes a checkpoint if one of these files has placed blocks, so that the log no longer needs those that are
-    /// applied.
+    /// Publishes a checkpoint if the log has written blocks directly to one of these files. The log then no longer
+    /// needs the blocks that are already applied.
     fn release_placed(&self, mut files: impl Iterator<Item = Ino>) -> Result<(), StoreError> {
         if !self.is_redoing() && files.any(|ino| self.has_placed(ino)) {
             checkpoint::run(&self.store)?;
@@ -89,12 +92,13 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(())
     }
 
-    /// Returns true if the log needs blocks of this file, which may lie beyond its applied size.
+    /// Returns true if the log still needs blocks that it wrote directly to this file. They may lie beyond the applied
+    /// size.
     fn has_placed(&self, ino: Ino) -> bool {
         self.store.placements.range_of(ino).is_some()
     }
 
-    /// Writes the bytes where they surely belong.
+    /// Writes one block to its data file, but only if the peer's data is certain to be the current content.
     fn put(&mut self, block: &Block, since: &Since) -> Result<Mended, StoreError> {
         let (ino, number) = (block.ino, block.number);
         if self.is_redoing() {
@@ -102,7 +106,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         }
         let stored = self.sums.get(&self.store.meta, ino, number)?;
         if stored == block.is {
-            // Whatever was changed since: these bytes are what belongs here.
+            // The stored checksum matches the peer's data, so that data is correct whatever has changed since.
             if stored == sums::HOLE || self.has_on_disk(ino, number, stored) {
                 return Ok(Mended::Sound);
             }
@@ -110,7 +114,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             return Ok(Mended::Changed);
         }
         let inode = self.store.meta.get(&key::inode(ino))?;
-        // One that can't be read is for those who mend keys.
+        // A missing or undecodable inode must be repaired by `mend_keys` first.
         let Some(Ok(inode)) = inode.as_ref().map(Inode::decode) else {
             return Ok(Mended::Changed);
         };
@@ -140,7 +144,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(if said(&put) { Mended::Done } else { Mended::DoesNotHold })
     }
 
-    /// Stable when it returns: no entry of the log would do it again.
+    /// Repairs metadata keys. The changes are flushed before this returns, because no log entry would redo them.
     pub fn mend_keys(&mut self, keys: &[Key], since: &Since) -> Result<Vec<Mended>, StoreError> {
         self.release_placed(keys.iter().filter_map(|mend| key::owner(&mend.key)))?;
         let placements = self.store.placements.clone();
@@ -165,7 +169,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         if ino.is_some_and(|ino| self.has_placed(ino)) {
             return Ok(Mended::Changed);
         }
-        // The data first: if their disk refuses, nothing is changed.
+        // The data file is changed first, so that the metadata stays as it is if the disk fails.
         match (&mend.value, ino) {
             (Some(value), ino) => {
                 changes.push(Change::Put(mend.key.clone(), value.clone()));
@@ -178,7 +182,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             (None, ino) => {
                 changes.push(Change::Delete(mend.key.clone()));
                 if let Some(ino) = ino {
-                    // Nothing else would ever remove its data.
+                    // Once the inode is deleted, nothing else would ever remove its data file.
                     if !said(&self.store.data.remove(ino)) {
                         return Ok(Mended::DoesNotHold);
                     }
@@ -196,9 +200,10 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(Mended::Done)
     }
 
-    /// Nothing looks at what lies behind a file's end, until it grows. Whether the disk has done it.
+    /// Truncates a file's data and checksums to the size in its repaired inode. Stale data beyond the end would
+    /// otherwise stay unnoticed until the file grows. Returns false if the disk fails.
     fn cut(&mut self, ino: Ino, inode: &Bytes, changes: &mut Vec<Change>) -> Result<bool, StoreError> {
-        // A fault of the other two is theirs: it is stored as they have it.
+        // Only regular files have data. An undecodable inode is stored unchanged, because both peers have it that way.
         let Some(inode) = Inode::decode(inode).ok().filter(Inode::is_file) else {
             return Ok(true);
         };
@@ -212,7 +217,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(done.is_ok())
     }
 
-    /// The digest says what the store holds from now on: a comparison with the others shows that it isn't what was applied.
+    /// Makes the digest match the keys that the database really holds. A comparison with the peers' digests then shows
+    /// that this replica has diverged.
     pub fn correct_digest(&mut self, mismatch: Mismatch) -> Result<(), StoreError> {
         self.digest.correct(mismatch.kept, mismatch.holds);
         self.write_mended(Vec::new())?;
@@ -222,13 +228,13 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     fn write_mended(&self, mut changes: Vec<Change>) -> Result<(), StoreError> {
         changes.push(self.digest.change(self.store.applied()));
         self.store.meta.write(changes)?;
-        // Readers that wait for the next batch look at once.
+        // Wake the readers that wait for the next batch, so that they retry at once.
         self.store.set_applied(self.store.applied());
         Ok(())
     }
 }
 
-/// Whether it was done; if not, why is said.
+/// Returns true if the operation succeeded, and logs the error otherwise.
 fn said(done: &Result<(), StoreError>) -> bool {
     if let Err(error) = done {
         tracing::error!(error = chain(error), "cannot repair the corrupt data on this disk");

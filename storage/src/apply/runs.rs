@@ -1,19 +1,20 @@
-//! Writes of one batch that follow or cover each other in a file, joined: a recording's hundred small writes, or the page
-//! of a database's log that each commit writes anew, become one.
+//! Merges adjacent and overlapping writes to a file within one batch into a *run*. A hundred small appends to a
+//! recording become one write, and so do a database's repeated writes to the last page of its log.
 
 use crate::types::{Ino, LogIndex};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// A run is complete at this length; below the one from which on data goes around the page cache, for these are read soon.
+/// The longest run that merging creates. It is below the length from which writes bypass the page cache, because this
+/// data is soon read again.
 const RUN_MAX: usize = 128 << 10;
-/// All runs together; beyond it they are written.
+/// When all runs together exceed this size, they are written.
 const BYTES_MAX: usize = 32 << 20;
 
-/// Bytes of one file without a gap.
+/// A contiguous range of bytes to be written to one file.
 #[derive(Debug)]
 pub(super) struct Run {
-    /// Of the first entry in it.
+    /// The index of the first entry in the run.
     pub(super) index: LogIndex,
     pub(super) offset: u64,
     len: usize,
@@ -52,7 +53,8 @@ impl Run {
         self.len
     }
 
-    /// Lays newer bytes over this run or at its end; false if they would leave a gap or make it too long.
+    /// Adds a newer write that overlaps this run or continues it. Returns false if the write starts before the run,
+    /// would leave a gap, or would make the run too long.
     fn join(&mut self, offset: u64, data: &Bytes) -> bool {
         let Some(at) = offset.checked_sub(self.offset) else {
             return false;
@@ -61,7 +63,7 @@ impl Run {
             return false;
         }
         let at = at as usize;
-        // A database writes the last page of its log again with each commit.
+        // Drop the previous write if this one covers it. A database rewrites the last page of its log at each commit.
         self.later
             .pop_if(|(before_at, before)| *before_at == at && before.len() <= data.len());
         self.later.push((at, data.clone()));
@@ -70,7 +72,7 @@ impl Run {
     }
 }
 
-/// At most one run a file.
+/// The unwritten runs, at most one for each file.
 #[derive(Default)]
 pub(super) struct Runs {
     runs: BTreeMap<Ino, Run>,
@@ -78,7 +80,7 @@ pub(super) struct Runs {
 }
 
 impl Runs {
-    /// Takes a write in. What comes back must be written before it.
+    /// Adds a write. If it cannot be merged, returns the file's previous run, which the caller must write first.
     pub(super) fn push(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &Bytes) -> Option<Run> {
         if let Some(run) = self.runs.get_mut(&ino) {
             let before = run.len();
@@ -92,7 +94,7 @@ impl Runs {
         self.forget(former)
     }
 
-    /// What else changes the file comes after its run.
+    /// Removes and returns a file's run. The caller must write it before making any other change to the file.
     pub(super) fn take(&mut self, ino: Ino) -> Option<Run> {
         let run = self.runs.remove(&ino);
         self.forget(run)
@@ -119,7 +121,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Written in the order in which they come out, runs make the file that the single writes make.
+        /// Writing the runs in the order in which they are returned gives the same file as the individual writes.
         #[test]
         fn runs_write_what_the_writes_would(writes in prop::collection::vec((0usize..400, 0usize..90, any::<u8>()), 1..60), taken in 0usize..60) {
             let mut plain = vec![0u8; 1000];

@@ -1,4 +1,4 @@
-//! Takes snapshots. Between two batches, the metadata and the data files are those of one log index.
+//! Takes snapshots. This happens between two batches, when the metadata and the data files are at the same log index.
 
 use super::Applier;
 use crate::disk::Disk;
@@ -10,8 +10,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// Returns a snapshot of all that is applied. It keeps old data in `directory`, which is relative to the store and
     /// which the caller creates and removes.
     ///
-    /// Returns `None` during redo, when the data files may be ahead of the metadata, and if the metadata database has no
-    /// snapshots.
+    /// Returns `None` during redo, because the data files may then be ahead of the metadata. Also returns `None` if the
+    /// metadata database does not support snapshots.
     pub fn snapshot(&mut self, directory: String) -> Option<Arc<Snapshot<D, M>>> {
         if self.store.applied() < self.redo.until {
             return None;

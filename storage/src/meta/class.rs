@@ -1,15 +1,15 @@
-//! Classes: what the changes of a directory's files wait for, what their closing does, and who goes first.
+//! Classes. A file's class determines what its changes and `close` wait for, and its priority under load.
 //!
-//! A class belongs to a directory and is inherited when a file or directory is made in it; each inode carries its own.
+//! A class is assigned to a directory. New files and subdirectories inherit it, and each inode stores its own class.
 
-/// What a change waits for before its caller hears of it.
+/// The state that a change must reach before its system call returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wait {
-    /// It has its place in the log, in this node's memory.
+    /// The change has a log index, and is in this node's memory.
     Sequenced,
-    /// A second node holds it in its log, at least in memory.
+    /// A second node has the change in its log, at least in memory.
     Received,
-    /// It is durable on a majority.
+    /// The change is durable on a quorum.
     Committed,
 }
 
@@ -17,13 +17,14 @@ pub enum Wait {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Close {
     Nothing,
-    /// As an fsync.
+    /// `close` waits like `fsync`.
     Durable,
-    /// As an fsync; and after the last writer has closed it, its hash is kept with it.
+    /// `close` waits like `fsync`. After the last writer has closed the file, its hash is stored in the inode.
     Sealed,
 }
 
-/// How much may be acknowledged that isn't durable yet; beyond it a change waits until it is.
+/// Limits on the size and the age of changes that are acknowledged but not yet durable. Beyond either limit, a change
+/// waits until it is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Behind {
     pub bytes: u64,
@@ -34,27 +35,27 @@ pub struct Behind {
 pub struct Profile {
     pub write: Wait,
     pub close: Close,
-    /// None: what may be behind is bounded by memory alone.
+    /// With `None`, only memory limits the changes that are not yet durable.
     pub behind: Option<Behind>,
-    /// Admitted after everything else when there is no room for all.
+    /// True if these changes have the lowest priority when changes must queue.
     pub last: bool,
 }
 
-/// The numbers are stored.
+/// The class of an inode. The numbers are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Class {
-    /// Nothing acknowledged is lost with one node.
+    /// No acknowledged change is lost if one node fails.
     #[default]
     Default = 0,
-    /// Programs that call fsync for what must stay: as any local file system does.
+    /// For programs that call `fsync` when data must be durable, as they would on a local file system.
     Database = 1,
-    /// Written once, closed, then kept: sealed when closed.
+    /// For files that are written once and then kept. They are sealed when they are closed.
     Recordings = 2,
-    /// Much, seldom read, never in the way of the rest.
+    /// For large amounts of data that is seldom read and must never delay other changes.
     Logs = 3,
-    /// Uploaded in one go.
+    /// For files that are uploaded in one piece.
     Prompts = 4,
-    /// For programs that ought to call fsync and don't.
+    /// For programs that should call `fsync` but do not.
     Durable = 5,
 }
 
@@ -129,7 +130,7 @@ impl Class {
         }
     }
 
-    /// Of two classes that a change concerns, the one that waits for more.
+    /// Returns the class whose changes wait for more. It applies to a change that involves both classes.
     #[must_use]
     pub fn stricter(self, other: Self) -> Self {
         let weight = |class: Self| (class.profile().write, class.profile().behind.is_some());

@@ -1,7 +1,8 @@
-//! One number for all metadata and all checksums of a replica: the sum of a hash of each key with its value. It is kept
-//! up with each batch, whatever entries that joins, so replicas that have applied the same have the same number.
+//! The digest: one number that summarizes all metadata and block checksums of a replica. It is the sum of the hashes of
+//! all replicated keys with their values, and each applied batch updates it. Replicas that have applied the same
+//! entries have the same digest, however they grouped the entries into batches.
 //!
-//! It says what was applied. Whether that is what the store still holds only reading it all can tell (`verify`).
+//! The digest describes what was applied. Only a full scan (`verify`) shows whether the database still holds that.
 
 use crate::error::StoreError;
 use crate::meta::key::is_replicated;
@@ -9,13 +10,13 @@ use crate::meta::{Change, Meta, stored_index};
 use crate::types::LogIndex;
 use bytes::Bytes;
 
-/// This replica's own key for it; it changes in one batch with what it stands for.
+/// The key of the digest, which is local to each replica. It is written in the same batch as the keys that it covers.
 const KEY: &[u8] = b"z digest";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest(u128);
 
-/// Adds a key and its value to a hash, each after its length.
+/// Adds a key and its value to a hash, each preceded by its length.
 pub(crate) fn hash_pair(hash: &mut blake3::Hasher, key: &[u8], value: &[u8]) {
     for bytes in [key, value] {
         hash.update(&(bytes.len() as u64).to_le_bytes());
@@ -30,7 +31,8 @@ fn term(key: &[u8], value: &[u8]) -> u128 {
 }
 
 impl Digest {
-    /// As stored; reckoned from all keys where there is none: after a copy, or if software that keeps none was here since.
+    /// Returns the stored digest, or computes it from all keys if it is missing or outdated. That is the case after a
+    /// resync, and after a release without digests has applied entries.
     pub(crate) fn load(meta: &impl Meta) -> Result<Self, StoreError> {
         let value = meta.get(KEY)?;
         match value.and_then(|value| decode(&value)) {
@@ -47,12 +49,12 @@ impl Digest {
         self.0 = self.0.wrapping_sub(term(key, value));
     }
 
-    /// The same difference as from one to the other.
+    /// Adds the difference between `right` and `wrong` to this digest.
     pub(crate) fn correct(&mut self, wrong: Self, right: Self) {
         self.0 = self.0.wrapping_sub(wrong.0).wrapping_add(right.0);
     }
 
-    /// One key as the store has it becomes another value, or none.
+    /// Updates the digest for a key that is about to get a new value, or to be deleted if `value` is `None`.
     pub(crate) fn replace(&mut self, meta: &impl Meta, key: &[u8], value: Option<&[u8]>) -> Result<(), StoreError> {
         if let Some(old) = meta.get(key)? {
             self.remove(key, &old);
@@ -63,7 +65,7 @@ impl Digest {
         Ok(())
     }
 
-    /// In one batch with all up to this entry.
+    /// Returns the metadata change that stores the digest. It belongs in the batch that applies the entry `applied`.
     pub(crate) fn change(self, applied: LogIndex) -> Change {
         let mut value = self.bytes().to_vec();
         value.extend(applied.0.to_le_bytes());
@@ -75,7 +77,7 @@ impl Digest {
     }
 }
 
-/// It doesn't hold any more: keys are about to change without it.
+/// Returns the metadata change that deletes the stored digest. Use it before changing keys without updating the digest.
 pub(crate) fn forget() -> Change {
     Change::Delete(Bytes::from_static(KEY))
 }
@@ -93,10 +95,11 @@ pub(crate) fn stored(meta: &impl Meta) -> Result<Option<Digest>, StoreError> {
         .map(|(digest, _)| digest))
 }
 
-/// Keys between two rests of `verify_at_pace`.
+/// The number of keys that `verify_at_pace` reads between two pauses.
 pub const KEYS_AT_ONCE: u64 = 4096;
 
-/// What all keys come to, and what is stored for that: of one moment, for one scan is.
+/// Returns the digest computed from all keys, and the stored digest. Both describe the same moment, because one scan
+/// sees a consistent state.
 fn read_all(meta: &impl Meta, rest: &mut dyn FnMut()) -> Result<(Digest, Option<Digest>), StoreError> {
     let (mut all, mut kept, mut keys) = (Digest::default(), None, 0);
     meta.scan(b"", b"", &mut |key, value| {
@@ -114,21 +117,21 @@ fn read_all(meta: &impl Meta, rest: &mut dyn FnMut()) -> Result<(Digest, Option<
     Ok((all, kept))
 }
 
-/// What a store holds, where that isn't what was applied.
+/// The stored digest (`kept`) differs from the digest of the keys that the database really has (`holds`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mismatch {
     pub(crate) kept: Digest,
     pub(crate) holds: Digest,
 }
 
-/// Reads all metadata.
+/// Reads all metadata and compares it with the stored digest.
 pub fn verify(meta: &impl Meta) -> Result<Option<Mismatch>, StoreError> {
     verify_at_pace(meta, &mut || {})
 }
 
-/// `verify`, with a rest now and then.
+/// Works like `verify`, but calls `rest` after every `KEYS_AT_ONCE` keys so that the caller can pause.
 pub fn verify_at_pace(meta: &impl Meta, rest: &mut dyn FnMut()) -> Result<Option<Mismatch>, StoreError> {
     let (holds, kept) = read_all(meta, rest)?;
-    // None: nothing was applied since it was begun to be kept.
+    // There is no stored digest until a batch has been applied, and then there is nothing to compare.
     Ok(kept.filter(|kept| *kept != holds).map(|kept| Mismatch { kept, holds }))
 }

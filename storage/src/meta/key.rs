@@ -1,36 +1,36 @@
-//! Keys of the metadata store. Their byte order is the order of scans, so numbers are big-endian.
+//! The keys of the metadata database. Scans return keys in byte order, so numbers in keys are big-endian.
 //!
 //! | key | value |
 //! |---|---|
 //! | `i` ino | `record::Inode` |
-//! | `d` parent name | `record::Dirent`: the entry of that name |
+//! | `d` parent name | `record::Dirent`: the directory entry with that name |
 //! | `c` parent cookie | `record::Child`: the same entry in the order of `readdir` |
 //! | `x` ino | `record::Xattrs`: all extended attributes of an inode |
 //! | `o` ino | empty: an inode without names that may still be open |
-//! | `p` root ino | `record::ClassRoot`: a directory that was given a class. All under the root's number, to be listed at once |
-//! | `b` ino group | checksums of 128 blocks of 4 KiB (`data::sums`); written by apply alone, never planned |
-//! | `m` name | the store's own values: `m` + `next-ino`, ... |
-//! | `z` name | what one replica alone keeps ([`APPLIED`]); never planned, compared or copied |
+//! | `p` root ino | `record::ClassRoot`: a directory with an assigned class. The shared prefix lets one scan list all |
+//! | `b` ino group | checksums of 128 blocks of 4 KiB (`data::sums`); computed by the applier, never planned |
+//! | `m` name | values of the store as a whole, such as `m` + `next-ino` |
+//! | `z` name | values local to one replica, such as [`APPLIED`]; never planned, compared or replicated |
 
 use crate::types::Ino;
 use bytes::{BufMut, Bytes, BytesMut};
 
 pub type Key = Bytes;
 
-/// The index of the last entry that this replica has applied. It is never planned or compared.
+/// The key of the index of the last entry that this replica has applied. It is never planned or compared.
 pub const APPLIED: &[u8] = b"z applied";
 
-/// True if all replicas have this key in common, either because it was planned or because it follows from what was.
+/// True if the key is the same on all replicas, because it is in the log or is computed from the log's entries.
 pub fn is_replicated(key: &[u8]) -> bool {
     key.first() != Some(&b'z')
 }
 
-/// True if this replica writes the key on its own, without a plan: a local key or a group of checksums.
+/// True if each replica writes the key itself and the planner never does: a local key or a group of checksums.
 pub(crate) fn is_own(key: &[u8]) -> bool {
     matches!(key.first(), Some(b'z' | b'b'))
 }
 
-/// First bytes of the keys that replicas have in common, in their order.
+/// The first bytes of the replicated keys, in sort order.
 pub const KINDS: &[u8] = b"bcdimopx";
 
 fn with(prefix: u8, ino: Ino, tail: &[u8]) -> Key {
@@ -50,7 +50,7 @@ pub fn dirent(parent: Ino, name: &[u8]) -> Key {
 pub fn child(parent: Ino, cookie: u64) -> Key {
     with(b'c', parent, &cookie.to_be_bytes())
 }
-/// First part of all `child` keys of a directory.
+/// Returns the prefix of all `child` keys of a directory.
 pub fn children(parent: Ino) -> Key {
     with(b'c', parent, &[])
 }
@@ -60,12 +60,12 @@ pub fn xattrs(ino: Ino) -> Key {
 pub fn orphan(ino: Ino) -> Key {
     with(b'o', ino, &[])
 }
-/// Prefix of all orphans.
+/// The prefix of all `orphan` keys.
 pub const ORPHANS: &[u8] = b"o";
 pub fn class_root(ino: Ino) -> Key {
     with(b'p', Ino::ROOT, &ino.0.to_be_bytes())
 }
-/// Prefix of all directories that were given a class.
+/// Returns the prefix of all `class_root` keys.
 pub fn class_roots() -> Key {
     with(b'p', Ino::ROOT, &[])
 }
@@ -79,7 +79,7 @@ pub fn own(name: &str) -> Key {
     key.freeze()
 }
 
-/// The inode that a key belongs to (for `d` and `c` the directory); none for the store's own values.
+/// Returns the inode that a key belongs to, which for `d` and `c` is the directory. Returns `None` for an `m` key.
 pub fn owner(key: &[u8]) -> Option<Ino> {
     if key.len() < 9 || key[0] == b'm' {
         return None;
@@ -92,11 +92,12 @@ pub fn tail_number(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(9..17)?.try_into().ok()?))
 }
 
-/// Value: a random number (u64, little-endian), there once the replicas were recovered from one of them alone.
+/// Names the `m` key with a random number (u64, little-endian) that exists after a forced recovery.
 pub const EPOCH: &str = "epoch";
-/// Value: the histories (u64, little-endian) from which this one goes on since forced recoveries.
+/// Names the `m` key with the histories (u64 each, little-endian) that forced recoveries have replaced with this one.
 pub const SUCCEEDS: &str = "succeeds";
-/// Value: the Raft id (u64, little-endian) of the node that was told to serve alone. A log entry deletes it.
+/// Names the `m` key with the Raft id (u64, little-endian) of the node that may serve alone. The log entry that
+/// restores the quorum deletes the key.
 pub const SURVIVOR: &str = "survivor";
-/// Value: the number of the next new inode (u64, little-endian).
+/// Names the `m` key with the next unused inode number (u64, little-endian).
 pub const NEXT_INO: &str = "next-ino";

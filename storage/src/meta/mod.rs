@@ -1,5 +1,6 @@
-//! The narrow seam to the metadata store: ordered keys and values, written in atomic batches that are
-//! stable only after a flush. `rocks` is the real one, `sim` its twin that reverts at a crash.
+//! The interface to the metadata database: ordered keys and values, written in atomic batches that are durable only
+//! after a flush. `rocks` implements it with RocksDB. `sim` implements it in memory for tests, and can simulate a
+//! crash.
 
 use crate::error::StoreError;
 use crate::types::LogIndex;
@@ -17,21 +18,21 @@ pub mod sim;
 pub enum Change {
     Put(Bytes, Bytes),
     Delete(Bytes),
-    /// All keys from the first (included) to the second (excluded).
+    /// Deletes all keys from the first key (inclusive) to the second (exclusive).
     DeleteRange(Bytes, Bytes),
 }
 
 pub trait Meta: Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
-    /// Keys from `from` (included) that begin with `prefix`, in order, until `each` returns false.
+    /// Calls `each` in order for the keys that begin with `prefix`, from `from` (inclusive) on, until it returns false.
     fn scan(&self, prefix: &[u8], from: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StoreError>;
-    /// About how many keys there are.
+    /// Returns an estimate of the number of keys.
     fn count(&self) -> Result<u64, StoreError>;
-    /// All or nothing, in memory; stable at the latest after the next `flush`, and possibly before.
+    /// Writes the changes atomically, in memory. They are durable after the next `flush`, and possibly earlier.
     fn write(&self, changes: Vec<Change>) -> Result<(), StoreError>;
-    /// Everything written so far is stable when it returns.
+    /// Makes all earlier writes durable.
     fn flush(&self) -> Result<(), StoreError>;
-    /// Returns a handle, for reading only, that keeps showing the present state. `None` if that is not supported.
+    /// Returns a read-only handle that keeps showing the current state, or `None` if that is not supported.
     fn frozen(&self) -> Option<Self>
     where
         Self: Sized,

@@ -1,4 +1,4 @@
-//! Values of the metadata store: fixed layouts, little-endian, each with a version byte first.
+//! The values in the metadata database. Each has a fixed little-endian layout that starts with a version byte.
 
 pub use crate::error::BadRecord;
 use crate::meta::class::Class;
@@ -9,34 +9,35 @@ fn bad(what: &'static str, value: &[u8]) -> BadRecord {
     BadRecord { what, len: value.len() }
 }
 
-/// What `stat` shows, and what the planner needs to decide without scanning.
+/// An inode: the attributes that `stat` shows, and the counts that the planner needs to decide without a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inode {
     /// Type and permission bits as in `st_mode`.
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// For a directory 2 + its sub-directories.
+    /// The number of links. For a directory, it is 2 plus the number of subdirectories.
     pub nlink: u32,
-    /// Bytes; of a directory, see `st_size` in the fuse-mount; of a symbolic link the target's length.
+    /// The size in bytes. It is `DIRECTORY_SIZE` for a directory, and the length of the target for a symbolic link.
     pub size: u64,
     pub rdev: u32,
     pub atime: Time,
     pub mtime: Time,
     pub ctime: Time,
     pub btime: Time,
-    /// Directories: the directory that holds it (the root holds itself). Others: the directory of its first name, for messages.
+    /// The parent directory; the root is its own parent. For an inode that is not a directory, it is the directory in
+    /// which the inode got its first name or into which it was last renamed.
     pub parent: Ino,
-    /// Directories: number of entries without `.` and `..`.
+    /// For a directory, the number of entries without `.` and `..`.
     pub entries: u64,
-    /// Directories: cookie that the next new entry gets; the first is 3 (after `.` and `..`).
+    /// For a directory, the cookie of the next new entry. Cookies start at 3, after `.` and `..`.
     pub next_cookie: u64,
     pub class: Class,
-    /// Directories: the class was given to this one; else it was inherited.
+    /// True for a directory whose class was assigned to it and not inherited.
     pub own_class: bool,
-    /// blake3 of a file's content, kept since it was closed; gone with the next change of a byte or of the size.
+    /// The BLAKE3 hash of a closed file's content. Any change of the content or the size removes it.
     pub seal: Option<[u8; 32]>,
-    /// Symbolic links: the target.
+    /// For a symbolic link, the target.
     pub target: Bytes,
 }
 
@@ -60,7 +61,7 @@ fn get_time(from: &mut Bytes) -> Time {
 impl Inode {
     const FIXED: usize = 1 + 4 * 5 + 8 * 4 + 12 * 4 + 2;
     const VERSION: u8 = 2;
-    /// Version 1, of stores of format 1, had neither a class nor flags.
+    /// The fixed length of version 1, which store format 1 used. It has no class and no flags.
     const FIXED_1: usize = Self::FIXED - 2;
 
     pub fn encode(&self) -> Bytes {
@@ -146,7 +147,7 @@ impl Inode {
     }
 }
 
-/// What a name leads to.
+/// A directory entry, stored under its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dirent {
     pub ino: Ino,
@@ -178,7 +179,7 @@ impl Dirent {
     }
 }
 
-/// An entry in the order of its cookie.
+/// A directory entry, stored under its cookie for `readdir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Child {
     pub ino: Ino,
@@ -209,11 +210,12 @@ impl Child {
     }
 }
 
-/// A directory that was given a class, and how.
+/// The record of a directory to which a class was assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClassRoot {
     pub class: Class,
-    /// Through `setfattr` or `holdfast classes set`; else the configuration named its path when it was made.
+    /// True if the class was set with `setfattr` or `holdfast classes set`. False if the configuration listed the
+    /// directory's path when it was created.
     pub by_hand: bool,
     pub since: Time,
 }
@@ -246,7 +248,7 @@ impl ClassRoot {
 pub struct Xattrs(pub std::collections::BTreeMap<Bytes, Bytes>);
 
 impl Xattrs {
-    /// Most bytes of names and values that one inode may have.
+    /// The limit on the total size of one inode's attribute names and values, in bytes.
     pub const MAX: usize = 64 << 10;
 
     pub fn encode(&self) -> Bytes {
@@ -281,7 +283,7 @@ impl Xattrs {
         Ok(Self(all))
     }
 
-    /// Bytes that count against `MAX`.
+    /// Returns the number of bytes that count against `MAX`.
     pub fn len(&self) -> usize {
         self.0.iter().map(|(name, value)| name.len() + value.len()).sum()
     }

@@ -15,19 +15,19 @@ pub const VERSIONS: &[u8] = b"mrec/version/";
 pub const FILES: &[u8] = b"mrec/file/";
 const FORMAT: u8 = 1;
 
-/// The least space that a version is charged. It bounds the number of versions.
+/// The least number of bytes that a kept version counts against the space limit. This bounds the number of versions.
 const CHARGE_MIN: u64 = 16 << 10;
 
 pub fn kept_key() -> Key {
     key::own("rec/kept")
 }
 
-/// The key of what the daemon knows about a recording.
+/// Returns the key of the daemon's record about a recording.
 pub fn file_key(ino: Ino) -> Key {
     [FILES, &ino.0.to_be_bytes()].concat().into()
 }
 
-/// What a version of this size counts against the space limit.
+/// Returns the number of bytes that a version of this size counts against the space limit.
 pub fn charge(size: u64) -> u64 {
     size.max(CHARGE_MIN)
 }
@@ -35,7 +35,7 @@ pub fn charge(size: u64) -> u64 {
 /// The totals of all kept versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// The directory that holds the versions. No name leads to it, so the mount never shows them.
+    /// The directory that holds the versions. It has no entry in any directory, so the mount never shows it.
     pub directory: Ino,
     pub count: u64,
     pub bytes: u64,
@@ -68,7 +68,7 @@ impl Kept {
     }
 }
 
-/// Why a version was kept. The numbers are stored.
+/// Why a version was kept. The numbers are stored on disk and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     Truncated = 1,

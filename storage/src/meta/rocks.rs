@@ -1,4 +1,5 @@
-//! RocksDB without its own log: ours is the log, and redo starts at the published checkpoint.
+//! The metadata database on RocksDB. Its write-ahead log is disabled, because after a crash Holdfast replays its own
+//! log from the published checkpoint.
 
 use super::{Change, Meta};
 use crate::disk::resources::{descriptor_limit, wait_for_descriptors};
@@ -16,10 +17,10 @@ pub struct Rocks {
     unlogged: rocksdb::WriteOptions,
 }
 
-/// Of blocks, indexes and filters: what memory the metadata takes, however many files there are.
+/// The size of the cache for data blocks, indexes and filters. It bounds their memory, however many files there are.
 const CACHE: usize = 32 << 20;
 const PIECE: usize = 4096;
-/// Of what it writes about itself, for whoever looks into a fault of it; two such files are kept.
+/// The size limit of RocksDB's diagnostic log file. Two such files are kept.
 const LOG: usize = 4 << 20;
 
 fn failed(what: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
@@ -29,7 +30,7 @@ fn failed(what: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
     }
 }
 
-/// Repeats a failed read once descriptors are free, so that a shortage is not taken for a faulty disk.
+/// Repeats a failed read once file descriptors are free, so that a shortage of them is not mistaken for a faulty disk.
 fn retried<T>(mut read: impl FnMut() -> Result<T, rocksdb::Error>) -> Result<T, rocksdb::Error> {
     read().or_else(|_| {
         wait_for_descriptors();
@@ -38,7 +39,7 @@ fn retried<T>(mut read: impl FnMut() -> Result<T, rocksdb::Error>) -> Result<T, 
 }
 
 impl Rocks {
-    /// Opens the store in `folder`, which nobody but its owner can look into, making it if it isn't there.
+    /// Opens the database in `folder`, and creates it if it does not exist. Only the owner can access the directory.
     pub fn create(folder: &Path) -> Result<Self, StoreError> {
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
         made.map_err(StoreError::disk("making", "meta"))?;
@@ -46,13 +47,14 @@ impl Rocks {
         Self::open_or(folder, true)
     }
 
-    /// Names say as much as contents.
+    /// Restricts the directory to its owner, because the file names in the database are as sensitive as file contents.
     pub fn close_to_others(folder: &Path) -> Result<(), StoreError> {
         std::fs::set_permissions(folder, Permissions::from_mode(0o700))
             .map_err(StoreError::disk("restricting access to", "meta"))
     }
 
-    /// Never makes one: where its files are damaged, an empty one in their place would remove what is left of them.
+    /// Opens an existing database. It never creates one, because creating an empty database over a damaged one would
+    /// delete the remaining files.
     pub fn open(folder: &Path) -> Result<Self, StoreError> {
         Self::open_or(folder, false)
     }
@@ -63,8 +65,8 @@ impl Rocks {
         table.set_block_cache(&cache);
         table.set_bloom_filter(10.0, false);
         table.set_cache_index_and_filter_blocks(true);
-        // In pieces: an index or a filter in one piece is larger than the cache's share for it from some 100,000 files on, and
-        // would be read, checked and unpacked as a whole for each key.
+        // Partition the indexes and filters. From about 100,000 files on, a single index or filter is larger than its
+        // share of the cache. It would then be read, verified and decompressed in full for each key.
         table.set_index_type(rocksdb::BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
         table.set_metadata_block_size(PIECE);
@@ -79,7 +81,7 @@ impl Rocks {
         options.set_max_open_files((descriptor_limit() / 8).min(256) as i32);
         options.set_max_background_jobs(2);
         options.set_keep_log_file_num(2);
-        // Without it all that it logs until the next start is one file, which grows by some KiB with each checkpoint.
+        // Without a limit, the diagnostic log is one file until the next start, and grows by a few KiB per checkpoint.
         options.set_max_log_file_size(LOG);
         options.set_paranoid_checks(true);
         let db = rocksdb::DB::open(&options, folder).map_err(|source| StoreError::Unopened {
@@ -108,7 +110,7 @@ impl Meta for Rocks {
 
     fn scan(&self, prefix: &[u8], from: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StoreError> {
         let mut options = rocksdb::ReadOptions::default();
-        // Who goes through everything needs each block once, and would drive out those that requests need.
+        // A scan of all keys needs each block only once, and must not evict the blocks that requests need.
         options.fill_cache(!prefix.is_empty());
         // Without a bound the iterator would step over all deleted keys that follow the prefix.
         options.set_iterate_range(rocksdb::PrefixRange(prefix));
@@ -150,14 +152,14 @@ impl Meta for Rocks {
     }
 
     fn flush(&self) -> Result<(), StoreError> {
-        // After a failed flush the database has to be reopened.
+        // Avoid failing for lack of file descriptors, because the database must be reopened after a failed flush.
         wait_for_descriptors();
         self.db.flush().map_err(failed("flushing"))
     }
 
     fn frozen(&self) -> Option<Self> {
-        // SAFETY: the reference is used only by `as_of`. The same value keeps the database alive, at a fixed address,
-        // and drops it after `as_of`.
+        // SAFETY: only `as_of` uses this reference. The `Rocks` that holds `as_of` also holds an `Arc` of the database,
+        // which keeps it alive at a fixed address and is dropped after `as_of`.
         let db: &'static rocksdb::DB = unsafe { &*Arc::as_ptr(&self.db) };
         Some(Self {
             as_of: Some(db.snapshot()),

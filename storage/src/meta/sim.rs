@@ -1,5 +1,5 @@
-//! A metadata store in memory that reverts at a crash, as RocksDB without its log does: to some state
-//! that was flushed, either asked for or by itself at a moment of its own choosing.
+//! An in-memory metadata database for tests. A simulated crash reverts it, like RocksDB without a write-ahead log, to
+//! the state of the last explicit flush or to any later state, which RocksDB may have flushed automatically.
 
 use super::{Change, Meta};
 use crate::error::StoreError;
@@ -12,7 +12,7 @@ type Map = BTreeMap<Bytes, Bytes>;
 #[derive(Clone, Default)]
 struct State {
     now: Map,
-    /// States since the last flush that was asked for (the first of them), one a batch.
+    /// The states to which a crash can revert: that of the last explicit flush, and one for each batch since then.
     flushable: Vec<Map>,
 }
 
@@ -36,7 +36,7 @@ impl SimMeta {
         Self(Arc::new(Mutex::new(self.state().clone())))
     }
 
-    /// Loses what wasn't flushed; `pick` chooses among the states that RocksDB may have flushed by itself.
+    /// Simulates a crash. `pick` chooses how many of the unflushed batches survive.
     pub fn crash(&self, pick: u64) {
         let mut state = self.state();
         let which = (pick % state.flushable.len() as u64) as usize;

@@ -1,14 +1,15 @@
-//! How often files were cut shorter. A reader learns a file's size first and then its bytes: if the file is cut between the
-//! two, it would see bytes of a size that are gone.
+//! Counts truncations, so that a reader can detect one during its read. A reader gets a file's size first and its data
+//! afterwards. A truncation between the two would give it zeros in a range that the old size still covers.
 
 use super::{SHARDS, shard};
 use crate::types::Ino;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// For each shard, how often one of its files was cut.
+/// For each shard, the number of truncations of its files.
 ///
-/// A cut is counted between showing its size and taking the bytes away. Who saw the old size began before it was counted,
-/// and who misses the bytes ends after it: both sizes and bytes are read under locks, which order them with the count.
+/// A truncation is counted after the new size is visible and before the data is removed. A reader that saw the old size
+/// therefore started before the count changed, and a reader that missed the data finishes after it changed. Sizes and
+/// data are read under locks, which order those reads with the count.
 pub(super) struct Cuts {
     numbers: Vec<AtomicU64>,
 }
@@ -30,7 +31,7 @@ impl Cuts {
         self.numbers[shard(ino)].load(Ordering::Acquire)
     }
 
-    /// Whether what was read since `then` is of one state.
+    /// Returns true if no file in this inode's shard was truncated since `so_far` returned `then`.
     pub(super) fn none_since(&self, ino: Ino, then: u64) -> bool {
         self.so_far(ino) == then
     }

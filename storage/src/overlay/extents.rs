@@ -1,10 +1,10 @@
-//! Pending bytes of one file: pieces that don't overlap, each with the index of the entry that wrote it.
+//! The pending data of one file, as non-overlapping extents. Each has the index of the log entry that wrote it.
 
 use crate::types::LogIndex;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// A run of bytes; `data` absent: zeros.
+/// A pending byte range of a file. If `data` is `None`, the range reads as zeros.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
     pub from: u64,
@@ -27,13 +27,13 @@ impl Extents {
         self.0.is_empty()
     }
 
-    /// Bytes, without zeros.
+    /// Returns the number of pending data bytes. Zeroed and truncated ranges do not count.
     pub(super) fn len(&self) -> u64 {
         let filled = self.0.values().filter_map(|extent| extent.data.as_ref());
         filled.map(|data| data.len() as u64).sum()
     }
 
-    /// Newer bytes hide older ones.
+    /// Adds an extent, which replaces any older data in its range.
     pub(super) fn put(&mut self, index: LogIndex, from: u64, to: u64, data: Option<Bytes>) {
         if from >= to {
             return;
@@ -47,7 +47,7 @@ impl Extents {
         self.0.insert(from, Extent { to, index, data });
     }
 
-    /// Makes `at` a border, so that no extent crosses it.
+    /// Splits the extent that crosses the offset `at`, if there is one.
     fn split(&mut self, at: u64) {
         let Some((start, extent)) = self.0.range_mut(..at).next_back() else {
             return;
@@ -68,7 +68,7 @@ impl Extents {
         self.0.insert(at, tail);
     }
 
-    /// Entries up to `index` are in the store.
+    /// Drops the extents of the entries up to `index`, which are now applied.
     pub(super) fn settle(&mut self, index: LogIndex) {
         self.0.retain(|_, extent| extent.index > index);
     }
@@ -100,7 +100,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Whatever is put in whatever order, the pieces say what a plain array would.
+        /// After any sequence of writes, the pieces hold the same bytes as a plain array.
         #[test]
         fn pieces_are_what_an_array_would_hold(puts in prop::collection::vec((0u64..200, 1u64..60, any::<Option<u8>>()), 1..40), settled in 0u64..40) {
             let mut extents = Extents::default();

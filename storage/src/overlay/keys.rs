@@ -1,4 +1,4 @@
-//! One shard of keys: those pending, and a bounded memory of those known to be as in the store.
+//! One shard of the overlay's keys: the pending changes, and a bounded cache of values from the metadata database.
 
 use crate::meta::key::Key;
 use crate::types::LogIndex;
@@ -6,14 +6,14 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 
-/// Keys remembered a generation and shard; two generations are kept.
+/// The number of keys in one generation of a shard's cache. The cache has two generations.
 const GENERATION: usize = 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Known {
     Value(Bytes),
     Absent,
-    /// Only the store can tell.
+    /// The key is not in memory, and must be read from the metadata database.
     No,
 }
 
@@ -23,7 +23,7 @@ impl From<Option<Bytes>> for Known {
     }
 }
 
-/// Of a log entry only this part is kept: a slice would hold all of it in memory, with a MiB of data.
+/// Copies a key or value out of its log entry. A slice would keep the whole entry in memory, with up to 1 MiB of data.
 fn own(part: &Bytes) -> Bytes {
     Bytes::copy_from_slice(part)
 }
@@ -31,10 +31,11 @@ fn own(part: &Bytes) -> Bytes {
 #[derive(Default)]
 pub(super) struct Keys {
     pending: BTreeMap<Key, (LogIndex, Option<Bytes>)>,
-    /// As in the store. What isn't asked for during a whole generation is forgotten.
+    /// The two generations of the cache. When `young` is full it replaces `old`, whose keys are dropped.
     young: HashMap<Key, Option<Bytes>>,
     old: HashMap<Key, Option<Bytes>>,
-    /// Fetches under way; a change of the key takes its ticket away, so that a stale value isn't kept.
+    /// The ticket of each database read in progress. Applying a change to the key removes the ticket, so that a stale
+    /// value is not cached.
     filling: HashMap<Key, u64>,
     next_ticket: u64,
 }
@@ -52,7 +53,8 @@ impl Keys {
             None => false,
         };
         let remembered = self.old.remove(key).is_some() | self.young.contains_key(key);
-        // Child records are only ever scanned, and a key that nobody asked for needs no room.
+        // Child records are only read by scans, so they are not cached. Nor is a key that was neither pending nor
+        // cached.
         if (was_pending && key.first() != Some(&b'c')) || remembered {
             match self.young.get_mut(key) {
                 Some(known) => *known = value.map(own),

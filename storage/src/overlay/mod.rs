@@ -1,10 +1,9 @@
-//! What is sequenced and not yet applied, and what was read or applied lately: the memory that the planner
-//! sees and that reads lay over the disk.
+//! The overlay holds the *pending* changes, which are sequenced but not yet applied, and a cache of recently used
+//! metadata keys. The planner sees only the overlay. Reads combine it with the state on disk.
 //!
-//! The loop alone adds what it sequences; the apply thread alone takes it away again; readers copy out.
-//! Shards keep the three out of each other's way: a lock is held for one key or one file's extents, never
-//! across I/O. Dropping the pending part (`forget_pending`) undoes everything that wasn't committed,
-//! because none of it has touched a disk.
+//! Only the sequencer adds pending changes, the apply thread removes them once they are applied, and readers copy them
+//! out. Sharding keeps contention low: a lock is held for one key or one file's extents, and never during I/O. Dropping
+//! the pending changes (`forget_pending`) undoes everything uncommitted, because none of it has been applied.
 
 mod cuts;
 mod extents;
@@ -25,7 +24,7 @@ use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 const SHARDS: usize = 64;
 
-/// Bytes that one pending key costs beside its value; for the bound of memory, so rather high.
+/// A deliberately high estimate of the memory that one pending effect needs besides its key and data, in bytes.
 const KEY_COST: u64 = 160;
 
 pub struct Overlay {
@@ -33,7 +32,8 @@ pub struct Overlay {
     files: Vec<RwLock<HashMap<Ino, Extents>>>,
     cuts: Cuts,
     pending_bytes: AtomicU64,
-    /// First index that was shown in this reign; entries before it were never pending here.
+    /// The first index that this node sequenced in its current period as leader. Earlier entries were never pending
+    /// here.
     since: AtomicU64,
 }
 
@@ -50,7 +50,7 @@ impl Default for Overlay {
 }
 
 fn shard(ino: Ino) -> usize {
-    // Neighbouring numbers go to different shards.
+    // Consecutive inode numbers go to different shards.
     (ino.0 % SHARDS as u64) as usize
 }
 
@@ -62,13 +62,13 @@ fn cost(effect: &Effect) -> u64 {
     }
 }
 
-/// What a batch of entries has changed in the store.
+/// The changes that one applied batch has made to the store.
 #[derive(Default)]
 pub struct Settled {
-    /// Each key with what it is now.
+    /// Each changed key with its new value, or `None` if it was deleted.
     pub keys: BTreeMap<Key, Option<Bytes>>,
     pub files: BTreeSet<Ino>,
-    /// What each entry had cost while it was pending.
+    /// The amount that each entry added to `pending_bytes`, if it was pending on this node.
     costs: Vec<(LogIndex, u64)>,
 }
 
@@ -96,14 +96,16 @@ impl Overlay {
         self.files[shard(ino)].write().expect("no panic under the lock")
     }
 
-    /// Memory held by what is sequenced and not applied.
+    /// Returns the memory, in bytes, that the pending changes use.
     pub fn pending_bytes(&self) -> u64 {
         self.pending_bytes.load(Ordering::Relaxed)
     }
 
-    /// Shows an entry's effects from now on. Bytes come before the size that reaches over them, and go after the size that
-    /// did: whoever sees a size sees its bytes. Who has seen the size before a cut, and the bytes after it, looks again
-    /// (`Cuts`).
+    /// Makes an entry's effects visible to readers.
+    ///
+    /// When a file grows, the data appears before the new size. When it is truncated, the new size appears before the
+    /// data is removed. A reader therefore finds the data for the size that it sees, unless a truncation happens
+    /// between its two steps. It then reads again (see `Cuts`).
     pub fn sequence(&self, index: LogIndex, effects: &[Effect]) {
         self.since.fetch_min(index.0, Ordering::AcqRel);
         let cost: u64 = effects.iter().map(cost).sum();
@@ -153,7 +155,7 @@ impl Overlay {
         change(self.file_mut(ino).entry(ino).or_default());
     }
 
-    /// All up to `last` is in the store now: what showed it is dropped, unless a later entry shows something newer.
+    /// Drops the pending changes of the entries up to `last`, which are now applied. Changes of later entries stay.
     pub fn applied(&self, last: LogIndex, settled: &Settled) {
         let since = self.since.load(Ordering::Acquire);
         let pended = settled.costs.iter().filter(|(index, _)| index.0 >= since);
@@ -173,7 +175,7 @@ impl Overlay {
     }
 
     fn release(&self, bytes: u64) {
-        // Saturating: `forget_pending` may come between on another thread.
+        // The subtraction saturates, because another thread may have reset the counter in `forget_pending`.
         let _ = self
             .pending_bytes
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |now| {
@@ -181,7 +183,8 @@ impl Overlay {
             });
     }
 
-    /// Drops all that is sequenced and not applied: this node was deposed, and others decide now what becomes of it.
+    /// Drops all pending changes. Call it when this node loses the leadership: the next leader decides which of them
+    /// are committed.
     pub fn forget_pending(&self) {
         for keys in &self.keys {
             keys.write().expect("no panic under the lock").forget_pending();
@@ -197,8 +200,8 @@ impl Overlay {
         self.keys(key).get(key)
     }
 
-    /// A reader is about to fetch this key from the store; `filled` with the same ticket keeps what it found,
-    /// unless the key was changed meanwhile. `None`: nothing to fetch, it is known.
+    /// Announces a read of this key from the metadata database, and returns a ticket. Passing the ticket to `filled`
+    /// caches the value, unless the key has changed in the meantime. Returns `None` if the key is already in memory.
     pub fn begin_fill(&self, key: &Key) -> Option<u64> {
         self.keys_mut(key).begin_fill(key)
     }
@@ -207,12 +210,14 @@ impl Overlay {
         self.keys_mut(key).filled(key, ticket, value);
     }
 
-    /// Pending changes to keys of one directory or inode with this prefix, from `from` on, in order; `None` is deleted.
+    /// Returns the pending changes to the keys with this prefix, in order, from `from` on. A value of `None` is a
+    /// delete. All these keys must be in one shard, as those of one directory or inode are.
     pub fn pending_range(&self, prefix: &[u8], from: &[u8]) -> Vec<(Key, Option<Bytes>)> {
         self.keys(prefix).pending_range(prefix, from)
     }
 
-    /// To be handed to `no_cut_since` by whoever has read a file's size and then its bytes.
+    /// Returns the truncation count for a file. Get it before reading the file's size and data, and pass it to
+    /// `no_cut_since` afterwards.
     pub fn cuts(&self, ino: Ino) -> u64 {
         self.cuts.so_far(ino)
     }
@@ -221,13 +226,13 @@ impl Overlay {
         self.cuts.none_since(ino, then)
     }
 
-    /// Bytes that are pending of a file.
+    /// Returns the number of pending data bytes of a file.
     pub fn pending_len(&self, ino: Ino) -> u64 {
         let files = self.files[shard(ino)].read().expect("no panic under the lock");
         files.get(&ino).map_or(0, Extents::len)
     }
 
-    /// What is pending of a file between two offsets, in order of offset, without overlaps.
+    /// Returns the pending ranges of a file between two offsets, sorted by offset and without overlaps.
     pub fn pieces(&self, ino: Ino, from: u64, to: u64) -> Vec<Piece> {
         let files = self.files[shard(ino)].read().expect("no panic under the lock");
         files.get(&ino).map(|file| file.pieces(from, to)).unwrap_or_default()

@@ -1,9 +1,11 @@
-//! Records which leader's entries make up each part of the committed log, long after the log itself is gone.
+//! The ancestry records the term of each committed log entry, and keeps that record long after the log is trimmed.
 //!
-//! Two replicas of one file system normally hold prefixes of one log. Machines that are restored from backups can break
-//! that: they continue from an earlier point, and may use the same terms again. Comparing the ancestry shows it.
+//! The logs of two replicas are normally prefixes of one common log. A machine that is restored from a backup can break
+//! that rule: it continues from an earlier point, and may use the same terms again for other entries. Comparing the
+//! ancestries of two replicas detects such a fork.
 //!
-//! A term consists of sections. Its first entry begins the first one, and each later empty entry begins the next.
+//! A term consists of sections. The term's first entry begins the first section, and each later empty entry begins the
+//! next one. See docs/adr/0044-one-history.md.
 
 use crate::disk::Disk;
 use crate::error::{LogError, StoreError};
@@ -18,27 +20,29 @@ use std::cmp::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
 const SPANS: &[u8] = b"z ancestry";
-/// Holds the applied index of the last batch that maintained `SPANS`. Older releases apply entries without doing that.
+/// The key of the applied index at which `SPANS` was last known to be current. Older releases apply entries without
+/// updating either key.
 const MAINTAINED_AT: &[u8] = b"z ancestry-at";
-/// Holds the newest spans of the last resync's source.
+/// The key of the newest spans of the node from which this store was last resynced.
 const SOURCE_TIP: &[u8] = b"z ancestry-source";
 const VERSION: u8 = 2;
 const SPAN_BYTES: usize = 40;
-/// Version 1 does not know the section.
+/// Version 1 of the encoding has no section number.
 const VERSION_1_SPAN_BYTES: usize = 32;
-/// Older spans are forgotten.
+/// The most spans in an ancestry. Older spans are dropped to make room.
 const SPANS_MAX: usize = 1024;
 
-/// Entries of one section of a term. The section may have later entries too.
+/// A range of log entries in one section of a term. The section may continue after `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub term: Term,
     pub first: LogIndex,
     pub last: LogIndex,
-    /// A hash of the section's first change to the metadata, or 0 if that is unknown. Changes carry the time in
-    /// nanoseconds, so this tells two uses of one term apart.
+    /// A hash of the section's first metadata change, or 0 if that is unknown. Changes contain timestamps in
+    /// nanoseconds, so the hash differs between two uses of the same term.
     pub fingerprint: u64,
-    /// Counts from 1 in each term. It is 0 if the start of the term is unknown; the span may then cover several sections.
+    /// The number of the section, counted from 1 in each term. It is 0 if the start of the term is unknown; the span
+    /// may then cover several sections.
     pub section: u64,
 }
 
@@ -81,7 +85,7 @@ pub enum Containment {
     Unknown,
 }
 
-/// The spans are in log order. Entries between two of them are of unknown origin.
+/// A replica's spans, in log order. Nothing is known about the entries in a gap between two spans.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ancestry(pub Vec<Span>);
 
@@ -91,7 +95,7 @@ impl Ancestry {
         self.0.last().copied()
     }
 
-    /// Returns the term of an entry, even if its section was forgotten.
+    /// Returns the term of an entry, even if the span of its section was dropped.
     pub fn term_at(&self, index: LogIndex) -> Option<Term> {
         let (before, from) = self.0.split_at(self.0.partition_point(|span| span.last < index));
         let span = from.first()?;
@@ -99,13 +103,13 @@ impl Ancestry {
         (span.first <= index || is_inner).then_some(span.term)
     }
 
-    /// Returns true if the replica with that span has committed other entries than this one at the same place.
+    /// Returns true if the replica that has the span `theirs` has committed different entries at the same log indexes.
     pub fn contradicts(&self, theirs: &Span) -> bool {
         self.0.iter().any(|own| own.contradicts(theirs))
     }
 
-    /// Returns true if the span comes from another use of one of these terms. Unlike `contradicts`, this proves a fork
-    /// even for entries that are not committed, because Raft replaces entries only with those of another term.
+    /// Returns true if `theirs` has one of this ancestry's terms, but different entries in it. Unlike `contradicts`,
+    /// this proves a fork even for uncommitted entries, because Raft replaces entries only with those of another term.
     pub fn has_other_use_of_term(&self, theirs: &Span) -> bool {
         let at = self.0.partition_point(|own| own.rank() < theirs.rank());
         let mut neighbours = self.0.iter().skip(at.saturating_sub(1)).take(3);
@@ -117,7 +121,7 @@ impl Ancestry {
         let (Some(own), Some(theirs)) = (self.tip(), other.tip()) else {
             return Containment::Unknown;
         };
-        // The inner sections of a term may have been forgotten.
+        // The spans of a term's inner sections may have been dropped.
         let of_term = || self.0.iter().filter(|span| span.term == theirs.term);
         if theirs.last > own.last || other.0.iter().any(|span| self.contradicts(span)) {
             Containment::LacksSome
@@ -128,7 +132,8 @@ impl Ancestry {
         }
     }
 
-    /// Adds an entry that is being applied, and returns true if the spans must be stored. Redo changes nothing.
+    /// Adds an entry that is being applied, and returns true if the spans must be stored again. An entry that is
+    /// already recorded, as during redo, changes nothing.
     pub(crate) fn record(&mut self, index: LogIndex, term: Term, data: &[u8], effects: &[Effect]) -> bool {
         if self.tip().is_some_and(|tip| index <= tip.last) {
             return false;
@@ -141,7 +146,8 @@ impl Ancestry {
         is_new || tip.fingerprint != 0
     }
 
-    /// Adds an entry of the log, which replaces all from its index on. The result is only for comparisons.
+    /// Adds a log entry, which replaces any entries from its index on. The entry may be uncommitted, so the resulting
+    /// ancestry is only for comparisons.
     pub fn append(&mut self, index: LogIndex, term: Term, data: &Bytes) {
         if self.tip().is_some_and(|tip| index <= tip.last) {
             *self = std::mem::take(self).until(LogIndex(index.0.saturating_sub(1)));
@@ -152,8 +158,8 @@ impl Ancestry {
         }
     }
 
-    /// Begins an empty record, such as an older release leaves, with the last applied entry. The start of the next term is
-    /// then known.
+    /// If the ancestry is empty, as it is after an upgrade from an older release, starts it with the last applied
+    /// entry. The start of the next term can then be recognised.
     pub(crate) fn begin_if_empty<D: Disk>(&mut self, log: &LogReader<D>, applied: LogIndex) {
         if let Some(term) = log.term(applied).filter(|term| term.0 > 0 && self.0.is_empty()) {
             self.push(Span::of_entry(applied, term));
@@ -165,7 +171,7 @@ impl Ancestry {
         self.with_committed(log, log.last_index())
     }
 
-    /// Appends the log's entries up to this one. It reads each section up to its first change.
+    /// Appends the log's entries up to `committed`. The data of each section is read only up to its first change.
     pub fn with_committed<D: Disk>(mut self, log: &LogReader<D>, committed: LogIndex) -> Result<Self, LogError> {
         let (known, trimmed) = (self.tip().map_or(0, |tip| tip.last.0), log.first_index().0 - 1);
         for index in (known.max(trimmed) + 1..=committed.min(log.last_index()).0).map(LogIndex) {
@@ -173,7 +179,7 @@ impl Ancestry {
             self.extend(index, term, is_empty);
             if let Some(tip) = self.tip_without_change().filter(|_| !is_empty) {
                 let entry = log.read_outlines(index, index.next(), 0)?.pop();
-                // Another leader's entries may have replaced the rest meanwhile.
+                // A new leader may have replaced the remaining entries in the meantime.
                 let Some(entry) = entry.filter(|entry| entry.term == term) else {
                     break;
                 };
@@ -183,12 +189,12 @@ impl Ancestry {
         Ok(self)
     }
 
-    /// Returns the tip if its section is known from the start, and has had no change.
+    /// Returns the newest span if the start of its section is known and it has no fingerprint yet.
     fn tip_without_change(&mut self) -> Option<&mut Span> {
         self.0.last_mut().filter(|tip| tip.section != 0 && tip.fingerprint == 0)
     }
 
-    /// Returns true if this begins a span.
+    /// Adds one entry to the spans, and returns true if it begins a new span.
     fn extend(&mut self, index: LogIndex, term: Term, is_empty: bool) -> bool {
         let section = match self.0.last_mut().filter(|tip| tip.last.next() == index) {
             None => u64::from(index == LogIndex(1)),
@@ -206,11 +212,12 @@ impl Ancestry {
         true
     }
 
-    /// Keeps the spans sorted by rank, and within `SPANS_MAX`.
+    /// Appends a span. The spans stay sorted by `rank`, and their number stays within `SPANS_MAX`.
     fn push(&mut self, span: Span) {
         self.0.retain(|earlier| earlier.rank() < span.rank());
         while self.0.len() >= SPANS_MAX {
-            // The inner sections of a term go first, so that a flapping link does not displace all earlier terms.
+            // The inner sections of a term are dropped first. A flapping link creates many sections, and they must not
+            // displace all earlier terms.
             let mut older = self.0[..SPANS_MAX / 2].windows(3);
             let inner = older.position(|spans| spans[0].term == spans[2].term);
             self.0.remove(inner.map_or(0, |before| before + 1));
@@ -226,7 +233,7 @@ impl Ancestry {
         self
     }
 
-    /// A record that is missing, outdated or unreadable gives an empty ancestry, which proves nothing.
+    /// Reads the stored ancestry. If it is missing, outdated or undecodable, the result is empty and proves nothing.
     pub(crate) fn load(meta: &impl Meta) -> Result<Self, StoreError> {
         let applied = stored_index(meta)?;
         let is_current = meta
@@ -240,8 +247,8 @@ impl Ancestry {
         Ok(ancestry)
     }
 
-    /// Loads the ancestry in order to extend it. Without one the stored hashes are deleted, because an older release may
-    /// have resynced the store.
+    /// Loads the ancestry in order to extend it. If it is empty, the stored entry hashes are deleted, because an older
+    /// release may have resynced the store without updating them.
     pub(crate) fn resume(meta: &impl Meta) -> Result<Self, StoreError> {
         let ancestry = Self::load(meta)?;
         if ancestry.0.is_empty() {
@@ -281,18 +288,19 @@ impl Ancestry {
         bytes.into()
     }
 
-    /// Stores the spans. The batch must also have `maintained_at`.
+    /// Returns the metadata change that stores the spans. The same batch must also contain `maintained_at`.
     pub(crate) fn change(&self) -> Change {
         Change::Put(Bytes::from_static(SPANS), Self::encode(&self.0))
     }
 
-    /// Stores the tip of a resync's source. The resync has brought no change from beyond `joined`.
+    /// Returns the metadata change that stores the newest spans of a resync's source. They are cut off at `joined`,
+    /// because the resync has transferred no change from a later entry.
     pub(crate) fn source_tip(newest: [Option<Span>; 2], joined: LogIndex) -> Change {
         let spans = Self(newest.into_iter().flatten().collect()).until(joined);
         Change::Put(Bytes::from_static(SOURCE_TIP), Self::encode(&spans.0))
     }
 
-    /// Belongs into every batch that sets the applied index.
+    /// Returns the metadata change that marks the spans as current. Every batch that sets the applied index needs it.
     pub(crate) fn maintained_at(applied: LogIndex) -> Change {
         Change::Put(
             Bytes::from_static(MAINTAINED_AT),
@@ -315,17 +323,19 @@ impl<D: Disk, M: Meta> Store<D, M> {
         Ok(())
     }
 
-    /// Loads the entries' hashes, and gives a store without an ancestry one that begins at its last applied entry. Call it
-    /// after `Applier::new` and before redo.
+    /// Loads the entry hashes. If the store has no ancestry, starts one at the last applied entry. Call this after
+    /// `Applier::new` and before redo.
     pub fn begin_ancestry(&self, log: &LogReader<D>) -> Result<(), StoreError> {
         self.lock_ancestry().begin_if_empty(log, self.applied());
         self.hashes.load(&self.meta, log, self.checkpointed())
     }
 
-    /// Returns the newest entries whose changes a resync has brought, until they are applied from the log too.
+    /// Returns the newest entries whose changes came with the last resync, or `None` once they are applied from the
+    /// log.
     ///
-    /// The source keeps changing during a resync, so the store becomes consistent only with exactly these entries. They
-    /// are no part of the ancestry, because another resync may overwrite their changes without losing anything.
+    /// The source keeps changing during a resync, so the store becomes consistent only by applying exactly these
+    /// entries. They are not part of the ancestry, because another resync may overwrite their changes without losing
+    /// anything.
     pub fn awaited_entries(&self) -> Option<Span> {
         self.awaited_spans().last().copied()
     }
@@ -347,7 +357,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         tips.into_iter().flatten().max_by_key(|tip| tip.last)
     }
 
-    /// Returns the first applied entry whose term is at least this one.
+    /// Returns the first applied entry whose term is at least `term`.
     pub fn first_entry_since(&self, term: Term) -> Option<Span> {
         let ancestry = self.lock_ancestry();
         let span = *ancestry.0.get(ancestry.0.partition_point(|span| span.term < term))?;
@@ -362,12 +372,13 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
 }
 
-/// An empty entry does not decode, and changes nothing.
+/// Returns the fingerprint of an encoded entry. An empty entry does not decode, and gives 0.
 fn fingerprint_of_encoded(index: LogIndex, data: &Bytes) -> u64 {
     Entry::decode(index, data).map_or(0, |entry| fingerprint(&entry.effects))
 }
 
-/// Returns 0 for an entry that puts no key. File data is left out, because redo does not have placed blocks.
+/// Hashes the keys and values that an entry puts, or returns 0 if it puts none. File data is left out, because the
+/// entries that redo reads lack the blocks that the log wrote directly to the data files.
 fn fingerprint(effects: &[Effect]) -> u64 {
     let mut hash = blake3::Hasher::new();
     for effect in effects {
@@ -391,7 +402,7 @@ mod tests {
     use crate::meta::sim::SimMeta;
     use proptest::prelude::*;
 
-    /// Each entry is a term and the value that it puts. One with the value 0 is empty.
+    /// Builds log entries from pairs of a term and the value to put. The value 0 gives an empty entry.
     fn entries_of(values: &[(u64, u8)]) -> Vec<LogEntry> {
         let entry = |(&(term, value), index): (&(u64, u8), u64)| {
             let (term, index, key) = (Term(term), LogIndex(index), Bytes::from_static(b"k"));

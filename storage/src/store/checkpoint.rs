@@ -1,7 +1,8 @@
-//! The published checkpoint: everything up to its index is on stable storage outside the log, so redo starts
-//! behind it and the log before it may go.
+//! Checkpoints. The effects of all entries up to the published checkpoint index are synced to the metadata database and
+//! the data files. Redo therefore starts after that index, and the log up to it can be reused.
 //!
-//! Two slots are written in turn; a torn one is recognised by its checksum and the other one counts.
+//! The index is written alternately to two files, called slots. A torn slot fails its checksum, and the other slot is
+//! then used.
 
 use crate::data;
 use crate::disk::aligned::AlignedBuf;
@@ -46,8 +47,8 @@ impl Slot {
     }
 }
 
-/// From the disk: after a sync that failed the page cache shows a checkpoint that may never get there, and the log would be written
-/// over behind it.
+/// Reads a slot with direct I/O. After a failed sync, the page cache may show a checkpoint that never reaches the disk.
+/// Trusting it would let the log overwrite entries that redo still needs.
 fn read_slot<D: Disk>(disk: &D, path: &str) -> Result<Option<Slot>, StoreError> {
     let how = OpenHow {
         create: false,
@@ -62,8 +63,10 @@ fn read_slot<D: Disk>(disk: &D, path: &str) -> Result<Option<Slot>, StoreError> 
     Ok(block.first_chunk().and_then(Slot::decode))
 }
 
-/// A slot that the disk doesn't read counts as torn if the other one is whole: redo begins earlier then, as far as the log
-/// reaches, and the next checkpoint is written over it.
+/// Returns the newest valid slot and its position in `SLOTS`.
+///
+/// An unreadable slot is treated as torn if the other slot is valid. Redo may then start at the older checkpoint,
+/// provided that the log still reaches back to it. The next checkpoint overwrites the unreadable slot.
 fn newest<D: Disk>(disk: &D) -> Result<Option<(usize, Slot)>, StoreError> {
     let mut found: Option<(usize, Slot)> = None;
     let mut unread = None;
@@ -89,7 +92,7 @@ fn newest<D: Disk>(disk: &D) -> Result<Option<(usize, Slot)>, StoreError> {
     }
 }
 
-/// The index published last; a store that was formatted has one.
+/// Returns the index of the last published checkpoint. Every formatted store has one.
 pub(crate) fn published<D: Disk>(disk: &D) -> Result<LogIndex, StoreError> {
     match newest(disk)? {
         Some((_, slot)) => Ok(slot.index),
@@ -111,7 +114,7 @@ pub(crate) fn publish<D: Disk>(disk: &D, index: LogIndex) -> Result<(), StoreErr
         direct: true,
     };
     let file = disk.open(path, how).map_err(StoreError::disk("opening", path))?;
-    // A whole block: of one that can't be read any more nothing less can be written.
+    // Write a whole block, because a partial write to an unreadable block fails.
     let mut block = AlignedBuf::zeroed(LEN);
     block[..LEN].copy_from_slice(&Slot { sequence, index }.encode());
     file.write_at(&block, 0).map_err(StoreError::disk("writing", path))?;
@@ -120,7 +123,7 @@ pub(crate) fn publish<D: Disk>(disk: &D, index: LogIndex) -> Result<(), StoreErr
         .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
-/// A slot's bytes with a checksum that holds, for fuzzing.
+/// Turns arbitrary bytes into a slot with a valid magic and checksum, for fuzzing.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn sealed(bytes: &[u8]) -> [u8; LEN] {
     let mut slot = [0; LEN];
@@ -132,7 +135,7 @@ pub(crate) fn sealed(bytes: &[u8]) -> [u8; LEN] {
     slot
 }
 
-/// The next number would be one that nobody gives out.
+/// Returns true if the next sequence number or log index would reach `NUMBER_MAX`, which no real store does.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn is_at_an_end<D: Disk>(disk: &D) -> bool {
     let newest = newest(disk).expect("the disk reads");
@@ -144,15 +147,17 @@ pub(crate) fn encoded(sequence: u64, index: LogIndex) -> [u8; LEN] {
     Slot { sequence, index }.encode()
 }
 
-/// Makes everything applied so far stable and publishes its index. Runs beside the apply thread; what is
-/// applied meanwhile may or may not be included, which redo makes good.
+/// Syncs everything that is applied so far, and publishes its index as the checkpoint.
 ///
-/// After an error the process must end: the page cache can't be trusted after a failed sync.
+/// This runs concurrently with the apply thread. Entries that are applied in the meantime may be partly synced too,
+/// which is harmless because redo applies them again.
+///
+/// After an error the process must exit, because the page cache cannot be trusted after a failed sync.
 pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
     thread_local! {
         static IS_RUNNING: Cell<bool> = const { Cell::new(false) };
     }
-    // A test's disk may call this in the middle of a checkpoint, which would otherwise wait for itself.
+    // A test's disk may call this function in the middle of a checkpoint, which would otherwise deadlock.
     if IS_RUNNING.replace(true) {
         return Ok(store.checkpointed());
     }
@@ -173,15 +178,17 @@ fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreErr
             return Err(StoreError::disk("syncing", "data")(data::earlier_sync_failed()));
         }
     }
-    // This follows the syncs, during which the peers have usually caught up.
+    // Save copies of the directly written blocks that a peer still lacks. This comes after the syncs, because the peers
+    // have usually caught up by then.
     retained::update(store.data.disk(), &store.placements, index);
     if !has_advanced {
         return Ok(index);
     }
-    // Crash here: redo starts at the older checkpoint and does again what is already stable.
+    // After a crash here, redo starts at the previous checkpoint and repeats changes that are already synced.
     publish(store.data.disk(), index)?;
     if store.placements.is_enabled() {
-        // Placed blocks rely on redo never starting earlier, even if one slot becomes unreadable.
+        // Write the other slot too. Direct writes rely on redo never starting at an earlier checkpoint, even if one
+        // slot becomes unreadable.
         publish(store.data.disk(), index)?;
     }
     store.set_checkpointed(index);

@@ -6,10 +6,11 @@ use crate::error::StoreError;
 use crate::types::LogIndex;
 use std::io::ErrorKind;
 
-/// Says that the daemon stopped after syncing all it had; removed at the next start.
+/// This file shows that the daemon synced everything that it had before it stopped. The next start removes it.
 const CLEAN: &str = "clean-stop";
 
-/// All that the log holds is synced and nothing more will be written: the next start may trust it.
+/// Writes the mark, with the index of the last log entry. The whole log must be synced, and nothing may be appended
+/// afterwards.
 pub fn mark_clean<D: Disk>(disk: &D, last: LogIndex) -> Result<(), StoreError> {
     let file = disk
         .open(
@@ -28,7 +29,7 @@ pub fn mark_clean<D: Disk>(disk: &D, last: LogIndex) -> Result<(), StoreError> {
         .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
-/// The end of the log at the clean stop, if there was one.
+/// Returns the index of the last log entry at the clean shutdown, or `None` if there is no valid mark.
 pub(crate) fn read_clean<D: Disk>(disk: &D) -> Result<Option<LogIndex>, StoreError> {
     let file = match disk.open(CLEAN, OpenHow::default()) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -42,7 +43,7 @@ pub(crate) fn read_clean<D: Disk>(disk: &D) -> Result<Option<LogIndex>, StoreErr
     Ok(last.map(LogIndex))
 }
 
-/// What it says of the end of the log doesn't count any more.
+/// Removes the mark, so that the next start does not assume a clean shutdown.
 pub(crate) fn unmark_clean<D: Disk>(disk: &D) -> Result<(), StoreError> {
     remove(disk, CLEAN)
 }

@@ -1,7 +1,8 @@
 //! Keeps a short hash for each log entry, which shows whether two logs are equal up to that entry.
 //!
-//! The ancestry cannot tell that for a log that ends inside the section in which the two have forked. The hashes of
-//! entries that a peer has not stored outlast the log, because that peer's log may end at any of them.
+//! The ancestry alone cannot detect a fork if one log ends inside the section in which the two logs diverged. The
+//! hashes of entries that a peer has not stored are kept even after the log is trimmed, because that peer's log may end
+//! at any of those entries.
 
 use crate::disk::Disk;
 use crate::error::StoreError;
@@ -14,16 +15,16 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A key ends with the number of its page.
+/// The hashes are stored in pages of `PAGE_ENTRIES`. A page's key is this prefix followed by the page number.
 pub const PREFIX: &[u8] = b"z ancestry-hashes ";
 const VERSION: u8 = 1;
 const PAGE_ENTRIES: u64 = 256;
 const READ_BYTES: usize = 1 << 20;
 
-/// A checksum of the changes to the metadata, from the first put of a section on.
+/// A running checksum of the metadata changes since the first put of a section.
 ///
-/// It starts anew there, so that a node that has not seen the earlier entries arrives at the same value. The upper 31
-/// bits are zero while the value is unknown.
+/// The checksum restarts at that put, so that a node that has not seen the earlier entries computes the same value. The
+/// upper 31 bits are zero while the value is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChainHash(pub u32);
 
@@ -59,7 +60,7 @@ pub struct EntryHashes(Arc<Mutex<Pages>>);
 #[derive(Default)]
 struct Pages {
     kept: BTreeMap<u64, Vec<ChainHash>>,
-    /// The pages that the next `save` deletes.
+    /// The numbers of the pages that the next `save` deletes from the metadata database.
     dropped: Vec<u64>,
 }
 
@@ -69,7 +70,7 @@ impl Pages {
         page.and_then(|page| page.get(slot(index)).copied()).unwrap_or_default()
     }
 
-    /// Forgets the hashes from this index on, and returns the page that ends before it.
+    /// Drops the hashes from `index` on, and returns the page to which the hash of `index` can be appended.
     fn cut_at(&mut self, index: u64) -> &mut Vec<ChainHash> {
         self.drop_pages(index / PAGE_ENTRIES + 1..u64::MAX);
         let page = self.kept.entry(index / PAGE_ENTRIES).or_default();
@@ -96,14 +97,15 @@ impl EntryHashes {
         self.pages().get(index.0)
     }
 
-    /// Adds an entry of the log, which replaces all from its index on.
+    /// Adds the hash of a log entry, which replaces any entries from its index on.
     pub fn append(&self, index: LogIndex, data: &[u8]) {
         let mut pages = self.pages();
         let hash = pages.get(index.0.saturating_sub(1)).then(data);
         pages.cut_at(index.0).push(hash);
     }
 
-    /// Keeps the hashes from `log_start` on, and the oldest `count` of those from `stored_by_peers` on.
+    /// Drops the pages that are no longer needed. It keeps the hashes from `log_start` on, and the oldest `count`
+    /// hashes from `stored_by_peers` on.
     pub fn trim(&self, log_start: LogIndex, stored_by_peers: LogIndex, count: u64) {
         let mut pages = self.pages();
         pages.drop_pages(0..log_start.min(stored_by_peers).0 / PAGE_ENTRIES);
@@ -131,7 +133,7 @@ impl EntryHashes {
         Ok(())
     }
 
-    /// The hashes of a page that this release cannot read are unknown.
+    /// Reads the stored hashes. A page whose version this release does not know is skipped, so its hashes are unknown.
     pub(crate) fn load_stored(&self, meta: &impl Meta) -> Result<(), StoreError> {
         let mut pages = Pages::default();
         meta.scan(PREFIX, PREFIX, &mut |key, value| {
@@ -146,12 +148,12 @@ impl EntryHashes {
         Ok(())
     }
 
-    /// Stores the hashes after the last checkpoint and up to `committed`. The caller flushes them.
+    /// Stores the hashes after `checkpoint` and up to `committed`. The caller must flush the metadata database.
     pub(crate) fn save(&self, meta: &impl Meta, checkpoint: LogIndex, committed: LogIndex) -> Result<(), StoreError> {
         let dropped = std::mem::take(&mut self.pages().dropped);
         let mut changes = Vec::from_iter(dropped.into_iter().map(|number| Change::Delete(key(number))));
         for number in checkpoint.next().0 / PAGE_ENTRIES..=committed.0 / PAGE_ENTRIES {
-            // The lock is taken for each page, because the node's loop needs it for each entry.
+            // The lock is released after each page, because the node's event loop needs it for every new entry.
             let page = self.pages().kept.get(&number).cloned();
             let Some(page) = page else { continue };
             let hashes = page.iter().zip(number * PAGE_ENTRIES..=committed.0);

@@ -1,5 +1,5 @@
-//! Whose store this is, written once when it is formatted: a store of another cluster, node or version is
-//! refused before anything is read from it or written to it.
+//! The `identity` file, which names the store's format, cluster, node and id. A store of another cluster or node, or of
+//! an unsupported format, is refused before anything else in it is read or written.
 
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
@@ -8,9 +8,9 @@ use std::io::ErrorKind;
 
 const FILE: &str = "identity";
 const NEW: &str = "identity.new";
-/// Version of everything in the store's folder.
+/// The newest store format. The number covers everything in the store's directory.
 pub const FORMAT: u32 = 3;
-/// The format of a store that has never had placed blocks, which the first release reads too.
+/// The format of a store whose log has never written blocks directly to the data files. The first release reads it too.
 pub(crate) const WITHOUT_PLACEMENT: u32 = 2;
 /// The oldest format that can be opened. It must never exceed 2, the first released one (docs/adr/0016-versions.md).
 const OLDEST: u32 = 1;
@@ -20,10 +20,10 @@ const HEAD: &str = "holdfast store, format ";
 pub struct Identity {
     pub cluster: String,
     pub node: String,
-    /// Random, of this formatting or copying: a wiped node has another one.
+    /// The store's random id. Formatting, a resync and a forced recovery each assign a new one.
     pub store: [u8; 16],
-    /// Copied from a peer that led the cluster: the entry that it sequenced at the end of the copy. Until redo has passed it
-    /// nothing here is as it was at one moment. 0: never copied.
+    /// The log index at which the last resync or forced recovery ended, or 0 if there has been none. A resynced store
+    /// is inconsistent until redo has applied this entry.
     pub joined: LogIndex,
 }
 
@@ -85,7 +85,7 @@ impl Identity {
                     .into(),
             );
         }
-        // Not `lines`: that takes a carriage return for a part of the end.
+        // `str::lines` is not used, because it would strip a carriage return at the end of a line.
         let line = |name: &str| {
             body.split('\n')
                 .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
@@ -109,7 +109,7 @@ impl Identity {
         })
     }
 
-    /// `None`: the folder has never been formatted.
+    /// Reads the identity. Returns `None` if the directory has never been formatted.
     pub fn read<D: Disk>(disk: &D) -> Result<Option<Self>, StoreError> {
         let Some(text) = Self::text(disk)? else { return Ok(None) };
         let refused = |why| StoreError::Identity { path: FILE.into(), why };
@@ -141,8 +141,10 @@ impl Identity {
         Ok(Some(text))
     }
 
-    /// The last step of formatting: by rename, so that a crash leaves a folder that counts as never formatted.
-    /// The log is empty whenever this is called, so it has no placed blocks.
+    /// Writes the identity, which is the last step of formatting. The file appears by a rename, so an earlier crash
+    /// leaves a directory that counts as unformatted.
+    ///
+    /// The log is always empty when this is called, so the format without direct writes is sufficient.
     pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
         self.write_as(disk, WITHOUT_PLACEMENT)
     }
@@ -166,7 +168,7 @@ impl Identity {
             .map_err(StoreError::disk("syncing", "the store directory"))
     }
 
-    /// Refuses a store that belongs elsewhere.
+    /// Fails if the store belongs to another cluster or another node.
     pub fn must_be(&self, cluster: &str, node: &str) -> Result<(), StoreError> {
         let refused = |why| Err(StoreError::Identity { path: FILE.into(), why });
         if self.cluster != cluster {

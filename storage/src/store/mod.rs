@@ -1,5 +1,8 @@
-//! One replica's state as its readers see it: metadata and data on disk, with what is sequenced and not yet
-//! applied laid over them. Nothing here changes state; see `apply`.
+//! The store: one replica's metadata, data files and overlay, and all reads of them.
+//!
+//! A read sees the applied state on disk combined with the overlay, which holds the changes that are sequenced but not
+//! yet applied. Blocks that are read from disk are verified against their checksums. This module never changes the
+//! contents of the file system; `apply` does that.
 
 pub mod ancestry;
 pub mod checkpoint;
@@ -28,7 +31,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// Why a read has no answer.
+/// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error(transparent)]
@@ -49,42 +52,45 @@ pub struct Store<D: Disk, M: Meta> {
     pub overlay: Overlay,
     /// The blocks that the log has written directly to the data files.
     pub placements: Arc<Placements>,
-    /// Held during a checkpoint, because apply may start one too.
+    /// Held during a checkpoint, because the apply thread can start one while the checkpoint thread runs another.
     checkpointing: Mutex<()>,
     applied: AtomicU64,
     checkpointed: AtomicU64,
-    /// Blocks that somebody met as rotten and nobody has taken up yet.
+    /// The corrupt blocks, as inode and block number, that were found since the last call of `take_rotten`.
     rotten: Mutex<BTreeSet<(Ino, u64)>>,
     pub unverified: Unverified,
-    /// The applier loads and extends it.
+    /// Records the term of each applied entry. The applier loads and extends it.
     ancestry: Mutex<ancestry::Ancestry>,
-    /// The newest spans of the last resync's source. They are loaded with the ancestry.
+    /// The newest ancestry spans of the node from which this store was last resynced. `load_ancestry` loads them.
     source_tip: OnceLock<ancestry::Ancestry>,
-    /// `begin_ancestry` loads them, the node adds those of new entries, and each checkpoint stores them.
+    /// The hash of each log entry. `begin_ancestry` loads the hashes, the node adds those of new entries, and each
+    /// checkpoint stores them.
     pub hashes: entry_hashes::EntryHashes,
-    /// Wakes readers that met a block which was just being applied.
+    /// The mutex for `batch_written`, which wakes the readers that wait for a block that is being applied.
     turn: Mutex<()>,
     batch_written: Condvar,
-    /// True if somebody has waited for the batch that is being applied.
+    /// True if a reader has waited for the batch that is being applied. The applier then stops pausing.
     is_batch_awaited: AtomicBool,
-    /// How long a reader waits for a batch before it looks again; a simulation in one thread waits for nothing.
+    /// How long a reader waits for a batch before it reads the block again. The single-threaded simulator sets it to
+    /// zero.
     pub look_every: Duration,
 }
 
-/// Looks at a block that doesn't fit its checksum before it counts as rotten; waits for a batch between them
-/// add up to eight seconds at most, less than a request's deadline: a slow disk makes batches slow.
+/// The most times that one request rereads blocks that fail their checksum, before it gives up. The waits between the
+/// attempts add up to at most eight seconds. That allows for slow batches on a slow disk, and is below the deadline of
+/// a request.
 const LOOKS: u32 = 80;
-/// A block that no write is changing counts as corrupt after this many looks, half of them past the page cache.
+/// A block that no write is changing counts as corrupt after this many rereads. Half of them bypass the page cache.
 const QUIET_LOOKS: u32 = 4;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Of which it is remembered that somebody met them.
+/// The most corrupt blocks that `Store::rotten` holds.
 const ROTTEN_MAX: usize = 4096;
 
-/// So often a read begins anew because a file was cut meanwhile; then what was read counts.
+/// How often a read starts again because the file was truncated during it. After that, the next result is accepted.
 const READS_BESIDE_CUTS: u32 = 16;
 
-/// How many bytes of a block are pending.
+/// Returns how many bytes of a block are covered by `pieces`, the changes that are not yet applied.
 fn pending_in(pieces: &[Piece], block: u64) -> u64 {
     let (from, to) = (block * BLOCK, (block + 1) * BLOCK);
     pieces
@@ -93,7 +99,7 @@ fn pending_in(pieces: &[Piece], block: u64) -> u64 {
         .sum()
 }
 
-/// If `value` is a directory's inode, the key of the one that it lies in.
+/// If `key` and `value` are the inode record of a directory, returns the inode key of its parent directory.
 fn directory_above(key: &Key, value: &Bytes) -> Option<Key> {
     let inode = Inode::decode(value).ok().filter(|_| key.first() == Some(&b'i'))?;
     inode.is_dir().then(|| key::inode(inode.parent))
@@ -137,26 +143,27 @@ impl<D: Disk, M: Meta> Store<D, M> {
         self.placements.release(index);
         self.checkpointed.store(index.0, Ordering::Release);
     }
-    /// Blocks that reads, applying and copying met as rotten since the last call.
+    /// Returns the corrupt blocks that were found since the last call, for example by a read, the applier or a resync.
     pub fn take_rotten(&self) -> Vec<(Ino, u64)> {
         let mut rotten = self.rotten.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *rotten).into_iter().collect()
     }
     pub(crate) fn met_rotten(&self, ino: Ino, block: u64) {
         let mut rotten = self.rotten.lock().unwrap_or_else(PoisonError::into_inner);
-        // The others are met again.
+        // A block that does not fit into the set is reported again by a later read or scrub.
         if rotten.len() < ROTTEN_MAX {
             rotten.insert((ino, block));
         }
     }
 
-    /// The released name of `Unverified::blocks`.
+    /// The name that earlier releases use for `Unverified::blocks`.
     #[doc(hidden)]
     pub fn doubted(&self) -> Vec<(Ino, u64)> {
         self.unverified.blocks()
     }
 
-    /// The value of a key after all that is sequenced; fetched from the store, and remembered, if need be.
+    /// Returns the value of a key, including all sequenced changes. A key that is not in the overlay is read from the
+    /// metadata database and cached in the overlay.
     pub fn value(&self, key: &Key) -> Result<Option<Bytes>, StoreError> {
         loop {
             match self.overlay.get(key) {
@@ -167,7 +174,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
             if let Some(ticket) = self.overlay.begin_fill(key) {
                 let value = self.meta.get(key)?;
                 self.overlay.filled(key, ticket, value.clone());
-                // What was just fetched may be stale if the key changed meanwhile; then the next round knows better.
+                // If the key changed during the read, `value` may be stale. The overlay then usually has the new value,
+                // and the next iteration returns it.
                 if matches!(self.overlay.get(key), Known::No) {
                     return Ok(value);
                 }
@@ -175,8 +183,10 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }
     }
 
-    /// Brings into memory what a plan needs; with a directory also those above it that aren't there, for a rename looks at them one by one,
-    /// and would come back for each.
+    /// Loads the keys that the planner needs into the overlay.
+    ///
+    /// For a directory, this also loads the ancestors that are not in memory. A rename checks them one by one, and
+    /// would otherwise have to ask for each of them separately.
     pub fn bring(&self, keys: &[Key]) -> Result<(), StoreError> {
         for key in keys {
             let mut found = self.value(key)?;
@@ -211,20 +221,22 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }
     }
 
-    /// Entries with a cookie greater than `after`, in order, at most `limit`; without `.` and `..`.
+    /// Returns at most `limit` directory entries with a cookie greater than `after`, in order, without `.` and `..`.
     pub fn readdir(&self, dir: Ino, after: u64, limit: usize) -> Result<Vec<(u64, Child)>, ReadError> {
         let prefix = key::children(dir);
         let from = key::child(dir, after.saturating_add(1));
-        // Pending first: an entry applied between the two looks is then seen at least once, and the merge keeps it once.
+        // The overlay is read first, so an entry that is applied between the two reads is seen at least once. The merge
+        // removes duplicates.
         let pending = self.overlay.pending_range(&prefix, &from);
         let mut merged: std::collections::BTreeMap<Key, Option<Bytes>> = std::collections::BTreeMap::new();
-        // As many as are asked for, whatever of them is removed.
+        // Scan one more entry for each pending delete, so that `limit` entries remain after the merge.
         let room = limit + pending.iter().filter(|(_, value)| value.is_none()).count();
         self.meta.scan(&prefix, &from, &mut |key, value| {
             merged.insert(Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)));
             merged.len() < room
         })?;
-        // Past the last key scanned the store may hold more, so pending entries behind it wait for the next call.
+        // If the scan stopped early, the database may hold more entries after its last key. Pending entries after that
+        // key are therefore left for the next call.
         let last = if merged.len() == room {
             merged.keys().next_back().cloned()
         } else {
@@ -243,10 +255,10 @@ impl<D: Disk, M: Meta> Store<D, M> {
             .collect()
     }
 
-    /// Directories that were given a class.
+    /// Returns the directories to which a class was assigned.
     pub fn class_roots(&self) -> Result<Vec<(Ino, ClassRoot)>, ReadError> {
         let prefix = key::class_roots();
-        // Pending first, as for the entries of a directory.
+        // The overlay is read first, so a key that is applied between the two reads is not missed.
         let pending = self.overlay.pending_range(&prefix, &prefix);
         let mut merged: std::collections::BTreeMap<Key, Option<Bytes>> = std::collections::BTreeMap::new();
         self.meta.scan(&prefix, &prefix, &mut |key, value| {
@@ -261,7 +273,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
             .collect()
     }
 
-    /// Inodes that have lost their last name and are still there.
+    /// Returns the inodes that have no name and have not been purged yet.
     pub fn orphans(&self) -> Result<Vec<Ino>, StoreError> {
         let mut found = Vec::new();
         self.meta.scan(key::ORPHANS, key::ORPHANS, &mut |key, _| {
@@ -271,10 +283,11 @@ impl<D: Disk, M: Meta> Store<D, M> {
         Ok(found)
     }
 
-    /// Bytes that a file of this size takes here, with what is on its way to the disk. Never none: that means "a hole from end to end" to
-    /// some programs, which read no further.
+    /// Returns the disk space in bytes that a file of this size uses on this node, including pending writes.
+    ///
+    /// The result is never 0. Some programs take 0 to mean that the whole file is a hole, and do not read it.
     pub fn taken(&self, ino: Ino, size: u64) -> Result<u64, StoreError> {
-        // Pending first: what is applied between the two looks counts twice, not never.
+        // The overlay is read first, so data that is applied between the two reads is counted twice and not missed.
         let pending = self.overlay.pending_len(ino);
         let path = data::path(ino);
         let on_disk = self.data.disk().allocated(&path);
@@ -283,7 +296,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         Ok(taken.clamp(BLOCK, size.next_multiple_of(BLOCK).max(BLOCK)))
     }
 
-    /// Bytes of a file, at most up to its end.
+    /// Reads `len` bytes of a file, or fewer at the end of the file.
     pub fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, ReadError> {
         for _ in 0..READS_BESIDE_CUTS {
             let cuts = self.overlay.cuts(ino);
@@ -326,10 +339,11 @@ impl<D: Disk, M: Meta> Store<D, M> {
         Ok(Bytes::from_owner(buffer).slice((offset - start) as usize..(end - start) as usize))
     }
 
-    /// Fills the buffer with whole blocks that match their stored checksums, and returns what is pending over them.
+    /// Fills the buffer with whole blocks that match their stored checksums. Returns the pending changes that the
+    /// caller must copy over them.
     ///
-    /// A block that is being applied may fail its checksum for a moment. Only that block is then read again until it
-    /// matches. After that the range is read once more, so that all of it belongs to one moment.
+    /// A block that is being applied may fail its checksum for a moment. That block alone is then reread until it
+    /// matches. Afterwards the whole range is read once more, so that all blocks show the same state of the file.
     fn read_verified(
         &self,
         ino: Ino,
@@ -348,7 +362,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }
     }
 
-    /// Reads the blocks, and returns the number and the stored checksum of the first that cannot be served.
+    /// Reads the blocks, and returns the number and the stored checksum of the first one that is unreadable or fails
+    /// its checksum.
     fn first_mismatch(
         &self,
         ino: Ino,
@@ -373,7 +388,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
             .zip(range);
         Ok(blocks.find_map(|(((sum, found), block), number)| {
             if *sum == sums::HOLE {
-                // Only what is pending may stand here.
+                // A hole reads as zeros, whatever the data file holds. The caller adds the pending writes.
                 block.fill(0);
                 return None;
             }
@@ -382,8 +397,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }))
     }
 
-    /// Reads one block until it can be served, or fails with the reason why it cannot. `looks` counts the attempts of
-    /// the whole request.
+    /// Rereads one block until it is intact, or fails with `InFlux` or `Rot`. `looks` counts the attempts of the whole
+    /// request.
     fn wait_until_intact(
         &self,
         ino: Ino,
@@ -411,7 +426,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
                 self.wait_for_batch_after(applied);
             }
         }
-        // A slow disk may have held half of a batch there all the time. That is not corruption.
+        // On a slow disk, one batch may have stayed half written during all attempts. That is not corruption.
         if sum != sums::DAMAGED && !pending().is_empty() && self.applied() == first_applied {
             return Err(StoreError::InFlux { ino, offset }.into());
         }
@@ -419,7 +434,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
         Err(StoreError::Rot { ino, offset }.into())
     }
 
-    /// Returns the first block that cannot be read. `from_disk` bypasses the page cache, whose copy may be the wrong one.
+    /// Fills the buffer, and returns the number of the first unreadable block, if any. `from_disk` bypasses the page
+    /// cache, because the cached copy may be the corrupt one.
     fn read_blocks(&self, ino: Ino, buffer: &mut Buffer, from: u64, from_disk: bool) -> Result<Option<u64>, ReadError> {
         let read = if from_disk {
             self.data.read_from_disk(ino, buffer, from)
@@ -429,7 +445,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         match read {
             Err(error) if error.is_unreadable() => {
                 let blocks = buffer.chunks_exact_mut(BLOCK as usize).zip(from / BLOCK..);
-                // None: it could be read this time.
+                // Find the unreadable block by reading one block at a time. All may be readable this time.
                 Ok(blocks
                     .filter_map(|(block, number)| self.data.read(ino, block, number * BLOCK).err().map(|_| number))
                     .next())
@@ -442,7 +458,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         self.is_batch_awaited.load(Ordering::Relaxed)
     }
 
-    /// Until a batch is written after which more than this is applied, or for a while.
+    /// Waits until the applied index has moved past `applied`, but for at most `look_every`.
     pub(crate) fn wait_for_batch_after(&self, applied: LogIndex) {
         self.is_batch_awaited.store(true, Ordering::Relaxed);
         let turn = self.turn.lock().expect("no panic under the lock");
@@ -452,10 +468,10 @@ impl<D: Disk, M: Meta> Store<D, M> {
             .expect("no panic under the lock");
     }
 
-    /// Where the next bytes that aren't a hole begin; `None` past the last of them.
+    /// Returns the first offset at or after `offset` that is not in a hole, or `None` if no data follows (`SEEK_DATA`).
     pub fn seek_data(&self, ino: Ino, offset: u64) -> Result<Option<u64>, ReadError> {
         let size = self.inode(ino)?.size;
-        // It may have been cut since whoever asks looked.
+        // The file may have been truncated since the caller read its size.
         if offset >= size {
             return Ok(None);
         }
@@ -464,13 +480,13 @@ impl<D: Disk, M: Meta> Store<D, M> {
             .iter()
             .find(|piece| piece.data.is_some())
             .map(|piece| piece.from / BLOCK);
-        // Holes may be far longer than anything that could be looked through block by block.
+        // Jump to the next stored checksum, because a hole can be far too long to step through block by block.
         let stored = sums::next(&self.meta, ino, offset / BLOCK)?;
         let block = pending.into_iter().chain(stored).min();
         Ok(block.map(|block| (block * BLOCK).max(offset)).filter(|at| *at < size))
     }
 
-    /// Where the next hole begins; at the latest at the end of the file.
+    /// Returns the first offset at or after `offset` that is in a hole, or else the size of the file (`SEEK_HOLE`).
     pub fn seek_hole(&self, ino: Ino, offset: u64) -> Result<u64, ReadError> {
         let size = self.inode(ino)?.size;
         if offset >= size {

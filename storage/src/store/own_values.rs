@@ -1,4 +1,4 @@
-//! Scans the store's own values, which are the `m` keys.
+//! Scans the `m` keys, which hold values of the store as a whole, such as the records about recordings.
 
 use crate::disk::Disk;
 use crate::error::StoreError;
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 
 impl<D: Disk, M: Meta> Store<D, M> {
-    /// The first `limit` keys from `from` on that begin with `prefix`, after all that is sequenced. There are fewer only
-    /// at the end.
+    /// Returns the first `limit` keys that begin with `prefix`, starting at `from`, with their values. Sequenced
+    /// changes are included. The result is shorter than `limit` only if there are no more keys.
     pub fn own_values(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<(Key, Bytes)>, StoreError> {
         // The pending keys are read first, so that a key that is applied between the two reads is seen.
         let pending = self.overlay.pending_range(prefix, from);

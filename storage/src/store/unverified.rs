@@ -1,7 +1,7 @@
-//! The blocks that redo could not verify.
+//! The list of blocks that redo (the replay of the log after a start) could not verify.
 //!
-//! Redo cannot tell a block that a crash tore from one that was corrupt, and gives both a matching checksum. From then
-//! on this list is the only trace of the mismatch, so it is on disk before the new checksums are.
+//! Redo cannot tell a block that was torn by a crash from one that was already corrupt, and gives both a new, matching
+//! checksum. This list is then the only trace of the mismatch, so it is synced before the new checksums are stored.
 
 use crate::disk::Disk;
 use crate::disk::state_file::{self, Contents};
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 const FILE: &str = "unverified";
-/// Further blocks are not listed. `holdfast check --repair` still finds them.
+/// The most blocks in the list. Further blocks are not listed, but `holdfast check --repair` still finds them.
 const BLOCKS_MAX: usize = 16_384;
 
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl Unverified {
         Ok(())
     }
 
-    /// Each block as its inode and its number.
+    /// Returns the inode and the block number of each listed block.
     pub fn blocks(&self) -> Vec<(Ino, u64)> {
         self.list().blocks.iter().copied().collect()
     }
