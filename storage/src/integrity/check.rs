@@ -1,5 +1,5 @@
-//! One part of the state, hashed where the log says so: replicas that agree have the same hash, whatever
-//! traffic there is, because each computes it at the same entry.
+//! Answers checks. A check effect in the log names a part of the metadata or of a file, and each replica hashes that
+//! part when it applies the entry. Equal replicas therefore get the same hash, even while clients are writing.
 
 use crate::data::blocks;
 use crate::data::sums::{self, Sum};
@@ -18,10 +18,10 @@ use crate::store::Store;
 use crate::types::{BLOCK, Ino, LogIndex, MAX_OFFSET};
 use bytes::Bytes;
 
-/// What this replica found.
+/// This replica's answer to one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Of the check effect.
+    /// The id of the check effect.
     pub id: u64,
     pub index: LogIndex,
     pub found: Result<Found, String>,
@@ -30,17 +30,18 @@ pub struct Part {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     pub hash: Vec<u8>,
-    /// Keys, or bytes of data.
+    /// The number of keys, or of data bytes, in the part.
     pub count: u64,
-    /// Metadata: where the next part begins; empty after the last key.
+    /// For metadata: the key at which the next part begins. It is empty after the last key.
     pub next: Bytes,
-    /// Metadata of at most `LISTED` keys: each with the hash of its value.
+    /// For metadata with a limit of at most `LISTED` keys: each key with the hash of its value.
     pub keys: Vec<(Bytes, Sum)>,
-    /// Data: of each block what its bytes are, or that it is a hole; `DAMAGED` if they can't be read, or aren't what was stored.
+    /// For data: the checksum of each block, or `HOLE`. It is `DAMAGED` for a block that is unreadable or does not
+    /// match its stored checksum.
     pub sums: Vec<Sum>,
-    /// Data: where behind this part there is a block again, `NO_MORE` if nowhere. Holes needn't be walked through.
+    /// For data: the offset of the next block after this part, or `NO_MORE`. It lets the requester skip holes.
     pub next_data: u64,
-    /// Metadata: together the sizes of the files that have their `i` key in this part.
+    /// For metadata: the total size of the files whose `i` key is in this part.
     pub sizes: u64,
 }
 
@@ -50,22 +51,22 @@ impl Found {
     }
 }
 
-/// Parts of so few keys are answered key by key.
+/// If a check asks for at most this many keys, the answer lists each key.
 pub const LISTED: u32 = 64;
 pub const NO_MORE: u64 = u64::MAX;
 
-/// Whatever is asked for, no more than this is read for one part.
+/// The most bytes that are read for one part, even if the check asks for more.
 const DATA_MAX: u64 = 16 << 20;
 
-/// A question that a replica has come to.
+/// A check that the applier has reached in the log and not yet answered.
 pub(crate) struct Question {
     pub(crate) id: u64,
     pub(crate) index: LogIndex,
     pub(crate) part: CheckPart,
 }
 
-/// Answers questions that follow each other in the log with nothing in between. Each is answered in order as soon as it
-/// is known, so that the asker can ask for more while the disk reads the rest.
+/// Answers consecutive checks in order. Each answer is passed on as soon as it is known, so that the requester can send
+/// more checks while the disk reads the rest.
 pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Question], answer: &mut impl FnMut(Part)) {
     let mut stretches = Vec::new();
     let as_stored = |question: &Question| {
@@ -84,7 +85,7 @@ pub(crate) fn answer<D: Disk, M: Meta>(store: &Store<D, M>, questions: &[Questio
         if let (&CheckPart::Data { ino, offset, .. }, Ok(found)) = (part, &mut found) {
             for block in wrong.by_ref().take(count).flatten() {
                 found.sums[(block - offset / BLOCK) as usize] = sums::DAMAGED;
-                // Mended also if this check is to mend nothing.
+                // A corrupt block is repaired even if the check was started without `--repair`.
                 store.met_rotten(ino, block);
             }
             found.hash = blake3::hash(found.sums.as_flattened()).as_bytes().to_vec();
@@ -101,7 +102,7 @@ fn metadata<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], limit: u32) -> R
         return Ok(found);
     }
     let mut hash = blake3::Hasher::new();
-    // Checksums stay out: they are compared by what they stand for, the data. They sort first, so begin behind them.
+    // The checksum keys (`b`) are skipped, because the data itself is compared. They sort before all other keys.
     let from = from.max(b"c".as_slice());
     let scanned = store.meta.scan(b"", from, &mut |key, value| {
         if is_own(key) {
@@ -126,22 +127,22 @@ fn metadata<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], limit: u32) -> R
     Ok(found)
 }
 
-/// The inode's number and size, if it is a file with data.
+/// Returns the inode number and the size if the key and value are the inode of a regular file that is not empty.
 fn file(key: &[u8], value: &[u8]) -> Option<(Ino, u64)> {
     let ino = key::owner(key).filter(|_| key.first() == Some(&b'i'))?;
     let inode = Inode::decode(&Bytes::copy_from_slice(value)).ok()?;
     (inode.is_file() && inode.size > 0).then_some((ino, inode.size))
 }
 
-/// Files with data and their sizes.
+/// A list of non-empty files with their sizes.
 #[derive(Debug, Default)]
 pub struct Listed {
     pub files: Vec<(Ino, u64)>,
-    /// The key at which the next begin, if there are more.
+    /// The key at which the list continues, if there are more inodes.
     pub next: Option<Bytes>,
 }
 
-/// So many at most from a key on, as they are now.
+/// Lists at most `most` non-empty files of the applied state, starting at the key `from`.
 pub fn files<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], most: usize) -> Result<Listed, StoreError> {
     let (mut files, mut next) = (Vec::new(), None);
     let from = from.max(b"i".as_slice());
@@ -156,7 +157,7 @@ pub fn files<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8], most: usize) ->
     Ok(Listed { files, next })
 }
 
-/// What a reader would see if each block fits the checksum that is stored for it; still without its hash.
+/// Returns the stored checksums of a range of a file. The caller verifies the blocks and computes the hash.
 fn data<D: Disk, M: Meta>(store: &Store<D, M>, ino: Ino, offset: u64, len: u64) -> Result<Found, String> {
     let failed = |error: StoreError| crate::error::chain(&error);
     let size = match store.meta.get(&key::inode(ino)).map_err(failed)? {

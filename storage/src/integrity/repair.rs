@@ -1,5 +1,5 @@
-//! What takes part in mending: a peer gives bytes only if they are exactly those that were asked for, and the node that
-//! lacks them puts them in place (`Applier::mend_blocks`, `mend_keys`) only where they surely belong.
+//! The types and reads that a repair uses. A peer supplies data only if it has exactly the requested checksum. The node
+//! under repair stores it (`Applier::mend_blocks`, `mend_keys`) only if it is certain to be still current.
 
 use crate::data::sums::{self, Sum};
 use crate::disk::Disk;
@@ -14,57 +14,61 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// How a block stands on the disk, as the apply thread sees it: nothing is under way then.
+/// The state of a block on disk. The apply thread determines it between two batches, when no write is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// It has no bytes, or they fit their checksum.
+    /// The block is a hole, or its data matches its checksum.
     Sound,
-    /// Its bytes don't fit this checksum, or can't be read.
+    /// The block is unreadable, or its data does not match this stored checksum.
     Rotten(Sum),
-    /// It was found rotten while a part of it was overwritten: what it should be only the others know.
+    /// The block was found corrupt during a partial overwrite, so only the peers know its correct checksum.
     Damaged,
-    /// Nothing is known yet: what was done before a stop or a copy is still being done again, or the disk takes too long.
+    /// The state is not known yet, because redo is still running or the disk is too slow.
     NotYet,
 }
 
-/// A block that others hold and this replica doesn't.
+/// The correct content of a block, fetched from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
     pub ino: Ino,
     pub number: u64,
-    /// What it should be: what this replica itself has as its checksum, or what the others had.
+    /// The correct checksum: either the one stored on this replica, or the one that the peers reported.
     pub is: Sum,
-    /// Empty for a hole.
+    /// The block's data. It is empty for a hole.
     pub data: Bytes,
-    /// Only one other has it so: enough for what isn't known here any more, and for nothing else.
+    /// True if only one peer has this content. That is enough to repair a damaged block, but not to override a stored
+    /// checksum.
     pub by_one: bool,
 }
 
-/// A key of the metadata that others have otherwise.
+/// A metadata key with the value that the peers have for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Key {
     pub key: Bytes,
-    /// None: it is to have none.
+    /// `None` means that the key must be deleted.
     pub value: Option<Bytes>,
 }
 
-/// What entries of the log have changed since the replicas were compared: what the others had then isn't right there any more.
+/// The keys and byte ranges that log entries have changed since the replicas were compared. For these, the peers'
+/// values from the comparison are outdated.
 #[derive(Debug, Default)]
 pub struct Since {
-    /// Nobody knows what: anything may have been.
+    /// True if the changes are unknown, so that everything counts as changed.
     anything: bool,
     keys: BTreeSet<Bytes>,
-    /// Ranges of bytes.
+    /// The changed byte ranges of each file.
     data: BTreeMap<Ino, Vec<Range<u64>>>,
 }
 
-/// Entries that are looked through for changes, and their bytes, at most: an answer that is older than that is asked for again.
+/// The most entries, and the most bytes of them, that `Since::read` searches for changes. An older comparison must be
+/// repeated.
 const LATER_ENTRIES: u64 = 1 << 15;
 const LATER_BYTES: usize = 64 << 20;
 const STEP_BYTES: usize = 4 << 20;
 
 impl Since {
-    /// Of bytes that were asked for by the checksum that stood here then: they belong here only as long as it still does.
+    /// Treats everything as changed. Use it for blocks that were requested by their locally stored checksum: they are
+    /// then repaired only if that checksum is still stored.
     pub fn anything() -> Self {
         Self {
             anything: true,
@@ -72,11 +76,12 @@ impl Since {
         }
     }
 
-    /// What this replica has applied after `as_of`. None: that is too much, or its log doesn't reach back to there.
+    /// Collects the changes of the entries after `as_of`, up to `applied`. Returns `None` if there are too many, or if
+    /// the log does not reach back that far.
     pub fn read<D: Disk>(log: &LogReader<D>, as_of: LogIndex, applied: LogIndex) -> Result<Option<Self>, StoreError> {
         let mut since = Self::default();
         let (mut at, mut bytes) = (as_of, 0);
-        // A number of a peer's: what isn't applied here yet can't have been compared here.
+        // `as_of` comes from a peer. This replica cannot have been compared at an index that it has not applied yet.
         if as_of > applied {
             return Ok(None);
         }
@@ -132,22 +137,23 @@ impl Since {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mended {
     Done,
-    /// Nothing was wrong any more.
+    /// The block or key was already correct.
     Sound,
-    /// It was changed since, or isn't in order yet: to be looked at again.
+    /// The repair was skipped, because the block or key has changed since or is not ready for repair. It must be
+    /// examined again.
     Changed,
-    /// The disk didn't take it, or gave back something else.
+    /// The disk failed to store the repair, or returned different data afterwards.
     DoesNotHold,
 }
 
-/// Of a key's value.
+/// Returns the hash of a metadata value.
 pub fn hash_of(value: &[u8]) -> Sum {
     blake3::hash(value).as_bytes()[..16]
         .try_into()
         .expect("a hash is longer")
 }
 
-/// Those very bytes, if they are here.
+/// Reads a block for a peer. Returns `None` unless its data has the checksum `sum`.
 pub fn block<D: Disk, M: Meta>(
     store: &Store<D, M>,
     ino: Ino,
@@ -159,7 +165,7 @@ pub fn block<D: Disk, M: Meta>(
     Ok((sums::of(&buffer) == sum).then(|| Bytes::copy_from_slice(&buffer)))
 }
 
-/// That very value, if it is here.
+/// Reads a metadata value for a peer. Returns `None` unless it has this hash.
 pub fn value<D: Disk, M: Meta>(store: &Store<D, M>, key: &[u8], hash: Sum) -> Result<Option<Bytes>, StoreError> {
     Ok(store.meta.get(key)?.filter(|value| hash_of(value) == hash))
 }

@@ -1,5 +1,5 @@
-//! Reads everything that a replica has stored, beside all that it does, and finds what doesn't fit its checksum. It only
-//! suspects: what is just being applied looks the same, and only the apply thread can tell (`Applier::look`).
+//! The scrub reads everything that a running replica has stored, and finds the blocks that fail their checksum. These
+//! are only suspects, because a block that is being applied can fail too. The apply thread decides (`Applier::look`).
 
 use crate::data::sums::{self, GROUP, GROUP_MAX, Sum};
 use crate::disk::Disk;
@@ -12,26 +12,26 @@ use crate::store::Store;
 use crate::types::{BLOCK, Ino};
 use bytes::Bytes;
 
-/// Keys looked at in one step, and groups of blocks.
+/// One step reads at most `KEYS` keys, and the blocks of at most `GROUPS` checksum groups.
 const KEYS: u64 = 4096;
 const GROUPS: usize = 8;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Step {
-    /// Where the next step begins; none: this was the last.
+    /// The key at which the next step begins, or `None` after the last step.
     pub next: Option<Bytes>,
     pub keys: u64,
-    /// Read from data files.
+    /// The number of bytes read from data files.
     pub bytes: u64,
     pub suspects: Vec<(Ino, u64)>,
-    /// Marked as damaged before: there is nothing to compare with.
+    /// The blocks that were already marked as damaged, and so have no checksum to compare with.
     pub damaged: Vec<(Ino, u64)>,
-    /// Whose attributes can't be read.
+    /// The inodes whose record cannot be decoded.
     pub unreadable: Vec<Ino>,
 }
 
-/// Some of the keys from `from` on, and the blocks whose checksums are among them. The metadata store verifies its own
-/// checksums as it reads; its error is this one's.
+/// Scrubs a limited number of keys from `from` on, and the blocks whose checksums those keys hold. The metadata
+/// database verifies its own checksums as it reads, and a failure there is returned as an error.
 pub fn step<D: Disk, M: Meta>(store: &Store<D, M>, from: &[u8]) -> Result<Step, StoreError> {
     let mut step = Step::default();
     let mut groups = Vec::new();

@@ -1,4 +1,4 @@
-//! Stored blocks that are read from the disk itself and held against their checksums, for the scrub and for checks.
+//! Reads ranges of blocks with direct I/O and verifies them against their checksums, for the scrub and for checks.
 
 use crate::data::sums::{self, Sum};
 use crate::disk::aligned::AlignedBuf;
@@ -9,10 +9,10 @@ use crate::store::Store;
 use crate::types::{BLOCK, Ino};
 use std::sync::Arc;
 
-/// The most reads in flight. Large ones keep a disk busy with fewer, but those of small files do not.
+/// The most reads in flight. Fewer large reads would keep a disk busy, but the reads of small files need this many.
 const DEPTH: usize = 6;
 
-/// Consecutive blocks that one read gets. Neither the first nor the last is a hole.
+/// Consecutive blocks that are fetched with one read. Neither the first nor the last is a hole.
 pub(crate) struct Stretch {
     pub(crate) ino: Ino,
     first: u64,
@@ -20,7 +20,8 @@ pub(crate) struct Stretch {
 }
 
 impl Stretch {
-    /// Those of the blocks from `first` on that have these checksums, each of so many bytes at most.
+    /// Splits a file's blocks into stretches of at most `bytes`. `sums` holds their checksums, from the block `first`
+    /// on.
     pub(crate) fn all(ino: Ino, first: u64, sums: &[Sum], bytes: usize) -> impl Iterator<Item = Self> {
         let at_once = bytes / BLOCK as usize;
         let pieces = sums.chunks(at_once).zip((first..).step_by(at_once));
@@ -56,7 +57,8 @@ impl Stretch {
             .collect()
     }
 
-    /// A sector that can't be read must not hide its neighbours.
+    /// Verifies each block with its own read, so that one unreadable sector does not make its neighbours count as
+    /// corrupt.
     fn one_by_one<D: Disk, M: Meta>(&self, store: &Store<D, M>) -> Vec<u64> {
         let mut block = AlignedBuf::zeroed(BLOCK as usize);
         let mut fits = |(sum, number): &(&Sum, u64)| {
@@ -69,7 +71,7 @@ impl Stretch {
     }
 }
 
-/// Yields, for each stretch in order, the blocks that are unreadable or fail their checksum. The following stretches are
+/// Yields, for each stretch in order, the blocks that are unreadable or fail their checksum. The next stretches are
 /// read while one is hashed (docs/adr/0023-checks-at-the-disks-rate.md).
 pub(crate) fn verify<'a, D: Disk, M: Meta>(
     store: &'a Store<D, M>,

@@ -1,5 +1,6 @@
-//! Whether the metadata of a stopped replica fit together: every name leads to an inode of its type, every count is what is there,
-//! every value can be read. Between two entries of the log that is always so; redo first. Memory: what has several names.
+//! Checks that the metadata of a stopped replica is consistent: every name refers to an inode of the right type, every
+//! count is correct, and every value can be decoded. This always holds between two log entries, so redo must be
+//! finished first. Memory use grows only with the number of inodes that have several hard links.
 
 use crate::data::sums::GROUP;
 use crate::error::StoreError;
@@ -10,11 +11,11 @@ use crate::types::{BLOCK, Ino};
 use bytes::Bytes;
 use std::collections::HashMap;
 
-/// Keys read at once.
+/// The number of keys that one scan reads.
 const PAGE: usize = 4096;
 const TYPE: u32 = libc::S_IFMT;
 
-/// Hears of all that doesn't fit, and how many keys were looked at.
+/// Receives each inconsistency, and the number of keys that were examined.
 pub trait Report {
     fn wrong(&mut self, what: String);
     fn keys(&mut self, count: u64);
@@ -22,7 +23,7 @@ pub trait Report {
 
 type Pair = (Bytes, Bytes);
 
-/// Never holds the metadata store while it looks something else up in it.
+/// Copies up to `PAGE` keys with their values, so that no scan is open while the caller looks up other keys.
 fn page(meta: &impl Meta, prefix: &[u8], from: &[u8]) -> Result<Vec<Pair>, StoreError> {
     let mut pairs = Vec::new();
     meta.scan(prefix, from, &mut |key, value| {
@@ -46,12 +47,12 @@ fn each(
         let Some((last, _)) = pairs.last().filter(|_| pairs.len() == PAGE) else {
             return Ok(());
         };
-        // The least key behind it.
+        // Continue at the smallest key after `last`.
         from = [last, &[0][..]].concat().into();
     }
 }
 
-/// Reads all of them.
+/// Checks all metadata.
 pub fn metadata(meta: &impl Meta, report: &mut impl Report) -> Result<(), StoreError> {
     let mut names = Names::default();
     each(meta, b"i", &mut |key, value| {
@@ -70,10 +71,10 @@ pub fn metadata(meta: &impl Meta, report: &mut impl Report) -> Result<(), StoreE
 
 #[derive(Default)]
 struct Names {
-    /// Of all that isn't a directory: links by the inodes, and names in the directories.
+    /// Totals over all inodes except directories: the sum of their link counts, and the number of names found for them.
     links: u64,
     found: u64,
-    /// Inodes with several links: how many, and names so far.
+    /// For each inode with several links: its link count, and the number of names found so far.
     several: HashMap<Ino, (u32, u32)>,
 }
 
@@ -203,7 +204,7 @@ fn leads_somewhere(
     Ok(())
 }
 
-/// What hangs on an inode, and can be read.
+/// Checks that a key's value can be decoded, and that the inode to which the key belongs exists.
 fn belongs(meta: &impl Meta, key: &Bytes, value: &Bytes, report: &mut impl Report) -> Result<(), StoreError> {
     let kind = key.first().copied().unwrap_or_default();
     if matches!(kind, b'i' | b'm' | b'z') {

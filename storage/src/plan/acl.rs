@@ -1,5 +1,6 @@
-//! POSIX ACLs: kept as extended attributes in the kernel's own format, in step with the mode as ext4 does it
-//! (`acl(5)`; the kernel's `posix_acl.c`). The kernel checks them; what they make of a mode is decided here.
+//! POSIX ACLs. They are stored as extended attributes in the kernel's format, and are kept consistent with the mode as
+//! in ext4 (see `acl(5)` and the kernel's `posix_acl.c`). The kernel enforces them; this module decides how an ACL and
+//! the mode affect each other.
 
 use super::scratch::{Scratch, Stop};
 use super::xattr;
@@ -9,7 +10,7 @@ use crate::types::Ino;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub const ACCESS: &[u8] = b"system.posix_acl_access";
-/// A directory's: what is made in it inherits this.
+/// The name of a directory's default ACL, which new inodes in that directory inherit.
 pub const DEFAULT: &[u8] = b"system.posix_acl_default";
 
 const VERSION: u32 = 2;
@@ -71,12 +72,13 @@ impl Acl {
         out.freeze()
     }
 
-    /// Says no more than a mode does.
+    /// Returns true if the ACL has only the three entries that a mode can express.
     fn is_a_mode(&self) -> bool {
         self.0.len() == 3
     }
 
-    /// The entries that stand for the mode's three digits: the group's is the mask's, where there is one.
+    /// Returns the permissions that correspond to the mode's owner, group and other digits. The group digit corresponds
+    /// to the mask entry if there is one.
     fn digits(&mut self) -> [&mut u16; 3] {
         let group = if self.is_a_mode() { OWNING_GROUP } else { MASK };
         let mut found = [None, None, None];
@@ -109,7 +111,7 @@ fn set_permissions(inode: &mut Inode, permissions: u32) {
 }
 
 fn kept(all: &Xattrs, name: &[u8]) -> Result<Option<Acl>, Stop> {
-    // What is stored was valid when it was set.
+    // A stored ACL was valid when it was set, so an invalid one is corrupt.
     let decode = |value: &Bytes| Acl::decode(value).map_err(|_| Refusal::Damaged);
     Ok(all.0.get(name).map(decode).transpose()?)
 }
@@ -122,7 +124,7 @@ pub(super) fn is_acl(name: &[u8]) -> bool {
     name == ACCESS || name == DEFAULT
 }
 
-/// Sets one of the two; an access list that says no more than a mode becomes one.
+/// Sets the access ACL or the default ACL. An access ACL that the mode can express is stored only as the mode.
 pub(super) fn set(
     scratch: &mut Scratch<'_>,
     ino: Ino,
@@ -142,7 +144,8 @@ pub(super) fn set(
         keep(&mut all, DEFAULT, &acl);
     } else {
         set_permissions(&mut inode, acl.mode());
-        // The request names one group of the caller's; one of another group keeps the bit only as root.
+        // The request carries only one of the caller's groups. If that is not the file's group, S_ISGID is cleared
+        // unless the caller is root.
         if caller.uid != 0 && caller.gid != inode.gid {
             inode.mode &= !libc::S_ISGID;
         }
@@ -156,7 +159,7 @@ pub(super) fn set(
     Ok(xattr::DONE)
 }
 
-/// The mode stays as the list has made it. One that isn't there is no error.
+/// Removes an ACL and leaves the mode unchanged. Removing an ACL that does not exist succeeds.
 pub(super) fn remove(scratch: &mut Scratch<'_>, ino: Ino, name: &Bytes) -> Result<Reply, Stop> {
     let (inode, mut all) = xattr::load(scratch, ino)?;
     if all.0.remove(name).is_some() {
@@ -165,7 +168,7 @@ pub(super) fn remove(scratch: &mut Scratch<'_>, ino: Ino, name: &Bytes) -> Resul
     Ok(xattr::DONE)
 }
 
-/// After a chmod the access list says the same as the mode.
+/// Updates the access ACL to match the mode after a chmod.
 pub(super) fn follow_mode(scratch: &mut Scratch<'_>, ino: Ino, inode: &Inode) -> Result<(), Stop> {
     let mut all = scratch.xattrs(ino)?;
     if let Some(mut acl) = kept(&all, ACCESS)? {
@@ -176,8 +179,8 @@ pub(super) fn follow_mode(scratch: &mut Scratch<'_>, ino: Ino, inode: &Inode) ->
     Ok(())
 }
 
-/// What a new inode inherits from its directory's default list, or else loses by the caller's umask. Returns the
-/// attributes that it begins with.
+/// Applies the parent directory's default ACL to a new inode, or the caller's umask if there is no default ACL. Returns
+/// the inode's initial extended attributes.
 pub(super) fn inherit(scratch: &Scratch<'_>, parent: Ino, inode: &mut Inode, umask: u32) -> Result<Xattrs, Stop> {
     let mut all = Xattrs::default();
     if inode.is_symlink() {

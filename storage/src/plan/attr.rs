@@ -1,4 +1,4 @@
-//! Attributes of an inode: mode, owner, size, times.
+//! Plans changes to an inode's mode, owner, size and times.
 
 use super::acl;
 use super::scratch::{Scratch, Stop};
@@ -19,7 +19,8 @@ pub(super) fn set(scratch: &mut Scratch<'_>, ino: Ino, set: &SetAttr) -> Result<
         if size < inode.size {
             scratch.data(Effect::Truncate { ino, size });
         }
-        // Beyond the old size all reads as zeros already, for shrinking has made it so: growing touches no data.
+        // Growing a file changes no data. Everything beyond the old size already reads as zeros, because shrinking
+        // removes the data there.
         inode.size = size;
         inode.seal = None;
         inode.mtime = scratch.now();
@@ -30,7 +31,7 @@ pub(super) fn set(scratch: &mut Scratch<'_>, ino: Ino, set: &SetAttr) -> Result<
     }
     inode.uid = set.uid.unwrap_or(inode.uid);
     inode.gid = set.gid.unwrap_or(inode.gid);
-    // A chown takes set-id bits away whoever asks, root too.
+    // A chown clears the set-id bits for every caller, including root.
     if set.clear_setid || set.uid.is_some() || set.gid.is_some() {
         drop_setid(&mut inode);
     }
@@ -70,8 +71,8 @@ fn time(set: Option<SetTime>, old: Time, now: Time) -> Time {
     }
 }
 
-/// As the kernel does it: S_ISGID goes only where the group may execute; without that it isn't a set-id bit. On a
-/// directory both bits mean something else.
+/// Clears the set-id bits as the kernel does. S_ISGID is cleared only if the group may execute the file, because it is
+/// not a set-id bit otherwise. A directory keeps both bits, because they have another meaning there.
 pub(super) fn drop_setid(inode: &mut Inode) {
     if inode.is_dir() {
         return;

@@ -1,4 +1,4 @@
-//! Classes and seals of inodes.
+//! Plans changes to the class and the seal of an inode.
 
 use super::scratch::{Scratch, Stop};
 use crate::meta::class::{Class, Close};
@@ -7,7 +7,7 @@ use crate::meta::record::{ClassRoot, Inode};
 use crate::plan::op::{Refusal, Reply};
 use crate::types::{Ino, Time};
 
-/// A new directory whose path the configuration names; everything else keeps what it has inherited.
+/// Assigns `class` to a new directory whose path is listed in the configuration. Other inodes keep the inherited class.
 pub(super) fn made(scratch: &mut Scratch<'_>, ino: Ino, inode: &mut Inode, class: Option<Class>) {
     if let Some(class) = class.filter(|_| inode.is_dir()) {
         give(scratch, ino, inode, class, false);
@@ -27,7 +27,7 @@ fn give(scratch: &mut Scratch<'_>, ino: Ino, inode: &mut Inode, class: Class, by
     }
 }
 
-/// Its class is its own no longer, or it has no name any more to be listed under.
+/// Removes a directory's class assignment, because the class was reset or the directory has lost its name.
 pub(super) fn unmake(scratch: &mut Scratch<'_>, ino: Ino, inode: &mut Inode) {
     if std::mem::take(&mut inode.own_class) {
         scratch.delete(key::class_root(ino));
@@ -53,7 +53,8 @@ pub(super) fn set(scratch: &mut Scratch<'_>, ino: Ino, class: Option<Class>) -> 
     Ok(Reply::Done { orphaned: None })
 }
 
-/// What the directory has in which it was made, or to which it was renamed last; the default, if that is gone.
+/// Returns the class of the directory in which the inode was created, or into which it was last renamed. Returns the
+/// default class if that directory no longer exists.
 fn inherited(scratch: &Scratch<'_>, ino: Ino, inode: &Inode) -> Result<Class, Stop> {
     if ino == Ino::ROOT || inode.nlink == 0 {
         return Ok(Class::Default);
@@ -65,7 +66,8 @@ fn inherited(scratch: &Scratch<'_>, ino: Ino, inode: &Inode) -> Result<Class, St
     }
 }
 
-/// Changes no time: a seal says something about the file and is no change of it.
+/// Stores a file's hash if its size and ctime are unchanged. No timestamp is updated, because a seal describes the file
+/// and does not modify it.
 pub(super) fn seal(
     scratch: &mut Scratch<'_>,
     ino: Ino,

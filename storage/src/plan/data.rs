@@ -1,4 +1,4 @@
-//! Bytes of files: write and fallocate. The inode's record is all that is read and put: writes must stay cheap.
+//! Plans `write` and `fallocate`. They read and update only the inode record, because writes must stay cheap.
 
 use super::attr::drop_setid;
 use super::scratch::{Scratch, Stop};
@@ -35,8 +35,8 @@ pub(super) fn write(
     Ok(Reply::Written(u32::try_from(data.len()).expect("at most MAX_WRITE")))
 }
 
-/// Reserving reserves nothing yet: an inode's size is all that changes. That the space is there is checked when the
-/// operation is admitted, for this one as for every write.
+/// Plans `fallocate`. An allocation reserves no disk space, and changes only the inode. Free space is checked when the
+/// operation is admitted, as it is for every write.
 pub(super) fn fallocate(
     scratch: &mut Scratch<'_>,
     ino: Ino,
@@ -61,7 +61,7 @@ pub(super) fn fallocate(
         drop_setid(&mut inode);
     }
     put_modified(scratch, ino, inode);
-    // Beyond the old end all reads as zeros already.
+    // Everything beyond the old size already reads as zeros.
     let zeroes = matches!(how, Fallocate::Punch | Fallocate::Zero { .. });
     if zeroes && offset < old_size {
         scratch.data(Effect::Zero {

@@ -1,8 +1,9 @@
-//! The planner: what an operation changes, decided from a view of the metadata. Pure and serial.
+//! The planner turns an operation into effects, based on a view of the metadata. It is a pure function, and plans one
+//! operation at a time.
 //!
-//! It does no I/O, asks no clock and draws no random number. What it decides is what ext4 does, as far as the kernel
-//! leaves it to a FUSE file system with `default_permissions`: the kernel has checked permissions, sticky bits and
-//! group membership for S_ISGID. Checksums (`b` keys) are never planned: apply makes them from the bytes.
+//! It does no I/O and uses no clock or random numbers. It behaves like ext4 in everything that the kernel leaves to a
+//! FUSE file system with `default_permissions`. The kernel has already checked permissions, sticky bits and the group
+//! membership for S_ISGID. Checksums (`b` keys) are never planned: the applier computes them from the data.
 
 pub mod acl;
 mod attr;
@@ -26,31 +27,32 @@ use crate::types::{Ino, Time};
 use bytes::Bytes;
 use scratch::{Scratch, Stop};
 
-/// `st_size` of every directory; what it takes on disk says nothing to an application.
+/// The `st_size` of every directory. The space that a directory really uses means nothing to an application.
 pub const DIRECTORY_SIZE: u64 = 4096;
 
-/// Most names of one inode that isn't a directory, as in ext4. Sub-directories have no limit.
+/// The most hard links to an inode that is not a directory, as in ext4. The number of subdirectories is unlimited.
 pub const MAX_LINKS: u32 = 65_000;
 
-/// Longest target of a symbolic link: a path of the kernel with its closing NUL is at most 4096 bytes.
+/// The longest target of a symbolic link. The kernel limits a path to 4096 bytes, including the terminating NUL.
 pub const MAX_TARGET: usize = 4095;
 
-/// What becomes of an operation.
+/// The result of planning an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Planned {
-    /// Metadata in the order of its keys, then data in the order of the operation. Empty if nothing changes.
+    /// The operation is allowed. `effects` has the metadata changes in key order, and then the data changes in the
+    /// order of the operation. It is empty if nothing changes.
     Do {
         effects: Vec<Effect>,
         reply: Reply,
-        /// The strictest of the inodes that change; none if none does.
+        /// The strictest class among the changed inodes, or `None` if no inode changes.
         class: Option<Class>,
     },
     Refused(Refusal),
-    /// Bring these into memory and ask again. Not sorted, none twice.
+    /// The caller must load these keys into memory and plan again. The list is unsorted and has no duplicates.
     Need(Vec<Key>),
 }
 
-/// Decides `op` on `view` at the time `now`. The same arguments give the same result.
+/// Plans `op` against `view` at the time `now`. The same arguments always give the same result.
 pub fn plan(view: &impl View, now: Time, op: &Op) -> Planned {
     let mut scratch = Scratch::new(view, now);
     match decide(&mut scratch, op) {
@@ -124,7 +126,7 @@ fn decide(scratch: &mut Scratch<'_>, op: &Op) -> Result<Reply, Stop> {
     }
 }
 
-/// What formatting a store puts: the root directory, mode 0755, of 0:0.
+/// Returns the effects that create the root directory of a new file system, with mode 0755 and owner 0:0.
 pub fn root(now: Time) -> Vec<Effect> {
     vec![Effect::Put {
         key: key::inode(Ino::ROOT),
@@ -132,7 +134,7 @@ pub fn root(now: Time) -> Vec<Effect> {
     }]
 }
 
-/// Returns an empty directory that belongs to root and to which no name leads.
+/// Returns an empty directory that is owned by root and has no entry in any other directory.
 fn unnamed_directory(permissions: u32, now: Time) -> Inode {
     Inode {
         mode: libc::S_IFDIR | permissions,

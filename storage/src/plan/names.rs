@@ -1,4 +1,4 @@
-//! Names come and go: create, link, unlink, rmdir; and inodes that have none any more.
+//! Plans create, link, unlink and rmdir, and the removal of inodes that no longer have a name.
 
 use super::acl;
 use super::class::{made, unmake};
@@ -12,7 +12,7 @@ use crate::plan::op::{Caller, Refusal, Reply};
 use crate::types::{Ino, MAX_NAME};
 use bytes::Bytes;
 
-/// The kernel resolves `.` and `..` itself; should one arrive, `dots` is the answer.
+/// Validates a name. The kernel resolves `.` and `..` itself; if one arrives anyway, it is refused with `dots`.
 pub(super) fn check(name: &[u8], dots: Refusal) -> Result<(), Refusal> {
     match name {
         b"" => Err(Refusal::Invalid),
@@ -95,8 +95,9 @@ fn new_inode(directory: &Inode, mode: u32, rdev: u32, target: &Bytes, caller: Ca
     let now = scratch.now();
     let kind = mode & libc::S_IFMT;
     let mut permissions = if kind == libc::S_IFLNK { 0o777 } else { mode & 0o7777 };
-    // In a set-group-ID directory all is of its group, and so are its sub-directories' contents. Whether a file may
-    // itself keep S_ISGID depends on the caller's groups: the kernel has taken it away (vfs_prepare_mode, since 6.0).
+    // In a set-group-ID directory, a new inode gets the directory's group, and a subdirectory also inherits the bit.
+    // Whether a new file may keep its own S_ISGID depends on the caller's groups. The kernel has already cleared it
+    // where necessary (vfs_prepare_mode, since Linux 6.0).
     let gid = if directory.mode & libc::S_ISGID != 0 {
         if kind == libc::S_IFDIR {
             permissions |= libc::S_ISGID;
@@ -146,7 +147,7 @@ pub(super) fn link(scratch: &mut Scratch<'_>, ino: Ino, parent: Ino, name: &Byte
         return Err(Refusal::NotPermitted.into());
     }
     if inode.nlink == 0 {
-        // No reaping that comes behind this in the log touches it.
+        // The inode is no longer an orphan, so a later `Reap` leaves it alone.
         scratch.delete(key::orphan(ino));
         inode.parent = parent;
     }
@@ -206,7 +207,7 @@ fn named(scratch: &Scratch<'_>, parent: Ino, name: &Bytes) -> Result<(Dirent, In
     Ok((entry, inode))
 }
 
-/// The inode loses one name, a directory its only one. Returns it if none is left.
+/// Updates an inode that has lost a name. If that was its last name, makes it an orphan and returns its number.
 pub(super) fn lose_name(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode) -> Result<Option<Ino>, Stop> {
     inode.nlink = if inode.is_dir() {
         0
@@ -225,7 +226,7 @@ pub(super) fn lose_name(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode) -
     Ok(Some(ino))
 }
 
-/// Puts an entry at `cookie`, which is the directory's next or one that was freed in this operation.
+/// Adds a directory entry. `cookie` is either the directory's next cookie or one that this operation has freed.
 pub(super) fn add(
     scratch: &mut Scratch<'_>,
     parent: Ino,
@@ -246,7 +247,7 @@ pub(super) fn add(
     Ok(())
 }
 
-/// Takes an entry out of its directory.
+/// Removes an entry from its directory.
 pub(super) fn remove(scratch: &mut Scratch<'_>, parent: Ino, name: &Bytes, entry: &Dirent) -> Result<(), Stop> {
     scratch.delete(key::dirent(parent, name));
     scratch.delete(key::child(parent, entry.cookie));
@@ -259,7 +260,7 @@ pub(super) fn remove(scratch: &mut Scratch<'_>, parent: Ino, name: &Bytes, entry
     Ok(())
 }
 
-/// Both records of an entry, old ones of the same name and cookie replaced.
+/// Writes both records of a directory entry, and replaces any with the same name or cookie.
 pub(super) fn put(scratch: &mut Scratch<'_>, parent: Ino, name: &Bytes, (ino, kind): (Ino, u32), cookie: u64) {
     scratch.put(key::dirent(parent, name), Dirent { ino, cookie, kind }.encode());
     scratch.put(
@@ -273,14 +274,14 @@ pub(super) fn put(scratch: &mut Scratch<'_>, parent: Ino, name: &Bytes, (ino, ki
     );
 }
 
-/// A directory whose entries have changed.
+/// Stores the inode of a directory whose entries have changed, with a new mtime and ctime.
 pub(super) fn put_changed(scratch: &mut Scratch<'_>, ino: Ino, mut directory: Inode) {
     directory.mtime = scratch.now();
     directory.ctime = scratch.now();
     scratch.put_inode(ino, &directory);
 }
 
-/// An inode without names that nobody has open goes for good. One that has a name, or is gone already, is left alone.
+/// Permanently removes an orphan that is no longer open. Does nothing if the inode has a name or is already removed.
 pub(super) fn reap(scratch: &mut Scratch<'_>, ino: Ino) -> Result<Reply, Stop> {
     scratch.require([key::orphan(ino), key::inode(ino), key::xattrs(ino)])?;
     if scratch.get(&key::orphan(ino))?.is_some() {

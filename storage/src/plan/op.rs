@@ -1,4 +1,5 @@
-//! What an application asks for: the planner's input. Times and identities come with it, never from the machine.
+//! The operations that the planner takes as input, and their replies. The time and the caller's ids are always passed
+//! in, and never read from the machine.
 
 use crate::log::admission::Inadmissible;
 use crate::meta::class::Class;
@@ -7,21 +8,23 @@ use crate::meta::recordings::{Reason, Version};
 use crate::types::{Ino, Time};
 use bytes::Bytes;
 
-/// Who asks. Permissions are checked by the kernel (`default_permissions`); this decides owners, set-id bits and modes.
+/// The process that requests an operation. The kernel has checked its permissions (`default_permissions`). These fields
+/// only determine owners, set-id bits and modes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub uid: u32,
     pub gid: u32,
-    /// Permissions that a new inode doesn't get, unless its directory has a default ACL.
+    /// The permission bits to clear in a new inode. They are ignored if its directory has a default ACL.
     pub umask: u32,
 }
 
-/// A change, or nothing: an operation that finds nothing to change yields no effects and a reply.
+/// An operation that may change the file system. If it finds nothing to change, it yields a reply and no effects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// A new inode under a name. Fails with `Exists` if the name is taken.
-    /// `mode` has the type bits. `target` is a symbolic link's. `class`: one that the configuration gives to a
-    /// directory of this path; else it is inherited.
+    /// Creates an inode with a name. Fails with `Exists` if the name is taken.
+    ///
+    /// `mode` includes the type bits, and `target` is the target of a symbolic link. `class` is the class that the
+    /// configuration assigns to a directory at this path; with `None` the class is inherited.
     Create {
         parent: Ino,
         name: Bytes,
@@ -31,14 +34,14 @@ pub enum Op {
         class: Option<Class>,
         caller: Caller,
     },
-    /// A file without a name (O_TMPFILE), with what it inherits from `parent`. It goes when nobody has it open, unless it
-    /// was given a name meanwhile.
+    /// Creates a file without a name (O_TMPFILE), which inherits from `parent` like any new file. It is removed when it
+    /// is no longer open, unless it has been linked by then.
     CreateUnnamed {
         parent: Ino,
         mode: u32,
         caller: Caller,
     },
-    /// The kernel lets through an inode without names only if it never had one.
+    /// Creates a hard link. The kernel allows this for an inode without a name only if it has never had one.
     Link {
         ino: Ino,
         parent: Ino,
@@ -66,8 +69,8 @@ pub enum Op {
         ino: Ino,
         set: SetAttr,
     },
-    /// At most `MAX_WRITE` bytes. The kernel decides the offset, also for O_APPEND (one active node, one kernel).
-    /// `clear_setid`: the writer lacks CAP_FSETID (FUSE_WRITE_KILL_SUIDGID).
+    /// Writes at most `MAX_WRITE` bytes. The kernel chooses the offset even for O_APPEND, which is safe because only
+    /// the active node's kernel writes. `clear_setid` is true if the writer lacks CAP_FSETID (FUSE_WRITE_KILL_SUIDGID).
     Write {
         ino: Ino,
         offset: u64,
@@ -92,23 +95,24 @@ pub enum Op {
         ino: Ino,
         name: Bytes,
     },
-    /// By hand. `None`: what its directory has.
+    /// Assigns a class manually. With `None`, the inode gets the class of its directory again.
     SetClass {
         ino: Ino,
         class: Option<Class>,
     },
-    /// Keeps the hash of a file whose class is sealed, if it is still as it was when the hash was taken.
+    /// Stores a file's hash, if its class uses seals and it still has the size and ctime that it had when it was
+    /// hashed.
     Seal {
         ino: Ino,
         size: u64,
         ctime: Time,
         hash: [u8; 32],
     },
-    /// An inode without names that nobody has open any more goes for good.
+    /// Permanently removes an inode that has no name and is no longer open.
     Reap {
         ino: Ino,
     },
-    /// All of these steps in one log entry, or none of them.
+    /// Performs all of these steps in one log entry, or none of them.
     Steps(Vec<Step>),
 }
 
@@ -121,7 +125,7 @@ pub enum Step {
         ino: Ino,
         ctime: Time,
     },
-    /// Requires that the name leads to this inode.
+    /// Requires that the name refers to this inode.
     Named {
         parent: Ino,
         name: Bytes,
@@ -143,13 +147,14 @@ pub enum Step {
         reason: Reason,
         path: Bytes,
     },
-    /// Keeps `copy`, a file without a name that has the content of `of`, as a version of it.
+    /// Keeps `copy` as a version of the file `of`. `copy` is a file without a name that has the same content.
     KeepCopy {
         of: Ino,
         copy: Ino,
         path: Bytes,
     },
-    /// Keeps the named file as a version. `successor`, an empty file without a name, gets its name and attributes.
+    /// Keeps the named file as a version. `successor`, an empty file without a name, takes over its name and
+    /// attributes.
     KeepAndReplace {
         parent: Ino,
         name: Bytes,
@@ -176,27 +181,27 @@ pub enum SetXattr {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fallocate {
-    /// Reserve; extends the size.
+    /// Allocates the range, and extends the size to cover it.
     Allocate,
-    /// Reserve beyond the end without changing the size.
+    /// Allocates the range without changing the size.
     KeepSize,
-    /// Bytes read as zeros and the space is given back; the size stays.
+    /// Punches a hole: the range reads as zeros and its space is freed. The size does not change.
     Punch,
-    /// Bytes read as zeros; `keep_size` false extends the size.
+    /// Makes the range read as zeros. The size is extended to cover it unless `keep_size` is true.
     Zero { keep_size: bool },
 }
 
-/// Fields of `setattr`; `None` leaves one as it is. ctime is always set to now.
+/// The attributes that `setattr` changes. A field that is `None` stays as it is. Setting any field updates the ctime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SetAttr {
-    /// Permission bits only.
+    /// The permission bits, without the file type.
     pub mode: Option<u32>,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
     pub size: Option<u64>,
     pub atime: Option<SetTime>,
     pub mtime: Option<SetTime>,
-    /// Truncation by a caller without CAP_FSETID, or a chown: set-id bits go.
+    /// True if the set-id bits must be cleared: for a chown, or for a truncation by a caller without CAP_FSETID.
     pub clear_setid: bool,
 }
 
@@ -206,21 +211,21 @@ pub enum SetTime {
     To(Time),
 }
 
-/// What the application gets back when its condition holds.
+/// The result of a successful operation. The application receives it once the change has reached the required state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The inode as it is after the operation (create, link, setattr).
     Inode(Ino, crate::meta::record::Inode),
     Written(u32),
-    /// `orphaned`: the inode lost its last name in this operation (unlink, rmdir, rename over it).
+    /// `orphaned` is the inode that lost its last name in this operation, through unlink, rmdir or a rename over it.
     Done {
         orphaned: Option<Ino>,
     },
-    /// False: the file has changed meanwhile, or its class isn't sealed any more.
+    /// The value is false if the file has changed since it was hashed, or if its class no longer uses seals.
     Sealed(bool),
 }
 
-/// Why an operation is refused. fuse-mount/src/protocol/errno.rs has each one's errno.
+/// Why an operation is refused. fuse-mount/src/protocol/errno.rs maps each variant to an errno.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("no such file or directory")]
@@ -251,7 +256,7 @@ pub enum Refusal {
     AttributeTooLarge,
     #[error("not supported")]
     NotSupported,
-    /// A stored record can't be read: nothing is changed.
+    /// A stored record is undecodable or inconsistent. Nothing is changed.
     #[error("corrupt metadata")]
     Damaged,
 }

@@ -1,8 +1,8 @@
-//! Rename: moves an entry, over another one if need be, or exchanges two.
+//! Plans rename, which moves a directory entry, replaces another entry with it, or exchanges two entries.
 //!
-//! What a reader of the directory sees in the meantime: a name that is there before and after keeps its cookie, so it
-//! is shown once, also when another inode takes it over; an entry that gets a new name in the same directory keeps its
-//! cookie, so it is never shown twice; entries that aren't named here aren't touched.
+//! Cookies are chosen so that a concurrent `readdir` stays correct. A name that exists before and after the rename
+//! keeps its cookie, even if it now refers to another inode, so it is listed exactly once. An entry that gets a new
+//! name in the same directory keeps its cookie too, so it is never listed twice. All other entries are unchanged.
 
 use super::names;
 use super::scratch::{Scratch, Stop};
@@ -13,7 +13,7 @@ use crate::types::Ino;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// A name in a directory.
+/// A directory and a name in it.
 type Place<'a> = (Ino, &'a Bytes);
 
 pub(super) fn rename(scratch: &mut Scratch<'_>, from: Place<'_>, to: Place<'_>, how: Rename) -> Result<Reply, Stop> {
@@ -39,7 +39,7 @@ pub(super) fn rename(scratch: &mut Scratch<'_>, from: Place<'_>, to: Place<'_>, 
     match (how, target) {
         (Rename::NoReplace, Some(_)) => return Err(Refusal::Exists.into()),
         (Rename::Exchange, None) => return Err(Refusal::NotFound.into()),
-        // Two names of one inode, or the same place twice: POSIX wants that nothing happens.
+        // POSIX requires that nothing happens if both names refer to the same inode.
         (_, Some(target)) if target.ino == source.ino => return Ok(Reply::Done { orphaned: None }),
         _ => {}
     }
@@ -64,7 +64,7 @@ pub(super) fn rename(scratch: &mut Scratch<'_>, from: Place<'_>, to: Place<'_>, 
     Ok(Reply::Done { orphaned })
 }
 
-/// No directory may come to lie below itself; in an exchange, neither of the two.
+/// Refuses a rename that would move a directory into its own subtree. In an exchange, this applies to both entries.
 fn refuse_loops(
     scratch: &Scratch<'_>,
     from: Ino,
@@ -86,14 +86,14 @@ fn refuse_loops(
     }
 }
 
-/// Whether `directory` is `above` or somewhere below it.
+/// Returns true if `directory` is `above` or one of its descendants.
 fn lies_below(scratch: &Scratch<'_>, mut directory: Ino, above: Ino) -> Result<bool, Stop> {
     let mut passed = BTreeSet::new();
     while directory != above {
         if directory == Ino::ROOT {
             return Ok(false);
         }
-        // A damaged chain of parents could be a ring.
+        // In corrupt metadata, the chain of parents could form a cycle.
         if !passed.insert(directory) {
             return Err(Refusal::Damaged.into());
         }
@@ -163,7 +163,7 @@ fn exchange(
     Ok(())
 }
 
-/// An inode in its new place.
+/// Stores a renamed inode with its new parent directory and a new ctime.
 fn settle(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode, parent: Ino) {
     inode.parent = parent;
     inode.ctime = scratch.now();

@@ -1,4 +1,5 @@
-//! The changes of one operation while it is planned, layered over the view, so that two changes of one record compose.
+//! Collects the changes of one operation while it is planned. Reads see these changes on top of the view, so a second
+//! change to a record builds on the first.
 
 use crate::log::effects::Effect;
 use crate::meta::class::Class;
@@ -10,7 +11,7 @@ use crate::types::{Ino, Time};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Why planning ends before its end.
+/// Why planning stopped early.
 #[derive(Debug)]
 pub(super) enum Stop {
     Refused(Refusal),
@@ -29,13 +30,13 @@ impl From<BadRecord> for Stop {
     }
 }
 
-/// First number that a new inode gets; 1 is the root.
+/// The first inode number that is allocated; 1 is the root.
 const FIRST_INO: u64 = 2;
 
 pub(super) struct Scratch<'a> {
     view: &'a dyn View,
     now: Time,
-    /// `None` is a key that goes.
+    /// The changed keys. A value of `None` is a delete.
     meta: BTreeMap<Key, Option<Bytes>>,
     data: Vec<Effect>,
     class: Option<Class>,
@@ -56,7 +57,7 @@ impl<'a> Scratch<'a> {
         self.now
     }
 
-    /// Stops with all of `keys` that aren't in memory, so that one wait brings them together.
+    /// Fails with a list of all `keys` that are not in memory, so that the caller can load them in one round.
     pub(super) fn require<const N: usize>(&self, keys: [Key; N]) -> Result<(), Stop> {
         let mut missing = Vec::new();
         for key in keys {
@@ -91,18 +92,19 @@ impl<'a> Scratch<'a> {
         self.meta.insert(key, None);
     }
 
-    /// An effect on a file's bytes.
+    /// Adds an effect on a file's data.
     pub(super) fn data(&mut self, effect: Effect) {
         self.data.push(effect);
     }
 
-    /// An inode that the application names: it may be gone.
+    /// Returns an inode that the application has named. It may have been removed, which gives `NotFound`.
     pub(super) fn inode(&self, ino: Ino) -> Result<Inode, Stop> {
         let value = self.get(&key::inode(ino))?.ok_or(Refusal::NotFound)?;
         Ok(Inode::decode(&value)?)
     }
 
-    /// An inode that another record leads to: if it isn't there, or is of another kind, the store is damaged.
+    /// Returns the inode that a directory entry refers to. If it is missing or has another type, the metadata is
+    /// corrupt.
     pub(super) fn target(&self, entry: &Dirent) -> Result<Inode, Stop> {
         let value = self.get(&key::inode(entry.ino))?.ok_or(Refusal::Damaged)?;
         let inode = Inode::decode(&value)?;
@@ -121,7 +123,8 @@ impl<'a> Scratch<'a> {
         }
     }
 
-    /// A directory that may get a new name: one that was removed, but is still open, may not.
+    /// Returns a directory in which entries may be created. A directory that was removed but is still open gives
+    /// `NotFound`.
     pub(super) fn live_directory(&self, ino: Ino) -> Result<Inode, Stop> {
         let inode = self.directory(ino)?;
         if inode.nlink == 0 {
@@ -136,7 +139,7 @@ impl<'a> Scratch<'a> {
         self.put(key::inode(ino), inode.encode());
     }
 
-    /// The strictest of the inodes that were put.
+    /// Returns the strictest class among the inodes that were passed to `put_inode`.
     pub(super) fn class(&self) -> Option<Class> {
         self.class
     }
@@ -162,7 +165,7 @@ impl<'a> Scratch<'a> {
         }
     }
 
-    /// A number that no inode ever had.
+    /// Allocates an inode number that has never been used.
     pub(super) fn new_ino(&mut self) -> Result<Ino, Stop> {
         let key = key::own(key::NEXT_INO);
         let number = match self.get(&key)? {

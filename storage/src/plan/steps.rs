@@ -1,7 +1,8 @@
-//! Several changes in one log entry: keeping the previous content of a recording, and the daemon's records about it.
+//! Plans several changes as one log entry. This is used to keep the previous content of a recording, and to update the
+//! daemon's records about recordings.
 //!
-//! A kept version is an ordinary inode with one name, in a directory to which no name leads. Every release stores,
-//! checks and resyncs it like any other file.
+//! A kept version is an ordinary inode with one name, in a directory that cannot be reached from the root. Every
+//! release stores, checks and resyncs it like any other file.
 
 use super::scratch::{Scratch, Stop};
 use super::{decide, names, unnamed_directory};
@@ -12,7 +13,7 @@ use crate::plan::op::{Refusal, Reply, Step};
 use crate::types::Ino;
 use bytes::Bytes;
 
-/// The reply is that of the last `Step::Op`.
+/// Plans all steps in order, and returns the reply of the last `Step::Op`.
 pub(super) fn all(scratch: &mut Scratch<'_>, steps: &[Step]) -> Result<Reply, Stop> {
     let mut reply = Reply::Done { orphaned: None };
     for step in steps {
@@ -98,7 +99,7 @@ fn keep(scratch: &mut Scratch<'_>, ino: Ino, mut inode: Inode, reason: Reason, p
     Ok(())
 }
 
-/// Prepares a file without a name to get one, with the extended attributes of `like`.
+/// Prepares the file `unnamed` to get a name: it stops being an orphan, and gets the extended attributes of `like`.
 fn adopt(scratch: &mut Scratch<'_>, unnamed: Ino, like: Ino) -> Result<(), Stop> {
     require(scratch.inode(unnamed)?.nlink == 0)?;
     scratch.delete(key::orphan(unnamed));
@@ -147,7 +148,7 @@ fn keep_and_replace(
     )
 }
 
-/// The inode becomes an orphan.
+/// Stops keeping a version. Its inode becomes an orphan.
 fn release(scratch: &mut Scratch<'_>, version: &Version) -> Result<(), Stop> {
     scratch.require([version.key(), recordings::kept_key(), recordings::file_key(version.ino)])?;
     scratch.get(&version.key())?.ok_or(Refusal::NotFound)?;

@@ -1,18 +1,18 @@
-//! What the planner may see: the metadata as it is after all that is sequenced so far.
+//! The planner's view of the metadata, which includes all changes that are sequenced so far.
 
 use crate::meta::key::Key;
 use bytes::Bytes;
 
-/// One key of the view.
+/// The result of looking up one key in the view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
     Value(Bytes),
     Absent,
-    /// Not brought into memory yet: the planner names it in `Planned::Need` and is asked again later.
+    /// The key is not in memory yet. The planner returns it in `Planned::Need`, and is called again once it is loaded.
     NotInMemory,
 }
 
-/// Reads never touch a disk.
+/// A view of the metadata in memory. Its reads never access a disk.
 pub trait View {
     fn get(&self, key: &Key) -> Seen;
 }

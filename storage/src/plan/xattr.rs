@@ -1,4 +1,5 @@
-//! Extended attributes: all of an inode in one record. Which namespaces there are is decided in the fuse-mount.
+//! Plans changes to extended attributes. One record holds all attributes of an inode. The `fuse-mount` crate decides
+//! which namespaces are allowed.
 
 use super::acl;
 use super::scratch::{Scratch, Stop};

@@ -1,4 +1,5 @@
-//! The end of a copy: the store becomes one that goes on behind the checkpoint at which the copy began.
+//! Finishes a resync. The store gets an empty log that continues after the source's checkpoint from the start of the
+//! resync.
 
 use super::mark::{self, Voted};
 use super::target::Target;
@@ -15,27 +16,29 @@ use crate::store::identity::Identity;
 use crate::types::{LogIndex, Term};
 use bytes::Bytes;
 
-/// Where the copied replica goes on.
+/// The position in the log from which the resynced replica continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Joint {
-    /// The source's published checkpoint when the copy began, and the term of the entry there.
+    /// The source's published checkpoint when the resync began. `checkpoint_term` is the term of that entry.
     pub checkpoint: LogIndex,
     pub checkpoint_term: Term,
-    /// An entry that the source, which led, sequenced when all had been read: nothing behind it can have been applied to what
-    /// was copied. Where it didn't lead, the last one that it had then.
+    /// The entry that the source sequenced after everything had been read, so no later entry can have affected the
+    /// transferred data. If the source was not the leader, this is the last entry that it had at that time.
     pub joined: LogIndex,
-    /// The source's term, and its Raft id: nobody else can have been elected in that term. Where it didn't lead, the term of the
-    /// checkpoint's entry, and 0.
+    /// The source's term, with its Raft id in `leader`. No other node can have been elected in that term. If the source
+    /// was not the leader, `term` is the term of the checkpoint's entry and `leader` is 0.
     pub term: Term,
     pub leader: u64,
-    /// The source's newest entries when all had been read. An older release does not report them.
+    /// The source's newest span of entries after everything had been read. An older release does not report it.
     pub source_tip: Option<Span>,
-    /// The span before `source_tip`, which has the latest changes if that one has only the end of the resync.
+    /// The span before `source_tip`. It holds the latest changes if `source_tip` only has the entry that ends the
+    /// resync.
     pub before_tip: Option<Span>,
 }
 
 impl Joint {
-    /// What Raft goes on with. A vote that this node gave in a higher term, or to another in this one, still counts.
+    /// Returns Raft's hard state for the new log. This node keeps its own term and vote if its term is higher than the
+    /// source's, or if it has already voted in the source's term.
     fn hard_state(&self, voted: &Voted) -> HardState {
         let own_counts = voted.term > self.term || (voted.term == self.term && voted.vote != 0);
         let (term, vote) = if own_counts {
@@ -52,7 +55,7 @@ impl Joint {
 }
 
 impl<D: Disk, M: Meta> Target<D, M> {
-    /// After the last piece. The store gets a new id, `store`: what its log held before counts no more.
+    /// Completes the resync after the last piece. The store gets the new id `store`, because its old log is discarded.
     pub fn finish(self, identity: &Identity, store: [u8; 16], joint: Joint) -> Result<Identity, StoreError> {
         for ino in &self.emptied {
             if self.meta.get(&key::inode(*ino))?.is_none() {
@@ -72,8 +75,8 @@ impl<D: Disk, M: Meta> Target<D, M> {
         ];
         changes.extend(self.source_hashes.into_iter().map(|(key, page)| Change::Put(key, page)));
         self.meta.write(changes)?;
-        // All of it, not only what this process knows to have changed: the one before may have been killed after writing, and
-        // what it wrote was taken for there.
+        // Sync the whole file system, not only the files that this process has changed. An earlier process may have
+        // been killed before it synced its writes, and this resync has treated that data as present.
         self.disk
             .sync_all()
             .map_err(StoreError::disk("syncing", "the store's file system"))?;
@@ -89,12 +92,14 @@ impl<D: Disk, M: Meta> Target<D, M> {
         clean_stop::unmark_clean(&self.disk)?;
         let identity = Identity {
             store,
-            // Peers take the later one of two stores of a node.
+            // The index must grow, because peers accept the store with the higher `joined` index as a node's current
+            // one.
             joined: joint.joined.max(identity.joined.next()),
             ..identity.clone()
         };
         identity.write(&self.disk)?;
-        // Crash here: the store is whole and still marked, so the copy is made once more, with nothing to send.
+        // After a crash here, the store is complete but still marked. The resync then runs again and has nothing to
+        // send.
         mark::remove(&self.disk)?;
         Ok(identity)
     }

@@ -1,4 +1,5 @@
-//! The mark of a store that is being copied, and what Raft must not forget meanwhile.
+//! The `copying` file. It marks a store whose resync is unfinished, and holds the Raft state that must survive the
+//! resync.
 
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
@@ -8,9 +9,11 @@ use std::io::ErrorKind;
 const FILE: &str = "copying";
 const NEW: &str = "copying.new";
 
-/// The highest term that this node knew, and whom it gave its vote to in it; which file system it had, 0: none; and which
-/// store, with the last entry of its log. What is stored doesn't say that any more as soon as the copy has begun. `reached`: the newest checkpoint of a source of which
-/// something may have come, `ZERO`: none. A mark of an older release ends sooner.
+/// The contents of the `copying` file, which preserve what the store no longer shows once a resync has begun.
+///
+/// `term` is the highest term that this node knew, and `vote` is its vote in that term. `history` identifies the file
+/// system that it had, and is 0 if it had none. `reached` is the newest checkpoint of any source that may have sent
+/// data, or `ZERO` if none has. A file written by an older release lacks the later fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Voted {
     pub(super) term: Term,
@@ -20,18 +23,22 @@ pub(crate) struct Voted {
     pub(super) reached: LogIndex,
 }
 
-/// Whose file system a source has, and how new it is.
+/// Which file system a resync's source has, and how recent its state is.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin<'a> {
     pub history: u64,
-    /// As `copy::succeeds`.
+    /// The histories that the source's history has replaced; see `resync::succeeds`.
     pub succeeds: &'a [u64],
     pub checkpoint: LogIndex,
 }
 
 impl Voted {
-    /// `had`: the history of what was here before, 0: nothing was. Half of that has been written over as soon as something has come, so the copy may go on
-    /// with what was made the truth since; but not with less than what has come: whether that is to be given up isn't for this node to decide.
+    /// Returns true if the store may be resynced from this source. `had` is the store's history before the resync, or 0
+    /// if the store was empty.
+    ///
+    /// Once data has arrived, the old replica is partly overwritten. The resync may then also continue from a source
+    /// whose forced recovery has replaced `had`. That source must be at least as recent as the data already received,
+    /// because this node must not decide by itself to discard that data.
     pub(super) fn accepts(&self, had: u64, from: Origin<'_>) -> bool {
         let has_come = self.reached != LogIndex::ZERO;
         let goes_on = from.history != 0 && has_come && from.succeeds.contains(&had) && from.checkpoint >= self.reached;
@@ -39,16 +46,16 @@ impl Voted {
     }
 }
 
-/// What a copy takes the place of. Empty: it isn't known.
+/// The store that a resync replaces. `store` is empty if it is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GivenUp {
-    /// Id of the store, in hex.
+    /// The id of the store, in hexadecimal.
     pub store: String,
-    /// The last entry of its log; `ZERO`: none.
+    /// The term and index of the last entry in its log. The index is `ZERO` if there was none.
     pub last: (Term, LogIndex),
 }
 
-/// Nothing but a copy may go on with this store: the last one isn't complete.
+/// Returns true if the store's last resync is unfinished. Only another resync may open such a store.
 pub fn is_copying<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     match disk.open(FILE, OpenHow::default()) {
         Ok(_) => Ok(true),
@@ -70,7 +77,7 @@ pub(crate) fn read<D: Disk>(disk: &D) -> Result<Voted, StoreError> {
             vote: words.next()?.parse().ok()?,
             history: words.next().map(str::parse).transpose().ok()?,
             given_up: match (words.next(), words.next(), words.next()) {
-                // More digits than an id has: it isn't one.
+                // A store id has 32 digits, so the file is corrupt.
                 (Some(store), ..) if store.len() > 32 => return None,
                 (Some(store), Some(term), Some(index)) => GivenUp {
                     store: store.to_owned(),
@@ -89,7 +96,7 @@ pub(crate) fn read<D: Disk>(disk: &D) -> Result<Voted, StoreError> {
     })
 }
 
-/// By rename: it is there as a whole or not at all.
+/// Writes the file atomically, by renaming a temporary file.
 pub(crate) fn write<D: Disk>(disk: &D, voted: &Voted) -> Result<(), StoreError> {
     let how = OpenHow {
         create: true,

@@ -1,18 +1,20 @@
-//! A whole replica copied from one that is in use, by differences: for a node that was away for longer than the log
-//! reaches back, or whose disk is new.
+//! Resync: brings a replica up to date from another node's running store, by transferring the differences. A node needs
+//! it if it has a new disk, or if the log no longer has the entries that it missed.
 //!
-//! The source goes on as if nothing were. The target isn't open: no role, no vote, no reader, until `finish`. Piece by
-//! piece of the key space, the checksums of all blocks among them, the two compare hashes; where they differ the target
-//! takes the source's keys, and of the data the blocks whose checksums differ.
+//! The source keeps running normally. The target's store is not open until `finish`: the node has no role, does not
+//! vote and serves no reads. The two sides compare hashes of the metadata, including the block checksums, one range of
+//! keys (a *piece*) at a time. Where a piece differs, the target fetches the source's keys, and the blocks whose
+//! checksums differ.
 //!
-//! So each key and each block is as it was at *some* moment between the checkpoint at which the copy began and its end,
-//! not all at the same. That is what a crash leaves as well, and redo mends it: entries hold absolute values and exact
-//! bytes, so whatever was changed meanwhile is written again, in order, and whatever wasn't is right already. Until redo
-//! has passed the end of the copy (`Identity::joined`) the replica serves nothing.
+//! Each key and each block therefore dates from *some* moment between the source's checkpoint at the start and the end
+//! of the resync, but not all from the same moment. A crash leaves the same kind of state, and redo repairs it. Entries
+//! hold absolute values and exact bytes, so everything that changed in the meantime is written again in order, and
+//! everything else is already correct. The replica serves nothing until redo has passed the end of the resync
+//! (`Identity::joined`).
 //!
-//! Which crash each step survives: from `Target::begin` to the end of `finish` a mark says that the store is being copied,
-//! and nothing else opens it. If the target crashes in between, files and checksums may not fit each other any more: the
-//! next `begin` makes the checksums anew from the files, and the copy goes on with what still differs.
+//! From `Target::begin` to the end of `finish`, a marker file ensures that only a resync can open the store. If the
+//! target crashes during that time, its data files and checksums may no longer match. The next `begin` then recomputes
+//! the checksums from the files, and the resync continues with the remaining differences.
 
 mod finish;
 pub(crate) mod mark;
@@ -35,26 +37,27 @@ use crate::types::Ino;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// Keys and bytes of one piece, at most.
+/// A piece ends when it has `PIECE_KEYS` keys or `PIECE_BYTES` bytes of keys and values.
 pub const PIECE_KEYS: usize = 2048;
 pub const PIECE_BYTES: usize = 128 << 10;
-/// Blocks in one answer, at most.
+/// The most blocks in one response.
 pub const BLOCKS_MAX: u64 = 256;
 
-/// What one side has in a piece of the key space.
+/// A range of metadata keys, with the number and the hash of the source's keys in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// First key that may be in it.
+    /// The start of the range (inclusive).
     pub from: Bytes,
-    /// First key behind it; empty: it reaches to the end.
+    /// The end of the range (exclusive). It is empty if the range extends to the last key.
     pub to: Bytes,
     pub keys: u64,
     pub hash: [u8; 32],
 }
 
-/// When the file system was made, in nanoseconds since 1970: the same in all replicas that hold the same one, however much of
-/// its log they have. Since a forced recovery another number, which the stores from before don't have. 0: nothing was ever
-/// applied here.
+/// Returns the history, the number that identifies the file system, or 0 if nothing was ever applied to this store.
+///
+/// The history is the creation time of the root directory in nanoseconds since 1970. It is the same on all replicas of
+/// a file system, however much of the log they have. A forced recovery changes it to a number that no older store has.
 pub fn history(meta: &impl Meta) -> Result<u64, StoreError> {
     let Some(root) = meta.get(&key::inode(Ino::ROOT))? else {
         return Ok(0);
@@ -68,19 +71,22 @@ pub fn history(meta: &impl Meta) -> Result<u64, StoreError> {
     Ok((nanos ^ epoch).max(1))
 }
 
-/// Whether a store of one history may begin to get a copy from one of another: that has the same file system, or this one has none.
+/// Returns true if a store with the history `own` may start a resync from one with the history `source`. The source
+/// must have a file system, and the store must have the same one or none.
 pub fn may_copy_over(own: u64, source: u64) -> bool {
     source != 0 && (own == 0 || own == source)
 }
 
-/// The histories from which this one goes on since forced recoveries. Stores that have one of them count no more.
+/// Returns the histories that forced recoveries have replaced with the current one. Stores with such a history are
+/// obsolete.
 pub fn succeeds(meta: &impl Meta) -> Result<Vec<u64>, StoreError> {
     let told = meta.get(&key::own(key::SUCCEEDS))?.unwrap_or_default();
     let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
     Ok(told.chunks_exact(8).map(number).collect())
 }
 
-/// Each copied key from `from` on and before `to` (empty: to the end), until `each` breaks off; where it did.
+/// Calls `each` for every replicated key from `from` (inclusive) to `to` (exclusive; empty means no limit). If `each`
+/// breaks, returns the key at which it did.
 fn walk(
     meta: &impl Meta,
     from: &[u8],
@@ -88,7 +94,7 @@ fn walk(
     mut each: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
 ) -> Result<Option<Bytes>, StoreError> {
     let mut stopped = None;
-    // The entries' hashes belong to no piece, so only a walk that begins among them visits them.
+    // The entry hashes belong to no piece. They are visited only by a walk that begins at one of their keys.
     let is_hashes = |key: &[u8]| key.starts_with(crate::store::entry_hashes::PREFIX);
     meta.scan(b"", from, &mut |key, value| {
         let is_wanted = if is_hashes(from) {

@@ -1,4 +1,4 @@
-//! Checksums made anew from what the files hold, for a store whose files and checksums may not fit each other.
+//! Recomputes all block checksums from the data files, for a store in which the two may no longer match.
 
 use crate::data::sums::{self, GROUP, Group};
 use crate::data::{self, DataFiles};
@@ -15,7 +15,7 @@ const GROUP_BYTES: u64 = GROUP * BLOCK;
 /// The most reads in flight.
 const DEPTH: usize = 4;
 
-/// `told`: how many of how many files have been read.
+/// Replaces all stored checksums. `told` receives the progress: the number of files read so far, and their total.
 pub(super) fn checksums<D: Disk, M: Meta>(
     disk: &D,
     files: &DataFiles<D>,
@@ -32,7 +32,8 @@ pub(super) fn checksums<D: Disk, M: Meta>(
     for (ino, read) in inos.into_iter().zip(0..) {
         told(read, total);
         let path = data::path(ino);
-        // From the disk: after a sync that failed the page cache may hold what never got there, and calls it clean.
+        // Use direct I/O. After a failed sync, the page cache may hold data that is marked clean but is not on the
+        // disk.
         let how = OpenHow {
             create: false,
             direct: true,
@@ -59,7 +60,8 @@ fn of_file<D: Disk>(disk: &D, file: &Arc<D::File>, ino: Ino, meta: &impl Meta) -
     sought.map_err(StoreError::disk("reading", &data::path(ino)))
 }
 
-/// A block that cannot be read gets a checksum that differs from whatever the source has.
+/// Computes the checksums of one group. An unreadable block gets `DAMAGED`, which differs from any real checksum of the
+/// source, so the block is fetched again.
 fn of_group(read: &mut Io<impl DiskFile>, is_read: bool) -> Group {
     let mut sums = Group::empty();
     let blocks = sums.0.iter_mut().zip(read.buffer.chunks_exact_mut(BLOCK as usize));

@@ -1,4 +1,4 @@
-//! The side that has the data. Everything here only reads, beside all that the replica does.
+//! The sending side of a resync. It only reads, and runs while the replica keeps working.
 
 use super::{PIECE_BYTES, PIECE_KEYS, Piece, hash_pair, history, succeeds, walk};
 use crate::data::sums::{self, Sum};
@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// From this length on a read goes around the page cache: nobody here reads those bytes again.
+/// Reads of at least this length bypass the page cache, because this node does not need the data again.
 const LARGE: u64 = 64 << 10;
-/// A block that doesn't fit its checksum may just be on its way to the disk; it is looked at so often.
+/// A block that fails its checksum may be in the middle of being written, so it is read up to this many times.
 const LOOKS: u32 = 40;
 const PASSED_OVER: u8 = 100;
 
@@ -27,14 +27,15 @@ const PASSED_OVER: u8 = 100;
 pub struct Blocks {
     pub ino: Ino,
     pub first: u64,
-    /// One a block: `sums::HOLE` has no bytes, nor has `sums::DAMAGED`, which the source itself can't read.
+    /// One checksum for each block. There is no data for `sums::HOLE`, or for `sums::DAMAGED`, which marks a block that
+    /// is unreadable or corrupt on the source.
     pub sums: Vec<Sum>,
-    /// Of the others, one behind the other.
+    /// The data of all other blocks, concatenated.
     pub data: Bytes,
 }
 
 impl Blocks {
-    /// Numbers of those that the source can't read.
+    /// Returns the numbers of the blocks that are unreadable or corrupt on the source.
     pub fn damaged(&self) -> impl Iterator<Item = u64> {
         let numbered = self.sums.iter().zip(self.first..);
         numbered.filter_map(|(sum, number)| (*sum == sums::DAMAGED).then_some(number))
@@ -44,8 +45,9 @@ impl Blocks {
 pub struct Source<D: Disk, M: Meta> {
     store: Arc<Store<D, M>>,
     piece_keys: usize,
-    /// Blocks that the disk couldn't give back, what they should have been, and how often they are passed over before the disk is asked again: it may
-    /// try for longer than the receiver waits.
+    /// The blocks that the disk failed to read. Each has its checksum, and the number of requests that still skip it
+    /// before it is read again. They are skipped because a disk may retry a bad sector for longer than the receiver
+    /// waits.
     unreadable: Mutex<BTreeMap<(Ino, u64), (Sum, u8)>>,
 }
 
@@ -54,7 +56,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
         Self::with_pieces_of(store, PIECE_KEYS)
     }
 
-    /// `new`, with pieces of at most so many keys.
+    /// Works like `new`, but limits each piece to `piece_keys` keys.
     pub fn with_pieces_of(store: Arc<Store<D, M>>, piece_keys: usize) -> Self {
         Self {
             store,
@@ -63,29 +65,29 @@ impl<D: Disk, M: Meta> Source<D, M> {
         }
     }
 
-    /// As `copy::history`.
+    /// Returns the source's history; see `resync::history`.
     pub fn history(&self) -> Result<u64, StoreError> {
         history(&self.store.meta)
     }
 
-    /// As `copy::succeeds`.
+    /// Returns the histories that the source's history has replaced; see `resync::succeeds`.
     pub fn succeeds(&self) -> Result<Vec<u64>, StoreError> {
         succeeds(&self.store.meta)
     }
 
-    /// About how many keys are to be compared.
+    /// Returns an estimate of the number of keys to compare.
     pub fn count(&self) -> Result<u64, StoreError> {
         self.store.meta.count()
     }
 
-    /// All numbers of inodes are below.
+    /// Returns the next unused inode number. All existing inodes have lower numbers.
     pub fn inodes(&self) -> Result<u64, StoreError> {
         let next = self.store.meta.get(&key::own(key::NEXT_INO))?;
         let next = next.and_then(|next| next.as_ref().try_into().ok());
         Ok(next.map_or(0, u64::from_le_bytes))
     }
 
-    /// The next piece of the key space, as it is now.
+    /// Hashes the current keys of the piece that starts at `from`.
     pub fn piece(&self, from: &[u8]) -> Result<Piece, StoreError> {
         let mut hash = blake3::Hasher::new();
         let (mut keys, mut bytes) = (0, 0);
@@ -106,8 +108,8 @@ impl<D: Disk, M: Meta> Source<D, M> {
         })
     }
 
-    /// Keys and values from `from` on and before `to`, as they are now. It may have become too many for one answer: then
-    /// also where they go on.
+    /// Returns the current keys and values from `from` (inclusive) to `to` (exclusive). The range may have grown too
+    /// large for one response; the second value is then the key at which to continue.
     #[expect(clippy::type_complexity, reason = "pairs, and where they go on")]
     pub fn keys(&self, from: &[u8], to: &[u8]) -> Result<(Vec<(Bytes, Bytes)>, Option<Bytes>), StoreError> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
@@ -122,8 +124,11 @@ impl<D: Disk, M: Meta> Source<D, M> {
         Ok((pairs, next))
     }
 
-    /// Blocks as they are applied now, each verified: what isn't applied yet comes to the target with the log. `torn`: what a crash may
-    /// have left here in part and isn't done again yet. That goes as it is, for the target does the same again.
+    /// Returns the applied content of a range of blocks, verified against their checksums. The target gets later
+    /// changes from the log.
+    ///
+    /// `torn` lists the blocks that a crash may have left partly written here, and that redo has not yet rewritten.
+    /// They are sent as they are, because the target's redo rewrites them too.
     pub fn blocks(&self, ino: Ino, range: Range<u64>, torn: &Since) -> Result<Blocks, StoreError> {
         let len = (range.end - range.start) * BLOCK;
         let mut buffer = Buffer::new(len as usize);
@@ -149,7 +154,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
                 return Ok(pack(ino, range.start, sums, &buffer));
             }
             let number = |at: usize| range.start + at as u64;
-            // Only what nothing is pending over is what it is to be.
+            // A block with a pending write may be half written, so its mismatch does not prove corruption.
             let is_pending = |at: &usize| {
                 let from = number(*at) * BLOCK;
                 !self.store.overlay.pieces(ino, from, from + BLOCK).is_empty()
@@ -160,7 +165,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
                 self.store.wait_for_batch_after(applied);
                 continue;
             }
-            // Whoever applies can tell whether they are rotten, and has them mended.
+            // Report the blocks. The apply thread decides whether they are really corrupt, and they are then repaired.
             wrong.iter().for_each(|at| self.store.met_rotten(ino, number(*at)));
             if let Some(at) = pending {
                 let offset = number(at) * BLOCK;
@@ -175,7 +180,8 @@ impl<D: Disk, M: Meta> Source<D, M> {
         unreachable!("the last look returns")
     }
 
-    /// Fills the buffer, but for those blocks (counted from the first) that the disk can't give back: they must not hold up all others.
+    /// Fills the buffer, except for unreadable blocks, which must not hold up the others. Returns their positions,
+    /// counted from `first`.
     fn read(&self, ino: Ino, first: u64, sums: &[Sum], buffer: &mut [u8]) -> Result<BTreeSet<usize>, StoreError> {
         let data = &self.store.data;
         let mut unreadable = self.known(ino, first, sums);
@@ -190,7 +196,8 @@ impl<D: Disk, M: Meta> Source<D, M> {
                 read => return read.map(|()| BTreeSet::new()),
             }
         }
-        // Past the page cache, where sound neighbours may share the fate of one that isn't.
+        // Read each block with direct I/O. Through the page cache, one bad block can make its intact neighbours fail
+        // too.
         let mut one = AlignedBuf::zeroed(BLOCK as usize);
         for (at, block) in buffer.chunks_exact_mut(BLOCK as usize).enumerate().take(sums.len()) {
             let number = first + at as u64;
@@ -211,7 +218,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
         Ok(unreadable)
     }
 
-    /// Those that the disk couldn't give back a moment ago, and that weren't written since.
+    /// Returns the positions of the blocks that were unreadable recently and have not been rewritten since.
     fn known(&self, ino: Ino, first: u64, sums: &[Sum]) -> BTreeSet<usize> {
         let mut known = self.unreadable();
         let mut found = BTreeSet::new();
@@ -227,7 +234,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
         found
     }
 
-    /// The block has been written anew: the disk is asked for it again.
+    /// Notes that a block was repaired, so that the next request reads it from the disk again.
     pub fn was_mended(&self, ino: Ino, number: u64) {
         self.unreadable().remove(&(ino, number));
     }

@@ -1,5 +1,6 @@
-//! The side that lacks the data. Its checksums always say what its files hold, never what they are to become: so a copy
-//! that is broken off and begun again, at whatever moment of the source, still sees each difference.
+//! The receiving side of a resync. Its checksums always describe the data that its files hold, never the data that they
+//! are about to get. A resync that is interrupted and restarted therefore still finds every difference, however the
+//! source has changed.
 
 use super::mark::{self, GivenUp, Origin, Voted};
 use super::source::{Blocks, has_bytes};
@@ -22,25 +23,25 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-/// More changed files than this are synced before it goes on: what waits for `finish` stays bounded.
+/// When more files than this have unsynced changes, they are synced. This bounds the work that is left for `finish`.
 const DIRTY_FILES: usize = 4096;
 
-/// Blocks that differ; to be asked for, then `Target::put`.
+/// Blocks that differ from the source's. The caller fetches them and passes them to `Target::put`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     pub ino: Ino,
     pub blocks: Range<u64>,
 }
 
-/// What came of it so far.
+/// The progress of a resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Keys compared, and of those the ones that were changed or removed here.
+    /// The number of keys that were compared. `changed` counts those that were written or deleted on this node.
     pub keys: u64,
     pub changed: u64,
-    /// Bytes of blocks that came.
+    /// The number of data bytes received.
     pub bytes: u64,
-    /// Blocks that the source itself can't read.
+    /// The number of blocks that are unreadable or corrupt on the source.
     pub damaged: u64,
 }
 
@@ -49,21 +50,24 @@ pub struct Target<D: Disk, M: Meta> {
     pub(super) data: DataFiles<D>,
     pub(super) meta: M,
     pub(super) voted: Voted,
-    /// Groups of which blocks are wanted, as they are here.
+    /// This node's current checksums, for the groups in which blocks are being fetched.
     groups: BTreeMap<(Ino, u64), Group>,
-    /// Files that lost all of a group and have no inode here: they were made and removed while they were copied.
+    /// The files that lost a whole group of blocks and have no inode here. They were created and deleted during the
+    /// resync, and `finish` removes their data files.
     pub(super) emptied: BTreeSet<Ino>,
     pub counts: Counts,
     /// The ancestry of the last source, which `finish` stores.
     pub source_ancestry: Ancestry,
-    /// That source's pages of entry hashes, as keys and values. `finish` stores them too.
+    /// The last source's pages of entry hashes, as keys and values. `finish` stores them.
     pub source_hashes: Vec<(Bytes, Bytes)>,
 }
 
 impl<D: Disk, M: Meta> Target<D, M> {
-    /// Takes a formatted store, which nobody else uses, and marks it. `sound`: its checksums surely fit its files, for all
-    /// that it had applied was checkpointed. Otherwise, and after a copy that wasn't finished, they are made anew, which
-    /// reads all files; `told` hears how many of how many have been read.
+    /// Starts a resync of a formatted store that nothing else is using, and marks the store.
+    ///
+    /// `sound` is true if the checksums are known to match the data files, because everything applied was checkpointed.
+    /// If it is false, or if an earlier resync is unfinished, the checksums are recomputed by reading all files. `told`
+    /// then receives the number of files read so far, and their total.
     pub fn begin(
         disk: D,
         meta: M,
@@ -87,7 +91,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
                 },
                 reached: LogIndex::ZERO,
             };
-            // The log is given up, so the ancestry must tell from now on what was committed here.
+            // The resync discards the log, so from now on the ancestry must record which entries were committed here.
             let applied = stored_index(&meta)?;
             let committed = recovered.hard_state.commit.min(recovered.last).max(applied);
             let mut ancestry = Ancestry::resume(&meta)?;
@@ -107,7 +111,8 @@ impl<D: Disk, M: Meta> Target<D, M> {
         if again || !sound {
             rebuild::checksums(&disk, &data, &meta, told)?;
         } else {
-            // The log is given up, and with it the blocks that it placed for entries that were never applied.
+            // The resync discards the log, so remove the blocks that it wrote directly for entries that were never
+            // applied.
             reclaim::after_start(&data, &meta, &Placements::default())?;
         }
         Ok(Self {
@@ -123,17 +128,17 @@ impl<D: Disk, M: Meta> Target<D, M> {
         })
     }
 
-    /// As `copy::history`, of what was here before the copy.
+    /// Returns the history that this store had before the resync; see `resync::history`.
     pub fn history(&self) -> Result<u64, StoreError> {
         self.voted.history.map_or_else(|| history(&self.meta), Ok)
     }
 
-    /// Returns true if the store was empty before the resync, or had another history than it has received.
+    /// Returns true if the store was empty before the resync, or had a different history from the one it has received.
     pub fn has_new_history(&self) -> Result<bool, StoreError> {
         Ok(self.history()? != history(&self.meta)?)
     }
 
-    /// Returns the ancestry of what was here before the resync.
+    /// Returns the ancestry that this store had before the resync.
     pub fn ancestry(&self) -> Result<Ancestry, StoreError> {
         Ancestry::load(&self.meta)
     }
@@ -144,12 +149,13 @@ impl<D: Disk, M: Meta> Target<D, M> {
         hashes.load_stored(&self.meta).map(|()| hashes)
     }
 
-    /// Empty if an older release has begun this copy.
+    /// Returns the store that this resync replaces. The value is empty if an older release began the resync.
     pub fn given_up(&self) -> &GivenUp {
         &self.voted.given_up
     }
 
-    /// Something is about to come from this source. False: it has another file system than was here, and nothing of it may be taken.
+    /// Records that data is about to arrive from this source. Returns false if the source has a different file system;
+    /// nothing may then be taken from it.
     pub fn begin_from(&mut self, source: Origin<'_>) -> Result<bool, StoreError> {
         if !self.voted.accepts(self.history()?, source) {
             return Ok(false);
@@ -166,7 +172,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
         self.disk.space().map_err(failed)
     }
 
-    /// Whether this side has the same in a piece.
+    /// Returns true if this store has the same keys and values in the piece as the source.
     pub fn has(&mut self, piece: &Piece) -> Result<bool, StoreError> {
         let mut hash = blake3::Hasher::new();
         walk(&self.meta, &piece.from, &piece.to, |key, value| {
@@ -177,9 +183,10 @@ impl<D: Disk, M: Meta> Target<D, M> {
         Ok(*hash.finalize().as_bytes() == piece.hash)
     }
 
-    /// Makes the keys from `from` on and before `to` (empty: to the end) what the source has. Which blocks that needs.
+    /// Replaces the keys from `from` (inclusive) to `to` (exclusive; empty means no limit) with the source's `pairs`.
+    /// Returns the blocks that must be fetched.
     pub fn take(&mut self, from: &[u8], to: &[u8], pairs: Vec<(Bytes, Bytes)>) -> Result<Vec<Wanted>, StoreError> {
-        // Before anything is changed, as in `put`.
+        // Validate the input before anything is changed.
         if let Some(ino) = pairs.iter().find_map(|(key, _)| beyond_all_files(key)) {
             return Err(StoreError::Garbled { ino, offset: u64::MAX });
         }
@@ -187,7 +194,8 @@ impl<D: Disk, M: Meta> Target<D, M> {
         let mut step = Step::default();
         let mut at = Some(Bytes::copy_from_slice(from));
         while let Some(from) = at {
-            // A few at a time: what the source has removed may be far more than what it has.
+            // Read the local keys in batches, because the source may have deleted far more keys in this range than it
+            // has.
             let mut own = Vec::new();
             at = walk(&self.meta, &from, to, |key, value| {
                 if own.len() == PIECE_KEYS {
@@ -247,7 +255,8 @@ impl<D: Disk, M: Meta> Target<D, M> {
         Ok(())
     }
 
-    /// Holes are made at once; what else differs is wanted.
+    /// Compares one group of checksums with the source's. Holes are punched at once, and other blocks that differ are
+    /// added to the wanted blocks.
     fn compare_group(
         &mut self,
         ino: Ino,
@@ -274,9 +283,9 @@ impl<D: Disk, M: Meta> Target<D, M> {
         Ok(())
     }
 
-    /// Blocks as the source has them now; they needn't be what its keys said a moment ago.
+    /// Stores blocks from the source. They may be newer than the checksums that the source sent before.
     pub fn put(&mut self, blocks: &Blocks) -> Result<(), StoreError> {
-        // Before anything is written: afterwards the checksums here would say what isn't there.
+        // Verify before writing, so that the stored checksums never describe data that the files do not hold.
         verify(blocks)?;
         let mut data = blocks.data.chunks_exact(BLOCK as usize);
         let mut changes = Vec::new();
@@ -293,7 +302,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
                 if *sum == sums::HOLE {
                     self.data.punch(blocks.ino, block * BLOCK, BLOCK)?;
                 } else {
-                    // What lies here is left for whoever mends it by hand: it isn't read any more.
+                    // The old data stays in the file for a manual recovery, but is no longer read.
                     self.counts.damaged += 1;
                 }
             }
@@ -317,13 +326,13 @@ impl<D: Disk, M: Meta> Target<D, M> {
         run.map_or(Ok(()), |(block, bytes)| self.data.write_any(ino, &bytes, block * BLOCK))
     }
 
-    /// All blocks that a `take` wanted have been put.
+    /// Call this after all blocks that a `take` returned have been passed to `put`.
     pub fn settled(&mut self) {
         self.groups.clear();
     }
 }
 
-/// The inode of a group of checksums that no file is large enough for.
+/// Returns the inode if the key is a checksum group that lies beyond the largest possible file.
 fn beyond_all_files(key: &[u8]) -> Option<Ino> {
     let group = key::tail_number(key).filter(|_| key.first() == Some(&b'b'))?;
     key::owner(key).filter(|_| group > GROUP_MAX)
@@ -342,7 +351,7 @@ fn verify(blocks: &Blocks) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// What comes of one piece.
+/// The metadata changes and the wanted blocks that result from one piece.
 #[derive(Default)]
 struct Step {
     changes: Vec<Change>,

@@ -1,7 +1,7 @@
 //! Read-only views of the store as of one log index.
 //!
 //! A snapshot is a frozen view of the metadata, which includes the checksum of every block. Its data stays in the live
-//! files until the applier is about to change it (`preserve`). A reader takes each block from whichever place matches
+//! files until the applier is about to change it (`preserve`). A reader takes each block from whichever file matches
 //! the frozen checksum (`read`), so it needs no lock and can never get a mix of old and new data.
 //!
 //! Nothing here is synced, and nothing here changes the live store. A snapshot does not survive its process.
@@ -19,10 +19,10 @@ use crate::types::{BLOCK, Ino, LogIndex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// A snapshot as the daemon takes it.
+/// A snapshot on the real disk and RocksDB, as the daemon uses it.
 pub type RealSnapshot = Snapshot<crate::disk::real::RealDisk, crate::meta::rocks::Rocks>;
 
-/// The inodes that stay free above those of the reserve, so that a snapshot ends before the live file system is full.
+/// The number of inodes that must stay free beyond the reserve, so that a snapshot ends before the volume is full.
 const SPARE_FILES: u64 = 1024;
 
 /// Why a snapshot can no longer be read.
@@ -38,7 +38,7 @@ pub enum End {
 }
 
 pub struct Snapshot<D: Disk, M: Meta> {
-    /// It is dropped before `store`, so the database is closed as soon as nobody holds the store.
+    /// The frozen metadata. It is dropped before `store`, so the database closes as soon as the store is dropped.
     meta: M,
     store: Arc<Store<D, M>>,
     index: LogIndex,
@@ -46,7 +46,7 @@ pub struct Snapshot<D: Disk, M: Meta> {
     end: OnceLock<End>,
     held_bytes: AtomicU64,
     kept_free_bytes: AtomicU64,
-    /// Only the apply thread locks it.
+    /// Tracks which blocks have been preserved. Only the apply thread locks it.
     progress: Mutex<preserve::Progress>,
 }
 
@@ -61,7 +61,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         self.held_bytes.load(Ordering::Relaxed)
     }
 
-    /// Makes the snapshot end when no more than this is free on the store's volume.
+    /// Makes the snapshot end when the free space on the store's volume falls to `bytes`.
     pub fn keep_free(&self, bytes: u64) {
         self.kept_free_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -100,7 +100,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
     }
 }
 
-/// True if the checksum alone gives the block's content, which therefore is neither preserved nor read.
+/// True if the checksum shows that the block is a hole or all zeros. Such a block is neither preserved nor read.
 fn is_zeros(sum: &Sum) -> bool {
     static ZEROS: OnceLock<Sum> = OnceLock::new();
     *sum == sums::HOLE || sum == ZEROS.get_or_init(|| sums::of(&[0; BLOCK as usize]))

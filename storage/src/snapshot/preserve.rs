@@ -34,7 +34,7 @@ impl<D: Disk, M: Meta> Default for Snapshots<D, M> {
 }
 
 impl<D: Disk, M: Meta> Snapshots<D, M> {
-    /// Call it only while the data files match the metadata.
+    /// Takes a snapshot. Call it only while the data files match the metadata.
     pub(crate) fn take(&mut self, store: &Arc<Store<D, M>>, directory: String) -> Option<Arc<Snapshot<D, M>>> {
         let snapshot = Arc::new(Snapshot {
             meta: store.meta.frozen()?,
@@ -50,7 +50,8 @@ impl<D: Disk, M: Meta> Snapshots<D, M> {
         Some(snapshot)
     }
 
-    /// Call it before the effect changes a data file. A failure ends the snapshot and does not concern the caller.
+    /// Saves the data that the effect is about to destroy. Call it before the effect changes a data file. A failure
+    /// ends the snapshot and is not reported to the caller.
     #[inline]
     pub(crate) fn preserve(&mut self, effect: &Effect) {
         if !self.0.is_empty() {
@@ -133,7 +134,8 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         }
     }
 
-    /// Returns 0 for an inode that no name in the snapshot leads to.
+    /// Returns a file's length in the snapshot, in blocks. Returns 0 for anything but a regular file that has a name
+    /// there.
     fn blocks_of(&self, ino: Ino) -> Result<u64, StoreError> {
         let inode = self.meta.get(&key::inode(ino))?;
         let inode = inode.as_ref().map(Inode::decode).transpose()?;
@@ -141,7 +143,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         Ok(file.map_or(0, |inode| inode.size.div_ceil(BLOCK)))
     }
 
-    /// Keeps a data file without copying it. Returns false if the disk has no hard links.
+    /// Preserves a data file with a hard link. Returns false if the disk has no hard links or the data file is missing.
     fn link(&self, ino: Ino) -> Result<bool, StoreError> {
         let (disk, path) = (self.store.data.disk(), self.deleted_path(ino));
         match disk.link(&data::path(ino), &path) {
@@ -183,7 +185,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
             }
             block = first + GROUP;
             if block < end {
-                // A hole may be terabytes long.
+                // Skip to the next block with data, because a hole may be terabytes long.
                 block = sums::next(&self.meta, ino, block)?.unwrap_or(end);
             }
         }
@@ -196,8 +198,8 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         Ok(with_data.fold(0, |all, (bit, _)| all | 1 << bit))
     }
 
-    /// Copies these blocks of the group that begins at block `first`, and returns their size. They are not verified
-    /// here, because every reader does that.
+    /// Copies the blocks in `lost`, from the group that begins at block `first`, and returns their size in bytes. They
+    /// are not verified here, because every reader does that.
     fn copy_blocks(&self, ino: Ino, first: u64, mut lost: Mask) -> Result<u64, StoreError> {
         let bytes = u64::from(lost.count_ones()) * BLOCK;
         let path = self.overwritten_path(ino);
@@ -221,7 +223,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
     }
 }
 
-/// `bits` must not be empty.
+/// Returns a mask with these bits set. The range must not be empty.
 fn mask(bits: Range<u64>) -> Mask {
     Mask::MAX >> (GROUP - (bits.end - bits.start)) << bits.start
 }

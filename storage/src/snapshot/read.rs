@@ -14,7 +14,7 @@ use crate::types::{BLOCK, Ino, MAX_NAME};
 use bytes::Bytes;
 use std::io::ErrorKind;
 
-/// Where a block of a snapshot can be.
+/// The files that can hold a block of a snapshot.
 #[derive(Clone, Copy)]
 enum Source {
     Live,
@@ -22,8 +22,8 @@ enum Source {
     Overwritten,
 }
 
-/// A block appears in a later source before it disappears from an earlier one, so a search in this order finds it even
-/// while the applier is changing the file.
+/// The order in which a reader searches the files. The applier saves a block in a later file of this list before it
+/// removes the block from an earlier one, so the search finds it even while the file is being changed.
 const SOURCES: [Source; 3] = [Source::Live, Source::Deleted, Source::Overwritten];
 
 impl<D: Disk, M: Meta> Snapshot<D, M> {
@@ -124,7 +124,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
     /// Fills the buffer. What the source does not have reads as zeros.
     fn read_source(&self, source: Source, ino: Ino, buffer: &mut [u8], offset: u64) -> Result<(), StoreError> {
         let path = match source {
-            // A backup reads everything once, and must not drive the PBX's data out of the page cache.
+            // A backup reads everything once, and must not evict the PBX's data from the page cache.
             Source::Live => return self.store.data.read_from_disk(ino, buffer, offset),
             Source::Deleted => self.deleted_path(ino),
             Source::Overwritten => self.overwritten_path(ino),
@@ -159,8 +159,8 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         Ok(size)
     }
 
-    /// Estimates the disk space of a file of this size, by which programs recognise a sparse file. It is never 0, which
-    /// some of them take for a file without any data.
+    /// Estimates the disk space of a file of this size. Programs use that figure to recognise a sparse file. It is
+    /// never 0, because some of them take 0 to mean that the file has no data.
     pub fn taken(&self, ino: Ino, size: u64) -> Result<u64, StoreError> {
         let mut bytes = 0;
         for path in [data::path(ino), self.deleted_path(ino), self.overwritten_path(ino)] {
@@ -170,7 +170,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         Ok(bytes.min(size).next_multiple_of(BLOCK).max(BLOCK))
     }
 
-    /// The size and the use of the store's volume.
+    /// Returns the size and the free space of the store's volume.
     pub fn space(&self) -> Result<Space, StoreError> {
         self.meta()?;
         self.store.space()
