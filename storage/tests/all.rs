@@ -1,4 +1,4 @@
-//! What the store promises to those who use it. One program for all of it, for each one takes a while to link.
+//! The integration tests of the storage crate. They form one binary, because linking each separately would be slow.
 
 mod model;
 mod node;

@@ -1,4 +1,4 @@
-//! A checkpoint goes by what `DataFiles::sync` says is stable.
+//! `DataFiles::sync` makes all changed files durable. Checkpoints rely on that.
 
 use holdfast_storage::data::DataFiles;
 use holdfast_storage::disk::Disk;
@@ -6,7 +6,7 @@ use holdfast_storage::disk::aligned::AlignedBuf;
 use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::types::Ino;
 
-/// Of many files so many are removed again that few are left to sync.
+/// Many files are changed, and then so many are removed that only a few remain to be synced.
 #[test]
 fn what_is_left_of_many_changed_files_is_synced() {
     for (changed, removed) in [(3, 0), (64, 10), (70, 0), (70, 10), (200, 190), (200, 199)] {

@@ -59,7 +59,7 @@ fn an_error_concerns_one_request_and_an_abandoned_queue_leaves_no_result_behind(
         let file = Arc::new(disk.open("file", OpenHow::DIRECT).unwrap());
         file.set_len(1 << 20).unwrap();
         drop(disk.run(depth, (0..8).map(|tag| Io::read(file.clone(), 0, 4096, tag))));
-        // The kernel takes the second offset as negative.
+        // The kernel treats the second offset as negative.
         let reads = [0, 1 << 63, 4096].map(|offset| Io::read(file.clone(), offset, 4096, offset));
         let errors = disk
             .run(depth, reads.into_iter())

@@ -1,4 +1,5 @@
-//! Both disks keep what the seam promises; the simulated one also keeps it across crashes.
+//! The real and the simulated disk both fulfil the contract of the `Disk` trait. The simulated disk is also tested
+//! across crashes.
 
 use holdfast_storage::disk::aligned::AlignedBuf;
 use holdfast_storage::disk::real::RealDisk;
@@ -92,7 +93,8 @@ fn the_simulated_disk_keeps_the_seam() {
     keeps_the_seam(&SimDisk::new());
 }
 
-/// What is left of two overwritten sectors, and whether a second name is there, over many crashes.
+/// Overwrites two sectors, creates a second file, calls `sync` and crashes, once for each of many seeds. Returns, for
+/// each crash, the first and last byte of both sectors and whether the second file exists.
 fn leftovers(sync: impl Fn(&SimDisk, &<SimDisk as Disk>::File)) -> Vec<(Vec<u8>, bool)> {
     let after = |seed| {
         let disk = SimDisk::new();

@@ -1,4 +1,4 @@
-//! Log entries: what is written is read back, garbage is refused, and the bytes of today stay readable.
+//! The encoding of log entries: entries decode to what was encoded, garbage is refused, and the format does not change.
 
 use bytes::Bytes;
 use holdfast_storage::log::effects::{CheckPart, Effect, Entry, data_changes};
@@ -17,7 +17,7 @@ fn ino() -> impl Strategy<Value = Ino> {
     any::<u64>().prop_map(Ino)
 }
 
-/// With what `bytes` adds, within the largest file.
+/// Generates an offset that stays within `MAX_OFFSET` even after the data from `bytes` is added.
 fn place() -> impl Strategy<Value = u64> {
     0..=MAX_OFFSET - 50
 }
@@ -114,7 +114,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// These bytes lie in logs: a change of them is a new version of the format.
+/// Existing logs contain these bytes, so any change to them needs a new format version.
 #[test]
 fn each_effect_has_the_bytes_that_it_had_on_the_first_day() {
     let (ino, offset) = (Ino(0x0102), 0x0304);
@@ -186,7 +186,7 @@ fn an_unknown_version_or_effect_says_so() {
     assert!(error.to_string().contains("unknown kind 99"), "{error}");
 }
 
-/// Apply rounds to blocks without looking for an overflow.
+/// The applier rounds offsets to blocks without checking for overflow, so the decoder must refuse such offsets.
 #[test]
 fn what_reaches_beyond_the_largest_file_is_refused() {
     let data = Bytes::from_static(b"12");

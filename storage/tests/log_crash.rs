@@ -1,5 +1,5 @@
-//! The log against a list in memory: random appends, conflicts, trims and restarts, with a crash at every call to
-//! the disk. What was acknowledged is there, what was replaced stays away, the hard state never goes back.
+//! Compares the log with an in-memory model under random appends, conflicts, trims and restarts, with a crash at every
+//! disk call. Acknowledged entries survive, replaced entries never return, and the hard state never goes backwards.
 
 use bytes::Bytes;
 use holdfast_storage::disk::Disk as _;
@@ -9,7 +9,7 @@ use holdfast_storage::types::{LogIndex, Term};
 use proptest::prelude::*;
 
 const ID: [u8; 16] = [0x1d; 16];
-/// So small that a few operations go round the ring.
+/// A log so small that a few operations make it reuse its segments.
 const SMALL: Geometry = Geometry {
     segment_bytes: 32 << 10,
     segments: 4,
@@ -31,21 +31,21 @@ enum Op {
     Vote {
         candidate: u64,
     },
-    /// Checkpoints all that is committed but the last `keep`.
+    /// Checkpoints all committed entries except the last `keep`.
     Trim {
         keep: u64,
     },
     Restart,
-    /// Without reading the older segments.
+    /// Restarts without reading the older segments.
     QuickRestart,
-    /// Those, while so many entries are appended after each.
+    /// Reads the older segments, and appends `count` entries after each of them.
     ReadOlder {
         count: u64,
     },
     Grow,
 }
 
-/// Segments that a log is never made longer than here.
+/// The most segments to which these tests grow a log.
 const GROWN_MAX: u64 = 7;
 
 fn op() -> impl Strategy<Value = Op> {
@@ -63,17 +63,17 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// What the log should hold: all entries from 1 on, the trimmed ones too.
+/// The expected contents of the log: all entries from index 1 on, including the trimmed ones.
 #[derive(Clone, Default, Debug)]
 struct Model {
     entries: Vec<LogEntry>,
     hard_state: HardState,
     trimmed: LogIndex,
-    /// Makes the data of every entry ever made different.
+    /// The number of entries created so far. It makes the data of each entry unique.
     made: u64,
 }
 
-/// An append that has begun.
+/// An append that has begun but is not acknowledged yet.
 struct InFlight {
     hard_state: HardState,
     entries: Vec<LogEntry>,
@@ -98,7 +98,7 @@ impl Model {
         (first..first + count).map(make).collect()
     }
 
-    /// The append that an operation asks for.
+    /// Returns the append that an operation performs, if any.
     fn plan(&mut self, op: &Op) -> Option<InFlight> {
         let state = self.hard_state;
         match *op {
@@ -146,8 +146,8 @@ impl Model {
         self.hard_state = hard_state;
     }
 
-    /// Checks what is held against the model and, of an append that had begun, any part from the front.
-    /// The model becomes what was found.
+    /// Checks that the log holds the model's entries, plus any prefix of the append in flight. Then updates the model
+    /// to match the log.
     fn settle(&mut self, log: &Log<SimDisk>, found: &Recovered, in_flight: Option<&InFlight>) {
         let reader = log.reader();
         assert_eq!((reader.first_index(), reader.last_index()), (found.first, found.last));
@@ -204,11 +204,11 @@ struct Run {
     disk: SimDisk,
     log: Log<SimDisk>,
     model: Model,
-    /// That it surely has.
+    /// The number of segments that the log is known to have.
     segments: u64,
 }
 
-/// What was under way when the machine crashed.
+/// The append that was in flight when the machine crashed, if any.
 type Crashed = Option<InFlight>;
 
 impl Run {
@@ -234,7 +234,7 @@ impl Run {
     fn reopen_to(&mut self, in_flight: Option<&InFlight>, extent: Extent) -> Result<(), LogError> {
         let (log, found) = Log::open_to(self.disk.clone(), ID, self.model.trimmed, extent)?;
         self.log = log;
-        // A crash while it was made longer leaves it so, or as it was.
+        // After a crash while the log was growing, it has either the old or the new size.
         let segments = u64::from(self.log.geometry().segments);
         assert!(
             (self.segments..=self.segments + 1).contains(&segments),
@@ -297,7 +297,8 @@ impl Run {
         }
     }
 
-    /// Afterwards the log holds what was appended, and no less of it than one that is read whole.
+    /// Reads the older segments while appending. The log must then hold the appended entries, and reach back at least
+    /// as far as a log that is opened in full.
     fn read_older(&mut self, count: u64) -> Result<(), Crashed> {
         let (reader, mut went) = (self.log.reader(), Ok(()));
         let (size, commit) = (7000, true);
@@ -307,7 +308,7 @@ impl Run {
             }
         });
         went?;
-        // A crash in its midst shows here.
+        // If the disk crashed during `read_older`, this open fails.
         let (_, whole) = Log::open(self.disk.clone(), ID, self.model.trimmed).map_err(|_| None)?;
         assert!(reader.is_whole() && reader.first_index() <= whole.first, "{whole:?}");
         let first = reader.first_index();
@@ -323,7 +324,7 @@ impl Run {
                 Ok(())
             }
             Err(LogError::Full) => {
-                // What fitted is there; the rest is tried again when all that is committed is checkpointed.
+                // The entries that fitted are in the log. Checkpoint all committed entries to make room for more.
                 let reader = self.log.reader();
                 let hard_state = self.log.hard_state();
                 let first = reader.first_index();
@@ -358,7 +359,7 @@ fn crash_everywhere(ops: &[Op], seed: u64) {
         run.disk.fail_after(calls);
         let Err(in_flight) = run.run(ops) else { continue };
         run.disk.crash(seed);
-        // The first attempts to start again crash too.
+        // The first attempts to restart crash too.
         for again in 0..seed % 3 {
             run.disk.fail_after(again);
             let _ = Log::open(run.disk.clone(), ID, run.model.trimmed);

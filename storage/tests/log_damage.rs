@@ -1,4 +1,4 @@
-//! What the log refuses, and what it cuts.
+//! Which damage makes the log refuse to open, and which it cuts off as a torn tail.
 
 use bytes::Bytes;
 use holdfast_storage::disk::sim::SimDisk;
@@ -29,7 +29,7 @@ fn new_log() -> (SimDisk, Log<SimDisk>) {
     (disk, log)
 }
 
-/// One batch an entry: 1 at offset 0, 2 at 4096, ...; eight a segment.
+/// Returns a log with one entry per batch and eight batches per segment. Entry 1 is at offset 0, entry 2 at 4096.
 fn with_entries(count: u64) -> (SimDisk, Log<SimDisk>) {
     let (disk, mut log) = new_log();
     for index in 1..=count {
@@ -85,7 +85,7 @@ fn what_can_not_be_read_behind_the_end_is_in_nobodys_way() {
     }
     drop(log);
     assert_eq!(open(&disk, 0).expect("opens").1.last, LogIndex(9));
-    // A batch may be there.
+    // The same block now holds a batch in the middle of the log, so it must be readable.
     disk.spoil(FIRST, 5).expect("there");
     assert!(matches!(
         open(&disk, 0),
@@ -93,10 +93,10 @@ fn what_can_not_be_read_behind_the_end_is_in_nobodys_way() {
     ));
 }
 
-/// Nobody may be able to read what was being written when the power failed.
+/// A block that was being written when the power failed may be unreadable afterwards.
 #[test]
 fn what_can_not_be_read_at_the_end_is_a_torn_tail() {
-    // Behind the last batch, its body, its header.
+    // The unreadable block is, in turn, the one after the last batch, that batch's body, and its header.
     for (spoiled, last) in [(4, 3), (3, 2), (2, 2)] {
         let (disk, mut log) = with_entries(2);
         log.append(None, &[entry(3, 1, 6000)]).expect("two blocks");
@@ -139,7 +139,7 @@ fn rot_in_the_oldest_batch_is_refused() {
     assert!(matches!(open(&disk, 0), Err(LogError::Damaged { offset: 0, .. })));
 }
 
-/// Eight entries a segment, four segments.
+/// The log has four segments of eight entries each.
 #[test]
 fn rot_in_what_is_checkpointed_is_passed() {
     for (segment, at) in [(1, 500), (1, 7 * 4096), (2, 0), (2, 3 * 4096 + 8), (2, 7 * 4096 + 130)] {
@@ -170,7 +170,7 @@ fn rot_in_what_is_checkpointed_is_passed() {
     }
 }
 
-/// However long the log is.
+/// The amount that a start reads does not depend on the length of the log.
 #[test]
 fn a_start_reads_what_is_not_checkpointed_and_the_rest_later() {
     for (trimmed, first) in [(0, 1), (7, 1), (8, 9), (15, 9), (16, 17), (28, 17)] {
@@ -208,7 +208,7 @@ fn damage_in_what_is_read_later_is_passed_too() {
     }
 }
 
-/// The ring is used up and further, and opens as what it is after each step.
+/// Appends until the log has reused its segments, and checks after each append that it reopens with that entry.
 fn go_round(disk: &SimDisk, log: &mut Log<SimDisk>, trimmed: u64, next: u64) {
     log.trim(LogIndex(trimmed));
     for index in next..next + 40 {
@@ -360,7 +360,7 @@ fn gaps_and_replacing_what_is_checkpointed_are_refused() {
     log.append(None, &[entry(6, 1, 1)]).expect("still usable");
 }
 
-/// As after a copy. The first batch says behind which entry it goes on: without, nobody knows that entry's term.
+/// A resync starts such a log. Its first batch is the only record of the term of the entry that precedes the log.
 #[test]
 fn a_log_that_goes_on_behind_a_copy_is_refused_without_its_beginning() {
     const NEW: [u8; 16] = [8; 16];
@@ -423,7 +423,7 @@ fn after_a_failed_write_nothing_more_is_written() {
     assert!(matches!(log.append(None, &[entry(4, 1, 1)]), Err(LogError::Failed)));
 }
 
-/// The bytes of a segment's first two batches, as any later version must be able to read them.
+/// Compares a segment's first two batches with recorded bytes, which every later release must be able to read.
 #[test]
 fn the_layout_on_disk_is_the_one_that_is_documented() {
     let (disk, mut log) = new_log();
@@ -449,7 +449,7 @@ fn the_layout_on_disk_is_the_one_that_is_documented() {
     assert_eq!(dump(&bytes), include_str!("fixtures/log-segment-v1.txt"));
 }
 
-/// Hexadecimal lines of 16 bytes, those of zeros left out.
+/// Formats the bytes as hexadecimal lines of 16, and leaves out lines that are all zeros.
 fn dump(bytes: &[u8]) -> String {
     let line = |(at, line): (usize, &[u8])| {
         let hex: Vec<String> = line.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -466,7 +466,7 @@ fn dump(bytes: &[u8]) -> String {
 fn without_room_for_more_segments_it_stays_as_it_was() {
     let (disk, mut log) = with_entries(3);
     let before = disk.list("log").expect("a folder");
-    // For one of the two that are wanted.
+    // Leave room for only one of the two new segments.
     let space = disk.space().expect("a disk");
     disk.full(space.total - space.free + SMALL.segment_bytes + 4096);
     let error = log.grow(6 * SMALL.segment_bytes).expect_err("there is no room");
@@ -479,7 +479,7 @@ fn without_room_for_more_segments_it_stays_as_it_was() {
         "nothing is left of it"
     );
     disk.full(u64::MAX);
-    // In several steps.
+    // The log adds this many segments in several steps.
     log.grow(14 * SMALL.segment_bytes + 1).expect("there is room");
     drop(log);
     let (log, found) = Log::open(disk, ID, LogIndex::ZERO).expect("opens");

@@ -1,4 +1,4 @@
-//! The log on the machine's own disk.
+//! Tests the log on a real disk.
 
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::log::{HardState, Log, LogEntry, LogError};
@@ -93,7 +93,7 @@ fn bytes_between_two_entries_are_known_also_after_a_start() {
     let disk = RealDisk::open(folder.path()).expect("opens");
     Log::format(disk.clone(), 16 << 20, ID).expect("formats");
     let (mut log, _) = Log::open(disk.clone(), ID, LogIndex::ZERO).expect("opens");
-    // Batches of three blocks.
+    // Each batch takes three blocks.
     for first in [1, 3, 5] {
         let _stable = log
             .append(None, &[entry(first, 5000), entry(first + 1, 5000)])

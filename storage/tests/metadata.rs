@@ -1,9 +1,9 @@
-//! What a key costs to read that nobody has in memory, when there are many.
+//! Measures how many bytes it takes to read an uncached key from a large metadata database.
 
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::meta::{Change, Meta as _};
 
-/// As many as 700,000 files have.
+/// About the number of keys that 700,000 files have.
 const KEYS: u64 = 2_000_000;
 const READS: u64 = 2000;
 
@@ -11,7 +11,7 @@ fn key(number: u64) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(blake3::hash(&number.to_le_bytes()).as_bytes())
 }
 
-/// What this thread has read through system calls, from caches of the kernel or not.
+/// Returns the bytes that this thread has read through system calls, including those from the page cache.
 fn bytes_read() -> u64 {
     let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
     let line = io.lines().find_map(|line| line.strip_prefix("rchar: "));
@@ -31,7 +31,7 @@ fn a_key_among_many_is_found_by_reading_some_blocks_and_no_whole_index() {
     let store = Rocks::open(folder.path()).unwrap();
     let before = bytes_read();
     for read in 0..READS {
-        // Keys are hashes: any stride is as good as chance.
+        // The keys are hashes, so a fixed stride gives random access.
         let number = read * 7919 % KEYS;
         assert_eq!(store.get(&key(number)).unwrap().unwrap()[..], [number as u8; 40]);
     }

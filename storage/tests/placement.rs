@@ -1,5 +1,5 @@
-//! Large appends are written once. Whatever crashes and whichever entries are replaced, the data file holds exactly the
-//! bytes of the log's entries, and every entry above the checkpoint can be read back.
+//! Tests direct writes, with which large appends are written only once. After any crash and any replacement of entries,
+//! the data file holds exactly the bytes of the log's entries, and every entry above the checkpoint can be read back.
 
 use crate::node::{SMALL, identity};
 use bytes::Bytes;
@@ -28,7 +28,7 @@ const EAGER: Thresholds = Thresholds {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Append(u64),
-    /// The offsets of these two are hundredths of the file's size.
+    /// The offsets of `Overwrite`, `Punch` and `Truncate` are percentages of the file's size.
     Overwrite(u64, u64),
     Punch(u64, u64),
     Truncate(u64),
@@ -45,11 +45,11 @@ struct Replica {
     meta: SimMeta,
     opened: Opened<SimDisk, SimMeta>,
     applier: Applier<SimDisk, SimMeta>,
-    /// All entries from the first on, of which `logged` are in the log.
+    /// All entries from index 1 on. The first `logged` of them are in the log.
     entries: Vec<LogEntry>,
     logged: usize,
     term: Term,
-    /// Every entry that was ever made, because a crash may keep those that were being replaced.
+    /// Every entry that was ever created, because a crash may preserve entries that were being replaced.
     made: Vec<LogEntry>,
 }
 
@@ -350,7 +350,7 @@ fn a_resync_removes_the_blocks_of_the_log_that_it_gives_up() {
 
 #[test]
 fn no_checkpoint_follows_the_failed_sync_of_a_placement() {
-    // The first placement in a file syncs its directory first.
+    // The first direct write to a file begins by syncing the file's directory, so both cases are tested.
     for first in [100, BLOCK] {
         let mut replica = Replica::after(&[Step::Append(first), Step::Log, Step::Apply(1), Step::Append(4 * BLOCK)]);
         replica.disk.fail_sync_after(0);

@@ -1,4 +1,4 @@
-//! What holds of the metadata after every operation, whatever it was.
+//! Invariants of the metadata that hold after every operation.
 
 use crate::model::fs::Model;
 use crate::model::replica::Replica;
@@ -12,7 +12,7 @@ use holdfast_storage::types::Ino;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Keys of one kind, with the inode that they belong to.
+/// Returns the keys of one kind, each with its value and the inode that it belongs to.
 fn of_kind(replica: &Replica, kind: u8) -> impl Iterator<Item = (&key::Key, &bytes::Bytes, Ino)> {
     let all = replica.meta.iter().filter(move |(key, _)| key[0] == kind);
     all.map(|(key, value)| (key, value, key::owner(key).expect("an inode's key")))
@@ -89,7 +89,7 @@ fn links_and_entries_are_counted_right(replica: &Replica) {
 
 fn cookies_lie_below_the_next_one(replica: &Replica) {
     for (ino, inode) in inodes(replica).iter().filter(|(_, inode)| inode.is_dir()) {
-        // That they are unique follows from the keys and from the entries' having the same ones.
+        // Uniqueness needs no check here: a cookie is part of its `c` key, and each `d` record has the same cookie.
         for (cookie, _) in replica.list(*ino, 0) {
             assert!(
                 (FIRST_COOKIE..inode.next_cookie).contains(&cookie),
@@ -150,7 +150,7 @@ fn writes_touch_only_their_inode(op: &Op, effects: &[Effect]) {
     }
 }
 
-/// Applies what is planned; an operation that changes nothing has no effects, and one that has effects changes something.
+/// Plans and applies an operation, and checks that it has effects if and only if it changes something.
 fn step(number: usize, op: &Op, replica: &mut Replica, seen: &mut BTreeSet<Ino>) {
     let planned = plan(replica, at(number), op);
     assert_eq!(planned, plan(replica, at(number), op), "planning twice gives the same");

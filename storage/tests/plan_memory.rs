@@ -1,4 +1,5 @@
-//! What isn't in memory is asked for, all at once where it can be, and the result is the same as if it were there.
+//! The planner asks for keys that are not in memory in as few rounds as possible. Its result is the same as if they had
+//! been in memory.
 
 use crate::model::fs::Model;
 use crate::model::replica::{Replica, Shy};
@@ -14,7 +15,7 @@ use holdfast_storage::types::Ino;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-/// Plans with an empty memory; what comes out, and how often something had to be brought.
+/// Plans with no keys in memory. Returns the result, and the number of rounds in which keys had to be loaded.
 fn ask(replica: &Replica, number: usize, op: &Op) -> (Planned, usize) {
     let mut view = Shy {
         replica,
@@ -124,7 +125,7 @@ fn a_rename_of_a_file_asks_twice_however_deep_it_lies() {
     assert_eq!(rounds, 2);
 }
 
-/// Each look at what isn't in memory is a way to the disk and back, while which the plan waits.
+/// Each request for keys that are not in memory makes the operation wait for a disk read.
 #[test]
 fn a_rename_into_a_deep_directory_doesnt_go_to_the_disk_for_each_above_it() {
     const DEPTH: u64 = 2000;

@@ -1,4 +1,4 @@
-//! The planner against the model: the same operations give the same answers and the same tree.
+//! Compares the planner with the model: the same operations give the same results and the same tree.
 
 use crate::model::fs::{Answer, Model};
 use crate::model::replica::Replica;
@@ -66,7 +66,7 @@ proptest! {
     }
 }
 
-/// Random operations are only worth something if most of them do something.
+/// Random operations are useful only if enough of them succeed and the common errors all occur.
 #[test]
 fn random_operations_reach_most_outcomes() {
     use proptest::strategy::ValueTree;

@@ -1,4 +1,4 @@
-//! What a reader sees that reads a directory entry by entry while others change it.
+//! Tests a reader that lists a directory one entry at a time while other operations change it.
 
 use crate::model::at;
 use crate::model::ops;
@@ -9,7 +9,7 @@ use holdfast_storage::types::Ino;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All in one directory.
+/// Redirects an operation to the root directory, so that all operations use the same directory.
 fn flat(op: &Op) -> Op {
     let mut op = op.clone();
     match &mut op {
@@ -45,7 +45,7 @@ proptest! {
         for (number, op) in (1..).zip(&before) {
             run(&mut replica, number, &flat(op));
         }
-        // Names that are there in every moment, and what they led to at first.
+        // The names that exist during the whole listing.
         let mut stayed: BTreeSet<_> = names(&replica).into_keys().collect();
         let (mut shown, mut from) = (Vec::new(), 0);
         for (number, op) in (100..).zip(&during) {

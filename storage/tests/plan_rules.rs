@@ -1,4 +1,4 @@
-//! Single rules that random operations would state less clearly.
+//! Tests individual rules of the planner that are clearer as examples than as random operations.
 
 use crate::model::at;
 use crate::model::replica::Replica;
@@ -245,7 +245,7 @@ fn zeroing_is_clipped_to_the_old_size() {
     assert_eq!(fs.inode(ino).size, 35);
 }
 
-/// What the plan lets through and a disk refuses stops every node, at each start anew.
+/// An entry that the planner allows but the disk refuses would halt every node, and again after each restart.
 #[test]
 fn the_largest_file_fits_on_a_real_disk() {
     let file = tempfile::tempfile().unwrap();

@@ -1,4 +1,5 @@
-//! Records of the metadata: what is written is read back, garbage is refused, and the bytes of today stay readable.
+//! The encoding of metadata records: they decode to what was encoded, garbage is refused, and the format does not
+//! change.
 
 use bytes::Bytes;
 use holdfast_storage::meta::class::Class;
@@ -105,7 +106,7 @@ proptest! {
     #[test]
     fn garbage_never_panics(garbage in vec(any::<u8>(), 0..200), version in prop::bool::weighted(0.9)) {
         let garbage = Bytes::from(if version { [&[1], garbage.as_slice()].concat() } else { garbage });
-        // What was of version 1 becomes one of version 2.
+        // An inode of version 1 is encoded again as version 2, so compare the decoded values and not the bytes.
         let _ = Inode::decode(&garbage).map(|inode| assert_eq!(Inode::decode(&inode.encode()), Ok(inode)));
         let _ = Dirent::decode(&garbage).map(|dirent| assert_eq!(dirent.encode(), garbage));
         let _ = Child::decode(&garbage).map(|child| assert_eq!(child.encode(), garbage));
@@ -118,7 +119,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// These bytes lie on disks: a change of them is a new version of the record.
+/// Existing stores contain these bytes, so any change to them needs a new version of the record.
 #[test]
 fn each_record_has_the_bytes_of_its_version() {
     let time = |secs| Time { secs, nanos: 9 };
@@ -190,7 +191,7 @@ fn each_record_has_the_bytes_of_its_version() {
     assert_eq!(hex(&xattrs.encode()), "01010000000000610100010000006232");
 }
 
-/// The order of keys is the order of scans.
+/// The encoding of keys also determines the order of scans.
 #[test]
 fn each_key_has_the_bytes_that_it_had_on_the_first_day() {
     let ino = Ino(0x0102);

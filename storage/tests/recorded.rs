@@ -1,5 +1,5 @@
-//! A whole store of format 2 as it was recorded: this software opens it, redoes what wasn't checkpointed, and finds what was stored.
-//! One of the format before becomes one of this format, a later one is refused.
+//! Tests against recorded stores of formats 2 and 3. This release opens them, replays the entries after the checkpoint,
+//! and finds the expected contents. A store of format 1 is upgraded, and a store of a newer format is refused.
 
 #[path = "../../tests/recorded.rs"]
 mod fixtures;
@@ -55,12 +55,14 @@ fn create(parent: Ino, name: &'static str, mode: u32, target: &'static str, clas
     }
 }
 
-/// A directory with a class, a file with a hole and an attribute, a link; the last two changes are in the log alone.
+/// Builds a store of format 2 with a directory that has a class, a file with a hole and an extended attribute, and a
+/// symbolic link. The last two changes are only in the log.
 fn live() -> Node<SimDisk> {
     live_in(2)
 }
 
-/// In format 3, the first write has placed blocks and nothing of it is applied.
+/// Builds the test store in the given format. In format 3, the log writes the blocks of the first write directly to the
+/// data file, and none of the operations is applied.
 fn live_in(format: u32) -> Node<SimDisk> {
     let mut node = Node::format(SimDisk::new(), now(0));
     if format == 3 {
@@ -126,7 +128,8 @@ fn files() -> Vec<String> {
     all
 }
 
-/// Files by `path:length`, without the zeros at their ends; keys by `meta:digits`.
+/// Returns the store's contents in the form of a fixture. Files are named `path:length` and have no trailing zeros.
+/// Metadata keys are named `meta:` followed by the key in hexadecimal.
 fn recording(node: &Node<SimDisk>) -> BTreeMap<String, Vec<u8>> {
     let mut all = BTreeMap::new();
     let placed = node.placing.map(|_| "placed".to_owned());
@@ -187,7 +190,7 @@ fn put(disk: &SimDisk, path: &str, bytes: &[u8], len: u64) {
     file.sync_data().expect("there is room");
 }
 
-/// Opens it, does again what is only in the log, and looks.
+/// Opens the store, replays the log, and checks the contents.
 fn is_as_it_was(disk: SimDisk, meta: SimMeta) -> Node<SimDisk> {
     let identity = Identity::read(&disk).expect("it is readable").expect("it is there");
     let mut node = Node::open_as(disk, meta, identity).expect("it opens");
@@ -233,7 +236,7 @@ fn a_recorded_store_with_placed_blocks_is_what_it_was() {
     assert_eq!(recording(&today), fixtures::read(FILE_3));
 }
 
-/// A node of the release before reads what this one writes.
+/// This ensures that a node with the previous release can read what this release writes.
 #[test]
 fn what_is_written_today_is_what_was_recorded() {
     assert_eq!(recording(&live()), fixtures::read(FILE));
@@ -297,7 +300,7 @@ fn text_of(disk: &SimDisk) -> String {
     String::from_utf8(text).expect("a text")
 }
 
-/// The recorded one, of another format.
+/// Returns the recorded identity file with another format number and a matching checksum.
 fn identity_of(format: u32) -> String {
     let (disk, _) = restored();
     let text = text_of(&disk);

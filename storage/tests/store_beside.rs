@@ -1,5 +1,5 @@
-//! Checkpoints run beside the apply thread: whatever call to the disk one comes before or after, what a later
-//! checkpoint publishes is stable.
+//! Checkpoints run concurrently with the apply thread. Whichever of its disk calls a checkpoint falls between,
+//! everything that a later checkpoint publishes is durable.
 
 use crate::model::ops;
 use crate::node::Node;
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 
 type Hook = Box<dyn FnMut() + Send>;
 
-/// A disk that lets something else happen before and after each change.
+/// A disk that calls a hook before and after each change.
 #[derive(Clone)]
 struct Beside {
     disk: SimDisk,
@@ -37,7 +37,7 @@ impl Beside {
         *self.hook.lock().expect("no panic inside") = hook;
     }
 
-    /// What the hook itself does to the disk calls no hook.
+    /// Calls the hook. The hook's own disk calls do not trigger it again.
     fn fire(&self) {
         let hook = self.hook.lock().expect("no panic inside").take();
         if let Some(mut hook) = hook {
@@ -121,7 +121,7 @@ impl DiskFile for BesideFile {
     }
 }
 
-/// A checkpoint at every `apart`-th moment, if there is anything to publish.
+/// Returns a hook that runs a checkpoint on every `apart`-th call.
 fn checkpoints(life: &Life<Beside>, apart: u64) -> Hook {
     let store = Arc::downgrade(&life.node.store);
     let mut moment = 0;
@@ -135,7 +135,8 @@ fn checkpoints(life: &Life<Beside>, apart: u64) -> Hook {
     })
 }
 
-/// Looks come without checkpoints: reading changes nothing.
+/// Runs the steps with checkpoints in between, then crashes and checks the store. Reads do not trigger the hook,
+/// because they change nothing.
 fn live(all: &[Step], apart: u64, seed: u64) {
     let disk = Beside::new();
     let mut life = Life::begin(disk.clone());

@@ -1,4 +1,4 @@
-//! What a replica answers when it is asked for a part of its state.
+//! Tests a replica's answers to checks.
 
 use crate::model::at;
 use crate::node::Node;
@@ -16,8 +16,8 @@ use std::os::unix::fs::FileExt as _;
 
 const FILE: Ino = Ino(2);
 
-/// On a disk that several threads may read the next part is read while one is hashed: the answers are the same, and what stands
-/// between two parts shows in the second.
+/// A real disk reads the next part while the previous one is hashed. The answers must be the same as without reading
+/// ahead, and a write between two checks must show in the second.
 #[test]
 fn parts_that_are_read_ahead_are_what_they_are_at_their_entries() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -63,7 +63,7 @@ fn answers<D: Disk>(mut node: Node<D>) -> Vec<Found> {
     found.collect::<Result<_, _>>().expect("all are found")
 }
 
-/// More reads than there are buffers, with holes between and a part that has none.
+/// The checks need more reads than there are buffers. The file has holes, and one part has no data at all.
 #[test]
 fn damage_shows_in_its_own_part_and_block() {
     const PART: u64 = 4 << 20;

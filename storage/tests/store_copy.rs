@@ -1,5 +1,5 @@
-//! A replica copied from one that goes on meanwhile is, once the log has caught up, the same: whatever the target held
-//! before, wherever the copy was broken off, and wherever the target crashed.
+//! A replica that is resynced from a running source equals that source once it has caught up with the log. This holds
+//! whatever the target held before, and wherever the resync was interrupted or the target crashed.
 
 use crate::model::ops;
 use crate::node::script::{Life, Step, borders, steps};
@@ -21,7 +21,7 @@ use proptest::prelude::*;
 const TERM: Term = Term(3);
 const LEADER: u64 = 1;
 
-/// The source's life, which goes on a step at each question of the target.
+/// The running source, which performs one step of `during` for each request of the target.
 struct Alive<'l, 's> {
     life: &'l mut Life<SimDisk>,
     during: &'s [Step],
@@ -36,7 +36,7 @@ impl Alive<'_, '_> {
     }
 }
 
-/// One pass over all keys, or as far as `questions` lead.
+/// Makes one pass over all keys. Returns false if the number of requests in `questions` is used up first.
 fn pass(
     target: &mut Target<SimDisk, SimMeta>,
     source: &Source<SimDisk, SimMeta>,
@@ -81,14 +81,15 @@ fn pass(
 
 struct Fate {
     piece_keys: usize,
-    /// After so many questions the connection ends; and after how many calls to its disk the target crashes.
+    /// For each pass, the number of requests after which the connection breaks. `crashes` has, for each attempt, the
+    /// number of disk calls after which the target crashes.
     breaks: Vec<u32>,
     crashes: Vec<u64>,
     sound: bool,
     seed: u64,
 }
 
-/// Copies until it is done; returns the target as a node and how far redo has to go.
+/// Repeats the resync until it completes, and returns the reopened target.
 fn copy_all(alive: &mut Alive<'_, '_>, target: Node<SimDisk>, fate: &Fate) -> Node<SimDisk> {
     let Node { disk, meta, log, .. } = target;
     drop(log);
@@ -96,7 +97,7 @@ fn copy_all(alive: &mut Alive<'_, '_>, target: Node<SimDisk>, fate: &Fate) -> No
     let (mut breaks, mut crashes) = (fate.breaks.iter(), fate.crashes.iter());
     for attempt in 0.. {
         disk.fail_after(crashes.next().copied().unwrap_or(1 << 60));
-        // After a crash nobody can say that.
+        // After a crash, the checksums are no longer known to match the data files.
         let sound = fate.sound && attempt == 0;
         match try_copy(alive, &disk, &meta, (fate, sound, had), &mut breaks) {
             Ok(identity) => {
@@ -107,7 +108,8 @@ fn copy_all(alive: &mut Alive<'_, '_>, target: Node<SimDisk>, fate: &Fate) -> No
                 disk.crash(fate.seed + attempt);
                 meta.crash(fate.seed / 3 + attempt);
                 if !resync::is_copying(&disk).expect("reads") {
-                    // It crashed before it was marked, so it is what it was, or after all was done.
+                    // The target crashed either before it was marked, and is unchanged, or after the resync was
+                    // complete.
                     had = resync::history(&meta).expect("reads");
                     let identity = Identity::read(&disk).expect("reads").expect("is formatted");
                     if identity.joined != LogIndex::ZERO {
@@ -129,7 +131,8 @@ fn try_copy<'a>(
     breaks: &mut impl Iterator<Item = &'a u32>,
 ) -> Result<Identity, StoreError> {
     let mut target = Target::begin(disk.clone(), meta.clone(), &identity(), sound, &mut |_, _| {})?;
-    // However much of the source's has come since: whether the two may be copied is judged by it again.
+    // The target reports its original history however much it has received, because that history decides whether the
+    // resync may continue.
     assert_eq!(target.history()?, had);
     loop {
         let checkpoint = alive.life.node.store.checkpointed();
@@ -140,7 +143,7 @@ fn try_copy<'a>(
         if !pass(&mut target, &source, alive, &mut questions)? {
             continue;
         }
-        // What the log no longer holds has to be copied once more.
+        // If the source's log no longer reaches back to the checkpoint, another pass is needed.
         if reader.first_index() > checkpoint.next() {
             continue;
         }
@@ -157,7 +160,7 @@ fn try_copy<'a>(
     }
 }
 
-/// As it is when it is opened for the first time.
+/// Checks the state of a resynced store when it is first opened.
 fn assert_begins(copy: &Node<SimDisk>) {
     let state = copy.log.hard_state();
     assert_eq!((state.term, state.vote, state.commit), (TERM, LEADER, copy.logged()));
@@ -165,7 +168,7 @@ fn assert_begins(copy: &Node<SimDisk>) {
     assert!(!copy.clean);
 }
 
-/// The log's entries come, in batches, and the copy is the same as the source.
+/// Applies the source's remaining log entries to the target in batches, and checks that both are then equal.
 fn catch_up(copy: &mut Node<SimDisk>, life: &mut Life<SimDisk>, seed: u64) {
     life.settle().expect("nothing fails on the source");
     let (reader, from) = (life.node.log.reader(), copy.logged());
@@ -187,13 +190,13 @@ fn catch_up(copy: &mut Node<SimDisk>, life: &mut Life<SimDisk>, seed: u64) {
     assert_eq!(shown, model.tree());
     assert_eq!(copy.store.take_rotten(), []);
     assert_eq!(copy.store.awaited_entries(), None);
-    // What is stored is the same key for key, the checksums among them.
+    // The stored metadata is equal key for key, including the checksums.
     let all = |node: &Node<SimDisk>| Source::new(node.store.clone()).piece(b"").expect("reads");
     assert_eq!(all(copy), all(&life.node), "the keys");
     assert_eq!(files(copy), files(&life.node), "files of data");
 }
 
-/// Those that hold more than zeros; a cut may leave an empty one.
+/// Lists the data files that hold more than zeros. A truncation may leave an empty file behind.
 fn files(node: &Node<SimDisk>) -> Vec<String> {
     let mut found = Vec::new();
     for folder in 0..256 {
@@ -243,7 +246,8 @@ impl std::fmt::Debug for Fate {
 
 fn copy_of(before: &[Step], during: &[Step], after: &[Step], stale: &[Step], fate: &Fate) {
     let mut source = life(before);
-    // What the target holds needn't have anything to do with the source. Its checksums fit its files, for nothing crashed.
+    // The target's contents may be unrelated to the source's. Its checksums match its files, because it has not
+    // crashed.
     let target = life(stale).node;
     let mut alive = Alive {
         life: &mut source,
@@ -252,12 +256,13 @@ fn copy_of(before: &[Step], during: &[Step], after: &[Step], stale: &[Step], fat
     let mut copy = copy_all(&mut alive, target, fate);
     assert_begins(&copy);
     catch_up(&mut copy, &mut source, fate.seed);
-    // What lies where nothing should comes to light when something is written beside it.
+    // Further writes expose stale data in ranges that should read as zeros.
     source.run(after).expect("nothing fails on the source");
     catch_up(&mut copy, &mut source, fate.seed);
 }
 
-/// The mark gives up the log, so the ancestry must then tell what was committed but not applied.
+/// Marking the store discards its log, so the ancestry must then record the entries that were committed but not
+/// applied.
 #[test]
 fn a_crash_at_the_start_of_a_resync_keeps_the_record_of_committed_entries() {
     let begin =
@@ -293,7 +298,7 @@ fn a_crash_at_the_start_of_a_resync_keeps_the_record_of_committed_entries() {
     }
 }
 
-/// The kernel says once that it couldn't write, and the page cache goes on to show what isn't on the disk.
+/// The kernel reports a write error only once, and the page cache keeps showing data that is not on the disk.
 #[test]
 fn a_copy_whose_sync_failed_copies_again_what_never_got_to_the_disk() {
     const LEN: u64 = 10 * 4096 + 5;
@@ -325,7 +330,7 @@ fn a_copy_whose_sync_failed_copies_again_what_never_got_to_the_disk() {
                 Err(error) => assert!(failed < 1, "{error}"),
             }
             failed += 1;
-            // The mark's end alone wasn't synced: the daemon opens it as the copy that it is.
+            // If only the sync of the mark's removal failed, the resync is complete and the daemon opens the store.
             let now = Identity::read(&disk).expect("reads").expect("is formatted");
             if !resync::is_copying(&disk).expect("reads") && now.joined != LogIndex::ZERO {
                 disk.sync_all().expect("as at each start");
@@ -352,7 +357,7 @@ fn a_copy_whose_sync_failed_copies_again_what_never_got_to_the_disk() {
     panic!("a copy takes fewer syncs");
 }
 
-/// The only replica that is left may have one.
+/// Even the last surviving replica may have an unreadable block.
 #[test]
 fn a_block_that_the_disk_cant_give_back_holds_up_no_other() {
     const SPOILED: u64 = 7;
@@ -375,7 +380,7 @@ fn a_block_that_the_disk_cant_give_back_holds_up_no_other() {
         };
         assert_eq!(damaged(&source), [SPOILED as usize]);
         assert_eq!(node.store.take_rotten(), [(file, SPOILED)]);
-        // Mended, it is asked for again after a while.
+        // After the block is rewritten, the source reads it again within a limited number of requests.
         let whole = Op::Write {
             ino: file,
             offset: SPOILED * 4096,
@@ -402,7 +407,7 @@ proptest! {
         copy_of(&before, &during, &after, &stale, &fate);
     }
 
-    /// A node that was away: it has the beginning of the same history.
+    /// The target is a node that was offline: it has an earlier state of the same history.
     #[test]
     fn a_copy_over_an_older_state_of_the_same_is_the_same(
         before in steps(prop_oneof![3 => borders(), 1 => ops::op()], 80),

@@ -1,5 +1,5 @@
-//! The store against the model: a crash at any call to the disk loses nothing that was logged, and leaves no block
-//! that doesn't fit its checksum.
+//! Compares the store with the model. A crash at any disk call loses no logged entry, and leaves no block that fails
+//! its checksum.
 
 use crate::model::ops;
 use crate::node::Node;
@@ -8,11 +8,11 @@ use holdfast_storage::disk::sim::SimDisk;
 use holdfast_storage::types::LogIndex;
 use proptest::prelude::*;
 
-/// Crashes tried in each life.
+/// The number of crash points that are tried for each script.
 const CRASHES: u64 = 8;
 const NEVER: u64 = 1 << 60;
 
-/// Lives until the crash; returns the steps that are left to do, `None` if there was no crash.
+/// Runs the steps until the crash. Returns the remaining steps, or `None` if there was no crash.
 fn live<'a>(life: &mut Life<SimDisk>, all: &'a [Step]) -> Option<&'a [Step]> {
     let died = all.iter().position(|step| life.step(step).is_err());
     match died {
@@ -25,14 +25,14 @@ fn live<'a>(life: &mut Life<SimDisk>, all: &'a [Step]) -> Option<&'a [Step]> {
     }
 }
 
-/// Starts again until a start goes through: opens, and redoes the log in batches of a few entries.
+/// Restarts the node until a start succeeds. Each start opens the store and replays the log in small batches.
 fn recover(life: &mut Life<SimDisk>, durable: LogIndex, seed: u64) {
     let disk = life.node.disk.clone();
     for attempt in 0.. {
         disk.crash(seed.wrapping_add(attempt));
         life.node.meta.crash(seed / 7 + attempt);
         if attempt < seed % 4 {
-            // This start crashes too, somewhere.
+            // This start crashes too, at a call that the seed chooses.
             disk.fail_after((seed >> 8) % 40);
         }
         let Ok(mut node) = Node::open(disk.clone(), life.node.meta.clone()) else {

@@ -1,4 +1,5 @@
-//! Damage, full disks and stores that belong elsewhere: found and said, never served, spread or made worse.
+//! Corruption, full disks and stores of other nodes are detected and reported. Bad data is never served, spread or made
+//! worse.
 
 use crate::model::{at, ops};
 use crate::node::script::{Life, Step, borders, steps};
@@ -47,7 +48,7 @@ fn write(offset: u64, len: usize) -> Op {
     }
 }
 
-/// A store with one file of four blocks, all applied and checkpointed.
+/// Returns a store with one file of four blocks, applied and checkpointed.
 fn four_blocks(disk: &SimDisk) -> Node<SimDisk> {
     let mut life = Life::begin(disk.clone());
     life.step(&create("a")).expect("creates");
@@ -62,10 +63,11 @@ fn settle(node: &mut Node<SimDisk>) {
     node.apply(usize::MAX).expect("applies");
 }
 
-/// The kernel goes on to show the checkpoint that never got to the disk; the log must not be written over behind it.
+/// The page cache keeps showing a checkpoint that never reached the disk. The log must not overwrite the entries that
+/// this checkpoint covers.
 #[test]
 fn a_checkpoint_whose_sync_failed_does_not_count_after_a_restart() {
-    /// Until the log is full, and so that nobody makes room.
+    /// Writes `pieces` times or until the log is full, without a checkpoint that would make room.
     fn fill(node: &mut Node<SimDisk>, pieces: u64) {
         for _ in 0..pieces {
             node.propose(at(2), &write(0, 100_000)).expect("is planned");
@@ -84,7 +86,7 @@ fn a_checkpoint_whose_sync_failed_does_not_count_after_a_restart() {
         refused += u32::from(node.checkpoint().is_err());
         let meta = node.meta.clone();
         drop(node);
-        // Killed and started again, on a kernel that goes on.
+        // The daemon is killed and restarted without a reboot, so the page cache survives.
         let mut node = Node::open(disk.clone(), meta.clone())
             .or_else(|_| Node::open(disk.clone(), meta.clone()))
             .expect("opens");
@@ -99,7 +101,7 @@ fn a_checkpoint_whose_sync_failed_does_not_count_after_a_restart() {
     assert!(refused > 20, "{refused}");
 }
 
-/// Redo finds the file as short as it should be, in the page cache.
+/// In the page cache, the file already has the truncated length when redo reaches the truncation.
 #[test]
 fn a_cut_whose_sync_failed_is_done_again() {
     let disk = SimDisk::new();
@@ -167,7 +169,7 @@ fn rot_is_found_by_reads_and_by_the_checker() {
     assert_eq!(damaged(&found), [1]);
 }
 
-/// It is read in pieces of 512 blocks.
+/// A part is read in pieces of 512 blocks.
 #[test]
 fn rot_is_found_at_its_place_in_every_piece_of_a_long_part() {
     let disk = SimDisk::new();
@@ -193,7 +195,7 @@ fn rot_is_not_served_beside_what_is_pending_over_it() {
     disk.rot(&data::path(FILE), BLOCK + 77).expect("the file is there");
     node.propose(at(2), &write(BLOCK + 1000, 100)).expect("writes");
     let read = node.store.read(FILE, BLOCK, BLOCK as usize);
-    // Nothing is applied here: it could be that write, half done.
+    // The write is not applied yet, so the reader cannot tell the corruption from a half-written block.
     let in_flux = matches!(
         read,
         Err(ReadError::Store(StoreError::InFlux {
@@ -239,14 +241,14 @@ fn rot_is_not_laundered_by_changes_to_a_part_of_the_block() {
         let found = check(&mut node, data_part(FILE)).found.expect("answers");
         assert_eq!(damaged(&found), [1], "after {op:?}");
 
-        // Nor by a start: redo meets the block again, now with the mark of a damaged one.
+        // A restart does not hide the corruption either: redo finds the block marked as damaged.
         node.meta.clone().crash(u64::MAX);
         let mut node = Node::open(disk.clone(), node.meta.clone()).expect("opens");
         node.propose(at(3), &write(BLOCK + 300, 100)).expect("writes");
         settle(&mut node);
         assert!(node.store.read(FILE, BLOCK, 1).is_err(), "after {op:?} and a start");
 
-        // Only bytes for all of it make it sound.
+        // Only overwriting the whole block makes it intact again.
         node.propose(at(4), &write(BLOCK, BLOCK as usize)).expect("writes");
         settle(&mut node);
         assert!(
@@ -370,7 +372,7 @@ fn one_checkpoint_file_that_can_not_be_read_is_in_nobodys_way() {
     }
 }
 
-/// Whatever call the machine dies in, formatting can be done again, as another store.
+/// After a crash at any disk call, the store can be formatted again with another id.
 #[test]
 fn an_interrupted_formatting_is_done_again() {
     let disk = SimDisk::new();
@@ -394,14 +396,14 @@ fn an_interrupted_formatting_is_done_again() {
     }
 }
 
-/// An error at apply, and the node stops there; with room again it goes on as if nothing had been.
+/// Applying fails and the node halts. Once there is space again, a restart continues without any loss.
 #[test]
 fn a_full_disk_is_an_error_and_nothing_diverges() {
     let disk = SimDisk::new();
     let mut life = Life::begin(disk.clone());
     life.step(&create("a")).expect("creates");
     for number in 0..20 {
-        // The second inode there is.
+        // `ops::aim` maps the number 1 to the second existing inode, which is the file.
         life.step(&Step::Op(Op::Write {
             ino: Ino(1),
             offset: number * 5000,
@@ -443,7 +445,7 @@ fn a_full_log_says_so_and_goes_on_after_a_checkpoint() {
     assert!(node.store.read(FILE, 0, 100_000).is_ok());
 }
 
-/// All parts that a check names, of the whole state.
+/// Checks the whole metadata and the data of all files, part by part, and returns the answers.
 fn parts(node: &mut Node<SimDisk>) -> Vec<Result<Found, String>> {
     let mut found = Vec::new();
     let (mut from, mut sizes) = (bytes::Bytes::new(), 0);
@@ -466,7 +468,7 @@ fn parts(node: &mut Node<SimDisk>) -> Vec<Result<Found, String>> {
         let listed = checks::files(&node.store, &from, 3).expect("metadata can be read");
         for (ino, size) in listed.files {
             sizes -= size;
-            // A huge file is a hole from some point on.
+            // The rest of a huge file is almost entirely a hole, so only the first 3 MiB are checked.
             for offset in (0..size.min(3 << 20)).step_by(1 << 20) {
                 let len = 1 << 20;
                 found.push(check(node, CheckPart::Data { ino, offset, len }).found);
@@ -486,7 +488,7 @@ fn digest(node: &mut Node<SimDisk>) -> Vec<u8> {
     check(node, part).found.expect("answers").hash
 }
 
-/// The same entries on another node, in other batches, with other checkpoints.
+/// Applies the same entries on another node, with different batches and checkpoints.
 fn follower(life: &mut Life<SimDisk>, seed: u64) -> Node<SimDisk> {
     life.node.append().expect("appends");
     let mut node = Node::format(SimDisk::new(), at(0));

@@ -1,4 +1,4 @@
-//! The digest of a replica depends on what was applied and on nothing else, and tells when the store holds something else.
+//! A replica's digest depends only on the applied entries, and reveals when the database holds something else.
 
 use crate::model::{at, ops};
 use crate::node::Node;
@@ -48,14 +48,15 @@ fn digest_of(node: &mut Replica) -> Vec<u8> {
 proptest! {
     #![proptest_config(crate::model::config(150, "tests/regressions/store_digest.txt"))]
 
-    /// Whatever batches, checkpoints and crashes there were: as that of a replica that applied the same entries in one go.
+    /// After any batches, checkpoints and crashes, the digest equals that of a replica that applied the same entries in
+    /// one batch.
     #[test]
     fn replicas_that_applied_the_same_have_the_same(events in prop::collection::vec(event(), 1..120)) {
         let mut life = Life::begin(SimDisk::new());
         for event in &events {
             match event {
                 Event::Step(step) => life.step(step).expect("nothing fails here"),
-                // The log before it is kept here.
+                // This checkpoint does not trim the log, because the other replica needs all entries.
                 Event::Checkpoint => {
                     checkpoint::run(&life.node.store).expect("checkpoints");
                 },
@@ -64,7 +65,7 @@ proptest! {
                     life.node.meta.crash(seed / 7);
                     life.node = Node::open(life.node.disk.clone(), life.node.meta.clone()).expect("opens");
                     life.models.truncate(life.node.logged().0 as usize + 1);
-                    // Nothing is planned before.
+                    // Redo must finish before the next operation is planned.
                     life.node.apply(usize::MAX).expect("redoes");
                 }
             }
@@ -74,7 +75,7 @@ proptest! {
         prop_assert_eq!(digest::verify(&node.meta).expect("reads"), None);
         let read = node.log.reader().read(LogIndex(2), LogIndex(node.logged().0 + 1), usize::MAX);
         let Ok(entries) = read else {
-            // The log was full once, and its first entries are gone.
+            // The log became full and was trimmed, so the other replica cannot get all entries.
             return Ok(());
         };
         let mut other = Node::format(SimDisk::new(), at(0));
@@ -97,7 +98,7 @@ fn what_was_changed_beside_it_is_found_and_said_from_then_on() {
     let mismatch = digest::verify(&node.meta)
         .expect("reads")
         .expect("holds something else");
-    // Something was applied meanwhile.
+    // Apply another entry between finding the mismatch and correcting the digest.
     let root = key::xattrs(Ino::ROOT);
     for node in [&mut node, &mut other] {
         let effect = Effect::Put {
@@ -111,7 +112,7 @@ fn what_was_changed_beside_it_is_found_and_said_from_then_on() {
     let said = digest_of(&mut node);
     assert_ne!(said, digest_of(&mut other));
     assert_eq!(digest::verify(&node.meta).expect("reads"), None);
-    // Over a start as well.
+    // The corrected digest survives a restart.
     let mut node = Node::open(node.disk.clone(), node.meta.clone()).expect("opens");
     node.apply(usize::MAX).expect("redoes");
     assert_eq!(digest_of(&mut node), said);

@@ -1,4 +1,5 @@
-//! Damage of any kind is mended by what two sound replicas have, and never by anything else; beside changes, over crashes.
+//! Every kind of damage is repaired with the data of intact replicas and never with anything else, even during
+//! concurrent changes and across crashes.
 
 use crate::model::{at, ops};
 use crate::node::Node;
@@ -38,7 +39,7 @@ fn write(offset: u64, len: usize, byte: u8) -> Op {
     }
 }
 
-/// A file whose last block isn't whole.
+/// Returns a replica with one file whose last block is partial.
 fn with_file() -> Replica {
     let mut node = Node::format(SimDisk::new(), at(0));
     node.make_file(at(1), BLOCKS * BLOCK - 1000);
@@ -51,7 +52,7 @@ fn twice() -> (Replica, Replica) {
     (with_file(), with_file())
 }
 
-/// The same change on both, and a check of the file at the end; what each of the two found.
+/// Applies the same operations to both replicas, and then checks the file. Returns the check's index and both answers.
 fn on_both(sound: &mut Replica, other: &mut Replica, ops: &[Op]) -> (LogIndex, Found, Found) {
     let mut found = Vec::new();
     let mut index = LogIndex::ZERO;
@@ -74,7 +75,7 @@ fn on_both(sound: &mut Replica, other: &mut Replica, ops: &[Op]) -> (LogIndex, F
     (index, found.pop().expect("two"), other)
 }
 
-/// What the active node makes of two answers, and the other node of it.
+/// Compares the two answers as the active node would, and repairs the blocks that differ on `other`.
 fn mend_all(sound: &Replica, other: &mut Replica, index: LogIndex, is: &Found, was: &Found) -> Vec<Mended> {
     let longest = is.sums.len().max(was.sums.len());
     let at = |found: &Found, number: usize| found.sums.get(number).copied().unwrap_or(sums::HOLE);
@@ -85,7 +86,7 @@ fn mend_all(sound: &Replica, other: &mut Replica, index: LogIndex, is: &Found, w
     mend(other, index, &blocks)
 }
 
-/// A peer that hasn't got it any more gives something that doesn't fit.
+/// Fetches a block from the intact replica. The data is empty if that replica no longer has the requested content.
 fn block(sound: &Replica, number: u64, is: Sum) -> Block {
     let data = repair::block(&sound.store, FILE, number, is).expect("reads");
     let data = if is == sums::HOLE { None } else { data };
@@ -115,7 +116,7 @@ fn mend(other: &mut Replica, as_of: LogIndex, blocks: &[Block]) -> Vec<Mended> {
 }
 
 fn digest(node: &Replica) -> Option<Bytes> {
-    // With the index that it goes with left out.
+    // The stored value is the digest followed by the applied index. Only the digest is returned.
     let value = node.meta.get(b"z digest").expect("reads")?;
     assert_eq!(
         digest::verify(&node.meta).expect("reads"),
@@ -162,7 +163,7 @@ fn a_rotten_block_is_found_and_gets_its_bytes_back() {
         assert_eq!(other.applier.look(ino, number).expect("looks"), State::Sound);
     }
     assert_eq!(content(&other), content(&sound));
-    // Up to the file's end and no further.
+    // The repaired data file does not extend beyond the end of the file.
     let before = sound.disk.clone();
     let len = |disk: &SimDisk| {
         use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
@@ -173,7 +174,7 @@ fn a_rotten_block_is_found_and_gets_its_bytes_back() {
     assert_eq!(len(&other.disk), len(&before));
 }
 
-/// A part of a rotten block is written: what the block should be only the others know, at one index of the log.
+/// After a partial write to a corrupt block, only the peers know its correct content, as of one log index.
 #[test]
 fn a_damaged_block_is_mended_with_what_the_others_had_at_that_index() {
     let (mut sound, mut other) = twice();
@@ -185,7 +186,7 @@ fn a_damaged_block_is_mended_with_what_the_others_had_at_that_index() {
     assert_eq!(content(&other), content(&sound));
 }
 
-/// One other node alone proves nothing against a checksum that is known here: those bytes may be the wrong ones.
+/// One peer alone cannot override a locally stored checksum, because that peer's data may be the wrong one.
 #[test]
 fn what_one_other_has_mends_only_what_is_known_no_more() {
     let (mut sound, mut other) = twice();
@@ -198,7 +199,7 @@ fn what_one_other_has_mends_only_what_is_known_no_more() {
     };
     assert_eq!(mend(&mut other, LogIndex::ZERO.next(), &[alone]), [Mended::Changed]);
     assert!(matches!(other.applier.look(FILE, 1).expect("looks"), State::Rotten(_)));
-    // Damaged while a part of it was written: nobody else knows what it was, so one who has it sound is right.
+    // A partial write makes the block damaged. Its checksum is then lost, so one intact peer is enough.
     let (mut sound, _) = twice();
     let (index_too, is, was) = on_both(&mut sound, &mut other, &[write(BLOCK + 100, 50, 9)]);
     assert_eq!((index, was.sums[1]), (index_too, sums::DAMAGED));
@@ -221,9 +222,9 @@ fn what_was_changed_since_is_not_mended_with_old_bytes() {
     let (index, is, was) = on_both(&mut sound, &mut other, &[write(BLOCK + 300, 50, 8)]);
     assert_eq!(mend(&mut other, as_of, &old), [Mended::Changed]);
     assert_eq!(other.applier.look(FILE, 1).expect("looks"), State::Damaged);
-    // Nor by a number that this replica hasn't come to.
+    // A comparison at an index that this replica has not reached is refused too.
     assert_eq!(mend(&mut other, LogIndex(1 << 40), &old), [Mended::Changed]);
-    // Nor after a start that did it again.
+    // The old data is still refused after a restart.
     checkpoint::run(&other.store).expect("checkpoints");
     let mut other = Node::open(other.disk.clone(), other.meta.clone()).expect("opens");
     assert_eq!(mend(&mut other, as_of, &old), [Mended::Changed]);
@@ -231,7 +232,7 @@ fn what_was_changed_since_is_not_mended_with_old_bytes() {
     assert_eq!(content(&other), content(&sound));
 }
 
-/// A peer that hasn't applied the change yet still gives the bytes that this replica asked for before it applied it.
+/// This replica requests a block and then applies a change to it. A peer that lags behind still supplies the old data.
 #[test]
 fn bytes_that_were_asked_for_before_a_change_are_too_late() {
     let whole = write(2 * BLOCK, BLOCK as usize, 9);
@@ -289,7 +290,7 @@ fn bytes_that_were_asked_for_before_a_change_are_too_late() {
     }
 }
 
-/// A replica that missed a truncation keeps nothing behind the end that the others have.
+/// When a replica that missed a truncation is repaired, it keeps no data beyond the file's correct end.
 #[test]
 fn a_file_whose_size_is_mended_ends_there() {
     let (mut sound, mut other) = twice();
@@ -316,7 +317,7 @@ fn a_file_whose_size_is_mended_ends_there() {
     assert_eq!(digest(&other), digest(&sound));
 }
 
-/// Nothing comes back that was removed while the answers were on their way.
+/// A repair does not restore data or names that were removed after the comparison.
 #[test]
 fn what_is_gone_since_stays_gone() {
     let (mut sound, other) = twice();
@@ -374,7 +375,7 @@ fn what_is_gone_since_stays_gone() {
     assert_eq!(mended, [Mended::Changed]);
 }
 
-/// The bytes are the others', the checksum isn't: what a crash in the middle of mending leaves.
+/// The block has the peers' data but a different checksum, as after a crash in the middle of a repair.
 #[test]
 fn a_crash_between_bytes_and_checksum_is_mended_like_anything_else() {
     let (mut sound, other) = twice();
@@ -398,7 +399,7 @@ fn a_crash_between_bytes_and_checksum_is_mended_like_anything_else() {
     assert_eq!(content(&other), content(&sound));
 }
 
-/// A replica that holds other bytes with a checksum that fits them, as a fault of the software would leave it.
+/// The replica has wrong data with matching checksums, as a software bug would leave it.
 #[test]
 fn a_replica_that_differs_takes_what_the_others_have() {
     let (mut sound, mut other) = twice();
@@ -454,7 +455,7 @@ fn keys_become_what_the_others_have() {
     );
 }
 
-/// An inode that only this replica has: nothing else would ever remove its data.
+/// When a repair deletes an inode that only this replica has, nothing else would ever remove its data.
 #[test]
 fn an_inode_that_goes_takes_its_data_along() {
     let mut node = with_file();
@@ -472,13 +473,13 @@ fn an_inode_that_goes_takes_its_data_along() {
     assert!(digest(&node).is_some());
 }
 
-/// What comes over one replica of three.
+/// An event that happens to the replica under test.
 #[derive(Clone, Debug)]
 enum Event {
     Op(Op),
     Rot(u64),
     Mend,
-    /// Mend by answers of the last check but one.
+    /// Repairs with the answers of the previous check, which may be outdated.
     MendLate,
     Checkpoint,
     Crash(u64),
@@ -518,8 +519,8 @@ fn event() -> impl Strategy<Value = Event> {
 proptest! {
     #![proptest_config(crate::model::config(150, "tests/regressions/store_mend.txt"))]
 
-    /// Whatever rots and is changed, mended late or over a crash: what can be read is what the sound replica has, and in the
-    /// end all is.
+    /// After any corruption, changes, late repairs and crashes, every readable block equals the intact replica's. After
+    /// a final repair, the whole file does.
     #[test]
     fn mending_never_makes_anything_else_of_a_file(events in prop::collection::vec(event(), 1..40)) {
         let (mut sound, mut other) = twice();
@@ -541,7 +542,7 @@ proptest! {
                 Event::Checkpoint => {
                     checkpoint::run(&other.store).expect("checkpoints");
                 }
-                // Redo takes what stands there for torn, not for rotten: only what is sound is crashed here.
+                // Redo treats a checksum mismatch as a torn write and not as corruption, so repair before crashing.
                 Event::Crash(seed) => {
                     mend_as_of(&mut sound, &mut other, false);
                     other.disk.crash(*seed);
@@ -567,7 +568,7 @@ proptest! {
 proptest! {
     #![proptest_config(crate::model::config(40, "tests/regressions/store_mend.txt"))]
 
-    /// A scrub between any two steps of any work suspects nothing that the apply thread then finds rotten.
+    /// On an intact store, a scrub between any two steps reports no block that the apply thread confirms as corrupt.
     #[test]
     fn a_scrub_finds_nothing_where_nothing_is(all in steps(ops::op(), 60)) {
         let mut life = Life::begin(SimDisk::new());

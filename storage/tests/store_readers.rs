@@ -1,5 +1,5 @@
-//! Reads on the active node while another thread applies: each sees all that was sequenced before it, and none
-//! takes a block that is just being applied for a rotten one.
+//! Tests reads on the active node while another thread applies entries. Each read sees all changes that were sequenced
+//! before it, and none mistakes a block that is being applied for a corrupt one.
 
 use crate::model::at;
 use crate::node::Node;
@@ -21,7 +21,8 @@ const FILE: Ino = Ino(2);
 const SIZE: usize = 6 * BLOCK as usize;
 const WRITES: usize = 20_000;
 
-/// What the `number`-th write changes; mostly parts of blocks, and all of them over and over.
+/// Returns the offset and data of the write with this number. Most writes cover parts of blocks, and every block is
+/// overwritten many times.
 fn write(number: usize) -> (usize, Vec<u8>) {
     let mixed = number.wrapping_mul(0x9e37_79b9) >> 3;
     let len = [10, 300, 4096, 5000][mixed % 4];
@@ -29,7 +30,7 @@ fn write(number: usize) -> (usize, Vec<u8>) {
     (offset, vec![(number % 255) as u8 + 1; len])
 }
 
-/// A node with one file of that size, whose entries are applied in a thread of their own.
+/// A node with one file, whose entries are applied in a separate thread.
 struct Beside {
     store: Arc<Store<SimDisk, SimMeta>>,
     inode: Inode,
@@ -76,7 +77,7 @@ impl Beside {
         }
     }
 
-    /// One entry, as the planner has it: the file's size, and what happens to its bytes.
+    /// Sequences one entry as the planner would build it: the inode with its new size, and the effect on the data.
     fn sequence(&mut self, size: usize, bytes: Effect) {
         let inode = Inode {
             size: size as u64,
@@ -122,7 +123,7 @@ fn reads_beside_the_apply_thread_see_what_is_sequenced() {
         let (offset, data) = write(number);
         expected[offset..offset + data.len()].copy_from_slice(&data);
         beside.write(SIZE, offset, data);
-        // Around the write, and all of it now and then.
+        // Read the range around the write, and occasionally the whole file.
         let (from, len) = if number % 50 == 0 {
             (0, SIZE)
         } else {
@@ -141,13 +142,12 @@ fn reads_beside_the_apply_thread_see_what_is_sequenced() {
     assert!(store.read(FILE, 0, SIZE).expect("reads") == expected);
 }
 
-/// Never zero.
+/// Returns the byte that the file holds at this offset. It is never zero.
 fn byte(at: usize) -> u8 {
     (at % 251) as u8 + 1
 }
 
-/// A reader sees the file as it was before a change or after it: no size without its bytes, no bytes gone that the size
-/// still covers.
+/// A reader sees the file either before or after a change. Every byte below the size that it sees has the right value.
 #[test]
 fn reads_of_a_file_that_grows_and_is_cut_see_no_bytes_that_were_never_there() {
     let mut beside = Beside::begin();

@@ -1,4 +1,5 @@
-//! The last replica becomes the beginning of a new history: with all that its log holds, whatever call the machine dies in.
+//! A forced recovery starts a new history from the last replica and keeps all entries in its log, even after a crash at
+//! any disk call.
 
 use crate::model::ops;
 use crate::node::script::{Life, Step, steps};
@@ -16,7 +17,7 @@ use proptest::prelude::*;
 const EPOCH: u64 = 0x1234_5678;
 const STORE: [u8; 16] = [9; 16];
 
-/// As the operator does it, again if it was interrupted.
+/// Runs a forced recovery as `holdfast recover --force` does, or continues an interrupted one.
 fn force(life: &Life<SimDisk>, disk: &SimDisk) -> Result<LogIndex, String> {
     let identity = Identity::read(disk).map_err(|error| chain(&error))?.expect("is there");
     if recover::is_under_way(disk).map_err(|error| chain(&error))? {
@@ -26,7 +27,8 @@ fn force(life: &Life<SimDisk>, disk: &SimDisk) -> Result<LogIndex, String> {
     recover::force(opened, EPOCH, STORE).map_err(|error| chain(&error))
 }
 
-/// The daemon is started after an interruption, because the other nodes are back.
+/// Starts the daemon after an interrupted recovery, as if the other nodes were back. It must not treat any further
+/// entry as committed.
 fn counts_nothing_as_committed(life: &Life<SimDisk>, disk: &SimDisk, committed: LogIndex) {
     let identity = Identity::read(disk).expect("reads").expect("is there");
     let Ok(opened) = open::open(disk.clone(), life.node.meta.clone(), identity) else {
@@ -64,13 +66,15 @@ fn recovered(all: &[Step], calls: u64, seed: u64) -> u64 {
         done = force(&life, &disk);
     }
     assert!(done.expect("done") >= last.min(life.node.logged()));
-    // What is done is durable; and a fault that hasn't come yet (what is left to do depends on the crash) doesn't come later.
+    // This crash shows that the result is durable. It also cancels an injected fault that has not fired yet, which is
+    // possible because the number of disk calls depends on the earlier crash.
     disk.crash(seed + 9);
     life.node.meta.crash(seed + 9);
     let identity = Identity::read(&disk).expect("reads").expect("is there");
     assert_eq!((identity.store, identity.joined), (STORE, life.node.logged()));
     assert!(recover::is_recovering(&disk).expect("reads"));
-    // Nobody can come back by its log, and it may vote at once.
+    // The log is empty, so no old peer can catch up from it. The shutdown counts as clean, so the node may vote at
+    // once.
     let node = Node::open_as(disk.clone(), life.node.meta.clone(), identity).expect("opens");
     assert!(node.clean);
     assert_eq!(node.log.reader().first_index(), node.logged().next());

@@ -1,4 +1,4 @@
-//! Snapshots against the model: each shows the state of its log index, whatever is applied afterwards.
+//! Compares snapshots with the model: each shows the state at its log index, whatever is applied afterwards.
 
 use crate::model::at;
 use crate::node::Node;
@@ -48,7 +48,7 @@ fn truncate(size: u64) -> Op {
     Op::SetAttr { ino: FILE, set }
 }
 
-/// Returns a node with one file of so many blocks, filled with the byte 7.
+/// Returns a node with one file of `blocks` blocks, filled with the byte 7.
 fn with_file<D: Disk>(disk: D, blocks: u64) -> Node<D> {
     let mut node = Node::format(disk, at(0));
     node.make_file(at(0), blocks * BLOCK);

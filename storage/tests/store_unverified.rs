@@ -30,7 +30,7 @@ fn crash(node: Node<SimDisk>, seed: u64) -> Node<SimDisk> {
     Node::open(disk, meta).unwrap()
 }
 
-/// Redo is about to change a part of block 3, which is corrupt.
+/// Returns a restarted node whose redo is about to overwrite a part of the corrupt block 3.
 fn before_redo() -> Node<SimDisk> {
     let mut node = with_corrupt_block(3);
     node.propose(at(2), &partial_write()).unwrap();

@@ -1,4 +1,4 @@
-//! Between two entries of the log the metadata fit together, whatever was done; and what doesn't fit is found.
+//! The metadata is consistent between any two log entries, after any operations, and `verify` finds inconsistencies.
 
 use crate::model::ops;
 use crate::node::script::{Life, Step};
@@ -63,7 +63,8 @@ proptest! {
         prop_assert!(found.keys > 0);
     }
 
-    /// No key but those of attributes can go without being missed; a value of no layout is found; a count that is wrong, too.
+    /// `verify` finds an undecodable value, a wrong link count, a name without an inode, and any missing key except
+    /// those of extended attributes and assigned classes.
     #[test]
     fn what_is_missing_or_damaged_is_found(
         ops in prop::collection::vec(ops::op(), 60..150),

@@ -1,4 +1,4 @@
-//! The model: nodes, directories as maps of names, and counts that are counted and never kept.
+//! The model file system. Directories are maps of names, and link counts are always computed and never stored.
 
 use super::sparse::Sparse;
 use super::{Facts, Tree};
@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 type Name = Vec<u8>;
 type Outcome = Result<Answer, Refusal>;
 
-/// What the application is told.
+/// The result that the application sees.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
-    /// The inode that create, link and setattr show.
+    /// The inode that create, link and setattr return.
     pub shown: Option<Facts>,
     pub orphaned: Option<u64>,
     pub written: Option<usize>,
@@ -25,7 +25,7 @@ enum What {
     File(Sparse, u64),
     Directory(BTreeMap<Name, u64>),
     Symlink(Vec<u8>),
-    /// Type bits and device.
+    /// A special file, with its type bits and device number.
     Special(u32, u32),
 }
 
@@ -43,7 +43,8 @@ struct Node {
     class: Class,
     own_class: bool,
     seal: Option<[u8; 32]>,
-    /// Where it was made, or renamed to last; further names don't count.
+    /// The directory in which the node was created, or into which it was last renamed. More hard links do not change
+    /// it.
     home: u64,
 }
 
@@ -102,7 +103,7 @@ impl Node {
     }
 }
 
-/// The shape that the kernel lets through.
+/// Refuses a name that the kernel would not allow.
 fn proper(name: &[u8], dots: Refusal) -> Result<(), Refusal> {
     if name == b"." || name == b".." {
         return Err(dots);
@@ -141,7 +142,7 @@ impl Model {
         self.nodes.keys().copied().filter(|ino| self.names(*ino) == 0).collect()
     }
 
-    /// How many names lead to an inode; the root has one of its own.
+    /// Counts the names of an inode. The root counts as having one.
     fn names(&self, ino: u64) -> usize {
         let all = self.nodes.values().filter_map(|node| match &node.what {
             What::Directory(entries) => Some(entries.values().filter(|target| **target == ino).count()),
@@ -277,7 +278,7 @@ impl Model {
         }
     }
 
-    /// The directory may get `name`.
+    /// Checks that `name` can be created in the directory `parent`.
     fn vacant(&mut self, parent: u64, name: &[u8]) -> Result<(), Refusal> {
         if self.entries(parent)?.contains_key(name) {
             return Err(Refusal::Exists);
@@ -294,7 +295,7 @@ impl Model {
         self.node(parent).expect("a directory").modified(now);
     }
 
-    /// Takes a name away; the inode, if that was its last.
+    /// Removes a name, and returns the inode if that was its last name.
     fn leave(&mut self, now: Time, parent: u64, name: &[u8]) -> Option<u64> {
         let ino = self
             .entries(parent)
@@ -344,7 +345,7 @@ impl Model {
         self.show(ino)
     }
 
-    /// A new inode, as yet without a name.
+    /// Creates an inode that has no name yet.
     fn make(&mut self, now: Time, parent: u64, what: What, mode: u32, caller: Caller) -> u64 {
         let above = &self.nodes[&parent];
         let inherits = above.permissions & 0o2000 != 0;
@@ -409,7 +410,7 @@ impl Model {
         })
     }
 
-    /// Whether `ino` is `top` or can be reached from it.
+    /// Returns true if `ino` is `top` or one of its descendants.
     fn under(&self, top: u64, ino: u64) -> bool {
         top == ino
             || match &self.nodes[&top].what {
@@ -572,7 +573,7 @@ impl Model {
         Ok(Answer::default())
     }
 
-    /// Size and ctime of an inode that is there.
+    /// Returns the size and ctime of an existing inode.
     pub fn state(&self, ino: u64) -> (u64, Time) {
         let facts = self.facts(ino);
         (facts.size, facts.ctime)

@@ -1,7 +1,8 @@
-//! A file system in memory, written from the manual pages and not from the planner, and what it takes to compare a
-//! replica with it: random operations, a replica that applies effects, and one form in which both show their tree.
+//! An in-memory model of a file system, written from the manual pages and independently of the planner. This module
+//! also has the tools to compare a replica with the model: random operations, a replica that applies effects, and a
+//! common representation of their trees.
 
-// Each test uses a part of it.
+// Each test uses only a part of this module.
 #![allow(dead_code, unreachable_pub)]
 
 pub mod fs;
@@ -14,7 +15,7 @@ use holdfast_storage::types::Time;
 use proptest::test_runner::{Config as ProptestConfig, FileFailurePersistence};
 use std::collections::BTreeMap;
 
-/// All that an application can find out about an inode.
+/// Everything that an application can observe about an inode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     pub ino: u64,
@@ -28,24 +29,24 @@ pub struct Facts {
     pub mtime: Time,
     pub ctime: Time,
     pub btime: Time,
-    /// Blocks that aren't all zeros.
+    /// The blocks that are not all zeros.
     pub content: BTreeMap<u64, Vec<u8>>,
     pub target: Vec<u8>,
     pub xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
     pub class: Class,
-    /// Listed as a directory that was given its class.
+    /// True for a directory whose class was assigned to it and not inherited.
     pub own_class: bool,
     pub seal: Option<[u8; 32]>,
 }
 
-/// A whole file system: each path, the root's is empty, and each inode without a name.
+/// A whole file system: every path, and every inode without a name. The root's path is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tree {
     pub paths: BTreeMap<Vec<u8>, Facts>,
     pub orphans: BTreeMap<u64, Facts>,
 }
 
-/// A clock for tests: a second a step.
+/// Returns the time of a test step. Each step takes one second.
 pub fn at(step: usize) -> Time {
     Time {
         secs: 1_000_000 + i64::try_from(step).expect("few steps"),
@@ -53,8 +54,8 @@ pub fn at(step: usize) -> Time {
     }
 }
 
-/// Settings of a property test: how many sequences, and where the seeds of failures are kept (commit them). `PROPTEST_CASES`
-/// gives each test as many times more as it is more than its default of 256.
+/// Returns the settings of a property test: the number of cases, and the file that keeps the seeds of failures (commit
+/// that file). `PROPTEST_CASES` scales `cases`: twice its default of 256 runs twice as many.
 pub fn config(cases: u32, regressions: &'static str) -> ProptestConfig {
     let failure_persistence = Some(Box::new(FileFailurePersistence::Direct(regressions)) as Box<_>);
     let given = ProptestConfig::default();

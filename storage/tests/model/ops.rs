@@ -1,4 +1,4 @@
-//! Random operations over few names, aimed at what there is, so that most of them meet something.
+//! Random operations. They use few names and mostly existing inodes, so that most of them have an effect.
 
 use super::fs::Model;
 use bytes::Bytes;
@@ -9,7 +9,8 @@ use proptest::collection::vec;
 use proptest::option::weighted;
 use proptest::prelude::*;
 
-/// Numbers that `aim` turns into inodes; the last ones stay as they are and mostly meet nothing.
+/// Generates a number that `aim` maps to an existing inode. The highest numbers are not mapped, and mostly do not
+/// exist.
 fn ino() -> impl Strategy<Value = Ino> {
     (0u64..256).prop_map(Ino)
 }
@@ -165,7 +166,7 @@ fn attribute() -> impl Strategy<Value = Op> {
 }
 
 fn class() -> impl Strategy<Value = Class> {
-    // Sealed ones often, or nothing would ever be sealed.
+    // Choose the class with seals often, or hardly any file would be sealed.
     prop_oneof![1 => prop::sample::select(Class::ALL.to_vec()), 1 => Just(Class::Recordings)]
 }
 
@@ -202,7 +203,7 @@ pub fn ops(most: usize) -> impl Strategy<Value = Vec<Op>> {
     vec(op(), 1..most)
 }
 
-/// Turns an operation's numbers into inodes that exist in the model, directories where one is wanted, mostly.
+/// Maps most of an operation's inode numbers to inodes that exist in the model, and to directories where needed.
 pub fn aim(op: &Op, model: &Model) -> Op {
     let (all, directories, orphans) = (model.inodes(), model.directories(), model.orphans());
     let pick = |from: &[u64], number: u64| Ino(from[usize::try_from(number).expect("small") % from.len()]);
@@ -224,9 +225,9 @@ pub fn aim(op: &Op, model: &Model) -> Op {
         }
         Op::Link { ino, parent, .. } => (*ino, *parent) = (any(*ino), directory(*parent)),
         Op::Rename { from, to, .. } => (*from, *to) = (directory(*from), directory(*to)),
-        // Whose directory a file without its first name has its class from, the model doesn't know.
+        // Reset only directories. The model does not know where a file inherits from once its first name is gone.
         Op::SetClass { ino, class: None } => *ino = directory(*ino),
-        // Mostly the file as it is.
+        // Most seals use the file's current size and ctime, so that they can succeed.
         Op::Seal { ino, size, ctime, hash } => {
             *ino = any(*ino);
             if hash[0] < 200 && all.contains(&ino.0) {

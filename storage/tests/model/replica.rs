@@ -1,4 +1,4 @@
-//! Effects applied to maps: what a replica's disk comes to hold.
+//! A replica that applies effects to in-memory maps instead of a disk.
 
 use super::sparse::Sparse;
 use super::{Facts, Tree};
@@ -58,7 +58,7 @@ impl Replica {
             .map(|value| Inode::decode(value).expect("a sound inode"))
     }
 
-    /// Entries of a directory from a cookie on, as `readdir` has them.
+    /// Returns a directory's entries in `readdir` order, from the cookie `from` on.
     pub fn list(&self, directory: Ino, from: u64) -> Vec<(u64, Child)> {
         let prefix = key::children(directory);
         self.meta
@@ -128,7 +128,7 @@ impl Replica {
     }
 }
 
-/// A view that shows a key only after it was asked for.
+/// A view that reports a key as not in memory until the test adds it to `shown`.
 pub struct Shy<'a> {
     pub replica: &'a Replica,
     pub shown: BTreeSet<Key>,

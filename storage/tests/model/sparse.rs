@@ -1,4 +1,4 @@
-//! Bytes of a sparse file.
+//! The contents of a sparse file, in memory.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ impl Sparse {
         (offset..offset + len).map(byte).collect()
     }
 
-    /// Blocks that aren't all zeros: two files with the same bytes show the same.
+    /// Returns the blocks that are not all zeros, so files with equal contents give equal results.
     pub fn blocks(&self) -> BTreeMap<u64, Vec<u8>> {
         self.0
             .iter()

@@ -1,4 +1,4 @@
-//! The store as an application sees it, in the model's form.
+//! Reads a store as an application would, and returns its contents in the model's representation.
 
 use crate::model::{Facts, Tree};
 use holdfast_storage::disk::Disk;
@@ -8,10 +8,10 @@ use holdfast_storage::types::Ino;
 use std::collections::BTreeMap;
 
 const PIECE: u64 = 512;
-/// Where reads end, so that pieces of all sizes meet blocks at all places.
+/// The length of each read. Reads start at multiples of `PIECE`, so they end at varying offsets within blocks.
 const READ: u64 = 20_480;
 
-/// Everything, each block verified on the way. Inodes without a name can't be found by name: they are given.
+/// Reads the whole tree, which also verifies every block. The caller lists the orphans, because no path leads to them.
 pub fn tree<D: Disk, M: Meta>(store: &Store<D, M>, orphans: &[u64]) -> Result<Tree, ReadError> {
     let mut tree = Tree::default();
     walk(store, Ino::ROOT, Vec::new(), &mut tree)?;
@@ -86,7 +86,7 @@ fn content<D: Disk, M: Meta>(store: &Store<D, M>, ino: Ino, size: u64) -> Result
             at <= data && data < hole && hole <= size,
             "data at {data}, a hole at {hole}, asked from {at}"
         );
-        // Whole pieces of the model's size.
+        // Round down to the model's block size.
         at = data / PIECE * PIECE;
         while at < hole {
             let bytes = store.read(ino, at, READ as usize)?;

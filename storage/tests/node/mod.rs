@@ -1,7 +1,7 @@
-//! One replica's store on a simulated disk: what the loop, the log thread, the apply thread and the checkpoint
-//! thread do to it, step by step, with the real planner.
+//! One replica's store for tests, with the real planner. A test performs the work of the event loop and of the log,
+//! apply and checkpoint threads, one step at a time.
 
-// Each test uses a part of it.
+// Each test uses only a part of this module.
 #![allow(dead_code, unreachable_pub)]
 
 pub mod look;
@@ -45,16 +45,16 @@ pub struct Node<D: Disk> {
     pub store: Arc<Store<D, SimMeta>>,
     pub log: Log<D>,
     pub applier: Applier<D, SimMeta>,
-    /// Sequenced and not in the log yet.
+    /// The entries that are sequenced but not yet in the log.
     pub waiting: Vec<LogEntry>,
-    /// Which writes the log places. By default it places none.
+    /// Selects the writes that the log writes directly to the data files. By default there are none.
     pub placing: Option<Thresholds>,
     pub clean: bool,
     pub torn: Option<String>,
 }
 
 impl<D: Disk> Node<D> {
-    /// A new store whose first entry, the root, is applied.
+    /// Formats a new store, and applies the first entry, which creates the root directory.
     pub fn format(disk: D, now: Time) -> Self {
         open::format_as(&disk, &identity(), SMALL).expect("formats");
         let mut node = Self::open(disk, SimMeta::new()).expect("opens");
@@ -63,7 +63,7 @@ impl<D: Disk> Node<D> {
         node
     }
 
-    /// The first one, named `a`, with so many bytes; in the overlay.
+    /// Creates the store's first file, named `a`, with `len` bytes. The changes are only sequenced.
     pub fn make_file(&mut self, now: Time, len: u64) {
         let caller = Caller {
             uid: 0,
@@ -137,7 +137,7 @@ impl<D: Disk> Node<D> {
         });
     }
 
-    /// Plans on what is sequenced so far; an operation that changes nothing isn't sequenced.
+    /// Plans an operation and sequences its effects. An operation that changes nothing is not sequenced.
     pub fn propose(&mut self, now: Time, op: &Op) -> Result<Reply, Refusal> {
         loop {
             match plan::plan(&*self.store, now, op) {
@@ -153,7 +153,7 @@ impl<D: Disk> Node<D> {
         }
     }
 
-    /// What waits goes to the log, if it has room.
+    /// Appends the waiting entries to the log, and fails if the log is full.
     pub fn append_without_room(&mut self) -> Result<(), LogError> {
         let state = HardState {
             term: TERM,
@@ -165,7 +165,7 @@ impl<D: Disk> Node<D> {
         Ok(())
     }
 
-    /// What waits goes to the log. A full one gets room by a checkpoint.
+    /// Appends the waiting entries to the log. If the log is full, a checkpoint makes room first.
     pub fn append(&mut self) -> Result<(), StoreError> {
         match self.append_without_room() {
             Err(LogError::Full) => {
@@ -180,7 +180,7 @@ impl<D: Disk> Node<D> {
         Ok(())
     }
 
-    /// Applies at most `count` entries of those in the log, in one batch.
+    /// Applies at most `count` entries from the log, in one batch.
     pub fn apply(&mut self, count: usize) -> Result<Vec<Part>, StoreError> {
         let (from, last) = (self.store.applied(), self.logged());
         let to = last.0.min(from.0.saturating_add(count as u64));
@@ -203,7 +203,7 @@ impl<D: Disk> Node<D> {
         Ok(())
     }
 
-    /// Deposed: what isn't in the log is gone.
+    /// Simulates the loss of leadership: drops the pending changes and the entries that are not in the log.
     pub fn forget(&mut self) {
         self.store.overlay.forget_pending();
         self.waiting.clear();

@@ -1,4 +1,4 @@
-//! A random life of a store beside the model: operations, appends, batches, checkpoints, looks.
+//! Runs a random script against a store and the model: operations, appends, batches, checkpoints and comparisons.
 
 use super::{Node, look};
 use crate::model::fs::Model;
@@ -17,12 +17,12 @@ pub enum Step {
     Append,
     Apply(usize),
     Checkpoint,
-    /// The node loses its role, and gets it again.
+    /// The node loses the leadership and regains it.
     Forget,
     Look,
 }
 
-/// A failing life is to be read by people: no bytes.
+/// Leaves out the data of writes, so that the script of a failed test stays readable.
 impl fmt::Debug for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -51,7 +51,7 @@ pub fn steps(op: impl Strategy<Value = Op> + 'static, most: usize) -> impl Strat
     prop::collection::vec(step, 4..most)
 }
 
-/// Few files, many borders: of blocks, and of the groups whose checksums share a key.
+/// Generates operations on a few files, at offsets near the boundaries of blocks and of checksum groups.
 pub fn borders() -> impl Strategy<Value = Op> {
     const GROUP: u64 = 128 * BLOCK;
     let offset = || {
@@ -102,10 +102,10 @@ pub fn borders() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// A life and what it should look like after each entry.
+/// A store that runs a script, with its expected state after each log entry.
 pub struct Life<D: Disk> {
     pub node: Node<D>,
-    /// After each entry; the first is before all, the second has the root.
+    /// The model at each log index. Index 0 is before the first entry, and entry 1 creates the root directory.
     pub models: Vec<Model>,
     pub now: usize,
 }
@@ -152,7 +152,7 @@ impl<D: Disk> Life<D> {
         }
     }
 
-    /// What isn't in the log is undone; what is there comes back when it is applied.
+    /// Drops the entries that are not in the log. The logged entries become visible again when they are applied.
     fn forget(&mut self) -> Result<(), StoreError> {
         self.node.forget();
         self.models.truncate(self.node.logged().0 as usize + 1);
@@ -160,7 +160,7 @@ impl<D: Disk> Life<D> {
         self.node.apply(usize::MAX).map(drop)
     }
 
-    /// Reads see all that is sequenced.
+    /// Checks that reads see all sequenced changes.
     pub fn look(&self) {
         self.looks_like(self.node.sequenced().0);
     }
@@ -177,7 +177,7 @@ impl<D: Disk> Life<D> {
         );
     }
 
-    /// All is appended, applied and looked at, orphans too.
+    /// Appends and applies all entries, and compares the store with the model, including the orphans.
     pub fn settle(&mut self) -> Result<(), StoreError> {
         self.node.append()?;
         self.node.apply(usize::MAX)?;
