@@ -1,4 +1,5 @@
-//! Who may do what on the Unix socket. Root may do everything, and members of the group `holdfast` may read.
+//! Access control for the Unix socket. Root may make every call, and members of the group `holdfast` may make the
+//! read-only calls.
 //!
 //! The socket's mode decides who can connect. The caller's credentials, which the kernel supplies, decide each call.
 
@@ -26,7 +27,7 @@ const READ_ONLY: &[&str] = &[
     "/holdfast.snapshot.Snapshots/List",
 ];
 
-/// Puts the check of the caller in front of all local services.
+/// Wraps all services of the Unix socket in a check of the caller's credentials.
 pub(crate) fn guard(routes: Routes) -> Routes {
     routes.into_axum_router().layer(middleware::from_fn(authorize)).into()
 }
@@ -49,7 +50,8 @@ fn is_allowed(uid: Option<u32>, method: &str) -> bool {
     uid == Some(0) || READ_ONLY.contains(&method)
 }
 
-/// Opens the socket to the group as soon as that exists. The lookup may ask a directory server, so it has a thread.
+/// Gives the group `holdfast` access to the socket as soon as the group exists. The group lookup may query a directory
+/// server, so it runs on a blocking thread.
 pub(crate) async fn admit_group(socket: PathBuf) {
     loop {
         let path = socket.clone();

@@ -1,4 +1,4 @@
-//! Runs long reads on threads of their own, which may block and have a lower priority than the rest of the daemon.
+//! Runs long reads on dedicated threads, which may block and have a lower priority than the rest of the daemon.
 
 use std::io;
 use tokio::sync::oneshot;

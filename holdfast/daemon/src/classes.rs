@@ -1,4 +1,4 @@
-//! Which directories have a class of their own, as this node's replica has it.
+//! Lists the directories that have their own class in this node's replica.
 
 use crate::local::LocalNode;
 use crate::paths::path;
@@ -37,7 +37,7 @@ pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
                 since_unix_ms: unix_ms(root.since),
                 inode: ino.0,
             }),
-            // Removed since it was listed.
+            // The directory was removed after it was listed.
             Err(ReadError::Refused(_)) => {}
             Err(error) => return Err(error),
         }

@@ -1,5 +1,5 @@
-//! Passes the list of TCP connections to the VIPs from the active node's agent to the standbys, whose agents reset those
-//! connections after a failover. The lists are kept in memory only, and the daemon does not look into them.
+//! Passes the list of TCP connections to the VIPs from the active node's agent to the standbys, whose agents reset
+//! those connections after a failover. The lists are kept in memory only, and the daemon does not interpret them.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -22,20 +22,21 @@ use crate::peers::asking;
 use crate::sync::lock;
 
 const RETRY: Duration = Duration::from_millis(500);
-/// A peer of an older release lacks the service until it is upgraded.
+/// The retry interval for a peer of an older release, which lacks the service until it is upgraded.
 const RETRY_OLDER: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(crate) struct ConnectionsService {
     local: Arc<LocalNode>,
-    /// `None` until the agent has published. A restarted daemon must not erase the list that its peers still need.
+    /// This node's list. It is `None` until the agent has published one, so that a restarted daemon does not erase the
+    /// list that its peers still need.
     own: watch::Sender<Option<ConnectionList>>,
     /// The last list of each peer, by name. It is kept when the peer fails.
     inherited: Arc<Mutex<BTreeMap<String, ConnectionList>>>,
 }
 
 impl ConnectionsService {
-    /// Starts to follow the lists of both peers. The tasks end with the runtime.
+    /// Starts a task for each peer that receives the peer's lists. The tasks end with the runtime.
     pub(crate) fn start(local: &Arc<LocalNode>, peers: &Arc<Peers>) -> Self {
         let service = Self {
             local: local.clone(),

@@ -1,4 +1,4 @@
-//! The operator's questions and orders.
+//! The `Control` service, which answers status queries and runs the operator's checks, scrubs and switchovers.
 
 use crate::local::LocalNode;
 use crate::orders::Register;
@@ -31,7 +31,7 @@ pub(crate) struct ControlService {
 type Events<T> = ReceiverStream<Result<T, Status>>;
 
 impl ControlService {
-    /// A client of the active node, if that is another one.
+    /// Returns a client for the active node, or `None` if this node is the active one.
     fn elsewhere(&self) -> Result<Option<ControlClient<tonic::transport::Channel>>, Status> {
         let active = self
             .local
@@ -77,7 +77,7 @@ impl Control for ControlService {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
-    /// As the active node has it; without one, as this node has it.
+    /// Lists the classes in the active node's replica. If no node is active, it uses this node's replica.
     async fn list_classes(&self, request: Request<ListClassesRequest>) -> Result<Response<Classes>, Status> {
         admit(&self.local.live, &request)?;
         if let Ok(Some(mut active)) = self.elsewhere() {
@@ -109,7 +109,7 @@ impl Control for ControlService {
         }))
     }
 
-    /// This node's own disk, whoever is active.
+    /// Scrubs this node's own replica, regardless of which node is active.
     async fn scrub(&self, request: Request<ScrubRequest>) -> Result<Response<Self::ScrubStream>, Status> {
         admit(&self.local.live, &request)?;
         let (events, stream) = mpsc::channel(4);

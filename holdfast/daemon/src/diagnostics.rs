@@ -1,4 +1,4 @@
-//! Answers `holdfast doctor`, which cannot test the network in the direction towards itself.
+//! The `Diagnostics` service for `holdfast doctor`, which needs a peer to test the connections towards its own node.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;

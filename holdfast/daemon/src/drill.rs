@@ -1,4 +1,5 @@
-//! Runs `holdfast drill` on the active node: syncs a marker, isolates the node, and follows the failover.
+//! Runs `holdfast drill` on the active node: writes and syncs a marker file, isolates the node, and observes the
+//! failover.
 //!
 //! The daemon survives the isolation, so the drill needs no service manager and ends even if its caller is gone.
 
@@ -29,7 +30,7 @@ use tonic::{Request, Response, Status};
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const MARKER_WITHIN: Duration = Duration::from_secs(30);
-/// How long the new active node may take to mount and to add the VIP. The units have their own timeouts on top.
+/// How long the new active node may take to mount and to add the VIP. The units' start timeouts are added to this.
 const SERVING_WITHIN: Duration = Duration::from_secs(30);
 
 type Events = mpsc::Sender<Result<DrillEvent, Status>>;
@@ -58,7 +59,8 @@ impl Drill for DrillService {
             local.handle.drill(true).await.map_err(refusal)?;
             tokio::spawn(conduct(self.clone(), request.dry_run, events));
         } else {
-            // A node that no longer takes itself for the active one refuses, instead of forwarding the call again.
+            // The request names the active node, so that a node that is no longer active refuses it instead of
+            // forwarding it again.
             request.active.clone_from(&active);
             let answer = self
                 .peers
@@ -78,7 +80,7 @@ impl Drill for DrillService {
 
     async fn take_marker(&self, request: Request<Marker>) -> Result<Response<MarkerAnswer>, Status> {
         admit(&self.local.live, &request)?;
-        // A standby's mount has no files, which must not count as a loss.
+        // A standby's mount does not show the replicated files, which must not be mistaken for a lost marker.
         if !self.local.is_active() {
             return Err(Status::failed_precondition("this node is not active"));
         }
@@ -117,7 +119,7 @@ async fn conduct(DrillService { local, peers, register }: DrillService, dry_run:
     };
     let ended = if dry_run { Ok(()) } else { drill.run().await };
     if !dry_run && drill.result.to.is_empty() {
-        // A later failover of this node is a real one.
+        // No node took over. The drill's record is removed, so that a later failover of this node counts as a real one.
         drill.register.set_value(orders::DRILL, String::new());
     }
     let last = ended.map(|()| DrillEvent {
@@ -137,7 +139,7 @@ struct Run {
 }
 
 impl Run {
-    /// An error means that the drill did not begin. Once it has, its outcome is in `result`.
+    /// Runs the drill. An error means that the drill did not begin. Once it has begun, its outcome is in `result`.
     async fn run(&mut self) -> Result<(), Status> {
         let (from, term) = (self.result.from.clone(), self.local.view().term);
         let isolated_ms = match self.begin().await {
@@ -174,12 +176,12 @@ impl Run {
     }
 
     fn say(&self, step: String) {
-        // The drill goes on if nobody listens.
+        // The drill continues even if the caller has disconnected.
         let _ = self.events.try_send(Ok(DrillEvent { step, result: None }));
     }
 
-    /// Waits until a node that was elected after `term` has been through all phases. The first winner may pass the role
-    /// on, so this follows whichever node leads.
+    /// Waits until a node that was elected after `term` has completed all phases of the failover. The first winner may
+    /// pass the role on, so this function always watches the current leader.
     async fn follow(&mut self, term: u64, isolated_ms: u64) -> Result<(), String> {
         let config = self.local.live.now().config.clone();
         let starts: Duration = config.units.iter().map(|unit| unit.start_timeout).sum();
@@ -205,7 +207,8 @@ impl Run {
                 self.say(format!("{} has taken over.", status.name));
                 self.result.to = status.name;
             }
-            // vip-agent gives a start that makes progress more time, and ends any other itself.
+            // vip-agent extends the timeout of a start that makes progress and aborts any other start, so the drill
+            // keeps waiting while a unit is starting.
             let is_starting = status
                 .agent
                 .iter()
@@ -263,7 +266,7 @@ fn marker_path(mount: &Path, marker: Marker) -> PathBuf {
     mount.join(format!(".holdfast-drill-{:016x}", marker.token))
 }
 
-/// The marker goes through the mount, as the PBX's data does.
+/// Runs `work` on the marker file. The file is accessed through the mount, as the PBX's data is.
 async fn on_mount<T: Send + 'static>(
     local: &LocalNode,
     marker: Marker,
@@ -284,7 +287,8 @@ fn write_marker(path: &RootedPath, content: &[u8]) -> io::Result<()> {
     path.sync_parent()
 }
 
-/// Returns true if the marker had this content. Its synced removal shows that the node accepts changes.
+/// Reads and removes the marker, and returns true if it had this content. The removal is synced, which shows that the
+/// node accepts changes.
 fn take_marker(path: &RootedPath, content: &[u8]) -> io::Result<bool> {
     let mut found = Vec::new();
     match path.open_file(OFlags::RDONLY) {

@@ -15,7 +15,8 @@ use crate::peers::Client;
 use crate::peers::PeerError;
 use crate::peers::admit;
 
-/// A request waits at the peer until there is news, so an event arrives within milliseconds.
+/// How long a peer holds a request open while it has no new event. With this long polling, an event arrives within
+/// milliseconds.
 const WAIT_MS: u32 = 1000;
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -48,7 +49,7 @@ pub(crate) async fn pull(monitor: Arc<Monitor>, client: Arc<Client>, peer: Strin
                 continue;
             }
             Err(PeerError::Unsupported) => monitor.hear_older_release(&peer),
-            // Status reports a peer that does not answer.
+            // The status already reports a peer that does not answer.
             Err(_) => {}
         }
         tokio::time::sleep(RETRY_AFTER).await;

@@ -1,5 +1,5 @@
-//! Entry points for `tests/fuzz/`: what peers send during checks, resyncs, repairs and membership changes, and the scrub's
-//! state file.
+//! Entry points for `tests/fuzz/`. They cover the messages that peers send during checks, resyncs, repairs and
+//! membership changes, and the scrub's state file.
 
 use crate::check::fuzzing::compare;
 use crate::live::fuzzing::members;
@@ -8,7 +8,7 @@ use crate::resync::fuzzing::blocks;
 use holdfast_proto::{control, copy, repair};
 use prost::Message as _;
 
-/// Each is refused or made sense of, whichever question it is the answer to.
+/// Fuzzes a message from a peer, which must be either refused or handled. The first byte selects the kind of message.
 pub fn answers(data: &[u8]) {
     let Some((kind, data)) = data.split_first() else { return };
     match kind {

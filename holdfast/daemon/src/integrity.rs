@@ -1,4 +1,5 @@
-//! What this node knows about corruption and divergence, and the tasks that keep it current and on disk.
+//! This node's knowledge of corruption and divergence, and the task that saves it. `Trust` records which replicas are
+//! untrusted because they diverged or were recently resynced.
 
 use holdfast_proto::control::NodeStatus;
 use holdfast_replicator::NodeId;
@@ -18,7 +19,7 @@ pub(crate) struct Integrity {
     damage: Mutex<Damage>,
     pub(crate) digests: Mutex<DigestWatch>,
     trust: watch::Sender<Trust>,
-    /// What the store has recorded. The lock is held while the file is written.
+    /// The trust that is saved in the store. The lock is held while the file is written.
     saved: Mutex<Trust>,
 }
 

@@ -1,4 +1,5 @@
-//! The daemon: composes store, replicator, mount, control and the agent's view. Decides nothing itself.
+//! The daemon. It connects the store, the replicator, the mount, the control services and vip-agent. It makes no
+//! consensus or repair decisions itself.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
@@ -72,14 +73,14 @@ use stop::Stop;
 use crate::local::LocalNode;
 use crate::peers::Peers;
 
-/// What is logged unless RUST_LOG says otherwise. The FUSE library calls it an error when a killed program no longer waits
-/// for its answer; what matters of it comes back as errors.
+/// The log filter that applies unless `RUST_LOG` is set. The FUSE library is silenced because it logs an error whenever
+/// a killed program no longer waits for its reply. Its relevant failures are also returned as errors.
 const LOG: &str = "info,fuser=off";
-/// How long what is still under way may take at the end of a life.
+/// How long unfinished tasks may take when the async runtime is shut down.
 const LEAVE: std::time::Duration = std::time::Duration::from_secs(2);
-/// How long an orderly stop may take, after the role was given away.
+/// How long a graceful stop may take after the active role has been handed over.
 const STOP_WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
-/// How long giving the role away may take, besides stopping the PBX's units.
+/// How long handing over the active role may take, in addition to stopping the PBX's units.
 const HAND_OVER_WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Runs until SIGTERM or SIGINT.
@@ -87,7 +88,8 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     run_as(config, PROTOCOL)
 }
 
-/// As a node whose software is of another release: for tests, with the version of the stream that it says to speak.
+/// Runs the daemon like `run`, but announces `protocol` as its version of the replication protocol. Tests use this to
+/// imitate a node of another release.
 pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     let _log = holdfast_logging::init(LOG).context("starting the log")?;
     tracing::info!(
@@ -99,17 +101,21 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     holdfast_monitoring::panics::install_hook();
     mounts::check_path(&config.mount.path)?;
     mounts::detach_dead_binds();
-    // Whether the store's checksums surely fit its files.
+    // `copy` is `Some` if a resync must run next. Its value is true if the store's checksums are certain to match its
+    // files.
     let mut copy = Receiver::is_needed(&options(&config, protocol))?.then_some(false);
     let live = Arc::new(Live::new(config)?);
     let monitor = holdfast_monitoring::start(&live.now().config)?;
-    // From the first copy on: before, systemd waits for the start.
+    // `between` feeds systemd's watchdog between serving and a resync. It is not needed before the first resync,
+    // because systemd is then still waiting for the start.
     let mut between = None;
     let mut dropped = None;
-    // From the first life on: before, a signal ends the process at once.
+    // The signal listener starts when the daemon first serves or resyncs. Until then, a signal ends the process at
+    // once.
     let mut stop = None;
     loop {
-        // A runtime a life: what one has left running ends with it, and lets go of the store.
+        // Each phase of serving or resyncing has its own runtime. Shutting the runtime down ends the leftover tasks,
+        // which releases their references to the store.
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .thread_name("hf-control")
@@ -163,7 +169,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     }
 }
 
-/// The metadata store can be opened again only when nobody has it any more.
+/// Waits until all references to the store are dropped, because the metadata database cannot be reopened before that.
 fn let_go(store: &std::sync::Weak<RealStore>) -> anyhow::Result<()> {
     let until = boottime_ms() + STOP_WITHIN.as_millis() as u64;
     while store.strong_count() > 0 {
@@ -244,8 +250,8 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
     Ok(ended)
 }
 
-/// A forced recovery is complete when this node, or the one that it follows, is active with a quorum. A node that is
-/// alone needs none for that, so it waits for a peer to catch up.
+/// Returns true if a forced recovery is complete, which means that this node or its leader is active with a quorum. A
+/// node that serves alone is active without a quorum, so it waits for a peer to catch up instead.
 fn has_recovered(local: &LocalNode, peers: &Peers) -> bool {
     let view = local.view();
     if view.alone {
@@ -255,8 +261,9 @@ fn has_recovered(local: &LocalNode, peers: &Peers) -> bool {
     local.is_active() || leader.is_some_and(|status| status.role() == holdfast_proto::control::Role::Active)
 }
 
-/// An active node gives the role away first, so that a planned restart costs a second and not a failover. A hand-over that is under
-/// way already comes to its end: the PBX is saying good-bye to its files.
+/// Hands the active role over before the daemon stops, so that a planned restart costs about a second instead of a
+/// failover. A switchover that is already in progress is allowed to finish, because the PBX is shutting down and still
+/// needs its files.
 async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
     let is_leaving = || {
         let view = local.view();
@@ -273,7 +280,7 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
         while is_leaving() {
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
-        // It may have come back, or have gone where it was to go.
+        // An earlier switchover may have moved the role to another node, or may have left this node active.
         if local.is_active() {
             local.handle.force_switchover(None).await.map(Some)
         } else {
@@ -287,11 +294,12 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
     }
 }
 
-/// Syncs and marks the stop as clean; a stop that hangs ends as a crash, which recovery knows how to mend.
+/// Syncs the store and marks the shutdown as clean. If that hangs, the daemon exits anyway, and the next start recovers
+/// as it does after a crash.
 fn end(replica: Replica) -> anyhow::Result<()> {
     let (done, stopped) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        // This is otherwise written only once a second, and `holdfast recover` must know that a store is obsolete.
+        // The lineage is otherwise written only once a second, and `holdfast recover` must know if a store is obsolete.
         if let Err(error) = replica.handle.shared().record_lineage() {
             tracing::error!(%error, "cannot record in the store which node has the data");
         }

@@ -1,4 +1,4 @@
-//! Opens the two doors of control: the Unix socket for this machine, the control port for the peers.
+//! Starts the two control servers: the Unix socket for local callers, and the control port for the peers.
 
 use crate::access;
 use crate::events;
@@ -23,14 +23,15 @@ use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-/// Connections whose handshake isn't over, from where the nodes are; more are closed unheard.
+/// The maximum number of concurrent TLS handshakes from the nodes' addresses. Further connections are closed at once.
 const GREETING_MAX: usize = 32;
-/// From anywhere else: nobody there has anything to ask, and they can't keep the nodes out.
+/// The maximum number of concurrent TLS handshakes from all other addresses. Such callers have no valid requests, and
+/// their separate limit keeps them from locking the nodes out.
 const STRANGERS_MAX: usize = 4;
-/// A handshake that takes longer is given up.
+/// The timeout of a TLS handshake.
 const GREETING_LONGEST: Duration = Duration::from_secs(2);
-/// A peer is asked so often whether it is still there, and given up if it doesn't say so: a machine without power closes no
-/// connection, and what is being read for it would wait for a quarter of an hour.
+/// The interval of keepalive pings. A peer that does not answer within `ECHO_WITHIN` is disconnected. A machine that
+/// loses power does not close its connections, so a stream to it would otherwise wait for a quarter of an hour.
 const ECHO_EVERY: Duration = Duration::from_secs(5);
 const ECHO_WITHIN: Duration = Duration::from_secs(15);
 
@@ -49,7 +50,7 @@ impl Servers {
     }
 }
 
-/// Starts what runs both while the node serves and during its resync. The tasks end with the runtime.
+/// Starts the tasks that run both while the node serves and during its resync. The tasks end with the runtime.
 fn start_common_tasks(live: &Arc<Live>, monitor: &Arc<Monitor>, client: &Arc<Client>) {
     let current = live.now();
     for peer in current
@@ -128,7 +129,7 @@ pub(crate) async fn start(
     Ok(Servers { tasks, socket })
 }
 
-/// Each connection with the certificates that are in force when it begins.
+/// Accepts connections on the control port. Each handshake uses the certificates that are current when it begins.
 async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<io::Result<TlsStream<TcpStream>>>) {
     let places = |count| Arc::new(Semaphore::new(count));
     let (greeting, strangers) = (places(GREETING_MAX), places(STRANGERS_MAX));
@@ -136,7 +137,7 @@ async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<i
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Out of descriptors, most likely; trying again at once would only burn the processor.
+                // The likely cause is a lack of file descriptors, so an immediate retry would only waste CPU time.
                 tracing::warn!(%error, "cannot accept a connection on the control port");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
@@ -153,7 +154,8 @@ async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<i
         let accepted = accepted.clone();
         tokio::spawn(async move {
             let _place = place;
-            // Who has no certificate of this cluster's hears so from the handshake.
+            // A failure is not reported here. A caller without a certificate of this cluster gets the error from the
+            // handshake.
             if let Ok(Ok(stream)) = tokio::time::timeout(GREETING_LONGEST, acceptor.accept(stream)).await {
                 let _ = accepted.send(Ok(stream)).await;
             }
@@ -167,7 +169,8 @@ fn acceptor(live: &Live) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-/// Replaces a socket that a dead daemon left; the store's lock has made sure that none is alive.
+/// Binds the Unix socket, and replaces one that a dead daemon has left. The store's lock ensures that no other daemon
+/// is running.
 #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
 fn unix(path: &Path) -> io::Result<UnixListener> {
     prepare(path)?;
@@ -176,7 +179,8 @@ fn unix(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Only root can read the system's configuration. Everybody else tries the default socket, which must then lead here.
+/// Makes the default socket path a link to the configured socket. Only root can read the system's configuration, so all
+/// other users connect to the default path.
 #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
 fn link_default_socket(config: &Config) -> io::Result<()> {
     let default = Path::new(defaults::SOCKET);
@@ -191,7 +195,8 @@ fn link_default_socket(config: &Config) -> io::Result<()> {
     std::os::unix::fs::symlink(&config.socket, default)
 }
 
-/// Creates the directory so that everybody can enter it, whatever the umask, and removes an old socket or a link to one.
+/// Creates the socket's directory so that all users can enter it, regardless of the umask. Also removes an old socket
+/// or a link to one.
 #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
 fn prepare(socket: &Path) -> io::Result<()> {
     if let Some(directory) = socket.parent().filter(|directory| !directory.exists()) {

@@ -1,5 +1,5 @@
-//! What of the configuration changes while the daemon runs: where the nodes are, and the certificates. All else is read at a
-//! start.
+//! The parts of the configuration that the daemon reloads while it runs: the nodes' addresses and priorities, the
+//! certificates, and the settings for recordings. The daemon reads the rest of `Config` only when it starts.
 
 use anyhow::{Context as _, bail};
 use holdfast_config::tls_files::{End, first_end};
@@ -23,29 +23,31 @@ const ADOPT_AGAIN: Duration = Duration::from_secs(10);
 
 pub(crate) struct Live {
     now: watch::Sender<Arc<Current>>,
-    /// The files as they were when they were looked at last. Held while they are read or written, which may take long.
+    /// The stamp of the files at the last check. The lock is held while they are read or written, which may take long.
     seen: Mutex<Stamp>,
-    /// Why what they say isn't in use, and since when. Held for a moment.
+    /// Why the files could not be reloaded, and since when. The lock is held only briefly.
     fault: Mutex<Option<(String, u64)>>,
-    /// Why what a peer says isn't taken over, and since when.
+    /// Why a peer's membership could not be adopted, and since when.
     deaf: Mutex<Option<(String, u64)>>,
     adopting: AtomicBool,
 }
 
-/// What the daemon goes by.
+/// The configuration and the certificates that the daemon currently uses.
 pub(crate) struct Current {
     pub(crate) config: Config,
-    /// As the file says it; this node's own address takes effect at its next start.
+    /// The cluster as it is in the file. Unlike `config.cluster`, it includes a change of this node's own address,
+    /// which takes effect only at the next start.
     pub(crate) cluster: Cluster,
     pub(crate) tls: Tls,
     pub(crate) certificate_end: Option<End>,
-    /// The whole file, if it has changed since the start.
+    /// The whole configuration as it is in the file, if the file has been reloaded since the start.
     pub(crate) edited: Option<Config>,
-    /// The shared tables that take effect without a restart, for comparing them with those of the peers.
+    /// Fingerprints of the shared tables that take effect without a restart, for comparison with those of the peers.
     pub(crate) fingerprints: Vec<(String, String)>,
 }
 
-/// Each name includes the version, because another release may have other keys and defaults.
+/// Returns a name and a fingerprint for each of `[alerts]`, `[recordings]` and `[archive]`. Each name includes the
+/// version, because another release may have other keys and defaults.
 fn fingerprints(config: &Config) -> Vec<(String, String)> {
     let monitoring = holdfast_config::monitoring::load(config).ok();
     let alerts = monitoring.is_some().then_some("alerts");
@@ -61,7 +63,8 @@ fn fingerprints(config: &Config) -> Vec<(String, String)> {
     alerts.into_iter().chain(["recordings", "archive"]).map(of).collect()
 }
 
-/// Inode, change time and length of each file; another one for every change.
+/// The inode number, change time (seconds and nanoseconds) and length of each watched file. Any change to a file
+/// changes the stamp.
 type Stamp = Vec<Option<(u64, i64, i64, u64)>>;
 
 fn stamp(config: &Config) -> Stamp {
@@ -98,7 +101,7 @@ impl Current {
         self.node(name).is_some_and(|node| node.removed)
     }
 
-    /// This node's own address or ports that its file gives it and that it doesn't have yet.
+    /// Returns this node's entry in the file if it has an address or ports that the daemon does not use yet.
     pub(crate) fn to_move_to(&self) -> Option<&Node> {
         let wanted = &self.cluster.nodes[self.config.this];
         (wanted != self.own()).then_some(wanted)
@@ -117,7 +120,7 @@ impl Current {
         members(&self.cluster)
     }
 
-    /// The ids of all nodes that were not removed.
+    /// Returns the ids of all nodes that were not removed.
     pub(crate) fn member_ids(&self) -> Vec<NodeId> {
         let nodes = (1..).map(NodeId).zip(&self.config.cluster.nodes);
         nodes.filter(|(_, node)| !node.removed).map(|(id, _)| id).collect()
@@ -163,12 +166,12 @@ impl Live {
         self.now.subscribe()
     }
 
-    /// Why what the files say isn't in use, and since when.
+    /// Returns why the configuration or the certificates on disk could not be reloaded, and since when.
     pub(crate) fn fault(&self) -> Option<(String, u64)> {
         lock(&self.fault).clone()
     }
 
-    /// Why what a peer says of the nodes' places isn't taken over, and since when.
+    /// Returns why a peer's membership could not be adopted, and since when.
     pub(crate) fn deaf(&self) -> Option<(String, u64)> {
         lock(&self.deaf).clone()
     }
@@ -177,12 +180,12 @@ impl Live {
         lock(&self.seen)
     }
 
-    /// Looks at the files from time to time, for as long as the daemon lives.
+    /// Checks the files for changes periodically, until the runtime ends.
     pub(crate) async fn follow(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let live = self.clone();
-            // A disk that hangs must not take a thread that others need.
+            // A hung disk must not block a thread of the async runtime.
             let _ = tokio::task::spawn_blocking(move || live.look()).await;
         }
     }
@@ -194,12 +197,13 @@ impl Live {
     fn look_at(&self, seen: &mut Stamp) {
         let before = self.now();
         let stamp = stamp(&before.config);
-        // Another path, or a clock that was corrected, shows in no stamp.
+        // After a failure, the reload is retried even if the stamp is the same. The fix may be a file at another path
+        // or a corrected clock, and neither changes the stamp.
         if *seen == stamp && self.fault().is_none() {
             return;
         }
         *seen = stamp;
-        // What fails here fails in `load`, too, but for a file that can't be written.
+        // An error is only logged for debugging, because `load` below then fails too and reports it.
         if let Ok(true) = restore_membership(&before).inspect_err(|error| tracing::debug!("{error:#}")) {
             *seen = self::stamp(&before.config);
         }
@@ -212,7 +216,7 @@ impl Live {
                     "reloaded the addresses and certificates; other changes in the file take effect at the next start"
                 );
                 set(&self.fault, None);
-                // Somebody may have put by hand what couldn't be taken over.
+                // The operator may have entered the membership that could not be adopted into the file by hand.
                 set(&self.deaf, None);
                 self.now.send_replace(Arc::new(next));
             }
@@ -235,9 +239,9 @@ impl Live {
     ) -> anyhow::Result<()> {
         let file = self.now().config.file.clone();
         let mut one_at_a_time = self.seen();
-        // The file may have been changed since the last look.
+        // The file may have been edited since the last check.
         self.look_at(&mut one_at_a_time);
-        // It would take effect when that is fixed, which may be days from now.
+        // A change to an invalid configuration would take effect only when that is fixed, which may be days from now.
         if let Some((why, _)) = self.fault() {
             bail!("nothing was changed, because the configuration or the certificates are invalid: {why}");
         }
@@ -289,7 +293,7 @@ impl Live {
             Ok(()) => {}
             Err(error) => {
                 let why = format!("{error:#}");
-                // Asked every second.
+                // The peers are polled every second, so the error is logged only when it changes.
                 if set(&self.deaf, Some(why.clone())) {
                     tracing::error!(
                         from,
@@ -302,7 +306,7 @@ impl Live {
     }
 }
 
-/// Whether that is new.
+/// Stores the reason for a failure with the current time, or clears it. Returns true if the reason has changed.
 fn set(known: &Mutex<Option<(String, u64)>>, why: Option<String>) -> bool {
     let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
     let is_new = known.as_ref().map(|(known, _)| known) != why.as_ref();
@@ -312,7 +316,7 @@ fn set(known: &Mutex<Option<(String, u64)>>, why: Option<String>) -> bool {
     is_new
 }
 
-/// Checked as a part of the whole file before it is used.
+/// Converts a member to a node. The result is validated later as part of the whole file, before it is used.
 fn node(member: &Member) -> anyhow::Result<Node> {
     let Member { name, address, .. } = member;
     let port = |port: u32| u16::try_from(port).with_context(|| format!("expected a port from 1 to 65535; got {port}"));
@@ -327,8 +331,10 @@ fn node(member: &Member) -> anyhow::Result<Node> {
     })
 }
 
-/// Somebody put a file back that is from before a `holdfast node` command, on all three nodes at once perhaps: then none would know where the others are.
-/// The places that are in use are written into it again. Whether that was so.
+/// Writes the membership in use back into the file if the file has an older one. Returns true if it did so.
+///
+/// The operator may have restored a file from before a `holdfast node` command. If that happened on all three nodes at
+/// once, none of them would know the addresses of the others.
 fn restore_membership(before: &Current) -> anyhow::Result<bool> {
     let file = &before.config.file;
     let found = holdfast_config::load_without_keys(file)
@@ -347,13 +353,13 @@ fn restore_membership(before: &Current) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// True if both have the same id and the same node names in the same order.
+/// Returns true if both clusters have the same id and the same node names in the same order.
 fn is_same_cluster(one: &Cluster, other: &Cluster) -> bool {
     let names = |cluster: &Cluster| cluster.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
     one.id == other.id && names(one) == names(other)
 }
 
-/// True if both configure the same node of the same cluster. That cannot change while the daemon runs.
+/// Returns true if both configure the same node of the same cluster. That cannot change while the daemon runs.
 pub(crate) fn is_same_member(one: &Config, other: &Config) -> bool {
     one.this == other.this && is_same_cluster(&one.cluster, &other.cluster)
 }
@@ -377,7 +383,7 @@ fn load(before: &Current) -> anyhow::Result<Current> {
     config.cluster.nodes[known.this] = own;
     config.tls = found.tls.clone();
     config.recordings = found.recordings.clone();
-    // vip-agent has or lacks the units since its start, so a change to or from priority 0 needs a restart.
+    // vip-agent decides at its start whether it runs units, so a change to or from priority 0 needs a restart.
     if found.never_serves() == known.never_serves() {
         config.priorities = found.priorities;
     }
@@ -386,13 +392,13 @@ fn load(before: &Current) -> anyhow::Result<Current> {
     Ok(current)
 }
 
-/// For `crate::fuzzing`.
+/// The fuzz target for memberships, which `crate::fuzzing` calls.
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing {
     use super::*;
     use prost::Message as _;
 
-    /// What a peer says is refused, or it is where the same nodes are.
+    /// Checks that a peer's membership is either refused, or adopted with the same node names in the same order.
     pub(in super::super) fn members(data: &[u8]) {
         let Ok(theirs) = Members::decode(data) else { return };
         let nodes = ["n1", "n2", "n3"].map(|name| Node::new(name, [10, 0, 0, 1].into()));

@@ -1,4 +1,5 @@
-//! This node: its settings, its place in the cluster and its replica. It holds no state of its own.
+//! This node's settings, its identity in the cluster and the handle of its replica. `LocalNode` has no state of its
+//! own.
 
 use std::sync::Arc;
 
@@ -14,11 +15,11 @@ use holdfast_storage::meta::rocks::Rocks;
 use crate::live::Live;
 
 pub(crate) struct LocalNode {
-    /// The configuration at the start. `live` has what changes.
+    /// The configuration when the replica was started. `live` has the settings that can change later.
     pub(crate) config: Arc<Config>,
     pub(crate) live: Arc<Live>,
     pub(crate) handle: Handle,
-    /// The version of the stream that this daemon speaks.
+    /// The version of the replication protocol that this daemon speaks.
     pub(crate) protocol: u32,
 }
 
@@ -27,12 +28,13 @@ impl LocalNode {
         self.config.vip.is_some() || !self.config.units.is_empty()
     }
 
-    /// See `Local::is_foreign`.
+    /// Returns true if the peer with this status has other data than this node. See `Local::is_foreign`.
     pub(crate) fn is_of_another_history(&self, status: &NodeStatus) -> bool {
         self.for_exchange(&self.view()).is_foreign(NodeId(status.id), status)
     }
 
-    /// See `Local::screen`.
+    /// If the peer has other data than this node, removes from its status everything that this node would otherwise
+    /// adopt. See `Local::screen`.
     pub(crate) fn screen(&self, from: NodeId, status: &mut NodeStatus) {
         self.for_exchange(&self.view()).screen(from, status);
     }
@@ -78,14 +80,14 @@ impl LocalNode {
         nodes.find(|(_, node)| node.name == name).map(|(id, _)| id)
     }
 
-    /// The names of these nodes in alphabetical order.
+    /// Returns the names of these nodes in alphabetical order.
     pub(crate) fn names_of(&self, nodes: &[NodeId]) -> Vec<String> {
         let mut names: Vec<_> = nodes.iter().map(|node| self.name_of(node.0)).collect();
         names.sort();
         names
     }
 
-    /// Each group of nodes as in `n1+n3`.
+    /// Formats each group of nodes as their joined names, such as `n1+n3`.
     pub(crate) fn group_names(&self, groups: &[Vec<NodeId>]) -> Vec<String> {
         groups.iter().map(|nodes| self.names_of(nodes).join("+")).collect()
     }
@@ -101,7 +103,7 @@ impl LocalNode {
         self.handle.view().latest()
     }
 
-    /// Returns this node as the status exchange sees it.
+    /// Returns the state of this node that the status exchange with the peers needs.
     pub(crate) fn for_exchange<'a>(&'a self, view: &'a View) -> Local<'a, RealDisk, Rocks> {
         Local {
             id: self.id(),
@@ -115,7 +117,7 @@ impl LocalNode {
         matches!(self.view().role, Role::Active { .. })
     }
 
-    /// Name of the node that serves, as far as this one knows.
+    /// Returns the name of the active node, as far as this node knows.
     pub(crate) fn active(&self) -> Option<String> {
         self.view().active(self.id()).map(|id| self.name_of(id.0))
     }

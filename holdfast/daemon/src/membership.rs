@@ -18,14 +18,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// Each node asks its peers once a second, so a change spreads well within this time. So does an election's result.
+/// How long to wait for a change or an election's result to reach the peers. Each node polls its peers once a second,
+/// so this is ample.
 const SPREADS_WITHIN_MS: u64 = 5_000;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// A follower hears of a new leader within this time.
 const SETTLED_AFTER: Duration = Duration::from_millis(500);
 
-/// Adopts the membership in a peer's status if it counts.
+/// Adopts the membership in a peer's status, if the replicator's rules call for that.
 pub(crate) fn hear(local: &LocalNode, peers: &Peers, from: NodeId, status: &NodeStatus) {
     if let (Some(why), Some(theirs)) = (peers.membership().adoption(from, status), &status.members) {
         let (live, from, theirs) = (local.live.clone(), local.name_of(from.0), theirs.clone());
@@ -47,7 +48,7 @@ impl Places for MembershipService {
         let member = request.member.unwrap_or_default();
         let permitted = self.permits(&member.name, change).await;
         permitted.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
-        // These clients have the old addresses, where a node that moves must hear of it.
+        // The clients are created before the change, because a node that is to move still listens at its old address.
         let client = &self.peers.client;
         let mut peers = Vec::from_iter(
             client
@@ -101,7 +102,8 @@ impl MembershipService {
         Ok(())
     }
 
-    /// The third node, if it still reaches this one. A node that was just stopped gets time to disappear.
+    /// Returns the name of the third node if it can still reach the node `name`. The check is repeated for a while,
+    /// because a node that was just stopped still appears reachable.
     async fn reached_by(&self, name: &str) -> Option<String> {
         let until_ms = boottime_ms() + SPREADS_WITHIN_MS;
         let is_reached = |view: &PeerView| view.reachable && view.status.as_ref().is_some_and(|of| of.name == name);
@@ -119,7 +121,7 @@ impl MembershipService {
         }
     }
 
-    /// True if no node leads for longer than an election takes.
+    /// Returns true if the cluster has no leader for longer than an election takes.
     async fn stays_idle(&self) -> bool {
         let until_ms = boottime_ms() + SPREADS_WITHIN_MS;
         while self.peers.membership().nobody_leads() {
@@ -132,7 +134,7 @@ impl MembershipService {
     }
 }
 
-/// Returns why the peer has not adopted the change, if it has not.
+/// Waits until the peer has adopted the change. Returns `None` if it has, and otherwise the reason why it has not.
 async fn wait_for_adoption(
     mut client: ControlClient<tonic::transport::Channel>,
     members: &Members,

@@ -1,5 +1,6 @@
-//! The mount point follows the role: the real file system where this node is active, a notice elsewhere.
-//! A role always ends by aborting its FUSE connection and begins on a new one.
+//! Keeps the mount in line with the node's role. The active node mounts the replicated file system, and every other
+//! node mounts a notice that names the active node. A role always ends by aborting its FUSE connection, and the next
+//! one begins on a new connection.
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
@@ -17,9 +18,10 @@ use std::sync::Mutex;
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-/// How long a lost role waits for the agent to say that the PBX is dead.
+/// How long a node that has lost the active role waits for the agent to report that the PBX is dead.
 const FENCE_MS: u64 = 5_000;
-/// How often the mount path is checked. The loop turns at least every `RETRY`, so a loss is noticed within a second.
+/// How often the mount path is checked. The loop runs at least every `RETRY`, so a lost mount is noticed within a
+/// second.
 const REACH_EVERY_MS: u64 = 400;
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -28,7 +30,7 @@ pub(crate) struct MountState {
     pub(crate) mount: Option<(MountKind, Arc<Mounted>)>,
     /// Why mounting fails, and since when.
     pub(crate) mount_fault: Option<(String, u64)>,
-    /// When something else last took the active mount away (CLOCK_BOOTTIME).
+    /// When another program last unmounted or covered the active mount, on `CLOCK_BOOTTIME`.
     pub(crate) mount_lost_ms: Option<u64>,
     /// The directories below the mount on which another file system is mounted.
     pub(crate) foreign_mounts: Vec<std::path::PathBuf>,
@@ -63,21 +65,23 @@ impl Mounts {
     }
 }
 
-/// Ends a mount that nobody else holds any more.
+/// Ends the mount if this is the last reference to it.
 fn end(mount: Arc<Mounted>) {
     if let Some(mount) = Arc::into_inner(mount) {
         mount.end();
     }
 }
 
-/// Brings the local directories back, even if vip-agent is not running.
+/// Detaches the binds whose file system has ended, which makes the local directories visible again. The daemon does
+/// this too because vip-agent may not be running.
 pub(crate) fn detach_dead_binds() {
     if let Err(error) = holdfast_config::binds::detach_dead(&[]) {
         tracing::warn!(%error, "cannot detach the replicated directories");
     }
 }
 
-/// Before anything is started: the path must be absolute, and the device there.
+/// Checks that the daemon can mount: `/dev/fuse` must exist, and the daemon must run as root. Call this before anything
+/// is started.
 pub(crate) fn check_path(path: &Path) -> anyhow::Result<()> {
     if !Path::new("/dev/fuse").exists() {
         bail!("/dev/fuse does not exist; run `modprobe fuse`, or give this container the device");
@@ -119,7 +123,7 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
             )
         };
         mounts.recordings.follow(&now, files, failover);
-        // Each role has a mount of its own, also where two follow each other in one term.
+        // Each role epoch has its own mount, even if two of them follow each other within one term.
         let (role, active) = (now.role, MountKind::Active(now.reign));
         match role {
             Role::Promoting { term } => {
@@ -146,15 +150,15 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
                 ensure(&mounts, MountKind::Standby).await;
             }
         }
-        // Also without a change: a mount that failed is tried again.
+        // The loop also runs without a change of the view, so that a failed mount is retried.
         if let Ok(false) = tokio::time::timeout(RETRY, view.changed()).await {
             return;
         }
     }
 }
 
-/// Ends a mount to which the path no longer leads. On the active node that ends the role, because the PBX would otherwise
-/// fail to open files, or write to a file system that is not replicated.
+/// Ends the mount if the mount path no longer leads to it. On the active node that ends the role, because the PBX would
+/// otherwise fail to open files, or write to a file system that is not replicated.
 async fn check_reach(mounts: &Mounts) {
     let Some((kind, mount)) = mounts.state().mount.clone() else {
         return;
@@ -178,7 +182,7 @@ async fn check_reach(mounts: &Mounts) {
     }
 }
 
-/// The PBX of the role's term is dead, or there is none.
+/// Returns true if the agent has stopped the PBX that ran in this term, or if this node needs no agent.
 fn fenced(mounts: &Mounts, term: u64) -> bool {
     !mounts.local.needs_agent()
         || mounts
@@ -189,7 +193,7 @@ fn fenced(mounts: &Mounts, term: u64) -> bool {
             .is_some_and(|report| report.released_term >= term)
 }
 
-/// Of whichever role.
+/// Returns true if a read-write mount of any role epoch is alive.
 fn has_active(mounts: &Mounts) -> bool {
     let state = mounts.state();
     let mut mount = state.mount.iter();
@@ -204,7 +208,8 @@ fn has(mounts: &Mounts, kind: MountKind) -> bool {
         .is_some_and(|(is, mount)| *is == kind && mount.is_alive())
 }
 
-/// Brings up the mount of this kind in place of another; false: it failed, and status says why.
+/// Replaces the current mount with one of this kind, unless that is mounted already. Returns false if mounting failed,
+/// in which case the status reports the reason.
 async fn ensure(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
     if has(mounts, kind) {
         return true;
@@ -271,7 +276,7 @@ fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError>
     }
 }
 
-/// What the mount of a standby says.
+/// Returns the text of the notice in a standby's mount.
 fn notice(local: &LocalNode) -> String {
     let here = &local.node().name;
     match local.active().filter(|active| active != here) {

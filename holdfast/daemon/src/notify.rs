@@ -1,11 +1,12 @@
-//! Tells systemd how the daemon does, if systemd asked to be told.
+//! Reports the daemon's state to systemd, if systemd has asked for notifications.
 
 use std::sync::LazyLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 pub(crate) use sd_notify::NotifyState as State;
 
-/// A separate thread sends, because `sd_notify` blocks while systemd does not read, and callers also end a lost role.
+/// The queue of a separate thread that sends the notifications. `sd_notify` blocks while systemd does not read, and the
+/// calling threads must stay free to end a lost role.
 static QUEUE: LazyLock<SyncSender<State<'static>>> = LazyLock::new(|| {
     let (queue, states) = sync_channel(16);
     let send_all = move || {
@@ -21,13 +22,13 @@ static QUEUE: LazyLock<SyncSender<State<'static>>> = LazyLock::new(|| {
     queue
 });
 
-/// Nobody may be listening, and that is no fault.
+/// Queues a notification. It is not an error if systemd does not listen or the queue is full.
 pub(crate) fn send(state: State<'static>) {
     let _ = QUEUE.try_send(state);
 }
 
-/// Tells systemd once a second that the daemon lives, while no loop does so: between serving and being copied to, syncing
-/// and opening a store may take longer than its watchdog waits. Ends when it is dropped.
+/// Feeds systemd's watchdog once a second until it is dropped. No other loop does that between serving and a resync,
+/// when syncing and opening the store may take longer than the watchdog's timeout.
 pub(crate) struct Alive(#[expect(dead_code, reason = "dropping it ends the thread")] std::sync::mpsc::Sender<()>);
 
 const TELL_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
@@ -40,7 +41,7 @@ impl Alive {
                 send(State::Watchdog);
             }
         };
-        // Without the thread systemd may lose patience and start the daemon anew, which goes on with the copy.
+        // If the thread cannot be started, systemd's watchdog may restart the daemon, which then continues the resync.
         let _ = std::thread::Builder::new().name("hf-alive".into()).spawn(tell);
         Self(end)
     }

@@ -40,7 +40,7 @@ impl Operator for OperatorService {
             self.refuse_to_end_held_order(&set).await?;
         }
 
-        // A held node has no quorum to ask, and its operator must still be able to stop the PBX.
+        // A node that holds its PBX frozen has no quorum, but its operator must still be able to stop the PBX.
         let is_stop = set.len() == 1 && set.get(orders::STOP) == Some(&true);
         let view = self.local.view();
         let is_held = view.hold_ms > 0 && matches!(view.role, Role::Suspended { .. });
@@ -75,7 +75,8 @@ impl Operator for OperatorService {
     }
 }
 
-/// `pbx start`, `pbx restart` and the end of maintenance also start what was stopped through systemd or Docker.
+/// Adds changes that end the stops made through systemd or Docker. `pbx start`, `pbx restart` and the end of
+/// maintenance also start the units that were stopped in that way.
 fn end_stops(given: &Orders, changes: &mut Orders, reserved: &Order) {
     let ends = |key| changes.by_key.get(key).is_some_and(|order| !order.on);
     if ends(orders::STOP) || (ends(orders::MAINTENANCE) && orders::in_force(given, orders::MAINTENANCE).is_some()) {
@@ -91,7 +92,8 @@ fn end_stops(given: &Orders, changes: &mut Orders, reserved: &Order) {
 }
 
 impl OperatorService {
-    /// A node of an older release would ignore the order when it became active.
+    /// Fails if a peer runs a release without the register, because that peer would ignore the order if it became
+    /// active.
     fn refuse_older_release(&self) -> Result<(), Status> {
         match self
             .peers
@@ -107,7 +109,8 @@ impl OperatorService {
         }
     }
 
-    /// A procedure relies on its orders. They become the operator's if its node is lost.
+    /// Fails if `set` would end an order on which an unfinished procedure relies. The operator may end such an order if
+    /// the procedure's node is unreachable.
     async fn refuse_to_end_held_order(&self, set: &HashMap<String, bool>) -> Result<(), Status> {
         let given = self.register.current();
         for node in self.local.config.cluster.nodes.iter().map(|node| &node.name) {

@@ -27,9 +27,9 @@ const RETRY_WRITE: Duration = Duration::from_secs(5);
 pub(crate) struct Register {
     local: Arc<LocalNode>,
     peers: Arc<Peers>,
-    /// What this node obeys. It does so even if its disk takes nothing.
+    /// The orders that this node obeys. They apply even if they cannot be written to its disk.
     current: watch::Sender<Orders>,
-    /// What is on its disk.
+    /// The orders that are on this node's disk.
     stored: watch::Sender<Orders>,
     /// When this node learned of the last `holdfast clear`, on `CLOCK_BOOTTIME`.
     clear_heard_ms: AtomicU64,
@@ -55,7 +55,7 @@ impl Register {
         register
     }
 
-    /// Returns the copy without the configuration, which may hold secrets.
+    /// Returns this node's copy of the register without the configuration, which may hold secrets.
     pub(crate) fn current(&self) -> Orders {
         Orders {
             by_key: self.current.borrow().by_key.clone(),
@@ -89,18 +89,19 @@ impl Register {
         }
     }
 
-    /// Sets one of an agent's records. The peers get one that a failover depends on without having to ask.
+    /// Sets one of the agent's records. A record that a failover depends on is sent to the peers at once, without
+    /// waiting for their next poll.
     pub(crate) fn set_record(self: &Arc<Self>, key: &str, value: String) {
         if self.value(key).unwrap_or_default() != value {
             let (this, change) = (self.clone(), register::record(&**self, key, !value.is_empty(), value));
             if is_urgent(key) {
-                // A peer that does not answer learns it from this node's status.
+                // A peer that does not answer now gets the record later from this node's status.
                 tokio::spawn(async move { register::write(&*this, &change).await });
             }
         }
     }
 
-    /// Sets records on a quorum. An empty value removes one.
+    /// Stores records on a quorum. An empty value removes the record.
     pub(crate) async fn write_records(&self, records: HashMap<String, String>) -> Result<(), WriteError> {
         let reserved = register::reserve(self).await?;
         let mut changes = Orders::default();
@@ -129,7 +130,8 @@ impl Register {
         }
     }
 
-    /// Refuses a peer whose last status showed other data. An older release does not name the history of its orders.
+    /// Refuses a peer whose last status showed a different history of the file system. The status is needed because an
+    /// older release does not send the history with its orders.
     pub(crate) fn check_history(&self, peer: &str) -> Result<(), String> {
         match self.peers.heard(peer) {
             Some(status) if self.local.is_of_another_history(&status) => Err("it has a different file system".into()),
@@ -141,7 +143,7 @@ impl Register {
         in_force(&self.current.borrow(), key).map(|order| order.value.clone())
     }
 
-    /// Reads the register whenever this node becomes active. vip-agent starts no unit before that.
+    /// Reads the register from the peers whenever this node becomes active. vip-agent starts no unit before that.
     pub(crate) async fn confirm_at_promotion(self: Arc<Self>) {
         let mut views = self.local.handle.view();
         loop {
@@ -246,7 +248,7 @@ impl Environment for Register {
     }
 }
 
-/// Writes each change to the disk.
+/// Writes each change of the register to the disk.
 pub(crate) async fn persist(book: Arc<Register>) {
     let mut changes = book.changes();
     loop {

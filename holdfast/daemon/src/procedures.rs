@@ -1,4 +1,4 @@
-//! Publishes this node's procedures, and continues each one that has lost its command.
+//! Publishes the progress of this node's procedures, and continues each one whose command is no longer running.
 //!
 //! The work is done by `holdfast procedure continue` in a process of its own, because a step may restart the daemon.
 
@@ -19,16 +19,16 @@ use crate::local::LocalNode;
 use crate::orders::Register;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// The time between two attempts doubles from the first value to the second.
+/// The delay between two attempts starts at the first value and doubles up to the second.
 const RETRY_MS: (u64, u64) = (4_000, 60_000);
 
 #[derive(Default)]
 struct Worker {
     process: Option<Child>,
-    /// Since when nobody has run the procedure.
+    /// Since when no process has been running the procedure.
     idle_since_ms: Option<u64>,
     attempts: u32,
-    /// Why the last process has left no outcome.
+    /// Why the last process failed without recording an outcome.
     fault: Option<String>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>) {
             false => serde_json::json!(all).to_string(),
         };
         let key = procedures::key(&local.node().name);
-        // The peers must know of a step before they see its effects.
+        // The peers must learn of a step before they see its effects, so this waits for them while a node is active.
         if local.active().is_some() && register.value(&key).unwrap_or_default() != value {
             register.announce(&key, value).await;
         } else {
@@ -61,10 +61,11 @@ pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>) {
     }
 }
 
-/// Call this once, when the daemon starts.
+/// Asks each unfinished procedure that no process is running to undo itself if it still can, and tells the monitor
+/// about the procedures that keep the PBX down. Call this once, when the daemon starts.
 pub(crate) fn note_start(config_file: &Path, monitor: &Monitor) {
     for files in Files::unfinished(config_file).unwrap_or_default() {
-        // After a reboot, the service may be back. It is not interrupted again while nobody watches.
+        // After a reboot, the PBX may be running again. It must not be interrupted while no operator is watching.
         if matches!(files.lock(), Ok(Some(_))) {
             let _ = files.ask(Request::Undo);
         }

@@ -1,5 +1,5 @@
-//! What lets a cluster come back after it has lost stores: the records of its history, the confirmation of an empty file
-//! system, and the announcements of a node that has moved.
+//! Supports the recovery of a cluster that has lost stores. This module records the file system's history, confirms the
+//! creation of an empty file system, and announces the new address of a node that has moved.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,16 +23,16 @@ use crate::peers::Peers;
 
 const ANNOUNCE_WITHIN: Duration = Duration::from_millis(900);
 
-/// Writes what the next start must know without a peer.
+/// Writes the facts that the daemon needs at its next start even if no peer is reachable.
 #[derive(Default)]
 pub(crate) struct Recorder {
     is_member: bool,
-    /// Why the record outside the store could not be written.
+    /// The last error from writing the file `member` next to the configuration.
     failure: Option<std::io::ErrorKind>,
 }
 
 impl Recorder {
-    /// Call this once a second. It repeats what has failed.
+    /// Writes the records that are still missing, which also retries failed writes. Call this once a second.
     pub(crate) fn record(&mut self, local: &LocalNode) {
         if let Err(error) = local.handle.shared().record_lineage() {
             tracing::error!(
@@ -88,7 +88,8 @@ impl Moves for MovesService {
     }
 }
 
-/// Tells the peer with this status where this node is, if it looks for it elsewhere. The next poll repeats it.
+/// Sends this node's address to the peer with this status, if that peer has another address for this node. The next
+/// poll repeats the announcement if necessary.
 pub(crate) fn announce_move(local: &LocalNode, peers: &Peers, status: &NodeStatus) {
     if !peers.membership().must_announce_to(status) {
         return;

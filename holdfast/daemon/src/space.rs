@@ -32,7 +32,7 @@ pub(crate) async fn follow(local: Arc<LocalNode>, warnings: Arc<Warnings>) {
     let mut watch = holdfast_monitoring::space::Watch::new(floors(&local.config), local.handle.log_bytes());
     loop {
         let store = local.handle.store().clone();
-        // A volume that cannot be measured keeps its last notices.
+        // If the volume cannot be measured, the previous notices stay.
         if let Ok(Ok(space)) = tokio::task::spawn_blocking(move || store.space()).await {
             let view = local.view();
             let shortage = if view.role.accepts() {

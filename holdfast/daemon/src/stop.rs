@@ -1,10 +1,11 @@
-//! The operator's word to stop, heard by one thread for as long as the process lives: what comes between two lives of the daemon counts, too.
+//! Listens for SIGTERM and SIGINT. One thread listens until the process ends, so a signal is not lost while the daemon
+//! switches between serving and a resync.
 
 use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
-/// True from the first SIGTERM or SIGINT on.
+/// A shared flag that becomes true at the first SIGTERM or SIGINT.
 #[derive(Clone)]
 pub(crate) struct Stop(watch::Receiver<bool>);
 
@@ -32,7 +33,7 @@ impl Stop {
     }
 
     pub(crate) async fn said(&self) {
-        // The other end goes when it has been said.
+        // The error can be ignored, because the sender is dropped only after it has set the flag.
         let _ = self.0.clone().wait_for(|said| *said).await;
     }
 }

@@ -18,10 +18,11 @@ use crate::peers::Peers;
 
 /// How long a new active node may take until it serves.
 const SERVING_MS_MAX: u64 = 30_000;
-/// How long a switchover waits for a package update on its target, and how often it says so.
+/// How long a switchover waits for a package update on its target. It reports the wait every `REPEAT_WAIT_MS`.
 const UPDATE_WITHIN_MS: u64 = 30 * 60_000;
 const REPEAT_WAIT_MS: u64 = 20_000;
-/// A node that has stopped publishes no further view.
+/// The timeout for the replicator's next view. It is needed because a replicator that has stopped publishes no more
+/// views.
 const VIEW_WITHIN_MS: u64 = 2_000;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -29,7 +30,7 @@ type Events = mpsc::Sender<Result<SwitchoverEvent, Status>>;
 /// The name of the node that has taken the role.
 type Outcome = Result<String, SwitchoverError>;
 
-/// The switchover continues if the client has gone.
+/// Reports a step to the client. The switchover continues even if the client has disconnected.
 async fn report_step(events: &Events, step: String) {
     let _ = events
         .send(Ok(SwitchoverEvent {
@@ -55,7 +56,8 @@ pub(crate) async fn run(
         .await;
 }
 
-/// The node decides, because its view may be older than its facts. The view only explains a refusal.
+/// Requests the switchover and waits for its outcome. The replicator decides whether it is allowed, because the
+/// published view may be out of date. The view is used only to explain a refusal.
 async fn carry_out(
     local: &LocalNode,
     peers: &Peers,
@@ -85,7 +87,8 @@ async fn await_next_view(local: &LocalNode) {
     }
 }
 
-/// A package's scripts would stop the PBX that has just moved there. Returns false if the operator has given up waiting.
+/// Waits while a package update runs on the target, because the package's scripts would stop a PBX that has just moved
+/// there. Returns false if the operator has given up waiting.
 async fn await_update(local: &LocalNode, to: &str, events: &Events) -> bool {
     let updating = || {
         let (name, _) = worse_target(local, to).filter(|(_, is_forcible)| *is_forcible)?;
@@ -114,7 +117,8 @@ async fn await_update(local: &LocalNode, to: &str, events: &Events) -> bool {
     true
 }
 
-/// Returns the target if `place` refuses it for a reason whose details only the target knows, and whether `--force` would change that.
+/// Returns the target's name if the placement function `place` refuses it for a reason whose details only the target
+/// knows. The flag is true if `--force` would override the refusal.
 fn worse_target(local: &LocalNode, to: &str) -> Option<(String, bool)> {
     let (view, nodes) = (local.view(), &local.config.cluster.nodes);
     let mut facts = view.placement.as_deref().filter(|_| view.handover.is_none())?.clone();
@@ -174,7 +178,8 @@ async fn force(
     if target.findings.is_some() {
         return serving(local, peers, switch_over(local, target.name, true, events).await).await;
     }
-    // A target of an older release would pass the role on, unless it has heard of this.
+    // A target of an older release would pass the role on to another node, unless it knows that the switchover is
+    // forced.
     let key = orders::force(&target.name);
     register.announce(&key, local.view().term.to_string()).await;
     let timers = &local.config.timers;
@@ -216,8 +221,8 @@ async fn switch_over(local: &LocalNode, to: String, is_forced: bool, events: &Ev
     Ok(active)
 }
 
-/// Says so when the new active node serves the files and has the address: who asked for it would go there now. The PBX's units
-/// may take longer.
+/// Waits until the new active node serves the files and holds the VIP, because the operator expects to use that node
+/// when the command returns. The PBX's units may take longer to start.
 async fn serving(local: &LocalNode, peers: &Peers, outcome: Outcome) -> Result<SwitchoverEvent, Status> {
     let active = outcome.map_err(|why| Status::failed_precondition(why.to_string()))?;
     let until_ms = boottime_ms() + SERVING_MS_MAX;

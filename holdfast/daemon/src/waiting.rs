@@ -14,7 +14,8 @@ use crate::orders::{self, Register, WAITING};
 pub(crate) struct WaitingService(Arc<Register>);
 
 impl WaitingService {
-    /// A command that waited on this node has ended with the previous daemon.
+    /// Creates the service and withdraws this node's waiting order, if any. Its command ended when the previous daemon
+    /// stopped.
     pub(crate) fn new(register: Arc<Register>) -> Self {
         withdraw(&register, |order| order.node == register.own_name());
         Self(register)
@@ -34,7 +35,7 @@ impl WaitingOrders for WaitingService {
     async fn announce(&self, request: Request<WaitingOrder>) -> Result<Response<Self::AnnounceStream>, Status> {
         let (register, value) = (self.0.clone(), request.into_inner().command);
         let (sender, stream) = mpsc::channel(1);
-        // The task outlives the caller, so that it withdraws what it has written.
+        // The task outlives the caller, so that it can withdraw the order when the command ends.
         tokio::spawn(async move {
             let mut revision = None;
             let write = async {

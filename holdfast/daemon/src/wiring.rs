@@ -1,4 +1,4 @@
-//! Creates the parts of a serving node, and gives each task and service the ones that it needs. No part sees the whole.
+//! Creates the parts of a serving node, and gives each task and service only the parts that it needs.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -66,7 +66,7 @@ use crate::{
 };
 use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
 
-/// Returns the parts, as the status reads them, and the repairer.
+/// Creates the parts. Returns them as the `Sources` that the status reads, together with the repairer.
 pub(crate) fn create(
     local: Arc<LocalNode>,
     monitor: Arc<Monitor>,
@@ -257,7 +257,7 @@ impl Tasks {
     }
 }
 
-/// Passes a peer's status to the parts that learn from it.
+/// Passes a peer's status to the parts of the daemon that act on it.
 fn hear(parts: &Sources, from: NodeId, status: &NodeStatus) {
     parts.register.hear(status);
     parts.integrity.hear_trust(from, status);
@@ -281,7 +281,7 @@ async fn report_drills(register: Arc<Register>, monitor: Arc<Monitor>) {
     }
 }
 
-/// Tells the replication stream where the peers are, and what certificates to show.
+/// Passes the peers' addresses and the certificates to the replicator whenever they change.
 async fn move_peers(live: Arc<Live>, reach: watch::Sender<Arc<Reach>>) {
     let mut changes = live.changes();
     loop {

@@ -1,4 +1,5 @@
-//! vip-agent's last report, and the findings and orders that the daemon adds to it.
+//! Holds vip-agent's last report, and passes it to the replicator together with the daemon's own findings and the
+//! operator's orders.
 
 mod reload;
 mod service;
@@ -25,11 +26,11 @@ pub(crate) struct AgentState {
     /// The last report, or `None` while the agent is not connected.
     pub(crate) agent: Option<AgentReport>,
     pub(crate) agent_gone_since: Option<u64>,
-    /// What the node that was active last would start.
+    /// The software that the most recently active node reported for its units.
     active_software: Vec<proto::Software>,
     is_mountable: bool,
     is_restoring: bool,
-    /// On the active node, the owners of the data.
+    /// On the active node, the users and groups that own the replicated files.
     pub(crate) accounts: Vec<proto::Account>,
     /// On a standby, the ports and accounts that differ from the active node.
     pub(crate) differences: Vec<proto::Notice>,
@@ -92,7 +93,8 @@ impl AgentLink {
         self.tell_agent_facts();
     }
 
-    /// Returns why the PBX would not work on this standby. On the active node, the units themselves show that.
+    /// Returns the reasons why the PBX would not work on this standby. The list is empty on the active node, where the
+    /// state of the units shows whether the PBX works.
     pub(crate) fn obstacles(&self) -> Vec<String> {
         if self.local.view().role != Role::None || self.local.config.never_serves() {
             return Vec::new();
@@ -105,7 +107,7 @@ impl AgentLink {
             .collect()
     }
 
-    /// Passes each change of the orders on to the replicator.
+    /// Passes each change of the operator's orders on to the replicator.
     pub(crate) async fn obey_orders(self: Arc<Self>) {
         let mut changes = self.register.changes();
         changes.mark_changed();
@@ -114,7 +116,8 @@ impl AgentLink {
         }
     }
 
-    /// Returns true if vip-agent has priority 0 and so would start no PBX, although the daemon has another priority.
+    /// Returns true if vip-agent was started with priority 0 and so would start no PBX, although the daemon has another
+    /// priority.
     pub(crate) fn lacks_units(&self) -> bool {
         !self.local.config.never_serves() && self.units_config().is_some_and(|units| units.probes_only)
     }
@@ -123,7 +126,7 @@ impl AgentLink {
         self.state().active_software.clone_from(&agent.software);
     }
 
-    /// What this node would start differently from the node that was active last.
+    /// Returns how this node's software differs from that of the most recently active node.
     pub(crate) fn software_differences(&self) -> Vec<String> {
         let has_role = self.local.view().role != Role::None;
         let state = &mut *self.state();
@@ -134,8 +137,9 @@ impl AgentLink {
         software::differences(own, &state.active_software)
     }
 
-    /// Returns true while `holdfast switchover --force` moves the role here. An older leader needs this node to report
-    /// no difference for that, which takes one election.
+    /// Returns true while `holdfast switchover --force` moves the active role to this node. A leader of an older
+    /// release allows that only if this node reports no differences. The switchover takes one election, so the order is
+    /// valid for its own term and the next.
     fn is_forced(&self) -> bool {
         let term = self
             .register
@@ -144,7 +148,7 @@ impl AgentLink {
         term.is_some_and(|term| self.local.view().term <= term.saturating_add(1))
     }
 
-    /// The active node is a peer, and its PBX has been healthy for a whole restart window.
+    /// Returns true if the active node is a peer whose PBX has been healthy for a whole restart window.
     fn is_pbx_stable_elsewhere(&self) -> bool {
         let active = self.local.active().and_then(|name| self.peers.heard(&name));
         active
@@ -152,13 +156,14 @@ impl AgentLink {
             .is_some_and(|agent| agent.pbx_stable)
     }
 
-    /// Tells the loop what the agent says, how this node differs from the active one, and the orders.
+    /// Sends the replicator the agent's findings, this node's differences from the active node, and the operator's
+    /// orders.
     fn tell_agent_facts(&self) {
         let (has_other_software, lacks_units) = (!self.software_differences().is_empty(), self.lacks_units());
         let (is_forced, orders, config) = (self.is_forced(), self.register.current(), self.local.live.now());
         let state = self.state();
         let mut facts = AgentFacts::of(state.agent.as_ref(), state.is_mountable);
-        // An older agent reports its obstacles only as sentences.
+        // An agent of an older release reports its obstacles only as text, without findings.
         let has_obstacles = facts.findings.is_none() && state.agent.iter().any(|agent| !agent.obstacles.is_empty());
         facts.differences = Findings::NONE
             .with_if(has_other_software || has_obstacles, Finding::OtherSoftware)
@@ -177,7 +182,7 @@ impl AgentLink {
             .priorities
             .failback_after
             .map(|after| after.as_millis() as u64);
-        // The lock is still held, so that the loop gets the facts in the order of the reports.
+        // The lock is still held, so that the replicator receives the facts in the order of the reports.
         self.local
             .handle
             .agent(register::with_placement_orders(facts, &orders, &self.local.node().name));

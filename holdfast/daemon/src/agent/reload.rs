@@ -1,5 +1,5 @@
-//! The daemon's side of reloading units: it asks vip-agent to read the configuration file again, and follows the units
-//! that the agent then uses.
+//! The daemon's side of reloading units: it asks vip-agent to read the configuration file again, and tracks which units
+//! the agent then uses.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 #[derive(Default)]
 pub(crate) struct Reload {
     revision: watch::Sender<u64>,
-    /// What the agent reported last. It is kept while the agent restarts.
+    /// The units that the agent reported last. They are kept while the agent restarts.
     units: watch::Sender<Option<UnitsConfig>>,
 }
 
@@ -46,7 +46,7 @@ impl super::AgentLink {
         self.reload.units.borrow().clone()
     }
 
-    /// The settings in effect that must be equal on all nodes.
+    /// Returns the settings in effect that must be equal on all nodes.
     pub(crate) fn settings(&self) -> HashMap<String, String> {
         let mut settings = summary::settings(&self.local.config);
         let write_behind = self.local.live.now().config.recordings.write_behind;
@@ -70,7 +70,7 @@ impl super::AgentLink {
         settings
     }
 
-    /// How long the units may take to stop, one after the other.
+    /// Returns how long the units may take to stop, one after the other.
     pub(crate) fn units_stop_timeout(&self) -> Duration {
         match self.units_config() {
             Some(units) => Duration::from_millis(units.stop_timeout_ms),

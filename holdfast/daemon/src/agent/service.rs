@@ -1,4 +1,4 @@
-//! vip-agent follows the lease here, and its reports come in.
+//! The `Agent` service, which streams the state of the lease to vip-agent and receives the agent's reports.
 
 use super::AgentLink;
 use holdfast_fuse_mount::traffic;
@@ -36,16 +36,19 @@ impl Agent for AgentService {
     }
 }
 
-/// It reports at least once a second.
+/// The agent is disconnected after this many seconds without a report. It normally reports at least once a second.
 const REPORTS_WITHIN_S: u32 = 5;
 
-/// A standby's facts include news of the active node's PBX, which does not show in the view.
+/// How often a standby recomputes the facts for its agent. They include the state of the active node's PBX, which can
+/// change without a change of the replicator's view.
 const STANDBY_FACTS_EVERY: Duration = Duration::from_secs(1);
 
-/// A start that waits for a slow disk still reaches this rate.
+/// The rate of file accesses (`traffic::scans`) that shows that a starting PBX makes progress. A start that waits for a
+/// slow disk still reaches this rate.
 const SCANS_PER_S_MIN: u64 = 50;
 
-/// The seconds are counted one by one, so that a pause of the whole machine does not disconnect the agent.
+/// Waits for the agent's next report. The timeout is counted in steps of one second, so that a pause of the whole
+/// machine does not disconnect the agent.
 async fn next_report(reports: &mut Streaming<AgentReport>) -> Option<AgentReport> {
     for _ in 0..REPORTS_WITHIN_S {
         if let Ok(report) = tokio::time::timeout(Duration::from_secs(1), reports.message()).await {
@@ -57,7 +60,7 @@ async fn next_report(reports: &mut Streaming<AgentReport>) -> Option<AgentReport
 
 async fn receive(connection: Connection, mut reports: Streaming<AgentReport>) {
     let link = &*connection.link;
-    // One that stands still is as good as gone. If it goes on, it finds the connection cut and makes another one.
+    // An agent that hangs is treated as disconnected. If it resumes, it finds the connection closed and reconnects.
     while let Some(report) = next_report(&mut reports).await {
         link.reload.hear(&report);
         let is_active = link.local.view().role.accepts();
@@ -81,7 +84,8 @@ impl Drop for Connection {
     }
 }
 
-/// Ends when its reports aren't taken any more, so that it connects anew.
+/// Streams the lease facts to the agent. The stream ends when `receive` stops accepting the agent's reports, so that
+/// the agent reconnects.
 async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Status>>, mut gone: oneshot::Receiver<()>) {
     let mut view = link.local.handle.view();
     let mut orders = link.register.changes();
@@ -99,8 +103,8 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
         let mut now = restore.apply(&link.local, lease_facts(&link, &latest));
         now.mount_is_scanned = is_scanned;
         link.state().is_restoring = restore.is_unfinished;
-        // Most changes of the view do not concern the agent. A role without a lease is repeated, because the agent
-        // counts its grace period from the last message.
+        // Most changes of the view do not concern the agent, so unchanged facts are not sent again. The exception is a
+        // role without a lease, because the agent counts its grace period from the last message.
         let lacks_lease = latest.role != Role::None && latest.lease_until_ms == 0;
         if told.as_ref() != Some(&now) || lacks_lease {
             told = Some(now.clone());
@@ -120,7 +124,7 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
 }
 
 fn lease_facts(link: &AgentLink, view: &View) -> LeaseFacts {
-    // This is read first, so that the orders are at least as new.
+    // The confirmation is read before the orders, so that the orders are at least as new as the confirmation.
     let orders_unconfirmed = !link.register.is_confirmed_in(view.role.term());
     let facts = LeaseFacts {
         orders_unconfirmed,
@@ -152,7 +156,7 @@ fn peer_reach(link: &AgentLink) -> Vec<control::ReachReport> {
         .collect()
 }
 
-/// Counts the peers that answer and whose role and agent's report match.
+/// Counts the reachable peers whose role and agent report satisfy `matches`.
 fn count_peers(link: &AgentLink, matches: impl Fn(control::Role, &AgentReport) -> bool) -> usize {
     let state = link.peers.state();
     let answering = state.peers.iter().filter(|(name, _)| !state.silent.contains_key(*name));

@@ -1,4 +1,5 @@
-//! The health of the shipped backup job. Its records are stored with the orders, so they survive restarts.
+//! Records the health of the backup job that ships with Holdfast. The records are stored in the register with the
+//! operator's orders, so they survive restarts.
 
 use holdfast_proto::snapshot::backups_server::{Backups, BackupsServer};
 use holdfast_proto::snapshot::record_request::Fact;
@@ -10,16 +11,18 @@ use tonic::{Request, Response, Status};
 
 use crate::orders::Register;
 
-/// Every status message carries the records.
+/// The maximum length of a recorded failure. It is limited because every status message carries the records.
 const VALUE_CHARS_MAX: usize = 500;
 
-/// Stores a failure, which counts until the next `holdfast clear`.
+/// Stores a failure, which is reported until the next `holdfast clear`.
 fn set_failure(register: &Register, key: &str, why: &str) {
     let value = orders::until_cleared(&register.current(), why);
     register.set_value(key, value.chars().take(VALUE_CHARS_MAX).collect());
 }
 
-/// Call it before the job's turn ends, or a waiting node would run the job again. A success has the time of its snapshot.
+/// Records the outcome of a job. A success carries the time of its snapshot.
+///
+/// Call this before this node gives up its turn at the job, or a waiting node would run the job again.
 pub(crate) fn record_outcome(register: &Register, job: &str, outcome: Result<u64, String>) {
     match outcome {
         Ok(taken_unix_ms) => drop(register::record(
@@ -51,11 +54,12 @@ impl Backups for BackupService {
         let (register, fact) = (&*self.0, request.into_inner().fact);
         let node = register.own_name();
         match fact.ok_or_else(|| Status::invalid_argument("the request is empty"))? {
-            // The layer in front of this service has recorded it.
+            // The `commands::recorded` layer in front of this service has already added the command to the event
+            // history.
             Fact::Finished(_) => return Ok(Response::new(RecordAnswer {})),
             Fact::Started(_) => register.set_value(&jobs::cannot_start_key(&node), String::new()),
             Fact::CannotStart(why) => set_failure(register, &jobs::cannot_start_key(&node), &why),
-            // The daemon's own record of a failure has the more exact reason.
+            // The daemon has already recorded this failure with a more exact reason, so that record stays.
             Fact::Failed(_) if jobs::unresolved_failures(&register.current(), &node).contains_key(jobs::BACKUP) => {}
             Fact::Failed(why) => record_outcome(register, jobs::BACKUP, Err(why)),
             Fact::MaxAgeS(seconds) => register.set_value(jobs::MAX_AGE, seconds.to_string()),

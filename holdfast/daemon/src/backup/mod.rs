@@ -1,4 +1,4 @@
-//! What the daemon knows about backups: whether they work (`health`), and whether one is being restored (`restore`).
+//! Tracks whether backups work (`health`), and whether a backup is being restored (`restore`).
 
 mod health;
 mod restore;
@@ -18,7 +18,7 @@ use crate::orders::Register;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What the status needs from the store.
+/// The facts about backups and restores that the status needs from the store.
 #[derive(Default)]
 pub(crate) struct Facts {
     pub(crate) is_restoring: AtomicBool,
@@ -38,7 +38,8 @@ impl Facts {
     }
 }
 
-/// The birth time of the root directory, which a forced recovery keeps. It is 0 if the store has no file system.
+/// Returns the birth time of the root directory, which a forced recovery keeps. It is 0 if the store has no file
+/// system.
 pub(crate) fn file_system_created_ns(local: &LocalNode) -> u64 {
     local.handle.store().inode(Ino::ROOT).map_or(0, |root| {
         let seconds_ns = root.btime.secs.cast_unsigned().wrapping_mul(1_000_000_000);
@@ -46,7 +47,7 @@ pub(crate) fn file_system_created_ns(local: &LocalNode) -> u64 {
     })
 }
 
-/// Reads the facts from the disks, so that a status query does not wait for them.
+/// Reads the facts from disk periodically, so that a status query does not have to wait for the disk.
 pub(crate) async fn watch(local: Arc<LocalNode>, register: Arc<Register>, facts: Arc<Facts>) {
     loop {
         let (local, register, facts) = (local.clone(), register.clone(), facts.clone());

@@ -1,7 +1,8 @@
 //! Keeps the PBX and the backup job away from half-restored data.
 //!
-//! A node can miss the order to stop the PBX. The marker is in the replicated log ahead of the restore's first change,
-//! so every node that has one of those changes also has the marker.
+//! A restore sets a marker, which is an extended attribute of the root directory. A node can miss the order to stop the
+//! PBX, but it cannot miss the marker: the marker precedes the restore's first change in the replicated log, so every
+//! node that has one of those changes also has the marker.
 
 use holdfast_proto::control::LeaseFacts;
 use holdfast_status::Kind;
@@ -11,7 +12,8 @@ use tonic::Status;
 use super::RESTORE_MARKER;
 use crate::local::LocalNode;
 
-/// Attributes that cannot be read may hold the marker.
+/// Returns true if the restore marker is set. It also returns true if the root's extended attributes cannot be read,
+/// because they may hold the marker.
 pub(super) fn is_unfinished(local: &LocalNode) -> bool {
     let attributes = local.handle.store().xattrs(Ino::ROOT);
     !attributes.is_ok_and(|all| !all.0.contains_key(RESTORE_MARKER.as_bytes()))
@@ -28,11 +30,11 @@ pub(crate) fn refuse_during_restore(local: &LocalNode) -> Result<(), Status> {
     Ok(())
 }
 
-/// Tells vip-agent to keep the PBX stopped while the marker exists, whatever the orders say.
+/// Tells vip-agent to keep the PBX stopped while the restore marker exists, regardless of the operator's orders.
 #[derive(Default)]
 pub(crate) struct RestoreGuard {
-    /// The term and the revision of the stop order at the last reading. A restore gives that order after it has set the
-    /// marker, so the renewals of a lease need not read the store.
+    /// The term, and the revision of the order to stop the PBX, when the marker was last read. A restore gives that
+    /// order after it has set the marker, so a mere renewal of the lease need not read the store.
     read_at: Option<(u64, u64)>,
     pub(crate) is_unfinished: bool,
 }

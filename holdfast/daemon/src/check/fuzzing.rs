@@ -1,4 +1,4 @@
-//! What three peers say to one question.
+//! Fuzzes the comparison of the three nodes' answers to one request of a check.
 
 use bytes::Bytes;
 use holdfast_replicator::NodeId;
@@ -8,7 +8,8 @@ use holdfast_storage::data::sums::{DAMAGED, HOLE, Sum};
 use holdfast_storage::integrity::check::Found;
 use holdfast_storage::types::Ino;
 
-/// Answers as the replicator has understood them: of each node a byte a block and a byte a key, each behind their number.
+/// Builds decoded answers from `data` and compares them. For each node, `data` has a count and one byte for each block,
+/// then a count and one byte for each key, and then one byte for the next key.
 pub(in super::super) fn compare(data: &[u8]) {
     let mut answers = Answers::new();
     let mut bytes = data.iter().copied();

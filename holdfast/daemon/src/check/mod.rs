@@ -21,9 +21,9 @@ use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use words::Paths;
 
-/// The operator's command gives up after a minute of silence, so it hears the progress at least this often.
+/// The operator's command gives up after a minute of silence, so the daemon sends the progress at least this often.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
-/// A repair logs this many differences at most.
+/// The maximum number of differences that one check with repair logs.
 const LOGGED_MAX: u64 = 100;
 
 type Events = mpsc::Sender<Result<CheckEvent, Status>>;
@@ -50,7 +50,8 @@ pub(crate) async fn run(repairer: Arc<Repairer>, request: CheckRequest, events: 
         ranges_max: request.max_ranges,
     };
     let checking = async {
-        // A peer may know of a resync that this node missed, and that resync may since have been confirmed.
+        // A peer may know of a resync that this node missed, which makes the resynced replica untrusted. The comparison
+        // of the digests below then shows whether that replica can be trusted again.
         if scope.repair {
             repairer.peers.refresh().await;
         }
@@ -63,7 +64,7 @@ pub(crate) async fn run(repairer: Arc<Repairer>, request: CheckRequest, events: 
     let done = loop {
         match tokio::time::timeout(PROGRESS_EVERY, &mut checking).await {
             Ok(done) => break done,
-            // A full queue is a sign of life too, and waiting for it would stall the check.
+            // If the queue is full, the command has events to read anyway, and waiting for room would stall the check.
             Err(_) => drop(operator.events.try_send(progress_event(*operator.progress.borrow()))),
         }
     };
@@ -121,7 +122,7 @@ impl Observer for Operator {
     async fn difference(&self, report: Report) {
         let (local, paths) = (self.local.clone(), self.paths.clone());
         let (what, ino) = words::subject(&local, &report.subject);
-        // Finding a path reads directories, which can be long.
+        // Finding a path reads directories, which can take a long time.
         let path = tokio::task::spawn_blocking(move || paths.of(&local, ino?)).await;
         let path = path.ok().flatten().unwrap_or_default();
         let outcome = words::outcome(&self.local, &report.outcome);

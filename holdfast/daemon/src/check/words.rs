@@ -10,7 +10,7 @@ use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::{BLOCK, Ino};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What differs, and the inode to which it belongs.
+/// Returns a description of the difference, and the inode to which it belongs.
 pub(super) fn subject(local: &LocalNode, subject: &Subject) -> (String, Option<Ino>) {
     match subject {
         Subject::Digest => ("the digest of all metadata and checksums".into(), None),
@@ -75,7 +75,8 @@ pub(super) fn outcome(local: &LocalNode, outcome: &Outcome) -> String {
     }
 }
 
-/// The most directory entries that one check reads to find paths. After that, differences are reported by inode.
+/// The maximum number of directory entries that one check reads to find paths. After that, differences are reported by
+/// inode number.
 const READ_MAX: u64 = 10_000_000;
 
 #[derive(Default)]
@@ -84,7 +85,7 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    /// A path to the inode, found through its parents.
+    /// Returns a path to the inode, found through its parent directories.
     pub(super) fn of(&self, local: &LocalNode, ino: Ino) -> Option<String> {
         let store = local.handle.store();
         let mut parts = Vec::new();

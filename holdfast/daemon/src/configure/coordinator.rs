@@ -26,7 +26,7 @@ use crate::peers::Peers;
 use crate::peers::within;
 use crate::sync::blocking;
 
-/// The time for a step that only reads or writes the file. Three of them fit into a transaction's lifetime.
+/// The timeout of a step that only reads or writes the file. Three such steps fit into a transaction's lifetime.
 const STEP_WITHIN: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
@@ -67,7 +67,7 @@ fn explain(error: &PeerError) -> String {
 }
 
 impl CoordinatorService {
-    /// The nodes that were not removed, in the order of the configuration.
+    /// Returns the nodes that were not removed, in the order of the configuration.
     fn members(&self) -> Result<Vec<(String, Member)>, Status> {
         let current = self.local.live.now();
         let nodes = current.config.cluster.nodes.iter().filter(|node| !node.removed);
@@ -93,7 +93,7 @@ impl CoordinatorService {
     }
 }
 
-/// One node during one `apply`.
+/// The state of one node during one `apply`.
 struct Part {
     member: Member,
     outcome: NodeOutcome,
@@ -123,7 +123,7 @@ impl Part {
             .heard(&self.outcome.node)
             .is_some_and(|status| status.copy.is_some());
         let prepared = call!(&self.member, prepare(request.clone()), STEP_WITHIN).await;
-        // An older release would not catch up.
+        // A node of an older release must not be skipped as absent, because it would not install the change later.
         let is_older = peers
             .state()
             .peers
@@ -168,7 +168,7 @@ async fn apply(
     let transaction = Transaction {
         id: request.transaction,
     };
-    // The peers would only repeat the errors of a file that this node refuses.
+    // This node validates the file first. If it refuses the file, the peers would only repeat the same errors.
     let (local, peers): (Vec<_>, Vec<_>) = parts
         .iter_mut()
         .partition(|part| matches!(part.member, Member::Local(_)));
@@ -254,7 +254,7 @@ impl Coordinator for CoordinatorService {
             },
         };
         let parts = self.members()?.into_iter().map(part).collect();
-        // A task of its own completes the transaction even if the operator presses Ctrl-C.
+        // A separate task completes the transaction even if the operator presses Ctrl-C.
         let answer = tokio::spawn(apply(self.clone(), parts, request, dry_run)).await;
         answer
             .map_err(|panic| Status::internal(panic.to_string()))?

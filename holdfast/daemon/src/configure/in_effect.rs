@@ -12,7 +12,8 @@ use crate::agent::AgentLink;
 use crate::local::LocalNode;
 use crate::sync::lock;
 
-/// The agent reports only a fingerprint of its units. This remembers the last list that matched it.
+/// Determines the configuration in effect. The agent reports only a fingerprint of its units, so this type remembers
+/// the last list of units that matched the fingerprint.
 pub(super) struct InEffect {
     local: Arc<LocalNode>,
     agent: Arc<AgentLink>,
@@ -28,7 +29,8 @@ impl InEffect {
         }
     }
 
-    /// The configuration that is in use, and whether its units are known. `candidate` helps to recognize the units.
+    /// Returns the configuration in use, and whether its units are known. The units of `candidate` are among those that
+    /// are compared with the agent's fingerprint.
     pub(super) fn config(&self, candidate: &Config) -> (Config, bool) {
         let mut config = self.local.live.now().config.clone();
         let Some(reported) = self.agent.units_config() else {
@@ -48,11 +50,12 @@ impl InEffect {
         (config, is_known)
     }
 
-    /// What would have to change for `wanted` to be in effect. The daemon follows `[web]` and `[alerts]` in the file,
-    /// so they are never pending.
+    /// Returns the changes that are needed for `wanted` to be in effect. The daemon reloads `[web]` and `[alerts]` from
+    /// the file automatically, so they are never pending.
     pub(super) fn pending(&self, wanted: &Config) -> Vec<Change> {
         let (running, knows_units) = self.config(wanted);
-        // It follows `[recordings]` and `[archive]` too, and the priorities unless its own changes to or from 0.
+        // The daemon also reloads `[recordings]`, `[archive]` and the priorities, unless this node's priority changes
+        // to or from 0.
         let running = Config {
             recordings: wanted.recordings.clone(),
             priorities: if wanted.never_serves() == running.never_serves() {

@@ -23,9 +23,9 @@ use crate::sync::blocking;
 use crate::sync::lock;
 use crate::{escape, preflight};
 
-/// A transaction whose coordinator has gone ends after this time.
+/// A transaction expires after this time, in case its coordinator has disappeared.
 const EXPIRES_AFTER: Duration = Duration::from_secs(60);
-/// The time that a reload has, in addition to stopping the units that it replaces.
+/// The time allowed for a reload, in addition to the time for stopping the units that it replaces.
 const RELOAD_WITHIN: Duration = Duration::from_secs(15);
 /// The longest wait for a reload. The reload itself continues afterwards.
 pub(super) const RELOAD_WAIT_MAX: Duration = Duration::from_secs(600);
@@ -148,7 +148,7 @@ impl ParticipantService {
         }
         if prepared.refusal.is_empty() {
             if text != present {
-                // A decision is never rolled back, so an immutable file must be noticed now.
+                // The cluster's decision is never rolled back, so an immutable file must be detected now.
                 std::fs::OpenOptions::new()
                     .write(true)
                     .open(file)
@@ -166,7 +166,8 @@ impl ParticipantService {
         Ok(prepared)
     }
 
-    /// Refuses errors, and warnings that the configuration in effect does not have.
+    /// Refuses a configuration with errors. Without `force`, it also refuses warnings that the configuration in effect
+    /// does not have.
     fn judge(&self, review: &Review, present: &str, force: bool) -> Prepared {
         let mut findings = review.findings();
         let refusal = match review.config() {
@@ -178,7 +179,8 @@ impl ParticipantService {
                 let mut running = Review::of_text(&config.file, &render(&self.in_effect.config(config).0));
                 preflight::check(&mut running);
                 let mut known = running.findings();
-                // `render` leaves these sections out. The daemon follows them in the file, so that is what is in effect.
+                // `render` omits `[web]` and `[alerts]`. The daemon reloads them automatically, so the current file has
+                // the settings in effect.
                 let mut file = Review::of_text(&config.file, present);
                 preflight::check(&mut file);
                 known.extend(

@@ -1,4 +1,4 @@
-//! The service through which `migrate` and `cluster restart` reach this machine.
+//! The services through which commands such as `holdfast migrate` and `holdfast cluster restart` act on this machine.
 
 mod restart;
 mod watch;
@@ -36,7 +36,7 @@ pub(crate) struct HostService {
 impl Host for HostService {
     async fn restart(&self, request: Request<RestartRequest>) -> Result<Response<Done>, Status> {
         admit(&self.local.live, &request)?;
-        // A task of its own completes the request even if the command is killed.
+        // A separate task completes the request even if the command is killed.
         let task = tokio::spawn(restart::run(self.clone(), request.into_inner()));
         answer(task.await.unwrap_or_else(|panic| Err(panic.into())))
     }

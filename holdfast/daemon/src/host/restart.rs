@@ -1,4 +1,4 @@
-//! Has systemd restart this node's services.
+//! Restarts this node's services through systemd.
 //!
 //! A node announces its restart before it asks its peers for their state. Of two nodes that are asked at the same
 //! time, at least one therefore sees the other and refuses.
@@ -47,7 +47,7 @@ pub(super) async fn run(host: HostService, request: RestartRequest) -> Result<()
 }
 
 async fn check_and_restart(host: HostService, in_place: bool) -> Result<()> {
-    // While the PBX is stopped, a moment without a quorum harms nothing.
+    // While the PBX is stopped, a brief loss of the quorum is harmless.
     if !(in_place && host.register.is_on(orders::STOP)) {
         check_is_dispensable(&host).await?;
     }

@@ -15,7 +15,7 @@ use crate::peers::Peers;
 use crate::sync::{blocking, lock};
 
 const EVERY: Duration = Duration::from_secs(3);
-/// After a failure, fail2ban is left alone for this many rounds.
+/// After a failure, the call to fail2ban or the firewall is retried once in this many rounds.
 const RETRY_ROUNDS: u32 = 20;
 
 #[derive(Clone, Default)]
@@ -26,9 +26,10 @@ pub(crate) struct Surveyed {
 
 #[derive(Default)]
 struct Watcher {
-    /// The jails are read again only if something else in this has changed.
+    /// The fail2ban installation, the PBX's run (see `survey`) and the jails that were read for them. The jails are
+    /// read again only if one of the first two has changed, or to retry an error.
     known: Option<(Option<Fail2ban>, Option<u64>, anyhow::Result<Jails>)>,
-    /// The run of the PBX whose logs fail2ban has opened.
+    /// The PBX's run (see `survey`) whose log files fail2ban has opened.
     opened: Option<u64>,
     failure: Option<String>,
     has_tried_firewall: bool,
@@ -36,7 +37,8 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// A port that stays closed is reported as a fault of the link.
+    /// Opens the firewall for the other nodes if its rules are outdated. A failure is only logged, because the status
+    /// reports a closed port as a fault of the link.
     fn update_firewall(&mut self, config: &Config) {
         let has_tried = std::mem::replace(&mut self.has_tried_firewall, firewall::is_outdated(config));
         if self.has_tried_firewall
@@ -47,7 +49,8 @@ impl Watcher {
         }
     }
 
-    /// `run` tells since when the PBX has been healthy on this node. Its logs exist by then.
+    /// Checks the server's settings and fail2ban. `run` identifies the PBX's current run by the time at which it became
+    /// healthy on this node. The PBX's log files exist by then.
     fn survey(&mut self, config: &Config, run: Option<u64>) -> Surveyed {
         self.rounds = (self.rounds + 1) % RETRY_ROUNDS;
         let (found, may_retry) = (Fail2ban::find(), self.rounds == 0);

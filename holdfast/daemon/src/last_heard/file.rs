@@ -1,5 +1,5 @@
-//! Who led when this node last knew a leader, and what it lacked then: kept in the store's folder from the moment that nobody leads, for
-//! `holdfast recover`.
+//! The file that records the last known leader and how far this node was behind it. The file is in the store directory
+//! while no leader is known, and `holdfast recover` reads it.
 
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 pub struct LastHeard {
     pub leader: String,
     pub unix_ms: u64,
-    /// Bytes of the log.
+    /// How many bytes of the leader's log this node lacked.
     pub lacked: u64,
 }
 
@@ -18,7 +18,7 @@ fn path(store: &Path) -> PathBuf {
 }
 
 impl LastHeard {
-    /// None: a leader was known until this node's end, or the file can't be read.
+    /// Returns `None` if the daemon knew a leader until it stopped, or if the file cannot be read.
     pub fn read(store: &Path) -> Option<Self> {
         serde_json::from_slice(&std::fs::read(path(store)).ok()?).ok()
     }
@@ -27,7 +27,7 @@ impl LastHeard {
         holdfast_config::atomic_file::write(&path(store), &serde_json::to_vec_pretty(self)?, 0o644)
     }
 
-    /// Somebody leads again.
+    /// Removes the file. Call this when there is a leader again.
     #[expect(clippy::disallowed_methods, reason = "it is in root's store")]
     pub fn forget(store: &Path) -> io::Result<()> {
         match std::fs::remove_file(path(store)) {

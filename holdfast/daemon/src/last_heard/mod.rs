@@ -1,4 +1,4 @@
-//! Notes who led, as soon as nobody does.
+//! Records the last known leader on disk as soon as the cluster has no leader.
 
 mod file;
 
@@ -12,7 +12,7 @@ const EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn follow(local: Arc<LocalNode>) {
     let mut heard = None;
-    // From an earlier life, perhaps.
+    // An earlier run of the daemon may have left the file behind.
     let mut is_noted = true;
     loop {
         tokio::time::sleep(EVERY).await;
@@ -36,7 +36,7 @@ pub(crate) async fn follow(local: Arc<LocalNode>) {
         };
         is_noted = note.is_some();
         let store = local.config.store.path.clone();
-        // The disk may be what fails.
+        // The write runs on a blocking thread, because the disk may be the part that has failed.
         let written = tokio::task::spawn_blocking(move || match note {
             Some(note) => note.write(&store),
             None => LastHeard::forget(&store),

@@ -6,8 +6,11 @@ use tonic::{Request, Status};
 use crate::live::Live;
 use crate::local::LocalNode;
 
-/// Who is root here may ask for everything. A peer may, if it calls from where this node looks for it: a machine that was replaced or
-/// taken out has a certificate of that name, too. Its status any of them may ask for, or it would never hear of a change.
+/// Checks that the caller may make a request. A local caller passes, because `access` has checked it. A peer passes
+/// only if it connects from its configured address, because a machine that was replaced or removed still has a
+/// certificate with that name.
+///
+/// Status requests skip this check, or a node would never learn of a change of the membership.
 pub(crate) fn admit<T>(live: &Live, request: &Request<T>) -> Result<(), Status> {
     let Some(certificates) = request.peer_certs() else {
         return Ok(());
@@ -31,7 +34,8 @@ pub(crate) fn admit<T>(live: &Live, request: &Request<T>) -> Result<(), Status> 
     }
 }
 
-/// Raft id of the node whose certificate the asking side has, and which calls from its place.
+/// Returns the Raft id of the calling peer, which is identified by its certificate and must pass `admit`. If `named` is
+/// set, it must be the name in the certificate.
 pub(crate) fn asking<T>(local: &LocalNode, request: &Request<T>, named: Option<&str>) -> Result<u64, Status> {
     admit(&local.live, request)?;
     let certificates = request.peer_certs();

@@ -17,7 +17,7 @@ use crate::words;
 const ECHO_EVERY: Duration = Duration::from_secs(2);
 const ECHO_WITHIN: Duration = Duration::from_secs(3);
 
-/// Each text is a clause about the peer.
+/// Why a request to a peer failed. Each message is a clause in which "it" means the peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error("it was removed from the cluster")]
@@ -43,7 +43,7 @@ impl From<Status> for PeerError {
 }
 
 impl PeerError {
-    /// Returns the answer for a caller whose request was forwarded to `peer`.
+    /// Converts the error to the answer for a caller whose request was forwarded to `peer`.
     pub(crate) fn forwarded_to(self, peer: &str) -> Status {
         match self {
             Self::Refused(status) => status,
@@ -52,7 +52,7 @@ impl PeerError {
     }
 }
 
-/// Waits for an answer, or for the next message of a stream.
+/// Waits up to `limit` for an answer, or for the next message of a stream.
 pub(crate) async fn within<T>(
     limit: Duration,
     answer: impl Future<Output = Result<T, Status>>,
@@ -88,7 +88,7 @@ impl Client {
         peers.map(|node| node.name.clone()).collect()
     }
 
-    /// Returns the shared channel to a peer. It keeps its address if the peer moves later.
+    /// Returns the shared channel to a peer. The returned channel keeps its address even if the peer moves later.
     pub(crate) fn channel(&self, name: &str) -> Result<Channel, PeerError> {
         let (current, mut channels) = (self.live.now(), lock(&self.channels));
         if channels
@@ -121,7 +121,7 @@ impl Client {
     }
 }
 
-/// A lazily opened channel to a peer's control port, from the static address.
+/// Returns a channel from this node's static address to a peer's control port. It connects on first use.
 fn channel(current: &Current, peer: &Node) -> Channel {
     let route = Route {
         tls: (*current.tls.client).clone(),
@@ -129,7 +129,8 @@ fn channel(current: &Current, peer: &Node) -> Channel {
         to: peer.control(),
         name: peer.name.clone(),
     };
-    // After a cut the same connection would stay silent for as long again.
+    // Keepalive pings replace a dead connection. After a network outage, the old connection would otherwise stay silent
+    // for about as long as the outage lasted.
     route.connect_lazy(|endpoint| {
         endpoint
             .http2_keep_alive_interval(ECHO_EVERY)
@@ -137,7 +138,7 @@ fn channel(current: &Current, peer: &Node) -> Channel {
     })
 }
 
-/// Passes on what the active node says.
+/// Forwards a stream of events from the active node to the caller.
 pub(crate) fn forward<T: Send + 'static>(mut from: tonic::Streaming<T>, to: mpsc::Sender<Result<T, Status>>) {
     tokio::spawn(async move {
         loop {

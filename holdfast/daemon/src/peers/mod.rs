@@ -1,4 +1,5 @@
-//! The other two nodes: the client for requests to them, the one poll of their status, and their requests to this node.
+//! Communication with the other two nodes: the client for requests to them, the shared poll of their status, and the
+//! identification of their requests to this node.
 
 mod callers;
 mod client;

@@ -35,11 +35,11 @@ pub(crate) struct Heard {
     pub(crate) status: NodeStatus,
     /// The time of the answer, for display.
     pub(crate) unix_ms: u64,
-    /// The same on CLOCK_BOOTTIME, for comparisons, because the wall clock may step.
+    /// The time of the answer on `CLOCK_BOOTTIME`. Comparisons use it because the wall clock may jump.
     pub(crate) at_ms: u64,
 }
 
-/// Counts the requests for a fresh status of one peer, and those that a poll has served.
+/// Counts the requests for a fresh status of one peer, and how many of them a poll has served.
 #[derive(Default)]
 struct Demand {
     requested: watch::Sender<u64>,
@@ -97,7 +97,7 @@ impl Peers {
         let demand = self.demands.get(peer)?;
         demand.requested.send_modify(|count| *count += 1);
         let (wanted, mut served) = (*demand.requested.borrow(), demand.served.subscribe());
-        // One request may be under way already.
+        // The timeout allows for two polls, because one may already be in progress.
         timeout(2 * ANSWER_WITHIN, served.wait_for(|count| *count >= wanted))
             .await
             .ok()?
@@ -121,7 +121,7 @@ impl Peers {
         let _ = timeout(REFRESH_WITHIN, futures::future::join_all(asked)).await;
     }
 
-    /// Polls both peers for ever. `hear` gets each answer before anybody else can see it.
+    /// Polls both peers forever. `hear` gets each answer before any other part of the daemon can see it.
     pub(crate) async fn poll(&self, hear: &(dyn Fn(NodeId, &NodeStatus) + Sync)) {
         futures::future::join_all(Vec::from_iter(self.demands.iter().map(|(name, demand)| async move {
             let mut requests = demand.requested.subscribe();

@@ -1,4 +1,5 @@
-//! Finds the users and groups that own the data, and looks them up. Both may block, on the disk or a directory server.
+//! Finds the users and groups that own the data, and looks up their names. Both steps may block, on the disk or on a
+//! directory server.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,7 +14,7 @@ const INODES_MAX: usize = 500;
 const PER_DIRECTORY: usize = 50;
 const ACCOUNTS_MAX: usize = 64;
 
-/// The owners as of a log index. Each is an id, and whether it is that of a group.
+/// The owners of the sampled files as of a log index. Each owner is an id, with a flag that is true for a group.
 #[derive(Default)]
 pub(super) struct Owners(LogIndex, BTreeSet<(u32, bool)>);
 
@@ -43,7 +44,7 @@ impl Owners {
 fn sample(store: &RealStore) -> BTreeSet<(u32, bool)> {
     let (mut owners, mut pending, mut left) = (BTreeSet::new(), VecDeque::from([Ino::ROOT]), INODES_MAX);
     while let Some(ino) = pending.pop_front() {
-        // A file may have been deleted meanwhile, and the scrub reports what cannot be read.
+        // Errors are skipped: the file may have been deleted meanwhile, and the scrub reports unreadable inodes.
         let Ok(inode) = store.inode(ino) else { continue };
         owners.extend([(inode.uid, false), (inode.gid, true)]);
         if inode.is_dir()
@@ -57,7 +58,8 @@ fn sample(store: &RealStore) -> BTreeSet<(u32, bool)> {
     owners
 }
 
-/// A lookup that fails is no evidence of a difference.
+/// Returns a notice for each of the active node's accounts that differs on this machine. A failed lookup does not count
+/// as a difference.
 pub(super) fn differences(active: &NodeStatus) -> Vec<Notice> {
     let compare = |account: &Account| {
         let here = match account.group {

@@ -1,4 +1,5 @@
-//! Keeps "could take over" true: the active node publishes what the PBX depends on, and each standby compares itself.
+//! Checks whether a standby could really take over. The active node publishes the accounts and ports that the PBX
+//! depends on, and each standby compares its own with them.
 
 mod accounts;
 mod proof;
@@ -19,9 +20,9 @@ use crate::sync::blocking;
 const EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<AgentLink>) {
-    // What the last active node needed still holds while there is none.
+    // While no node is active, the requirements of the last active node still apply.
     let mut last_active: Option<NodeStatus> = None;
-    // So do the ports of the last healthy PBX while it is stopped.
+    // While the PBX is stopped, the ports that it used when it was last healthy still apply.
     let mut last_healthy: Option<NodeStatus> = None;
     let mut owners = accounts::Owners::default();
     loop {
@@ -59,7 +60,8 @@ pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<
     }
 }
 
-/// A container has its own users, whatever their ids mean on the host.
+/// Returns true if a critical unit runs outside a container. A container has its own users, so the host's accounts do
+/// not matter to it.
 fn uses_host_accounts(local: &LocalNode) -> bool {
     let current = local.live.now();
     let mut units = current.edited.as_ref().unwrap_or(&current.config).units.iter();

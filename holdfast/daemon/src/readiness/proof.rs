@@ -12,12 +12,15 @@ use crate::local::LocalNode;
 use crate::orders::{self, Register};
 
 const EVERY: Duration = Duration::from_millis(700);
-/// A node that dies cannot record the end of its run, so its record may be this much too old.
+/// How often the record is renewed. A node that crashes cannot record the end of its run, so its record may be out of
+/// date by this much.
 const RENEW_EVERY_MS: u64 = 10 * 60 * 1000;
-/// By then the agent has read the software that was started. What is installed later has not run yet.
+/// Within this time after a start, the agent has read the fingerprint of the started software. A later change of the
+/// fingerprint is ignored, because that software has not run yet.
 const SETTLED_MS: u64 = 15_000;
 
-/// Returns when the last critical unit became healthy, and the present fingerprint, if all of them are healthy.
+/// If all critical units are healthy, returns when the last of them became healthy, and the software's current
+/// fingerprint.
 fn healthy_run(agent: &AgentReport) -> Option<(u64, String)> {
     if agent.reach.as_ref().is_some_and(|reach| reach.awaits_witness) {
         return None;
@@ -40,7 +43,8 @@ pub(crate) async fn record_healthy_runs(local: Arc<LocalNode>, agent: Arc<AgentL
             .as_ref()
             .filter(|_| local.is_active())
             .and_then(healthy_run);
-        // A unit without probes counts as healthy even if it exits at once, so a run must last for two looks.
+        // A unit without probes counts as healthy even if it exits at once, so a run counts only if two consecutive
+        // checks see it.
         let before = std::mem::replace(&mut last_since, run.as_ref().map(|(since, _)| *since));
         let run = run.filter(|_| before == last_since);
         let has_turned = std::mem::replace(&mut was_proven, run.is_some()) != run.is_some();

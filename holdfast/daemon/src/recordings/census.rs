@@ -1,4 +1,4 @@
-//! Counts the recordings and their archived copies, so that status shows evidence of the archive.
+//! Counts the recordings and their archived copies, so that the status can show that the archive works.
 
 use std::time::Duration;
 
@@ -10,19 +10,19 @@ use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::archive::holds;
 use holdfast_recordings::{Volume as _, catalog};
 
-/// The pause is this many times as long as the last count, which bounds the processor time.
+/// The pause between two counts is this many times as long as the last count took, which limits the CPU usage.
 const PAUSE_FACTOR: u32 = 200;
-/// While nothing is covered, the first recording should end the alarm soon.
+/// The pause is shorter while no file is covered or archived, so that the first recording soon ends the alarm.
 const PAUSE_FACTOR_WHILE_EMPTY: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Runs until the future is dropped. It blocks, so it needs a thread of its own.
+/// Repeats the count until the future is dropped. This blocks, so it needs its own thread.
 pub(super) async fn run(session: &Session) {
     loop {
         let (began, settings) = (session.boottime(), session.settings().archive);
         let mut factor = PAUSE_FACTOR_WHILE_EMPTY;
-        // The upkeep reports a store that cannot be read.
+        // An error is ignored here, because `run_upkeep` reports a store that cannot be read.
         if let Ok(census) = count(session)
             && session.settings().archive == settings
         {

@@ -1,4 +1,5 @@
-//! Purges the recordings that `archive.keep_for` has expired, in batches. `policy` decides, before every recording.
+//! Purges, in batches, the recordings that are older than `archive.keep_for`. Before each removal, `policy` is asked
+//! again whether it is allowed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::live::Live;
 use crate::peers::Peers;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Each round and each batch reads the whole catalog.
+/// The longest interval between two rounds. Rounds are rare because each round and each batch reads the whole catalog.
 const ROUND_EVERY_MS_MAX: u64 = 3_600_000;
 const RETRY_MS_MAX: u64 = 300_000;
 const BATCH: usize = 5000;
@@ -28,7 +29,7 @@ const CLOCKS_APART_MS: u64 = 60_000;
 /// This record exists once all nodes have been seen with a release that knows legal holds.
 const HOLDS_KNOWN: Bytes = Bytes::from_static(b"mrec/holds-known");
 
-/// What retention needs to know of the rest of the cluster.
+/// The state of the rest of the daemon and the cluster that retention depends on.
 #[derive(Clone)]
 pub(crate) struct Surroundings {
     pub(crate) live: Arc<Live>,
@@ -46,7 +47,8 @@ impl Surroundings {
         Ok(())
     }
 
-    /// A node that is down or is being resynced counts if all nodes have once been seen with this feature.
+    /// Fails unless all peers run a release that knows legal holds. A peer that is down or is being resynced passes if
+    /// all nodes have once been seen with such a release.
     pub(super) fn ensure_holds_are_known(&self, session: &Session) -> Result<()> {
         let is_recorded = session.get(&HOLDS_KNOWN)?.is_some();
         for peer in self
@@ -80,7 +82,7 @@ struct Expirer<'a> {
     session: &'a Session,
     surroundings: &'a Surroundings,
     timekeeper: Timekeeper,
-    /// The last recording of this round that could not be removed.
+    /// The error for the last recording of this round that could not be removed.
     failure: Option<anyhow::Error>,
 }
 
@@ -104,7 +106,7 @@ pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
             continue;
         }
         if session.settings().archive.is_some() {
-            // This only notes the answer for a time when a node is down.
+            // The result is not needed now. The call stores `HOLDS_KNOWN` for later, when a node may be down.
             let _ = surroundings.ensure_holds_are_known(session);
         }
         match expirer.permit() {
@@ -132,7 +134,8 @@ pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
 }
 
 impl Expirer<'_> {
-    /// Returns the policy and the time up to which uploads have expired. An error is a pause that needs an alarm.
+    /// Returns the policy, and the time up to which uploads have expired. An error means that expiry is paused for a
+    /// reason that must be reported.
     fn permit(&mut self) -> Result<Option<(ExpiryPolicy, u64)>> {
         let (session, wanted) = (self.session, wanted(self.session)?);
         match self
@@ -189,7 +192,8 @@ impl Expirer<'_> {
         }
     }
 
-    /// Returns false if the policy no longer allows this.
+    /// Purges one batch of expired recordings. Returns false if it stopped early because the policy no longer allows
+    /// the purge.
     async fn remove(&mut self, policy: &ExpiryPolicy, deadline: &Deadline, paths: &[Bytes]) -> Result<bool> {
         let (session, work) = (self.session, self.session.work());
         let (_no_reindex, shared) = (work.indexing.read().await, work.catalog.read().await);

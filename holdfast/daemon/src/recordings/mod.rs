@@ -1,6 +1,6 @@
 //! Starts the work on recordings when this node becomes active, and ends it with the role.
 //!
-//! The crate `holdfast-recordings` decides what is uploaded and deleted, and the mount's `Session` reaches the files.
+//! The crate `holdfast-recordings` decides what is uploaded and deleted, and the mount's `Session` accesses the files.
 
 mod census;
 mod expiry;
@@ -153,14 +153,15 @@ impl Sessions {
         })
     }
 
-    /// `is_cleared` tells whether `holdfast clear` covers an event of that wall time.
+    /// Returns the notices about recordings. `is_cleared` tells whether `holdfast clear` has acknowledged an event at
+    /// the given wall time.
     pub(crate) fn notices(&self, is_cleared: impl Fn(u64) -> bool) -> Vec<Notice> {
         let facts = self.current().map(|session| notices::Facts::of(&*session));
         facts.map_or_else(Vec::new, |facts| notices::notices(facts, is_cleared))
     }
 }
 
-/// Runs the upkeep, and an archiver for the configured archive.
+/// Runs the periodic maintenance of the recordings (`Upkeep`), and an archiver for the configured archive.
 async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic) {
     let mut upkeep = Upkeep::new(Arc::clone(session));
     let mut archiving = Threads::new(on_panic);

@@ -1,4 +1,4 @@
-//! Builds the problems of the recordings from plain facts.
+//! Builds the status notices about recordings from a `Facts` value, without I/O.
 
 use bytes::Bytes;
 use holdfast_config::recordings::Archive;
@@ -12,7 +12,7 @@ use holdfast_status::{Kind, words};
 const BACKLOG_AGE_MS_MAX: u64 = 3_600_000;
 /// A shorter outage of the archive is not reported.
 const OUTAGE_MS: u64 = 6000;
-/// A version that could not be kept is reported for this long, or until `holdfast clear`.
+/// A failure to keep a recording's previous version is reported for this long, or until `holdfast clear`.
 const NOT_KEPT_MS: u64 = 24 * 3_600_000;
 
 pub(super) struct Facts {
@@ -80,7 +80,8 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
         raise(Kind::ArchiveCopyMissing, what, 0);
     }
     if let Some((archive, census)) = facts.archive.as_ref().zip(report.census) {
-        // With `delete_after_s`, every recording may have been moved to the archive.
+        // With `delete_after_s` or `keep_for`, the cluster may have no recordings because all were archived and then
+        // deleted.
         let has_moved_all = archive.delete_after.or(archive.keep_for).is_some()
             && (census.archived_files > 0 || report.last_upload_unix_ms > 0);
         if census.covered_files == 0 && !has_moved_all {

@@ -16,10 +16,11 @@ use holdfast_status::words;
 use super::Sessions;
 use super::threads::Threads;
 
-/// The time for each of the two checks. The coordinator waits 15 seconds for a node.
+/// The time limit for each of the two checks: probing the archive and counting the files. The coordinator waits 15
+/// seconds for a node.
 const WITHIN: Duration = Duration::from_secs(4);
 
-/// Adds notes or a refusal to `prepared`. This blocks.
+/// Checks the archive settings, and adds notes or a refusal to `prepared`. This function blocks.
 pub(crate) fn preview(sessions: &Sessions, settings: &Settings, force: bool, prepared: &mut Prepared) {
     let (session, settings, mut checked) = (sessions.current(), settings.clone(), prepared.clone());
     let (threads, (done, outcome)) = (Threads::new(&sessions.on_panic), std::sync::mpsc::channel());
@@ -67,7 +68,7 @@ fn is_on_system_disk(location: &Location) -> bool {
     matches!(location, Location::Directory(path) if device(path) == device("/".as_ref()))
 }
 
-/// Says how many files the archive covers, and how many of them the deletion rule would remove.
+/// Returns notes on how many files the archive covers, and how many of them the deletion rule would remove.
 fn effects(session: &Session, settings: &Settings) -> Result<Vec<String>> {
     let (mut walk, until) = (session.walk(&Bytes::new())?, boottime() + WITHIN);
     let retention = Retention::new(settings);

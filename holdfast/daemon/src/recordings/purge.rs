@@ -56,7 +56,8 @@ pub(super) async fn purge(
         return Ok(());
     }
     if archives.is_empty() && session.settings().archive.is_some() {
-        // A file may be uploaded before its turn. If the archive cannot be opened, only such a file fails.
+        // A selected file may be uploaded before the purge reaches it, so the archive is opened anyway. If it cannot be
+        // opened, the purge fails only for such a file.
         archives.extend(session.attach(false).await);
     }
     loop {
@@ -77,7 +78,7 @@ pub(super) async fn purge(
     }
 }
 
-/// Waits until all copies are listed. The returned guard keeps a reindex away.
+/// Waits until the archive's index has been read, unless `may_be_unread` is set. The returned guard prevents a reindex.
 pub(super) async fn await_index(session: &Session, may_be_unread: bool) -> Result<RwLockReadGuard<'_, ()>> {
     loop {
         let guard = session.work().indexing.read().await;
@@ -90,7 +91,7 @@ pub(super) async fn await_index(session: &Session, may_be_unread: bool) -> Resul
     }
 }
 
-/// The configured archive, and those earlier ones that have a selected copy and can be reached.
+/// Opens the archives that hold the selected copies: the configured one, and each earlier one that can be reached.
 pub(super) async fn archives(session: &Session, purge: &Purge) -> Result<Vec<Archive>> {
     let samples = BTreeMap::from_iter(purge.copies().map(|it| ((&it.copy.archive, &it.copy.url), &it.copy)));
     let mut archives = Vec::new();
@@ -100,7 +101,7 @@ pub(super) async fn archives(session: &Session, purge: &Purge) -> Result<Vec<Arc
     for copy in samples.into_values() {
         for (known, settings) in session.origins(copy)? {
             if !archives.iter().any(|archive| holds(&archive.known, copy)) {
-                // The purge refuses a copy whose archive is not among these.
+                // A failure is only logged, because the purge refuses a copy whose archive is not in the list.
                 match async { Archive::open(store::open(&settings)?, known).await }.await {
                     Ok(archive) => archives.push(archive),
                     Err(error) => tracing::warn!(url = copy.url, %error, "cannot open an earlier archive"),

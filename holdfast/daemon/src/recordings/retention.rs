@@ -21,10 +21,11 @@ use super::purge::{REINDEX_WITHIN, await_index};
 use super::service::{Answers, RecordingsService, send};
 use super::tally::Tally;
 
-/// A hold waits this long for the upload of a call that has just ended.
+/// A legal hold waits this long for the upload of a call that has just ended.
 const UPLOAD_WITHIN: Duration = Duration::from_secs(15);
 const REASON_BYTES_MAX: usize = 500;
-/// The operator's answer is about the count and the date that were shown.
+/// How long the operator may take to confirm. The confirmation applies to the count and the date that were shown, so it
+/// must be recent.
 const ANSWER_WITHIN_MS: u64 = 3_600_000;
 const DELETIONS_PER_PIECE: usize = 1000;
 const NOT_INDEXED: &str =

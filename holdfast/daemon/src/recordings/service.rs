@@ -43,7 +43,8 @@ impl Output {
         send(&self.sender, item).await
     }
 
-    /// Reports a path that led to nothing since the last call, unless it is a directory. Returns the failure, or "".
+    /// Sends a failure if no item was sent for this path, unless the path is a directory. Returns the failure, or an
+    /// empty string.
     async fn end_path(&mut self, session: &Session, path: &Bytes) -> Result<&'static str> {
         if std::mem::take(&mut self.count) > 0 {
             return Ok("");
@@ -62,7 +63,8 @@ impl Output {
     }
 }
 
-/// Downloads a copy and compares it. `archive` is opened when it is first needed.
+/// Downloads an archived copy, verifies it, and records the result in `item`. `archive` is opened when it is first
+/// needed.
 async fn verify(session: &Session, archive: &mut Option<Result<Archive, Error>>, listed: &Listed, item: &mut Item) {
     let opened = match archive {
         Some(opened) => opened,
@@ -79,7 +81,8 @@ async fn verify(session: &Session, archive: &mut Option<Result<Archive, Error>>,
 }
 
 impl RecordingsService {
-    /// The stream ends with an error unless `work` has succeeded.
+    /// Runs `work` on its own thread and returns the stream of its messages. The stream ends with an error unless
+    /// `work` has succeeded.
     pub(super) fn answer<T: Send + 'static, F: Future<Output = Result<()>>>(
         &self,
         work: impl FnOnce(Arc<Session>, mpsc::Sender<T>) -> F + Send + 'static,
@@ -173,7 +176,7 @@ impl Recordings for RecordingsService {
         self.answer(move |session, _| async move {
             for path in [request.path].iter().chain(&request.further_paths) {
                 let _shared = session.work().catalog.read().await;
-                // The content may have been restored to another place.
+                // The path may have no file, because the content may have been restored to another path.
                 let Some(found) = session.find(path)?.filter(|found| found.inode.is_file()) else {
                     continue;
                 };
@@ -316,7 +319,7 @@ async fn fetch_copy(session: &Session, request: &FetchRequest, sender: &mpsc::Se
     {
         let object = &listed.copy.object;
         let origins = session.origins(&listed.copy)?.into_iter().map(|(_, settings)| settings);
-        // The hash shows whether the content is right, so any archive will do, even one without its marker.
+        // The hash shows whether the content is correct, so any archive can be used, even one that lacks its marker.
         for settings in session.settings().archive.into_iter().chain(origins) {
             match async { store::open(&settings)?.read_labelled(object, &listed.hash).await }.await {
                 Ok(Some(pieces)) => return send_copy(pieces, listed, sender).await,

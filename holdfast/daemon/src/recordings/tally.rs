@@ -15,7 +15,7 @@ pub(super) struct Tally {
     pub(super) changed: Cell<u64>,
     failed: Cell<u64>,
     first_failure: OnceCell<String>,
-    /// Why the command has ended early. It is cleared when the work returns.
+    /// Why the command ended early. The initial value covers work that never returns, and `finish` replaces it.
     stop: Option<String>,
 }
 
@@ -31,7 +31,7 @@ impl Tally {
         }
     }
 
-    /// Counts one recording. An empty `failure` means none.
+    /// Counts one recording. An empty `failure` means that there was no failure.
     pub(super) fn note(&self, is_changed: bool, failure: &str) {
         self.changed.update(|count| count + u64::from(is_changed));
         if !failure.is_empty() {

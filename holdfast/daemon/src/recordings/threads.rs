@@ -1,4 +1,4 @@
-//! Runs the work on recordings on threads of its own, where it may block and where a panic does not end the daemon.
+//! Runs the work on recordings on dedicated threads, where it may block and where a panic does not end the daemon.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::background;
 
 const RESTART_AFTER: Duration = Duration::from_secs(10);
 
-/// Is called with the name of the part that has panicked.
+/// A callback that receives the name of the part that has panicked.
 pub(crate) type OnPanic = Arc<dyn Fn(&'static str) + Send + Sync>;
 
 /// A group of threads. Dropping it cancels their work.
@@ -59,7 +59,8 @@ impl Threads {
                     }
                 };
                 let outcome = catch_unwind(AssertUnwindSafe(|| runtime.block_on(attempt)));
-                // An access to an archive directory may hang for ever.
+                // The shutdown does not wait for blocking tasks, because an access to an archive directory may hang
+                // forever.
                 runtime.shutdown_background();
                 if outcome.is_ok() {
                     break;
@@ -80,7 +81,8 @@ mod tests {
 
     use super::*;
 
-    /// The receiver gets the parts that panic. It ends when the group and all its threads have ended.
+    /// Returns a group and a channel that receives the name of each part that panics. The channel closes when the group
+    /// and all its threads have ended.
     fn threads(restart_after: Duration) -> (Threads, Receiver<&'static str>) {
         let (sender, panics) = channel();
         let on_panic: OnPanic = Arc::new(move |part| sender.send(part).unwrap());

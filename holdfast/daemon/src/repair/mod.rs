@@ -1,5 +1,5 @@
-//! The I/O of repair: the scrub and the tasks that find corruption, the requests to peers, and the service that
-//! answers theirs. The decisions are in `holdfast_replicator::integrity`.
+//! The I/O of repair: the scrub and the other tasks that find corruption, the requests to peers, and the service that
+//! answers the peers' requests. The decisions are in `holdfast_replicator::integrity`.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;

@@ -1,4 +1,5 @@
-//! Where a scrub is and what the last one came to, kept in the store's folder: a restart goes on with it.
+//! The progress of the current scrub and the result of the last one. They are saved in the store directory, so that a
+//! scrub continues after a restart.
 
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -8,21 +9,21 @@ use std::path::{Path, PathBuf};
 #[serde(default)]
 pub(super) struct Record {
     pub(super) began_unix_ms: u64,
-    /// Of the last one that came to its end; 0: none has.
+    /// When the last complete scrub ended, or 0 if none has.
     pub(super) ended_unix_ms: u64,
-    /// Key at which it goes on, in hexadecimal digits; none: none is under way.
+    /// The key at which the scrub continues, in hexadecimal. `None` means that no scrub is in progress.
     pub(super) next: Option<String>,
     pub(super) keys: u64,
     pub(super) bytes: u64,
     pub(super) found: u64,
     pub(super) mended: u64,
-    /// Whether the metadata are what was applied is still to be found out: it doesn't end before.
+    /// True until the metadata has been verified against its digest. The scrub does not finish before that.
     pub(super) unverified: bool,
-    /// The metadata weren't what was applied when it began.
+    /// True if the scrub found that the metadata does not match its digest, or that inodes are unreadable.
     pub(super) metadata_differ: bool,
-    /// Blocks of which it couldn't be told whether they are damaged.
+    /// The number of blocks for which the scrub could not decide whether they are corrupt.
     pub(super) unjudged: u64,
-    /// Of the last one that came to its end, while another is under way.
+    /// The result of the last complete scrub, kept while the next one is in progress.
     pub(super) last: Option<Findings>,
 }
 
@@ -41,7 +42,7 @@ fn path(store: &Path) -> PathBuf {
     store.join("scrub.json")
 }
 
-/// The next scrub is due at once: there is something to mend.
+/// Deletes the record, which makes the next scrub due at once. Call this when there is corruption to repair.
 #[expect(clippy::disallowed_methods, reason = "it is in root's store")]
 pub(in super::super) fn forget(store: &Path) {
     if let Err(error) = std::fs::remove_file(path(store))
@@ -52,14 +53,14 @@ pub(in super::super) fn forget(store: &Path) {
 }
 
 impl Record {
-    /// When the next one is to begin; never 0.
+    /// Returns the time at which the next scrub is due. The result is never 0.
     pub(super) fn due(&mut self, unix_ms: u64, every_ms: u64) -> u64 {
-        // A wall clock that was in the future once must not put it off until then.
+        // If the wall clock was once set to the future, that start time must not postpone the next scrub.
         self.began_unix_ms = self.began_unix_ms.min(unix_ms);
         self.began_unix_ms.saturating_add(every_ms).max(1)
     }
 
-    /// The next one, which begins then.
+    /// Returns the record of a new scrub that begins at `unix_ms`.
     pub(super) fn begin(&self, unix_ms: u64) -> Self {
         let has_ended = self.next.is_none() && self.ended_unix_ms > 0;
         let own = || Findings {
@@ -76,18 +77,20 @@ impl Record {
             next: Some(String::new()),
             unverified: true,
             last: if has_ended { Some(own()) } else { self.last },
-            // Of one that was broken off: the digest has been corrected, so it shows no second time.
+            // The finding of an interrupted scrub is kept. The digest has been corrected since, so the new scrub would
+            // not find the mismatch again.
             metadata_differ: self.next.is_some() && self.metadata_differ,
             ..Self::default()
         }
     }
 
-    /// Also of one that an older release has begun and that has read nothing yet.
+    /// Returns true if the metadata must still be verified. This includes a scrub that an older release has begun and
+    /// that has read nothing yet.
     pub(super) fn is_to_verify(&self) -> bool {
         self.unverified || self.next.as_deref() == Some("")
     }
 
-    /// One that can't be read is no reason not to begin anew.
+    /// Reads the record. If it is missing or unreadable, the result is an empty record, so the scrub starts over.
     pub(super) fn read(store: &Path) -> Self {
         let read = std::fs::read(path(store)).map(|text| serde_json::from_slice(&text));
         match read {

@@ -31,11 +31,11 @@ use tonic::transport::Channel;
 
 const FETCH_WITHIN: Duration = Duration::from_secs(2);
 const ORDER_WITHIN: Duration = Duration::from_secs(20);
-/// Verifying a digest reads all metadata.
+/// The timeout of a repair order that verifies the digest, which reads all metadata.
 const VERIFY_WITHIN: Duration = Duration::from_secs(3600);
-/// Only a full disk stops the apply thread for longer.
+/// The timeout for inspecting blocks on the apply thread. Only a full disk stops that thread for longer.
 const INSPECT_WITHIN: Duration = Duration::from_secs(30);
-/// A read waits this long for a repair, which is a part of its deadline.
+/// A read waits this long for a repair. The wait counts towards the read's deadline.
 pub(super) const READER_WAITS: Duration = Duration::from_secs(4);
 
 pub(crate) struct Repairer {
@@ -44,7 +44,7 @@ pub(crate) struct Repairer {
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) scrubber: Arc<super::Scrubber>,
     monitor: Arc<Monitor>,
-    /// Two tasks that find the same digest wrong must not both correct it.
+    /// Serializes verifications, because two tasks that find the same wrong digest must not both correct it.
     verifying: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -65,7 +65,7 @@ impl Repairer {
         }
     }
 
-    /// Repairs those of the blocks that are corrupt, and records the result for status.
+    /// Repairs the corrupt blocks among `blocks`, and records the result for the status.
     pub(super) async fn repair(&self, blocks: &[BlockId]) -> Repaired {
         let repaired = integrity::repair(self, blocks).await;
         self.integrity.damage().note(blocks, &repaired, unix_ms());
@@ -101,7 +101,7 @@ impl Repairer {
             }
             Ok(false)
         };
-        // A task of its own runs to the end even if the caller is gone.
+        // A separate task finishes the verification even if the caller is cancelled.
         tokio::spawn(verify).await.map_err(|_| no_thread())?
     }
 
@@ -233,7 +233,7 @@ impl Environment for Repairer {
     }
 }
 
-/// The error for a reading thread that could not be started. The disk is not at fault.
+/// Returns the error for a reader thread that could not be started. The disk is not at fault.
 pub(super) fn no_thread() -> StoreError {
     StoreError::Disk {
         what: "starting a thread to read",

@@ -1,4 +1,5 @@
-//! Reads everything that this node has stored, from time to time and paced, or at once if an operator asks.
+//! The scrub, which reads this node's whole replica to find and repair corruption. It runs periodically at a limited
+//! rate, or at once and at full speed if an operator requests it.
 
 use super::Repairer;
 use super::record::Record;
@@ -19,23 +20,23 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
-/// After a start others have a need of the disk first.
+/// The scrub waits this long after the daemon starts, because other work needs the disk first.
 const SETTLE: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(60);
 const SAVE_EVERY_MS: u64 = 5_000;
-/// Blocks that were being changed are looked at once more.
+/// Blocks that were being changed during the scrub are checked once more after this delay.
 const AGAIN: Duration = Duration::from_secs(1);
-/// What a key costs, in bytes read, for the pace.
+/// For the rate limit, reading one metadata key counts as this many bytes.
 const KEY_COST: u64 = 256;
-/// The most corrupt blocks that one answer names.
+/// The maximum number of corrupt blocks that one answer lists.
 const CORRUPT_NAMED: usize = 100;
 const TELL_EVERY: Duration = Duration::from_millis(200);
 
-/// What is known of it; the task writes, status and the operator's command read.
+/// The shared state of the scrub. The scrub task updates it, and the status and `holdfast scrub` read it.
 #[derive(Default)]
 pub(in super::super) struct Scrubber {
     state: Mutex<State>,
-    /// Somebody wants it now.
+    /// Wakes the scrub task when an operator requests a scrub.
     now: Notify,
 }
 
@@ -45,9 +46,10 @@ struct State {
     keys_total: u64,
     next_unix_ms: u64,
     trouble: Option<String>,
-    /// Operators, each of whom is told what it came to: by then the record may be that of the next one.
+    /// The commands that wait for the scrub. Each is sent the result, because the record may already belong to the next
+    /// scrub when the command reads it.
     waiting: Vec<oneshot::Sender<Scrub>>,
-    /// A new one is to begin, in the place of any that is under way. Only the task changes the record.
+    /// Asks the scrub task to begin a new scrub and abandon any that is in progress. Only that task changes the record.
     begin_now: bool,
 }
 
@@ -78,13 +80,13 @@ impl State {
         }
     }
 
-    /// Somebody waits for it, and therefore it has no pace.
+    /// Returns true if a command is waiting for the scrub, which then runs without a rate limit.
     fn is_asked(&mut self) -> bool {
         self.waiting.retain(|operator| !operator.is_closed());
         !self.waiting.is_empty()
     }
 
-    /// For who waits: nothing of one that is about to be given up.
+    /// Returns the progress for a waiting command. It omits the figures of a scrub that is about to be abandoned.
     fn progress(&self) -> Result<ScrubEvent, Status> {
         match &self.trouble {
             Some(why) => Err(Status::unavailable(why)),
@@ -95,7 +97,7 @@ impl State {
         }
     }
 
-    /// Whether one is under way now: the one that was, or a new one if that is asked for or due.
+    /// Begins a new scrub if one is requested or due. Returns true if a scrub, old or new, is now in progress.
     fn begin_if_due(&mut self, unix_ms: u64, every_ms: u64) -> bool {
         self.next_unix_ms = self.record.due(unix_ms, every_ms);
         let is_due = self.record.next.is_none() && self.next_unix_ms <= unix_ms;
@@ -115,7 +117,7 @@ impl Scrubber {
         self.state().message()
     }
 
-    /// Until a whole one has ended, which begins now or is another operator's, or nobody listens any more.
+    /// Requests a scrub and streams its progress, until it has finished or failed, or the caller has disconnected.
     pub(in super::super) async fn run_now(
         &self,
         repairer: &Repairer,
@@ -125,7 +127,8 @@ impl Scrubber {
         {
             let mut state = self.state();
             state.trouble = None;
-            // What a paced one has read before doesn't count: it begins anew. Another operator's is joined.
+            // A periodic scrub restarts from the beginning, because the operator wants everything read now. A scrub
+            // that another operator has requested is shared instead.
             state.begin_now |= !state.is_asked();
             state.waiting.push(tell);
         }
@@ -147,7 +150,7 @@ impl Scrubber {
     }
 }
 
-/// One sentence for each block that is still corrupt.
+/// Returns one line of text for each block that is still corrupt.
 fn still_corrupt(repairer: &Repairer) -> Vec<String> {
     let left = repairer.integrity.damage().left.clone();
     let sentences = left.into_iter().take(CORRUPT_NAMED).map(|((ino, number), why)| {
@@ -166,14 +169,15 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
     {
         let mut state = scrubber.state();
         state.record = record;
-        // What wasn't mended is known in memory alone: it is looked for, rather than forgotten until tomorrow.
+        // The list of unrepaired blocks was only in memory. If the last scrub left any, a new scrub finds them again
+        // now instead of at the next scheduled time.
         state.begin_now |= state.record.next.is_none() && state.record.found > state.record.mended;
     }
     let _ = tokio::time::timeout(SETTLE, scrubber.now.notified()).await;
     loop {
         if !scrubber.state().begin_if_due(unix_ms(), every_ms) {
             let left_ms = scrubber.state().next_unix_ms.saturating_sub(unix_ms());
-            // Or for another reason: looked at again in any case.
+            // The wait ends when the scrub is due or requested. In both cases the loop checks again.
             let _ = tokio::time::timeout(Duration::from_millis(left_ms), scrubber.now.notified()).await;
             continue;
         }
@@ -186,7 +190,8 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
                     tracing::error!(why, "the scrub stopped");
                 }
                 let _ = tokio::time::timeout(RETRY, scrubber.now.notified()).await;
-                // What lies before that place is read again when its time comes.
+                // The retry continues at the key that failed. When the next scrub is due, it restarts from the
+                // beginning, so that the data before that key is still scrubbed regularly.
                 let mut state = scrubber.state();
                 if unix_ms() >= state.record.began_unix_ms.saturating_add(every_ms) {
                     state.record = state.record.begin(unix_ms());
@@ -197,7 +202,7 @@ pub(in super::super) async fn follow(repairer: Arc<Repairer>) {
     }
 }
 
-/// On a thread that may block: the disk may be ill.
+/// Saves the record on a blocking thread, because the disk may hang.
 async fn save(repairer: &Repairer) {
     let record = repairer.scrubber.state().record.clone();
     let store = repairer.local.config.store.path.clone();
@@ -206,7 +211,7 @@ async fn save(repairer: &Repairer) {
     }
 }
 
-/// From where it was to the end, or until a new one is asked for.
+/// Runs the scrub from its saved position to the end, or until a new scrub is requested.
 async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
     let scrubber = &repairer.scrubber;
     let store = repairer.local.handle.store().clone();
@@ -218,7 +223,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
     if is_to_verify {
         let asked = scrubber.clone();
         let mut since = boottime_ms();
-        // Gone with this future, when the daemon ends: then there is no rest any more.
+        // The sender is dropped with this future when the daemon stops. The pauses below then return at once.
         let (_here, gone) = std::sync::mpsc::channel::<()>();
         let pause = move || {
             if !asked.state().is_asked() {
@@ -232,10 +237,11 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             Ok(false) => {
                 scrubber.state().record.unverified = false;
                 scrubber.state().record.metadata_differ = true;
-                // The digest has been corrected: after a restart this wouldn't be found again.
+                // The finding is saved now. The digest has been corrected, so the mismatch would not be found again
+                // after a restart.
                 save(repairer).await;
             }
-            // The blocks are looked at all the same.
+            // The data blocks are scrubbed even though the metadata could not be verified.
             Err(error @ StoreError::Meta { .. }) => {
                 repairer.local.handle.read_failed(&error);
                 unverified = Some(error);
@@ -251,7 +257,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             }
             state.record.next.clone().unwrap_or_default()
         };
-        // Digits of its own making; others begin it anew.
+        // The scrub writes valid hexadecimal. With any other text, it starts from the first key.
         let from = bytes_of(&from).unwrap_or_default();
         let since = boottime_ms();
         let reading = store.clone();
@@ -277,13 +283,14 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
         }
         let is_last = next.is_none();
         if let Some(error) = unverified.take_if(|_| is_last) {
-            // Not "sound": it begins anew, with the digest.
+            // The replica must not be reported as intact without verified metadata. A new scrub begins, and verifies
+            // the digest first.
             scrubber.state().begin_now = true;
             return Err(error);
         }
         let asked = {
             let mut state = scrubber.state();
-            // Its end would be taken for that of the one that was asked for meanwhile.
+            // A new scrub was requested meanwhile. If this one finished, the operator would get its result instead.
             if state.begin_now {
                 return Ok(());
             }
@@ -299,7 +306,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
                 record.ended_unix_ms = unix_ms();
                 record.last = None;
                 for operator in std::mem::take(&mut state.waiting) {
-                    // Fails for one who has gone.
+                    // Sending fails only if the command has disconnected.
                     let _ = operator.send(state.message());
                 }
             }
@@ -327,7 +334,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
     }
 }
 
-/// After so much was read in so many milliseconds, to read no faster than that in the long run.
+/// Returns the pause that keeps the average rate at `bytes_per_s`, after reading `bytes` and `keys` took `took_ms`.
 fn rest(bytes: u64, keys: u64, bytes_per_s: u64, took_ms: u64) -> Duration {
     let due_ms = (bytes + keys * KEY_COST) * 1000 / bytes_per_s;
     Duration::from_millis(due_ms.saturating_sub(took_ms))

@@ -1,4 +1,5 @@
-//! The `Repair` service: supplies blocks and values to peers, and takes their requests and orders.
+//! The `Repair` service. It supplies blocks and metadata values to peers, examines blocks at their request, and carries
+//! out the leader's repair orders.
 
 use super::{Repairer, wire};
 use crate::peers::asking;

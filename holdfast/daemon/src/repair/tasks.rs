@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The most reads whose blocks are repaired at the same time, and the most that wait for a repair.
+/// The maximum number of reads whose blocks are repaired at the same time. `READS_WAITING` limits the reads that wait
+/// for a repair.
 const READS_REPAIRED: usize = 8;
 const READS_WAITING: usize = 256;
 
@@ -41,7 +42,7 @@ async fn reads(repairer: &Arc<Repairer>) {
                 repairer.repair(&blocks).await
             };
             if tokio::time::timeout(READER_WAITS, repair).await.is_err() {
-                // This read fails, and a later repair serves the next one.
+                // This read fails. The blocks are repaired later, so that a later read can succeed.
                 repairer.integrity.damage().defer(&blocks);
             }
             let _ = tokio::task::spawn_blocking(read.then).await;
@@ -76,7 +77,7 @@ pub(crate) async fn watch_digests(repairer: Arc<Repairer>) {
     }
 }
 
-/// Compares the digests once. Without answers, what was known stays.
+/// Compares the digests once. If the comparison fails, the previous result stays in effect.
 pub(crate) async fn compare_now(repairer: &Repairer) {
     let Ok(comparison) = compare_digests(repairer).await else {
         return;

@@ -1,4 +1,5 @@
-//! What a node answers during its resync: the progress. It gets the rest of the status from a peer.
+//! The control services of a node during its resync. The node reports its own progress, and gets the rest of the
+//! cluster's status from a peer.
 
 use crate::describe::{cluster_status, resident_bytes};
 use crate::live::Live;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// How long a peer may take to tell what it knows of all nodes.
+/// The timeout for getting the cluster's status from a peer.
 const PEER_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
@@ -68,7 +69,7 @@ impl ReceiverControl {
         None
     }
 
-    /// No other node answers.
+    /// Returns the cluster's status for the case that no peer answers.
     fn alone(&self) -> ClusterStatus {
         let current = self.live.now();
         let view = |(id, node): (u64, &Node)| PeerView {
@@ -102,7 +103,7 @@ impl Places for ReceiverControl {
     }
 }
 
-/// An agent that follows nobody holds nothing, which is right here.
+/// The agent is refused during a resync. Without a connection it holds no VIP and runs no PBX, which is correct here.
 #[tonic::async_trait]
 impl Agent for ReceiverControl {
     type FollowStream = ReceiverStream<Result<LeaseFacts, Status>>;
@@ -122,12 +123,13 @@ impl Control for ReceiverControl {
         Ok(Response::new(self.own()))
     }
 
-    /// As a peer knows it, whichever answers first; this node's own part is known better here.
+    /// Returns the cluster's status from the first peer that answers, with this node's entry replaced by its own
+    /// status.
     async fn get_cluster_status(
         &self,
         request: Request<ClusterStatusRequest>,
     ) -> Result<Response<ClusterStatus>, Status> {
-        // Two that are being copied would ask each other in a circle.
+        // Peers are refused, because two nodes that are both being resynced would ask each other in an endless loop.
         if request.peer_certs().is_some() {
             return self.refuse();
         }

@@ -1,10 +1,10 @@
-//! What the source of a copy says.
+//! Fuzzes the answers from the source of a resync.
 
 use holdfast_proto::copy::{Begun, BlocksAnswer, Ended, KeysAnswer, Piece};
 use holdfast_replicator::resync::Missing;
 use prost::Message as _;
 
-/// Blocks are taken only where they were asked for; the other answers are at least decoded.
+/// Checks that the receiver accepts only blocks that it has requested. The other kinds of answers are only decoded.
 pub(in super::super) fn blocks(data: &[u8]) {
     if let Ok(answer) = BlocksAnswer::decode(data) {
         let mut missing = Missing([(2, 0..300), (2, 700..701), (9, 5..6)].into());

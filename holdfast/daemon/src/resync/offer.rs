@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// The loop that waits for the answer also handles SIGTERM and systemd's watchdog.
+/// The timeout is short because the loop that waits for the answer also handles SIGTERM and systemd's watchdog.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) struct Offers {
@@ -41,7 +41,7 @@ impl Offers {
         lock(&self.refusal).clone()
     }
 
-    /// The Raft ids of the peers that offer this node a resync.
+    /// Returns the Raft ids of the peers that offer this node a resync.
     pub(crate) fn sources(&self) -> Vec<u64> {
         let nodes = (1..).zip(&self.local.config.cluster.nodes);
         let offers = nodes.filter(|(_, node)| {

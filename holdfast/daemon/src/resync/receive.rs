@@ -28,7 +28,7 @@ use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// An answer that takes longer counts as none.
+/// The timeout for each answer from the source.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
 pub(crate) enum Outcome {
@@ -38,7 +38,8 @@ pub(crate) enum Outcome {
     Stopped,
 }
 
-/// Runs until the store is complete or the operator stops the daemon. For `sound`, see `resync::Receiver::open`.
+/// Receives a resync until the store is complete or the operator stops the daemon. `sound` is true if the store's
+/// checksums are certain to match its files.
 pub(crate) async fn receive(
     live: Arc<Live>,
     monitor: Arc<Monitor>,
@@ -98,7 +99,8 @@ pub(crate) async fn receive(
     outcome
 }
 
-/// Keeps programs from writing into the bare directory, as on any standby. The resync does not depend on it.
+/// Mounts a standby's notice, which keeps programs from writing into the directory below the mount point. The resync
+/// continues even if mounting fails.
 fn standby_mount(config: &Config, progress: &Arc<Shown>) -> Option<Mounted> {
     let (here, shown) = (config.cluster.nodes[config.this].name.clone(), progress.clone());
     let notice = move || format!("not active here ({here}): {}\n", shown.get().notice().what);

@@ -27,16 +27,16 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// The most answers of one stream that wait for the network.
+/// The maximum number of answers in one stream that are read ahead and wait to be sent.
 const AHEAD: usize = 4;
-/// The most reading threads. Two receivers have two streams each at most.
+/// The maximum number of reader threads. There are at most two receivers, with at most two streams each.
 const STREAMS_MAX: usize = 8;
 
 #[derive(Clone)]
 pub(crate) struct ResyncService {
     local: Arc<LocalNode>,
     repairer: Arc<Repairer>,
-    /// Each receiver's session with its number.
+    /// Each receiver's session, with the session's number.
     sessions: Arc<Mutex<BTreeMap<NodeId, (u64, Session)>>>,
     streams: Arc<Semaphore>,
     reader: Arc<Source<RealDisk, Rocks>>,
@@ -73,7 +73,7 @@ impl ResyncService {
         lock(&self.sessions)
     }
 
-    /// Finds the caller's session, and keeps the log for it a while longer.
+    /// Finds the caller's session, and extends the time for which the log is retained for it.
     fn session<T>(&self, request: &Request<T>, number: u64) -> Result<Session, Status> {
         let node = NodeId(asking(&self.local, request, None)?);
         let known = self.sessions().get(&node).filter(|known| known.0 == number).cloned();
@@ -83,7 +83,8 @@ impl ResyncService {
         Ok(session)
     }
 
-    /// Sends what `next` reads on a thread of its own, until that returns `None` or the receiver is gone.
+    /// Calls `next` on a dedicated thread and streams the results, until `next` returns `None` or the receiver
+    /// disconnects.
     fn stream<T: Send + 'static>(
         &self,
         session: Session,
@@ -123,7 +124,8 @@ impl ResyncService {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
-    /// Repairs in a task, because the calling thread may outlive the runtime, whose timers then panic.
+    /// Repairs the blocks and returns true if all are intact. The repair runs in a task, because the calling thread may
+    /// outlive the runtime, whose timers would then panic.
     fn repair(&self, runtime: &Runtime, blocks: Vec<BlockId>) -> bool {
         let (repairer, (tell, told)) = (self.repairer.clone(), oneshot::channel());
         runtime.spawn(async move { tell.send(repairer.repair_for_reader(&blocks).await) });
@@ -218,7 +220,8 @@ impl Copy for ResyncService {
             self.repairer
                 .integrity
                 .update_trust(|trust| trust.note_resync(receiver, joint.joined));
-            // The receiver records this too, so a source with a full disk can still finish the resync.
+            // A failure is ignored. The receiver records the resync too, so a source with a full disk can still finish
+            // it.
             self.repairer.integrity.save_trust().await;
             tracing::info!(to, joined = %joint.joined, "the receiver has read all data of the resync");
         } else {

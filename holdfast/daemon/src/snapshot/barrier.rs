@@ -1,8 +1,8 @@
 //! Takes a snapshot that contains everything that was committed when it was requested.
 //!
-//! A standby cannot know what is committed. The active node, while it holds the lease, therefore appends an entry to the
-//! log: the barrier. Once this node has applied that index, it has all that came before. The entry is a check of the
-//! digest, because every release understands it and every node applies it without delay.
+//! A standby cannot know how much of the log is committed. The active node therefore appends an entry, the barrier,
+//! while it holds the lease. Once this node has applied the barrier, it has every earlier change. The entry is a digest
+//! check, because every release understands that entry and every node applies it without delay.
 
 use super::directories;
 use crate::integrity::Integrity;
@@ -64,7 +64,7 @@ async fn place_here(local: &LocalNode) -> Result<LogIndex, Status> {
     };
     let placed = local.handle.begin_check(digest).await;
     let (index, mut results) = placed.map_err(|error| Status::unavailable(error.to_string()))?;
-    // The standbys are told of the commit at once only while somebody waits for a result.
+    // The leader tells the standbys of the commit at once only while a caller waits for the check's result.
     let _ = timeout(COMMIT_WITHIN, results.recv()).await;
     Ok(index)
 }
@@ -79,7 +79,7 @@ async fn place_on(peers: &Peers, active: &str) -> Result<LogIndex, Status> {
         Err(status) if status.code() == Code::Unimplemented => {}
         answer => return Ok(LogIndex(answer?.into_inner().index)),
     }
-    // An older release appends the same entry for a quick check.
+    // An older release lacks the `Barrier` service, but it appends the same entry for a quick check.
     if !peers.fresh(active).await.is_some_and(|status| status.writable) {
         return Err(no_lease());
     }
@@ -110,7 +110,8 @@ async fn place(local: &LocalNode, peers: &Peers) -> Result<LogIndex, String> {
     placed.map_err(|why| format!("the active node {active} did not confirm the end of the log ({why})"))
 }
 
-/// A backup must not come from a replica that is known to be wrong.
+/// Fails if this node has halted or is divergent, because a backup must not come from a replica that is known to be
+/// wrong.
 fn check_replica(local: &LocalNode, integrity: &Integrity) -> Result<(), Status> {
     let why = if local.view().halted.is_some() {
         "this node has halted"
@@ -124,7 +125,8 @@ fn check_replica(local: &LocalNode, integrity: &Integrity) -> Result<(), Status>
     )))
 }
 
-/// `waiting` receives what the request waits for. The function may be cancelled.
+/// Waits until this node has applied a barrier, and takes the snapshot. `waiting` receives a description of what the
+/// request is waiting for. The future may be cancelled.
 pub(super) async fn take(
     super::Context {
         local,
@@ -164,7 +166,7 @@ pub(super) async fn take(
                 }
             },
         };
-        // Entries that keep arriving are no progress while there is no barrier to reach.
+        // Applied entries count as progress only while there is a barrier of the current term to reach.
         if store.applied() > applied && barrier.is_some_and(|(placed_in, _)| placed_in == term) {
             progress_ms = boottime_ms();
         }

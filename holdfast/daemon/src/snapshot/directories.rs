@@ -1,4 +1,5 @@
-//! The two directories of a snapshot: its mount point, near the socket, and its preserved data, in the store.
+//! The two directories of a snapshot: its mount point, near the socket, and a directory in the store that preserves the
+//! old content of data that changes after the snapshot.
 
 use crate::local::LocalNode;
 use crate::{background, escape};
@@ -27,8 +28,8 @@ fn mount_points(socket: &Path) -> PathBuf {
     path.into()
 }
 
-/// Returns the mode for the directory of the mount points. A snapshot must not let users past a closed directory above
-/// the live mount.
+/// Returns the mode for the directory of the mount points. If a directory above the live mount keeps other users out,
+/// the snapshots must keep them out too.
 fn mode_of_mount_points(config: &Config) -> u32 {
     let is_open = |path: &Path| fs::metadata(path).is_ok_and(|it| it.permissions().mode() & SEARCH_BY_OTHERS != 0);
     let parent = config.mount.path.parent().and_then(|parent| parent.canonicalize().ok());
@@ -42,7 +43,7 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> String {
     move |error| format!("cannot create {}: {error}", escape::path(path))
 }
 
-/// Returns the new mount point, named without symbolic links.
+/// Creates the mount point, and returns its path without symbolic links.
 #[expect(clippy::disallowed_methods, reason = "it is in root's store or runtime directory")]
 pub(super) fn create_mount_point(config: &Config, name: &str) -> Result<PathBuf, String> {
     let parent = mount_points(&config.socket);
@@ -65,7 +66,8 @@ pub(super) fn create_preserved(config: &Config, id: u64) -> Result<PathBuf, Stri
     Ok(path)
 }
 
-/// A reader must get an error, and not an empty directory that it would take for the file system.
+/// Unmounts and removes a mount point. A reader must get an error, and not an empty directory that it would mistake for
+/// the file system.
 #[expect(clippy::disallowed_methods, reason = "it is in root's store or runtime directory")]
 pub(super) fn remove_mount_point(path: &Path) {
     let unmounted = holdfast_fuse_mount::snapshot::unmount_stale(path).map_err(io::Error::other);
@@ -75,7 +77,7 @@ pub(super) fn remove_mount_point(path: &Path) {
 #[expect(clippy::disallowed_methods, reason = "it is in root's store or runtime directory")]
 pub(super) fn remove_preserved(path: &Path) {
     let mut removed = fs::remove_dir_all(path);
-    // The apply thread may have created one more file before it noticed the end.
+    // The apply thread may have created one more file before it noticed that the snapshot had ended.
     if removed.is_err() {
         removed = fs::remove_dir_all(path);
     }
@@ -88,7 +90,8 @@ fn report(path: &Path, removed: io::Result<()>) {
     }
 }
 
-/// Removes what the snapshots of a daemon that crashed have left. Call it before the first snapshot is taken.
+/// Removes the snapshot directories that a crashed daemon has left behind. Call this before the first snapshot is
+/// taken.
 pub(crate) async fn remove_leftovers(local: &Arc<LocalNode>) {
     let config = local.config.clone();
     let remove = move || {
@@ -101,7 +104,7 @@ pub(crate) async fn remove_leftovers(local: &Arc<LocalNode>) {
         }
         let data = entries(config.store.path.join(PRESERVED));
         if !data.is_empty() {
-            // There may be a million files, and the node must not wait for them.
+            // There may be a million files, and the start of the node must not wait for their removal.
             let _ = background::spawn("hf-snapshots", move || data.iter().for_each(|it| remove_preserved(it)));
         }
     };

@@ -26,7 +26,7 @@ use crate::local::LocalNode;
 use crate::orders::Register;
 use crate::peers::Peers;
 
-/// What the owner of a snapshot works with.
+/// The parts of the daemon that the task that owns a snapshot uses.
 pub(crate) struct Context {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,

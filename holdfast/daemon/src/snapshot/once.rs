@@ -16,9 +16,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tonic::Status;
 
-/// A success on another node this shortly before the request counts, because the nodes' timers do not fire together.
+/// A success on another node within this time of the request counts as the same run of the job, because the nodes'
+/// timers do not fire together.
 const SAME_ROUND_MS: u64 = 5 * 60 * 1000;
-/// The active node waits this long before each attempt, so that a standby comes first.
+/// The active node waits this long before each attempt, so that a standby gets the job first.
 const ACTIVE_WAITS: Duration = Duration::from_secs(5);
 
 pub(super) enum Turn<'a> {
@@ -26,7 +27,8 @@ pub(super) enum Turn<'a> {
     DoneBy(String),
 }
 
-/// An older release makes no claim. It only shows the snapshot's name in its status, and looks for it in this node's.
+/// Returns a peer that has a temporary snapshot with this name. An older release does not claim its turn in the
+/// register. It only shows the snapshot's name in its status, and looks for that name in this node's status.
 async fn name_reserved_on(peers: &Peers, name: &str) -> Option<String> {
     peers.refresh().await;
     let has_it = |status: NodeStatus| status.snapshots.iter().any(|it| it.name == name && it.temporary);
@@ -37,7 +39,8 @@ async fn name_reserved_on(peers: &Peers, name: &str) -> Option<String> {
         .find(|peer| peers.heard(peer).is_some_and(has_it))
 }
 
-/// `waiting` receives what the request waits for. The function may be cancelled.
+/// Waits until this node may run the job, or another node has completed it. `waiting` receives a description of what
+/// the request is waiting for. The future may be cancelled.
 pub(super) async fn wait_for_turn<'a>(
     context: &'a Context,
     request: &CreateRequest,
@@ -57,7 +60,7 @@ pub(super) async fn wait_for_turn<'a>(
             }
             Err(rival) => Err(rival),
         };
-        // A node that is asked again after its own success begins a new round.
+        // Only another node's success counts. A node that is asked again after its own success runs the job again.
         if let Some(success) =
             jobs::last_success(&context.register.current(), name).filter(|it| it.node != context.local.node().name)
         {
@@ -74,7 +77,7 @@ pub(super) async fn wait_for_turn<'a>(
         waiting.send_replace(format!(
             "{name} is running on {rival}; this node takes over if it fails"
         ));
-        // Two nodes that have withdrawn for each other must not meet again.
+        // The delay is random, so that two nodes that have both withdrawn their claims do not collide again.
         sleep(Duration::from_millis(rand::random_range(300..1500))).await;
     }
 }

@@ -1,4 +1,4 @@
-//! This node's snapshots by name, and how other tasks reach the owner of each.
+//! This node's snapshots by name, and the channels through which other tasks reach the task that owns each snapshot.
 
 use holdfast_proto::control::Snapshot;
 use holdfast_replicator::runtime::clock::unix_ms;
@@ -10,13 +10,13 @@ use tonic::Status;
 
 use crate::sync::lock;
 
-/// Each snapshot makes its own copy of a block that is overwritten.
+/// The number of snapshots is limited because each one makes its own copy of a block that is overwritten.
 const SNAPSHOTS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 64;
-/// How long a daemon that stops waits for its snapshots to be removed. The next start removes what is left.
+/// How long a stopping daemon waits for its snapshots to be removed. The next start removes what is left.
 const CLOSE_WITHIN: Duration = Duration::from_secs(10);
 
-/// A name is also that of a directory, and is shown in terminals.
+/// Checks a snapshot's name, which must be safe to use as a directory name and to show in a terminal.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -29,10 +29,10 @@ pub fn check_name(name: &str) -> Result<(), String> {
     })
 }
 
-/// Why the owner of a snapshot is to remove it.
+/// Why the task that owns a snapshot must remove it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// The command that it was taken for has exited with this code.
+    /// The command for which the snapshot was taken has exited with this code.
     Finished(u32),
     Deleted,
     Closed(&'static str),
@@ -47,7 +47,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Only the first request counts.
+    /// Asks the owning task to remove the snapshot. Only the first reason is kept.
     pub(super) fn stop(&self, why: Stop) {
         self.stop.send_modify(|stop| {
             stop.get_or_insert(why);
@@ -91,7 +91,7 @@ impl Registry {
         self.state().entries.get(name).cloned()
     }
 
-    /// Takes the name until the reservation is dropped. An empty name stands for the time in UTC.
+    /// Reserves the name until the reservation is dropped. An empty name is replaced by the current time in UTC.
     pub(super) fn reserve(&self, name: &str, temporary: bool) -> Result<Reservation<'_>, Status> {
         let mut state = self.state();
         if let Some(why) = state.closed_because {

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// A caller that waits hears from the daemon at this interval.
+/// The daemon sends a waiting caller a progress message at this interval.
 const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(1);
 const CALLER_GONE: &str = "`holdfast snapshot` was killed";
 
@@ -81,17 +81,17 @@ struct Owner {
 }
 
 impl Owner {
-    /// It never waits, because a caller that has stopped reading must not keep a snapshot from ending.
+    /// Sends an event without waiting, because a caller that has stopped reading must not keep a snapshot from ending.
     fn send(&self, event: Event) {
         let _ = self.events.try_send(Ok(CreateEvent { event: Some(event) }));
     }
 
-    /// Keeps the caller informed during the work, and gives it up if the caller goes away.
+    /// Runs `work` and sends the caller progress messages meanwhile. The work is cancelled if the caller disconnects.
     async fn attend<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let inform = async {
             loop {
                 tokio::time::sleep(SIGN_OF_LIFE_EVERY).await;
-                // The rest of the queue is for the events that must arrive.
+                // Progress is sent only if the queue is empty, which leaves room for the events that must arrive.
                 if self.events.capacity() == self.events.max_capacity() {
                     self.send(Event::Waiting(self.waiting.borrow().clone()));
                 }

@@ -21,13 +21,16 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Reading the table of mounts is slow on a machine with many containers.
+/// How often the snapshot checks that it is still mounted. Reading the mount table is slow on a machine with many
+/// containers.
 const REACH_EVERY_MS: u64 = 1000;
-/// A snapshot ends at least this far above the store's reserve, so that the PBX never finds the disk full.
+/// A snapshot ends while at least this much space is free above the store's reserve, so that it never fills the disk
+/// for the PBX.
 const MARGIN_BYTES_MIN: u64 = 64 << 20;
-/// Half of the unapplied changes at which the active node makes writes wait.
+/// The limit on unapplied changes while a snapshot delays the apply thread. It is half of the amount at which the
+/// active node makes writes wait.
 const PENDING_BYTES_MAX: u64 = 32 << 20;
-/// A shorter delay of the apply thread is never a reason to end a snapshot.
+/// A delay of the apply thread that is shorter than this never ends a snapshot.
 const DELAY_MS_MIN: u64 = 1000;
 
 /// The directory of a snapshot's preserved data. It must exist before the snapshot does.
@@ -71,7 +74,8 @@ fn floor(config: &Config, space: Space) -> u64 {
     crate::space::floors(config).fitted(space.total).snapshots_bytes
 }
 
-/// A snapshot takes space only on its own node, so the other nodes do not count.
+/// Returns true if the free space is below the floor for snapshots. A snapshot takes space only on its own node, so the
+/// other nodes' space does not matter.
 fn is_below_floor(config: &Config, reserve: u64, space: Space) -> bool {
     headroom(space, reserve) < floor(config, space)
 }
@@ -111,7 +115,7 @@ impl View {
         Ok(view)
     }
 
-    /// Returns when the snapshot has ended, with the reason. The function may be cancelled.
+    /// Waits until the snapshot has ended, and returns the reason. The future may be cancelled.
     pub(super) async fn watch(&self, local: &LocalNode, snapshots: &super::Registry, entry: &Entry) -> String {
         let (mut delay, mut next_reach_ms) = (Delay::default(), 0);
         loop {
@@ -176,7 +180,8 @@ struct Delay {
 }
 
 impl Delay {
-    /// Returns 0 unless the copying has gone on since the previous call.
+    /// Returns how many milliseconds the current batch has been copying, or 0 if it has copied nothing since the
+    /// previous call.
     fn observe(&mut self, now_ms: u64, applied: LogIndex, held_bytes: u64) -> u64 {
         let has_copied = held_bytes > std::mem::replace(&mut self.held_bytes, held_bytes);
         if applied != std::mem::replace(&mut self.applied, applied) {
@@ -198,11 +203,11 @@ fn is_harmful(local: &LocalNode, delay_ms: u64) -> bool {
     match view.role {
         Role::None if view.leader != Some(local.id().0) => fills_the_log,
         Role::Active { .. } => {
-            // At three times this timer, the node would report a stalled disk and hand the role over.
+            // At three times `disk_stall`, the node would report a stalled disk and hand the role over.
             let looks_stalled = Duration::from_millis(delay_ms) > 2 * local.config.timers.disk_stall;
             fills_the_log || looks_stalled || local.handle.store().overlay.pending_bytes() > PENDING_BYTES_MAX
         }
-        // A change of the active node waits for the apply thread.
+        // The active role is changing, and that change waits for the apply thread.
         _ => true,
     }
 }

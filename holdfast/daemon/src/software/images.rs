@@ -1,6 +1,6 @@
-//! Copies the images that belong to the data to a node that lacks them.
+//! Copies the Docker images that are recorded for the PBX's data to a node that lacks them.
 //!
-//! TLS and Docker's own digests protect the transfer. vip-agent uses an image only if its contents are the recorded ones.
+//! TLS and Docker's own digests protect the transfer. vip-agent uses an image only if its contents match the record.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -20,13 +20,14 @@ use tonic::Status;
 use crate::agent::AgentLink;
 use crate::peers::{Peers, within};
 
-/// A quarter of a gigabit link, which leaves the rest to replication and calls.
+/// The rate limit is a quarter of a gigabit link, which leaves the rest to replication and calls.
 const BYTES_PER_SECOND: f64 = 30e6;
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Docker assembles a whole image before it sends the first byte, and the peer may be sending another one.
+/// The timeout for each step of a transfer. It is long because Docker assembles a whole image before it sends the first
+/// byte, and the peer may be sending another image first.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(900);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// vip-agent has seen a new image by then.
+/// vip-agent reports a newly loaded image within this time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(20);
 const RETRY_FIRST: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(300);
@@ -59,7 +60,7 @@ async fn finish(child: Child, command: &str) -> Result<()> {
     Ok(())
 }
 
-/// Loading the image moves a tag only if `id` is a name.
+/// Streams the output of `docker save`. Loading that output moves a tag on the receiver only if `image.id` is a name.
 pub(super) fn save(image: RecordedImage, sending: Arc<Semaphore>) -> Chunks {
     let (chunks, stream) = mpsc::channel(2);
     tokio::spawn(async move {
@@ -107,7 +108,7 @@ pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
             }
         }
         agent.state().image_failure.clone_from(&failure);
-        // The operator may load the image meanwhile.
+        // The wait ends early if the operator loads the image meanwhile.
         let _ = timeout(retry, until(|| failure.is_none() || lacking(&agent).is_empty())).await;
         retry = if failure.is_some() {
             (retry * 2).min(RETRY_MAX)
@@ -124,7 +125,8 @@ async fn until(holds: impl Fn() -> bool) {
     }
 }
 
-/// Does nothing while no peer is known to have the image, which other problems report.
+/// Copies an image from a peer. If no peer is known to have the image, this does nothing, because the status reports
+/// that case separately.
 async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage) -> Result<()> {
     let is_lacking = || lacking(agent).iter().any(|it| it.content == image.content);
     let mut sources = Vec::new();
@@ -162,7 +164,7 @@ pub(crate) async fn load_image(peers: &Peers, source: &str, request: ImageReques
     let mut child = docker(socket, &["load", "--quiet"], Stdio::piped())?;
     let mut input = child.stdin.take().context("docker has no input")?;
     while let Some(chunk) = within(PROGRESS_WITHIN, chunks.message()).await? {
-        // Docker itself tells why it has stopped reading.
+        // If Docker stops reading, `finish` reports Docker's own error message.
         if !matches!(timeout(PROGRESS_WITHIN, input.write_all(&chunk.data)).await, Ok(Ok(()))) {
             break;
         }

@@ -1,5 +1,6 @@
-//! The `Software` service: the versions of the data, the images and the compared files. vip-agent knows what they are,
-//! and the daemon carries them between the nodes.
+//! The `Software` service, which handles the software versions that are recorded for the data, the Docker images, and
+//! the files that are compared between nodes. vip-agent determines these, and the daemon transfers them between the
+//! nodes.
 
 mod images;
 

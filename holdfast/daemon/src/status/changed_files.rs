@@ -1,4 +1,4 @@
-//! Names the files whose last changes may be lost, for status and the log.
+//! Finds the names of the files whose last changes may be lost, for the status and the daemon's log.
 
 use holdfast_replicator::Handle;
 use holdfast_replicator::node::dropped::Dropped;
@@ -7,10 +7,10 @@ use std::sync::{Mutex, OnceLock};
 
 use crate::sync::lock;
 
-/// The most names in a sentence of status, and in a line of the log.
+/// The maximum number of file names in one status message. `FILES_LOGGED` is the maximum in one log line.
 const FILES_NAMED: usize = 8;
 const FILES_LOGGED: usize = 50;
-/// The most directory entries that are read to find names.
+/// The maximum number of directory entries that are read to find names.
 const LOOKED_AT: usize = 5_000_000;
 
 const IN_THE_LOG: &str = " (`journalctl -u holdfast` names each)";
@@ -18,9 +18,9 @@ const IN_THE_LOG: &str = " (`journalctl -u holdfast` names each)";
 pub(crate) struct ChangedFiles {
     handle: Handle,
     before_crash: OnceLock<String>,
-    /// The names are looked up once for each set of discarded entries.
+    /// The last set of discarded log entries with its file names, so that the names are looked up only once.
     dropped: Mutex<Option<(Dropped, String)>>,
-    /// The files that the log has yet to name, with the message.
+    /// The lists of files that have not been logged yet, each with its log message.
     unlogged: Mutex<Vec<(&'static str, Vec<Ino>)>>,
 }
 
@@ -34,8 +34,8 @@ impl ChangedFiles {
         }
     }
 
-    /// The files that were changed last before an unclean shutdown. The names are cached once redo is over; until then
-    /// some files have none.
+    /// Returns the names of the files that were changed last before an unclean shutdown. The names are cached only once
+    /// redo is over, because some files have no name until then.
     pub(crate) fn last_changed_files(&self) -> String {
         if self.handle.store().applied() < self.handle.last_before() {
             return self.find_last_changed();
@@ -50,7 +50,7 @@ impl ChangedFiles {
         self.before_crash.get_or_init(look).clone()
     }
 
-    /// Status names a few files, and `log_files` names them all.
+    /// Queues the files for `log_files` if there are more than the status can name.
     fn to_log(&self, what: &'static str, files: &[Ino]) {
         if files.len() > FILES_NAMED {
             let mut unlogged = lock(&self.unlogged);
@@ -76,7 +76,8 @@ impl ChangedFiles {
         self.names(self.handle.last_changed())
     }
 
-    /// The files that discarded entries changed. A created file is known only by name, because its inode may be reused.
+    /// Returns the names of the files that discarded entries changed. A file that those entries created is identified
+    /// only by its name, because its inode number may have been reused.
     pub(crate) fn dropped_files(&self, dropped: &Dropped) -> String {
         let mut known = lock(&self.dropped);
         if let Some((_, names)) = known.as_ref().filter(|(of, _)| of == dropped) {
@@ -113,7 +114,7 @@ impl ChangedFiles {
         inode.is_ok_and(|inode| inode.is_file() && inode.nlink > 0)
     }
 
-    /// The paths of the first few of these inodes that are files.
+    /// Returns the paths of the first few of these inodes that are regular files.
     pub(crate) fn names(&self, files: &[Ino]) -> String {
         let files: Vec<_> = files.iter().filter(|ino| self.is_file(**ino)).collect();
         let names: Vec<_> = files

@@ -1,12 +1,15 @@
-//! Wall clocks that are apart: files get the active node's time, and after a failover another one's.
+//! Detects wall clocks that differ between nodes. Files get their times from the active node's clock, so a failover
+//! would make those times jump.
 
 use crate::peers::Heard;
 use crate::words;
 
-/// The answer that carries a peer's time may have taken half of it. Clocks that are kept right are milliseconds apart.
+/// The smallest difference that is reported. The answer that carries a peer's time may be delayed by half of this.
+/// Synchronized clocks differ by milliseconds.
 const APART_MS: u64 = 3_000;
 
-/// What is wrong, if its clock is apart from all others'. If it is one of theirs, that node says so.
+/// Returns a message if this node's clock differs from the clocks of all peers. If only a peer's clock is wrong, that
+/// peer reports it.
 pub(crate) fn apart<'a>(peers: impl Iterator<Item = (&'a String, &'a Heard)>) -> Option<String> {
     let by = |heard: &Heard| heard.unix_ms.abs_diff(heard.status.unix_ms);
     let (peer, heard) = peers.min_by_key(|(_, heard)| by(heard))?;

@@ -1,4 +1,5 @@
-//! Collects this node's status from the parts of the daemon. It only reads them; `holdfast_status` does the judging.
+//! Collects this node's status from the parts of the daemon. This module only reads them, and `holdfast_status`
+//! assesses the result.
 
 mod changed_files;
 mod clocks;
@@ -35,7 +36,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A peer's answer older than this doesn't count as reachable.
+/// A peer counts as unreachable if its last answer is older than this.
 const FRESH_MS: u64 = 3_500;
 
 pub(crate) struct Sources {
@@ -119,7 +120,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
             .as_ref()
             .map(|failover| sources.monitor.roles.describe(&sources.local.config, failover)),
         notices: notices::of(sources, &view, agent.as_ref(), mount_fault, agent_gone, now),
-        // Who follows nobody doesn't know what it lacks.
+        // Only a standby can be ready, because a node without a leader does not know which changes it lacks.
         could_take_over: findings.is_ready() && role == Role::Standby,
         findings: Some(findings.bits()),
         placement: view
@@ -160,21 +161,23 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         agent,
         ..sources.local.for_exchange(&view).status(&trust, now)
     };
-    // This comes last: whoever no longer sees a snapshot must see the success that its command has recorded.
+    // The register is read last. A peer that no longer sees a job's snapshot in this status must see the success that
+    // the job has recorded.
     register::publish(register::for_peers(&*sources.register), &mut status);
     status
 }
 
 /// Returns the status of the cluster as `holdfast status` gets it, from peers' answers that are up to a second old.
 ///
-/// Call `Peers::refresh` first for newer answers. The work runs on a blocking thread because it asks the disk, which may
-/// hang.
+/// Call `Peers::refresh` first for newer answers. The work runs on a blocking thread because it accesses the disk,
+/// which may hang.
 pub(crate) async fn current(sources: &Arc<Sources>) -> Result<ClusterStatus, tonic::Status> {
     let sources = sources.clone();
     blocking(move || cluster(&sources)).await
 }
 
-/// Feeds events, alerts and the web server. This also makes a problem's start time independent of when somebody asks.
+/// Samples the status periodically for events, alerts and the web server. This also makes a problem's start time
+/// independent of when the status is queried.
 pub(crate) async fn track(sources: Arc<Sources>) {
     let sources = &sources;
     let status = move || async move { current(sources).await.ok() };
@@ -198,7 +201,7 @@ pub(crate) async fn log_notices(sources: Arc<Sources>) {
     }
 }
 
-/// All three nodes as this one knows them. This may block on the disk.
+/// Returns the status of all three nodes as this node knows it. This may block on the disk.
 pub(crate) fn cluster(sources: &Sources) -> ClusterStatus {
     let mut status = gather(sources);
     report::correct_readiness(&mut status);

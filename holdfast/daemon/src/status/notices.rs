@@ -32,7 +32,7 @@ fn last_panic() -> Option<(Notice, u64)> {
 struct Notices<'a> {
     sources: &'a Sources,
     view: &'a View,
-    /// CLOCK_BOOTTIME.
+    /// The current time on `CLOCK_BOOTTIME`.
     now_ms: u64,
     found: Vec<Notice>,
 }
@@ -43,7 +43,7 @@ impl Notices<'_> {
         self.found.last_mut().expect("a notice was just added")
     }
 
-    /// Raises a problem with advice that is more specific than its kind's.
+    /// Adds a notice with advice that is more specific than the default advice of its kind.
     fn advise(&mut self, kind: Kind, what: impl Into<String>, advice: impl Into<String>) -> &mut Notice {
         let notice = self.raise(kind, what);
         notice.advice = advice.into();
@@ -55,7 +55,7 @@ impl Notices<'_> {
         unix_ms().saturating_sub(self.now_ms.saturating_sub(moment_ms))
     }
 
-    /// Returns the wall time of a past event that is still to be reported.
+    /// Returns the wall time of a past event, or `None` if the event is too old to report or has been cleared.
     fn recent(&self, at_ms: u64) -> Option<u64> {
         let at = self.wall(at_ms);
         (self.now_ms < at_ms + KEPT_MS && !self.sources.register.is_cleared(at)).then_some(at)
@@ -253,7 +253,7 @@ pub(crate) fn of(
 mod tests {
     use super::*;
 
-    /// The hook belongs to the whole process, so the test runs in a copy of itself.
+    /// The panic hook applies to the whole process, so the test runs itself in a child process.
     #[test]
     fn a_survived_panic_is_reported_without_its_message() {
         if std::env::var_os("IS_COPY").is_none() {

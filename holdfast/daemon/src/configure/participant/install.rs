@@ -17,7 +17,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct State {
-    /// The id of the decision that was installed last, and the path of its backup. It is locked during an installation.
+    /// The id of the decision that was installed last, and the path of its backup. The lock is held during an
+    /// installation.
     last: tokio::sync::Mutex<(u64, String)>,
     fault: Mutex<Option<String>>,
 }
@@ -31,13 +32,13 @@ impl ParticipantService {
     pub(crate) async fn follow_decisions(self) {
         let mut changes = self.register.changes();
         loop {
-            // `fault` reports a failure.
+            // The error can be ignored here, because `fault` reports it to the status.
             let _ = self.install_pending().await;
             let _ = tokio::time::timeout(RETRY_AFTER, changes.changed()).await;
         }
     }
 
-    /// Installs the decision of this transaction unless that has happened, and returns the path of the backup.
+    /// Installs the decision of this transaction unless it is already installed, and returns the path of the backup.
     pub(super) async fn install_now(&self, id: u64) -> Result<String, Status> {
         let read = holdfast_replicator::register::read(&*self.register).await;
         self.install_pending().await?;
@@ -89,7 +90,8 @@ impl ParticipantService {
         Ok(Some(backup.map(escape::path).unwrap_or_default()))
     }
 
-    /// Prepares a change in which this node took no part. Warnings do not stop it, because the cluster has decided.
+    /// Stages the shared settings of a change that was decided without this node. Warnings do not stop the change,
+    /// because the cluster has already decided.
     fn stage_shared_settings(&self, source: &str) -> Result<Option<Replacement>, Status> {
         let file = &self.local.config.file;
         let original = text::read_bytes(file).map_err(|error| self.file_error("read", &error))?;

@@ -52,7 +52,8 @@ impl Notices<'_> {
         }
     }
 
-    /// Addresses, certificates, `[web]` and `[alerts]` follow the file, so they are never pending.
+    /// Reports edits of the file that are not in effect yet. Addresses, certificates, `[web]` and `[alerts]` are
+    /// reloaded automatically, so they are never pending.
     fn pending_edits(&mut self) {
         let current = self.sources.local.live.now();
         let (running, file) = (

@@ -1,4 +1,4 @@
-//! This node's findings, with their details. `holdfast_status` adds those that only its peers can see.
+//! This node's findings, with their details. `holdfast_status` adds the findings that only the peers can see.
 
 use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::AgentReport;
@@ -7,7 +7,7 @@ use holdfast_replicator::node::view::View;
 use crate::status::Sources;
 use crate::words;
 
-/// `offer` names the active node if it has asked this node to resync.
+/// Returns this node's findings. `offer` names the active node if that node has offered this one a resync.
 pub(crate) fn findings(sources: &Sources, view: &View, offer: Option<&str>) -> Findings {
     let findings = (view.findings)
         .with_if(
@@ -17,7 +17,7 @@ pub(crate) fn findings(sources: &Sources, view: &View, offer: Option<&str>) -> F
         .with_if(view.forgetful || view.lag.is_far(), Finding::CatchingUp)
         .with_if(offer.is_some(), Finding::NeedsResync);
     match sources.local.config.never_serves() {
-        // It never holds the VIP or runs the PBX, so only its replica and its probes matter.
+        // A node with priority 0 never holds the VIP or runs the PBX, so only its replica and its probes matter.
         true => {
             let reported = sources.agent.state().agent.as_ref().and_then(|agent| agent.findings);
             findings
@@ -29,7 +29,7 @@ pub(crate) fn findings(sources: &Sources, view: &View, offer: Option<&str>) -> F
     }
 }
 
-/// Returns the sentences for these findings.
+/// Returns the reasons why this node cannot take over, as text for these findings.
 pub(crate) fn cannot_take_over(
     sources: &Sources,
     view: &View,
@@ -76,7 +76,8 @@ pub(crate) fn cannot_take_over(
     because
 }
 
-/// `left_ms` is 0 if it is not known, and `still_ms` is 0 while the backlog shrinks.
+/// Describes the backlog of unapplied changes. `left_ms` is the estimated time to apply it, or 0 if unknown. `still_ms`
+/// is how long the backlog has not shrunk, or 0 while it shrinks.
 fn applying(bytes: u64, left_ms: u64, still_ms: u64) -> String {
     let outlook = match (left_ms, still_ms) {
         (0, 0) => String::new(),

@@ -12,7 +12,8 @@ use crate::report::Kind;
 impl Notices<'_> {
     pub(super) fn recorders(&mut self) {
         let local = &self.sources.local;
-        // Status must not wait for the disk, and a file that is being written is in memory.
+        // Only the overlay is searched. The status must not wait for the disk, and the inode of a file that is being
+        // written is in memory.
         let is_recording = |ino| match local.handle.store().overlay.get(&key::inode(ino)) {
             Known::Value(value) => Inode::decode(&value).is_ok_and(|inode| inode.class == Class::Recordings),
             _ => false,

@@ -18,7 +18,7 @@ impl Notices<'_> {
         let given = sources.register.current();
         self.found
             .extend(jobs::failure_notices(&given, &sources.local.node().name));
-        // The rest concerns the whole cluster, so only one node reports it.
+        // The remaining notices concern the whole cluster, so only the active node reports them.
         if !self.serves() {
             return;
         }
