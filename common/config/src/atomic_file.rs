@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
 use rustix::io::Errno;
 
-/// Creates or replaces `path` durably. The new file has `mode`, less the umask, from its creation.
+/// Creates or replaces `path` durably. The new file is created with `mode`, less the umask.
 pub fn write(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write_all(&[(path, bytes, mode)])
 }
 
-/// Like `write`, for files that belong together: none is replaced until all have been written.
+/// Writes several files that belong together, as `write` does. None is replaced until all have been written.
 pub fn write_all(files: &[(&Path, &[u8], u32)]) -> io::Result<()> {
     let stage = |&(path, bytes, mode): &(&Path, &[u8], u32)| fill(&create(&temporary(path), mode)?, bytes);
     let paths = Vec::from_iter(files.iter().map(|(path, ..)| *path));
@@ -28,7 +28,8 @@ pub(crate) fn rewrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     install(write_like(&path, &temporary(&path), bytes, |mode| mode), &[&path])
 }
 
-/// Writes and syncs a new file that has the owner and the ACL of `model`, and what `restrict` leaves of its mode.
+/// Writes and syncs a new file that has the owner and the ACL of `model`. Its mode is `restrict` applied to the mode of
+/// `model`.
 pub(crate) fn write_like(model: &Path, path: &Path, bytes: &[u8], restrict: impl Fn(u32) -> u32) -> io::Result<()> {
     let metadata = fs::metadata(model)?;
     let file = create(path, 0o600)?;
@@ -42,7 +43,8 @@ pub(crate) fn write_like(model: &Path, path: &Path, bytes: &[u8], restrict: impl
     fill(&file, bytes)
 }
 
-/// With another ACL, such as one inherited from the directory, the same mode would admit other users.
+/// Gives `file` the ACL of `model`. With another ACL, such as one inherited from the directory, the same mode would
+/// admit other users.
 fn copy_acl(model: &Path, file: &File) -> io::Result<()> {
     const NAME: &str = "system.posix_acl_access";
     let mut acl = vec![0; 1 << 16];
@@ -81,7 +83,7 @@ fn fill(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Renames the temporary files if they were `staged`, and removes them after any failure.
+/// Renames the temporary files to `paths` if `staged` is `Ok`. After any failure, it removes the temporary files.
 fn install(staged: io::Result<()>, paths: &[&Path]) -> io::Result<()> {
     staged
         .and_then(|()| paths.iter().try_for_each(|path| fs::rename(temporary(path), path)))

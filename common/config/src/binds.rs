@@ -1,5 +1,5 @@
-//! The units' `binds`: local directories over which the active node mounts the replicated ones. vip-agent creates
-//! these mounts. Both it and the daemon detach them, so that the crash of either leaves none behind.
+//! The units' `binds`: local directories over which the active node mounts the replicated ones. vip-agent creates these
+//! mounts. Both vip-agent and the daemon detach them, so that a crash of either leaves none behind.
 
 use std::ffi::OsString;
 use std::io;
@@ -11,18 +11,20 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
-/// A mount whose connection was aborted answers at once. One that takes longer is alive.
+/// The timeout for probing a mount. A mount whose FUSE connection was aborted fails at once, so one that takes longer
+/// is alive.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
 /// A mount of Holdfast's file system.
 struct Mount {
     device: Vec<u8>,
-    /// The directory of the file system that it shows.
+    /// The directory within the file system that is mounted at `point`.
     root: PathBuf,
     point: PathBuf,
 }
 
-/// The mounts of Holdfast's file system that no other mount covers at the same path. Reading them touches no mount.
+/// The mounts of Holdfast's file system that no other mount covers at the same path. They are read from the kernel's
+/// mount table, without accessing any mount.
 pub struct Mounts(Vec<Mount>);
 
 impl Mounts {
@@ -53,7 +55,7 @@ impl Mounts {
         self.0.iter().any(|it| it.point == point)
     }
 
-    /// Returns true if the directory shows its data from the file system that is mounted at `mount` now.
+    /// Returns true if `directory` is a bind of the same path in the file system that is now mounted at `mount`.
     pub fn is_bound(&self, directory: &Path, mount: &Path) -> bool {
         let at = |path: &Path| {
             let path = resolve_parent(path);
@@ -65,7 +67,8 @@ impl Mounts {
     }
 }
 
-/// The path as the kernel's mount table has it. Its last name is not touched.
+/// Returns the path as it appears in the kernel's mount table. Symbolic links are resolved in the parent only, so the
+/// last component is not accessed.
 pub fn resolve_parent(path: &Path) -> PathBuf {
     let parent = path.parent().and_then(|parent| parent.canonicalize().ok());
     parent
@@ -73,7 +76,7 @@ pub fn resolve_parent(path: &Path) -> PathBuf {
         .map_or_else(|| path.to_owned(), |(parent, name)| parent.join(name))
 }
 
-/// The kernel writes blanks, tabs, newlines and backslashes as three octal digits.
+/// Decodes a path in the mount table, where spaces, tabs, newlines and backslashes are escaped as three octal digits.
 fn unescape(field: &[u8]) -> PathBuf {
     let mut parts = field.split(|byte| *byte == b'\\');
     let mut bytes = parts.next().unwrap_or_default().to_vec();
@@ -84,8 +87,8 @@ fn unescape(field: &[u8]) -> PathBuf {
     OsString::from_vec(bytes).into()
 }
 
-/// Detaches each bind whose file system has ended, which brings the local directory back. A bind is known by showing its
-/// own path, or by being at one of these.
+/// Detaches each bind whose file system has ended, which makes the local directory visible again. A mount counts as a
+/// bind if its mount point equals its path within the file system, or is one of `directories`.
 pub fn detach_dead(directories: &[PathBuf]) -> io::Result<()> {
     for Mount { root, point, .. } in Mounts::read()?.0 {
         if directories.iter().chain([&root]).any(|it| resolve_parent(it) == point) && is_dead(&point) {
@@ -95,12 +98,12 @@ pub fn detach_dead(directories: &[PathBuf]) -> io::Result<()> {
     Ok(())
 }
 
-/// Detaches what is bound over the directory from Holdfast's file system, if anything.
+/// Detaches all mounts of Holdfast's file system at this directory.
 pub fn detach(directory: &Path) -> io::Result<()> {
     let point = resolve_parent(directory);
     let is_bound = || io::Result::Ok(Mounts::read()?.0.iter().any(|it| it.point == point));
     while is_bound()? {
-        // The other program may have been faster.
+        // vip-agent and the daemon both detach binds, so an error counts only if the bind is still there.
         if let Err(error) = unmount(&point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
             && is_bound()?
         {

@@ -7,12 +7,12 @@ use crate::error::ConfigError;
 use crate::monitoring::{self, Monitoring};
 use crate::{Config, Scrub, Tls, classes, cluster, defaults, floors, paths, raw, timers, units, vip, watchdog};
 
-/// The configuration, or its first error.
+/// Returns the configuration, or its first error.
 pub(crate) fn config(document: &Document) -> Result<Config, ConfigError> {
     complete(document).map(|(config, _)| config)
 }
 
-/// Like `config`, with the sections that only the daemon uses.
+/// Returns the configuration together with `[web]` and `[alerts]`, which only the daemon uses, or the first error.
 pub(crate) fn complete(document: &Document) -> Result<(Config, Monitoring), ConfigError> {
     let draft = draft(document);
     document.finish()?;
@@ -103,7 +103,7 @@ pub(crate) fn is_word(text: &str, longest: usize, allowed: impl Fn(char) -> bool
     (1..=longest).contains(&text.len()) && text.chars().all(allowed)
 }
 
-/// Whole milliseconds. Configured durations are far below the limit of `u64`.
+/// Converts a duration to whole milliseconds. Configured durations are far below the limit of `u64`.
 pub(crate) fn to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

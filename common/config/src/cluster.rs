@@ -9,7 +9,7 @@ use crate::{Cluster, Node, Priorities, defaults, network, priority, raw};
 
 const FAILBACK_AFTER_S: u64 = 600;
 
-/// The result always has three nodes. After an error, some of them may be substitutes.
+/// Checks `[cluster]`. The result always has three nodes. After an error, some of them may be placeholders.
 pub(crate) fn check(document: &Document, raw: Option<raw::Cluster>) -> Cluster {
     let raw = document.present("cluster", raw, "a table [cluster] with the keys name, id and nodes");
     let raw = raw.unwrap_or_else(|| {
@@ -103,11 +103,11 @@ fn distinct(document: &Document, index: usize, node: &Node, earlier: &[Node]) {
     }
 }
 
-/// The index of this machine in `cluster.nodes`.
+/// Returns the index of this machine in `cluster.nodes`.
 pub(crate) fn this(document: &Document, node: Option<String>, cluster: &Cluster) -> usize {
     let names: Vec<&str> = cluster.nodes.iter().map(|node| node.name.as_str()).collect();
     if names.contains(&"") && !names.contains(&node.as_deref().unwrap_or("?")) {
-        // The name may be that of the node whose error has been reported.
+        // `node` may refer to a node whose invalid name has already been reported, so a second error is suppressed.
         document.ignore("node");
     }
     let what = format!("the name of this machine, which is one of {}", names.join(", "));

@@ -1,5 +1,5 @@
-//! Which files make up a Compose project, and what in it an operator should know about. vip-agent and
-//! `holdfast config validate` share this.
+//! Finds the files of a Docker Compose project, and the settings in it that an operator should be warned about.
+//! vip-agent and `holdfast config validate` share this module.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,8 @@ use yaml_rust2::{Yaml, YamlLoader};
 use crate::preflight::files::{Lookup, look_up};
 use crate::{Compose, Unit, UnitControl};
 
-/// Without `--file`, Compose reads one of these, and merges the first of `OVERRIDES` that lies next to it.
+/// Without `--file`, Compose reads one of these files, and merges the first of `OVERRIDES` that exists in the same
+/// directory.
 const DEFAULT_NAMES: [&str; 4] = [
     "compose.yaml",
     "compose.yml",
@@ -22,7 +23,7 @@ const OVERRIDES: [&str; 4] = [
     "docker-compose.override.yml",
     "docker-compose.override.yaml",
 ];
-/// Nothing below these directories is data.
+/// These directories hold no persistent data, so they need not be replicated.
 const VOLATILE: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/tmp", "/var/run"];
 
 impl Compose {
@@ -58,8 +59,8 @@ impl Compose {
 }
 
 impl Unit {
-    /// Returns the paths that must be equal on all nodes, each with a key that is the same on all of them. A compose
-    /// file that is compared brings its override files and `.env` along.
+    /// Returns the paths whose contents must be equal on all nodes, each with a key that is the same on all nodes. If
+    /// the compose file is compared, its override files and `.env` are included.
     pub fn compared(&self) -> Vec<(String, PathBuf)> {
         let overrides = match &self.control {
             UnitControl::Compose(compose) if self.compare.contains(&compose.file) => {
@@ -77,9 +78,10 @@ impl Unit {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Remarks {
-    /// The files, directories and volumes that a container can write to, and that are neither replicated nor accepted.
+    /// The files, directories and volumes that a container can write to, and that are neither replicated nor listed in
+    /// the unit's `local_data`.
     pub local_data: BTreeSet<String>,
-    /// What Holdfast does differently from `docker compose`, as clauses.
+    /// The settings that Holdfast treats differently from `docker compose`, each as a clause for a message.
     pub differences: Vec<String>,
 }
 
@@ -99,7 +101,8 @@ pub fn review(text: &str, unit: &Unit, mount: &Path, replicated: &[PathBuf]) -> 
             && match path.is_absolute().then(|| look_up(path, &[mount.to_owned()])) {
                 Some(Lookup::Found(found)) => found.is_dir() || (found.is_file() && !is_setting(path)),
                 Some(Lookup::Unknown) => false,
-                // Docker creates a missing directory, but such a path is a file on other servers.
+                // Docker creates a missing path as a directory. A missing path below /etc is exempt, because it is a
+                // file on other servers.
                 Some(Lookup::Missing) => !path.starts_with("/etc"),
                 None => true,
             }
@@ -116,7 +119,8 @@ pub fn review(text: &str, unit: &Unit, mount: &Path, replicated: &[PathBuf]) -> 
     remarks
 }
 
-/// Returns the host's path, the name of a volume on this server, or `SERVICE:PATH` for an anonymous volume.
+/// Returns the source of a volume to which the service can write: a path on the host, the name of a volume on this
+/// server, or `SERVICE:PATH` for an anonymous volume.
 fn writable_source(root: &Yaml, service: &str, volume: &Yaml) -> Option<String> {
     let (source, target) = match volume.as_str().map(|short| Vec::from_iter(short.split(':'))).as_deref() {
         // Compose 1 prints the short syntax.

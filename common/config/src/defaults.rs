@@ -1,4 +1,4 @@
-//! What a key means when the file doesn't have it.
+//! The default values of the keys that a configuration file omits.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use crate::{ClassRule, Floors, Mount, Node, Scrub, Store, Timers, Unit, UnitControl, Vip, VipCommands, Watchdog};
 
-/// Where the daemon and the operator's commands look for the configuration.
+/// The default path of the configuration, for the daemon and the operator's commands.
 pub const CONFIG_FILE: &str = "/etc/holdfast/holdfast.toml";
 /// The directory at the top of the mount into which a restore moves what it would delete or replace.
 pub const SET_ASIDE: &str = ".holdfast-before-restore";
-/// Where the daemon answers local callers.
+/// The default path of the Unix socket on which the daemon answers local callers.
 pub const SOCKET: &str = "/run/holdfast/holdfast.sock";
 pub const REPLICATION_PORT: u16 = 7400;
 pub const CONTROL_PORT: u16 = 7401;
@@ -66,24 +66,27 @@ impl Default for Mount {
     }
 }
 
-/// The directories in which a profile's PBX keeps prompts and logos among its recordings.
+/// The directories in which the PBX of a built-in profile keeps prompts and logos among its recordings.
 pub(crate) const MIXED_DIRECTORIES: [&str; 1] = ["pbx/storage"];
 
-/// The directories in which a profile's PBX keeps voicemail and call records. PortSIP's voicemail is among its recordings.
+/// The directories in which the PBX of a built-in profile keeps voicemail and call records. PortSIP needs no entry,
+/// because its voicemail is among its recordings.
 pub(crate) const RESTORE_KEEPS_NEWER: [&str; 3] = [
     "var/log/asterisk/cdr-csv",
     "var/log/asterisk/cdr-custom",
     "var/spool/asterisk/voicemail",
 ];
 
-/// What PortSIP PBX keeps where. NATS and ClickHouse acknowledge before they call fsync: they need the default class.
+/// Returns the classes for the directories of PortSIP PBX. NATS and ClickHouse have no rule: they acknowledge a write
+/// before they call fsync, so they need the default class.
 pub fn classes() -> Vec<ClassRule> {
     [
         ("im-postgresql", "database"),
         ("pbx/log", "logs"),
         ("pbx/prompts", "prompts"),
         ("pbx/recordings", "recordings"),
-        // With uploads beside them; its installer can bind a volume of their own there.
+        // This directory has uploaded files as well as recordings. PortSIP's installer can mount a separate volume
+        // here.
         ("pbx/storage", "recordings"),
         ("postgresql", "database"),
     ]
@@ -95,7 +98,7 @@ pub fn classes() -> Vec<ClassRule> {
 }
 
 impl Node {
-    /// A node on the default ports.
+    /// Returns a node with the default ports.
     pub fn new(name: &str, address: IpAddr) -> Self {
         let name = name.to_owned();
         Self {
@@ -109,7 +112,7 @@ impl Node {
 }
 
 impl Vip {
-    /// An address with the default lifetimes.
+    /// Returns a VIP with the default lifetime and renewal settings.
     pub fn new(address: IpAddr, prefix: u8) -> Self {
         Self {
             address,
@@ -148,7 +151,7 @@ impl Watchdog {
 }
 
 impl Unit {
-    /// A unit without a health check, with the default timeouts.
+    /// Returns a unit without a health check, with the default timeouts.
     pub fn new(name: &str, control: UnitControl) -> Self {
         Self {
             name: name.to_owned(),
@@ -180,5 +183,6 @@ impl Unit {
     }
 }
 
-/// The most time that progress adds to a start timeout. Another program may be the one that uses the mount.
+/// The maximum time by which a start timeout is extended while the mount shows progress. It is limited because the
+/// activity on the mount may come from another program.
 pub const START_EXTENSION_MAX: Duration = Duration::from_secs(600);

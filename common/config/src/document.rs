@@ -32,7 +32,8 @@ pub(crate) struct Document {
 #[derive(Default)]
 struct Errors {
     list: Vec<ConfigError>,
-    /// Keys whose value could not be read. Later errors about them, or about keys inside them, are mere consequences.
+    /// Keys whose value could not be read. Later errors about them, or about keys inside them, only follow from that
+    /// and are not reported.
     ignored: HashSet<String>,
     /// Keys that have an error, and the tables that contain them.
     invalid: HashSet<String>,
@@ -52,7 +53,7 @@ impl Document {
         Ok(Self::new(file, text::decode_noting_guesses(&bytes)))
     }
 
-    /// A text that is meant for `file`, but need not be in it.
+    /// Parses `text` as if it were the contents of `file`. The file is not read.
     pub(crate) fn of(file: &Path, text: &str) -> Self {
         let is_too_large = text.len() > FILE_BYTES_MAX;
         let bytes = if is_too_large { &[] } else { text.as_bytes() };
@@ -78,7 +79,8 @@ impl Document {
             document.syntax_error(document.line_at(mistake.offset), &mistake.key, &mistake.message);
             document.ignore(&mistake.key);
         }
-        // A guess is harmless in a comment. In a path or a command it would name the wrong file.
+        // A character whose encoding had to be guessed is harmless in a comment. In a path or a command it would name
+        // the wrong file.
         let has_guess = |extent: &std::ops::Range<usize>| {
             let next = guessed.get(guessed.partition_point(|offset| *offset < extent.start));
             next.is_some_and(|offset| extent.contains(offset))
@@ -95,12 +97,13 @@ impl Document {
         document
     }
 
-    /// The directory at which relative paths start.
+    /// Returns the directory against which relative paths are resolved.
     pub(crate) fn directory(&self) -> &Path {
         self.file.parent().unwrap_or(Path::new("/"))
     }
 
-    /// The keys that are known and have the right type. `None` if the file is not TOML.
+    /// Returns the raw configuration with the keys that are known and have the right type, or `None` if the file is not
+    /// TOML.
     pub(crate) fn parse(&self) -> Option<raw::Config> {
         let conforming = types::conform(self, self.table.clone()?);
         let parsed = conforming.try_into();
@@ -109,7 +112,7 @@ impl Document {
             .ok()
     }
 
-    /// The line of a key. For a key that is not in the file, it is the line of the table that lacks it.
+    /// Returns the line of a key. For a key that is not in the file, it returns the line of the table that lacks it.
     pub(crate) fn line_of(&self, key: &str) -> usize {
         let offset = key::ancestors(key).find_map(|key| self.offsets.get(key));
         self.line_at(offset.copied().unwrap_or(0))
@@ -210,7 +213,8 @@ impl Document {
         Duration::from_millis(self.number(key, value, to_ms(default), range))
     }
 
-    /// Says what a key takes. If its value had the wrong type, this replaces the general description in that error.
+    /// Describes the values that a key accepts. If the key's value had the wrong type, `what` replaces the generic
+    /// description in that error.
     pub(crate) fn describe(&self, key: &str, what: &str) {
         let errors = &mut *self.errors.borrow_mut();
         let error = errors
@@ -234,7 +238,7 @@ impl Document {
     }
 
     pub(crate) fn syntax_error(&self, line: usize, key: &str, message: &str) {
-        // The path of a webhook's URL may be an access token.
+        // The value is not quoted, because the path of a webhook's URL may be an access token.
         let message = match message.split_once("; got ") {
             Some((expected, _)) if key == "alerts.webhook" || key == "alerts.more_webhooks" => {
                 &format!("{expected}; got another value")
@@ -256,13 +260,14 @@ impl Document {
         errors.ignored.insert(key.to_owned());
     }
 
-    /// False if the key, or a key inside it, has an error. Its value in the draft is then a substitute.
+    /// Returns false if the key, or a key inside it, has an error. Its value in the checked configuration is then a
+    /// substitute.
     pub(crate) fn is_valid(&self, key: &str) -> bool {
         let errors = self.errors.borrow();
         !errors.invalid.contains(key) && !key::ancestors(key).any(|key| errors.ignored.contains(key))
     }
 
-    /// True when no more errors are recorded.
+    /// Returns true if the limit on errors has been reached, so that no more are recorded.
     pub(crate) fn is_full(&self) -> bool {
         self.errors.borrow().list.len() >= FINDINGS_MAX
     }
@@ -274,7 +279,7 @@ impl Document {
         std::mem::take(&mut errors.list)
     }
 
-    /// The first error, if there is one.
+    /// Returns the first error, if there is one.
     pub(crate) fn finish(&self) -> Result<(), ConfigError> {
         self.take_errors().into_iter().next().map_or(Ok(()), Err)
     }

@@ -1,4 +1,5 @@
-//! Changes a configuration file as an operator would: whatever else is in it, comments too, stays as it is.
+//! Edits a configuration file as an operator would. Everything else in the file, including the comments, stays as it
+//! is.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +15,8 @@ pub use crate::privacy::safe_mode;
 pub use crate::replacement::Replacement;
 use crate::{Cluster, Config, atomic_file, check, defaults};
 
-/// The text of this file with these addresses, ports and removals.
+/// Returns the text of `file` with the nodes' addresses, ports and `removed` flags and the revision taken from
+/// `cluster`.
 pub fn with_places(file: &Path, cluster: &Cluster) -> Result<String, ConfigError> {
     let document = Document::read(file)?;
     let mut text = parse(&document)?;
@@ -44,7 +46,7 @@ pub fn with_places(file: &Path, cluster: &Cluster) -> Result<String, ConfigError
     checked(&document.file, &text).map(|(text, _)| text)
 }
 
-/// Paths that differ from those of the node that a configuration comes from.
+/// The paths that differ on this node from those in a configuration that was copied from another node.
 #[derive(Debug, Clone, Default)]
 pub struct Elsewhere {
     pub store: Option<String>,
@@ -52,8 +54,9 @@ pub struct Elsewhere {
     pub socket: Option<String>,
 }
 
-/// Another node's configuration made this one's: what differs between nodes is the name and where the keys are. `file` is
-/// where it shall be; its certificate and key lie beside it under the names that `holdfast init` gives them.
+/// Adapts another node's configuration for `node`, by changing the node's name, the TLS paths and `paths`. `file` is
+/// where the result will be saved. The certificates and the key are expected in the same directory, under the names
+/// that `holdfast init` gives them.
 pub fn for_node(text: &str, node: &str, file: &Path, paths: &Elsewhere) -> Result<(String, Config), ConfigError> {
     let document = Document::of(file, text);
     let mut changed = parse(&document)?;
@@ -76,7 +79,7 @@ pub fn for_node(text: &str, node: &str, file: &Path, paths: &Elsewhere) -> Resul
             set(tls, key, name.into(), None);
         }
     }
-    // A web server that listens on the other node's own address listens on this node's.
+    // If the web server listens on the other node's static address, it is changed to this node's address.
     let (_, config) = checked(&document.file, &changed)?;
     if let Some(web) = changed.get_mut("web").and_then(Item::as_table_like_mut)
         && let Some(Ok(listen)) = web.get("listen").and_then(Item::as_str).map(str::parse::<SocketAddr>)
@@ -103,7 +106,7 @@ pub fn with_values(file: &Path, text: &str, values: &[(&str, &str, &str)]) -> Re
     checked(file, &changed)
 }
 
-/// Returns the text with these paths added to the `links` of the first unit, unless a unit has them.
+/// Returns the text with these paths added to the `links` of the first unit, unless a unit binds or links them.
 pub fn with_links(file: &Path, text: &str, links: &[PathBuf]) -> Result<(String, Config), ConfigError> {
     with_directories(file, text, links, ("links", |unit| &unit.links))
 }
@@ -163,13 +166,13 @@ pub fn with_flag(file: &Path, text: &str, table: &str, key: &str) -> Result<(Str
     checked(file, &changed)
 }
 
-/// Puts the text in the file's place at once, or leaves the file as it is. Owner and mode stay; a link stays one.
+/// Replaces the file's contents atomically. The file keeps its owner and mode, and a symbolic link to it stays a link.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
     atomic_file::rewrite(file, text.as_bytes())
 }
 
 fn parse(document: &Document) -> Result<DocumentMut, ConfigError> {
-    // The usual parser runs first, because its messages are better.
+    // The parser for loading runs before the one for editing, because its error messages are better.
     document.parse();
     document.finish()?;
     let parsed = document.text.parse::<DocumentMut>();

@@ -2,7 +2,8 @@
 
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
-/// As `[[cluster.nodes]]`, or as a list of `{ … }`.
+/// Returns the table of the node at `index`. The nodes may be written as `[[cluster.nodes]]` or as a list of inline
+/// tables.
 pub(crate) fn node_at(text: &mut DocumentMut, index: usize) -> Option<&mut dyn TableLike> {
     match text.get_mut("cluster")?.as_table_like_mut()?.get_mut("nodes")? {
         Item::ArrayOfTables(tables) => tables.get_mut(index).map(|table| table as &mut dyn TableLike),
@@ -11,7 +12,7 @@ pub(crate) fn node_at(text: &mut DocumentMut, index: usize) -> Option<&mut dyn T
     }
 }
 
-/// What a missing key means needn't be written.
+/// Sets a key and keeps its comments. A missing key is not added if `value` equals `default`.
 pub(crate) fn set(table: &mut dyn TableLike, key: &str, mut value: Value, default: Option<Value>) {
     let same = |one: &Value, other: &Value| one.to_string().trim() == other.to_string().trim();
     match table.get_mut(key).and_then(Item::as_value_mut) {

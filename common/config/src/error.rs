@@ -1,4 +1,4 @@
-//! What can be wrong with a configuration. Each error names the file, the line and the key, and says what is expected.
+//! The errors in a configuration. Each error names the file, the line and the key, and says what is expected.
 
 use std::io;
 use std::path::PathBuf;
@@ -31,8 +31,8 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// Returns the error for readers of status and alerts, who may not be allowed to read the file. A message that could
-    /// quote a password keeps only the line and the key.
+    /// Returns the error for readers of status and alerts, who may not be allowed to read the file. A message that
+    /// could quote a password keeps only the line and the key.
     #[must_use]
     pub fn without_secrets(self) -> Self {
         let may_be_secret = |key: &str| {

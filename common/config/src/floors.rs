@@ -1,4 +1,5 @@
-//! Checks `[floors]`: the free space at which less important data gives way to the database.
+//! Checks `[floors]`: the amounts of free space below which snapshots, logs and new recordings are given up to leave
+//! room for the database.
 
 use crate::defaults::MIB;
 use crate::document::Document;

@@ -1,14 +1,14 @@
-//! The configuration's text and the certificates, for `tests/fuzz/`: what is taken is the same when it is written and read again.
-//! Not there in any other build.
+//! Fuzz targets for the configuration and the certificates, for `tests/fuzz/`. An accepted configuration must stay the
+//! same when it is written and read again. This module is compiled only for tests and fuzzing.
 
 use crate::document::Document;
 use crate::{check, render, tls_files};
 use std::path::Path;
 
-/// What one input is given to.
+/// A fuzz target, which takes one input.
 pub type Target = fn(&[u8]);
 
-/// With the names that they have in `tests/fuzz/`.
+/// The fuzz targets, with their names in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 2] = [("certificate", certificate), ("configuration", configuration)];
 
 const FILE: &str = "/etc/holdfast/holdfast.toml";
@@ -25,12 +25,12 @@ pub fn configuration(data: &[u8]) {
     }
 }
 
-/// PEM files with certificates.
+/// Fuzzes the parsing of a PEM file with certificates.
 pub fn certificate(data: &[u8]) {
     drop(tls_files::ends_of(Path::new("node.pem"), data));
 }
 
-/// Real encodings to begin with, each with the target that it is for.
+/// Returns valid inputs that seed the fuzzer, each with the name of its target.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         (

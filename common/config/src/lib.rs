@@ -1,8 +1,11 @@
 //! The one configuration file of a node, parsed once into valid types.
 //!
-//! `holdfast serve`, `vip-agent` and the operator's commands read the same file. Whatever leaves this
-//! crate has been checked: exactly three distinct nodes, timers that keep the VIP inequality, files
-//! that exist with the right modes. No I/O beyond reading the file and the certificates belongs here.
+//! `holdfast serve`, `vip-agent` and the operator's commands read the same file. Every configuration that this crate
+//! loads has been checked: it has exactly three distinct nodes, and timers that keep the VIP from being on two nodes at
+//! once (see `vip.rs`). `load` also checks that the TLS files exist and that the key is private.
+//!
+//! Loading does no I/O beyond reading the file and the TLS files. Other modules edit the file (`edit`), check the
+//! machine against it (`preflight`) and detach the units' binds (`binds`).
 
 pub mod agent_arguments;
 pub mod atomic_file;
@@ -79,30 +82,31 @@ pub fn load(path: &Path) -> Result<Config, ConfigError> {
     Ok(config)
 }
 
-/// Like `load`, without opening the certificate and the key: for commands that stay on this machine, which
-/// must work for a user who can't read the key, and after the certificate has expired.
+/// Reads and checks a node's configuration without opening the certificate and the key. It is for local commands, which
+/// must work for a user who cannot read the key, and after the certificate has expired.
 pub fn load_without_keys(path: &Path) -> Result<Config, ConfigError> {
     check::config(&Document::read(path)?)
 }
 
-/// Like `load_without_keys`, as if `text` were the contents of the file.
+/// Checks `text` as if it were the contents of the file at `path`, without opening the certificate and the key.
 pub fn parse_without_keys(path: &Path, text: &str) -> Result<Config, ConfigError> {
     check::config(&Document::of(path, text))
 }
 
-/// Like `load_without_keys`, with the sections `[web]` and `[alerts]` from the same reading of the file.
+/// Loads the configuration as `load_without_keys` does, and returns `[web]` and `[alerts]` from the same reading of the
+/// file.
 pub fn load_with_monitoring(path: &Path) -> Result<(Config, monitoring::Monitoring), ConfigError> {
     check::complete(&Document::read(path)?)
 }
 
-/// One node's configuration, checked.
+/// One node's validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The file that it came from.
+    /// The file from which the configuration was read.
     pub file: PathBuf,
     pub cluster: Cluster,
     pub priorities: Priorities,
-    /// This machine: an index into `cluster.nodes`.
+    /// The index of this machine in `cluster.nodes`.
     pub this: usize,
     pub tls: Tls,
     pub store: Store,
@@ -111,38 +115,40 @@ pub struct Config {
     pub scrub: Scrub,
     /// The sections `[recordings]` and `[archive]`.
     pub recordings: recordings::Recordings,
-    /// Directories that get a class when they are made, in the order of their paths.
+    /// The directories that get a class when they are created, sorted by path.
     pub classes: Vec<ClassRule>,
     pub timers: Timers,
-    /// Absent: no address is managed.
+    /// `None` means that no VIP is managed.
     pub vip: Option<Vip>,
-    /// Absent: a PBX that outlives its role and can't be killed stays until somebody comes.
+    /// Without a watchdog, a PBX that cannot be killed after its node has lost the active role keeps running until an
+    /// operator intervenes.
     pub watchdog: Option<Watchdog>,
     /// Unix socket on which the daemon answers local callers and vip-agent.
     pub socket: PathBuf,
-    /// The PBX, in the order of starting.
+    /// The parts of the PBX, in the order in which they start.
     pub units: Vec<Unit>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
     pub name: String,
-    /// Made by `holdfast init`; nodes of another id are refused.
+    /// The id that `holdfast init` generates. Nodes with another id are refused.
     pub id: String,
-    /// Counts the changes of addresses made by `holdfast node`: nodes that meet go by the highest.
+    /// Counts the membership changes made by `holdfast node`. Nodes adopt the membership with the highest revision.
     pub revision: u64,
-    /// Exactly three; the Raft id of a node is its position here plus one.
+    /// Exactly three nodes. The Raft id of a node is its index in this list plus one.
     pub nodes: Vec<Node>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
     pub name: String,
-    /// Static address of the machine. Replication binds it, so that the VIP never becomes a source address.
+    /// The static address of the machine. Replication binds to it, so that the VIP never becomes a source address.
     pub address: IpAddr,
     pub replication_port: u16,
     pub control_port: u16,
-    /// Gone for good: neither called nor heard until another one takes its place.
+    /// True if the node was removed from the cluster. The other nodes neither connect to it nor accept its connections
+    /// until it is replaced.
     pub removed: bool,
 }
 
@@ -155,7 +161,7 @@ impl Node {
     }
 }
 
-/// Files of the mutual TLS; the certificate's common name and only DNS name is the node's name.
+/// The files for mutual TLS. The node's name must be the certificate's common name and its only DNS name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tls {
     pub ca: PathBuf,
@@ -166,7 +172,7 @@ pub struct Tls {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Store {
     pub path: PathBuf,
-    /// Length of the replicated log on disk, preallocated; as much again is kept free for redo.
+    /// The size of the preallocated replicated log on disk. The same amount of space is kept free for redo.
     pub log_bytes: u64,
 }
 
@@ -184,52 +190,53 @@ pub struct Floors {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
     pub path: PathBuf,
-    /// Every request ends by then, with EIO if its outcome isn't known.
+    /// The deadline of every file system request. A request whose outcome is unknown by then fails with EIO.
     pub request_deadline: Duration,
 }
 
-/// How everything that is stored is read from time to time, to find what has rotted.
+/// The settings of the scrub, which periodically reads the whole replica to find corruption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scrub {
-    /// From the beginning of one to that of the next.
+    /// The time from the start of one scrub to the start of the next.
     pub every: Duration,
-    /// Bytes read in a second, at most.
+    /// The rate limit, in bytes read per second.
     pub rate: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassRule {
-    /// Relative to the mount's root, without `.` and `..`.
+    /// The directory, relative to the mount's root and without `.` and `..`.
     pub path: PathBuf,
     /// One of `CLASSES`.
     pub class: String,
 }
 
-/// Names of all classes; what they mean is the store's to know.
+/// The names of all classes. The storage crate defines what they mean.
 pub const CLASSES: [&str; 6] = ["default", "database", "recordings", "logs", "prompts", "durable"];
 
-/// See `vip.rs` for the inequality that they must keep.
+/// The Raft timers and the timeouts. `vip.rs` lists the inequalities that they must satisfy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timers {
     pub tick: Duration,
     pub heartbeat_ticks: u32,
     pub election_ticks: u32,
-    /// How far two machines' clocks may drift apart in rate, in parts per thousand.
+    /// The maximum difference between the clock rates of two machines, in parts per thousand.
     pub drift_permille: u32,
-    /// How long a suspended active node keeps the PBX running without the address.
+    /// How long a suspended active node keeps the PBX running without the VIP.
     pub grace: Duration,
     /// How long an active node without a quorum keeps the PBX frozen after the grace period instead of killing it.
     /// Zero turns the hold off.
     pub hold: Duration,
-    /// How long nodes that lost unsynced entries wait for the third before the durable logs alone decide.
+    /// How long nodes that may have lost unsynced entries in an unclean shutdown wait for the third node. After that,
+    /// they elect a leader from their durable logs alone.
     pub forgetful_wait: Duration,
-    /// A write that the store's disk hasn't done after this long: an active node gives its role away.
+    /// If a write to the store's disk takes longer than this, an active node hands its role over.
     pub disk_stall: Duration,
 }
 
 impl Timers {
-    /// Length of a lease, from the sending of the heartbeat that a majority answered: one tick less than
-    /// the shortest election timeout, less the drift.
+    /// Returns the length of a lease, counted from the sending of the heartbeat that a quorum answered. It is one tick
+    /// less than the shortest election timeout, less the allowance for clock drift.
     pub fn lease(&self) -> Duration {
         let promised = self.tick * (self.election_ticks - 1);
         promised - promised * self.drift_permille / 1000
@@ -240,12 +247,13 @@ impl Timers {
 pub struct Vip {
     pub address: IpAddr,
     pub prefix: u8,
-    /// Absent: the interface that has a static address in the same network.
+    /// `None` means the interface that has a static address in the same network.
     pub interface: Option<String>,
-    /// Lifetime that each renewal gives the address; the kernel drops it by itself after that, plus `KERNEL_SLACK`.
+    /// The lifetime that each renewal gives the address. The kernel removes the address automatically after that, at
+    /// most `KERNEL_SLACK` late.
     pub valid: Duration,
     pub renew_every: Duration,
-    /// R: the address is renewed only while at least so much of the lease remains.
+    /// The address is renewed only while at least this much of the lease remains. `vip.rs` calls this value R.
     pub renew_min_lease: Duration,
     /// Further addresses that move together with `address`.
     pub additional: Vec<VipAddress>,
@@ -254,7 +262,7 @@ pub struct Vip {
     /// Whether the agents probe the network for the addresses.
     pub probe: bool,
     pub commands: VipCommands,
-    /// What the active node must reach, in addition to its gateways.
+    /// The targets that the active node must reach, in addition to its gateways.
     pub reach: Vec<ReachTarget>,
 }
 
@@ -263,7 +271,7 @@ pub struct Vip {
 pub struct VipAddress {
     pub address: IpAddr,
     pub prefix: u8,
-    /// Absent: the interface that has a static address in the same network.
+    /// `None` means the interface that has a static address in the same network.
     pub interface: Option<String>,
 }
 
@@ -277,12 +285,13 @@ pub struct VipCommands {
     pub attempts: u32,
 }
 
-/// A kernel with nothing else to do keeps an address up to so much longer than its lifetime (measured: 1 → 1.02 s, 2 → 2.04,
-/// 3 → 3.13). It may be later, so a new owner also asks the network (docs/adr/0006-lease-and-address.md).
+/// How much longer than its lifetime an idle kernel may keep an address. Lifetimes of 1, 2 and 3 s were measured to
+/// last 1.02, 2.04 and 3.13 s. A busy kernel may take longer, so a new owner also probes the network for the address
+/// (docs/adr/0006-lease-and-address.md).
 pub const KERNEL_SLACK: Duration = Duration::from_millis(300);
 
 impl Vip {
-    /// How long after the former lease's end a new owner must wait before it adds the address.
+    /// Returns how long a new owner must wait after the end of the previous lease before it adds the address.
     pub fn wait_after_lease(&self) -> Duration {
         (self.valid + KERNEL_SLACK).saturating_sub(self.renew_min_lease)
     }
@@ -319,14 +328,14 @@ pub struct Unit {
     pub internal: bool,
     /// Whether the role moves to another node when restarts do not help.
     pub critical: bool,
-    /// How often the unit is restarted at once within `restart_window`.
+    /// How many times within `restart_window` the unit is restarted without delay.
     pub restarts: u32,
     pub restart_window: Duration,
     /// The earlier units that must be healthy before this one starts. `None` means every earlier critical unit.
     pub after: Option<Vec<String>>,
     /// Whether the unit waits for the VIP before it starts.
     pub needs_vip: bool,
-    /// Prints the number of calls in progress. It is empty if the unit counts none.
+    /// The command that prints the number of calls in progress. It is empty if the unit does not count calls.
     pub calls_command: Vec<String>,
     /// Files and directories whose contents must be equal on all nodes.
     pub compare: Vec<PathBuf>,
@@ -336,7 +345,8 @@ pub struct Unit {
     pub binds: Vec<PathBuf>,
     /// The directories and Docker volumes outside the mount to which the unit's containers may write.
     pub local_data: Vec<String>,
-    /// Prints the version of the data format that the installed software uses. It is empty if it is not set.
+    /// The command that prints the version of the data format that the installed software uses. It is empty if it is
+    /// not set.
     pub version_command: Vec<String>,
     /// How long a stop through systemd or Docker stays in force. `None` means until the next start.
     pub manual_stop_limit: Option<Duration>,
@@ -364,7 +374,7 @@ impl Config {
 }
 
 impl Unit {
-    /// Every command of the unit, including its probes, with the name of its key.
+    /// Returns every command of the unit, including its probes, with the name of its key.
     pub fn commands(&self) -> Vec<(&'static str, &[String])> {
         let mut commands: Vec<(_, &[String])> = match &self.control {
             UnitControl::Command {
@@ -395,7 +405,7 @@ impl Unit {
         commands
     }
 
-    /// Every probe of the unit. The unit is healthy only while all of them pass.
+    /// Returns every probe of the unit. The unit is healthy only while all of them pass.
     pub fn probes(&self) -> impl Iterator<Item = &Health> {
         self.health.iter().chain(&self.more_health)
     }
@@ -403,17 +413,17 @@ impl Unit {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnitControl {
-    /// A systemd unit, by D-Bus.
+    /// A systemd unit, controlled through D-Bus.
     Systemd { unit: String },
     /// Commands, each a program and its arguments, run without a shell. Every command but `start` may be empty.
     Command {
         start: Vec<String>,
         stop: Vec<String>,
-        /// Exits with 0 while the unit runs.
+        /// The command that exits with 0 while the unit runs.
         status: Vec<String>,
-        /// Kills what the unit started outside its cgroup.
+        /// The command that kills the processes that the unit started outside its cgroup.
         kill: Vec<String>,
-        /// Starts the parts of the unit that have ended and leaves the others alone.
+        /// The command that starts the parts of the unit that have exited, and leaves the others alone.
         revive: Vec<String>,
     },
     /// The containers of a Docker Compose project.
@@ -444,13 +454,13 @@ pub struct Ocf {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Health {
-    /// Exit code 0 is healthy.
+    /// A command that must exit with 0.
     Command(Vec<String>),
-    /// A connection that succeeds is healthy.
+    /// An address that must accept a TCP connection.
     Tcp(SocketAddr),
-    /// `http://host:port/path`: status 200 to 299 is healthy.
+    /// A URL of the form `http://host:port/path` that must answer with a status from 200 to 299.
     Http(String),
-    /// An answer to a SIP OPTIONS request is healthy.
+    /// A server that must answer a SIP OPTIONS request.
     Sip(SipTarget),
 }
 
@@ -460,7 +470,7 @@ pub struct SipTarget {
     /// A host name or an IP address, without brackets.
     pub host: String,
     pub port: u16,
-    /// The probe cancels an unknown transaction instead of sending OPTIONS.
+    /// If true, the probe sends a CANCEL for an unknown transaction instead of OPTIONS.
     pub sends_cancel: bool,
 }
 

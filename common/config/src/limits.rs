@@ -1,10 +1,10 @@
 //! The limits on input. They are far above real use, and input beyond them is refused before it can use much memory.
 
-/// The size of a configuration file, a PEM file or a join token.
+/// The maximum size of a configuration file, a PEM file or a join token.
 pub const FILE_BYTES_MAX: usize = 1 << 20;
-/// The number of `[[unit]]` tables.
+/// The maximum number of `[[unit]]` tables.
 pub const UNITS_MAX: usize = 1000;
-/// The depth of lists and tables inside each other. The TOML parser enforces it.
+/// The maximum depth of nested lists and tables. The TOML parser enforces it.
 pub const NESTING_MAX: usize = 80;
-/// The number of findings that one check of a file reports.
+/// The maximum number of findings that one check of a file reports.
 pub const FINDINGS_MAX: usize = 200;

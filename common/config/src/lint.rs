@@ -10,7 +10,7 @@ use crate::{Config, Unit, UnitControl, key};
 /// Words that mean something only to a shell.
 const SHELL_OPERATORS: [&str; 7] = ["&&", "||", "|", "&", ">>", "2>&1", ">/dev/null"];
 
-/// The key and the message of each warning.
+/// Returns the key and the message of each warning.
 pub(crate) fn warnings(config: &Config) -> Vec<(String, String)> {
     let mut lint = Lint(Vec::new());
     lint.path("socket", &config.socket);

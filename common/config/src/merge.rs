@@ -10,7 +10,7 @@ use crate::error::ConfigError;
 use crate::settings::{self, OWN_KEY, SHARED_TABLES, Settings};
 use crate::{check, editable};
 
-/// The text of `file` with the shared sections of `source`. `text` is that file's present text.
+/// Returns the text of `file` with the shared sections of `source`. `text` is that file's present text.
 ///
 /// The result is valid TOML, but may have other errors, which the caller finds by checking it.
 pub fn with_shared(file: &Path, text: &str, source: &str) -> Result<String, ConfigError> {
@@ -122,7 +122,8 @@ impl Merge<'_> {
         }
     }
 
-    /// Units are matched by name, so that each keeps its comments when others are added, removed or reordered.
+    /// Merges the units. They are matched by name, so that each keeps its comments when others are added, removed or
+    /// reordered.
     fn units(&mut self, root: &mut Table, source: &[Table]) {
         let name = |unit: &Table| unit.get("name").and_then(Item::as_str).map(str::to_owned);
         let mut old = tables(root.remove("unit"));
@@ -140,7 +141,8 @@ impl Merge<'_> {
                 position = unit.position();
             }
             if !keeps_order || unit.position().is_none() {
-                // Tables with one position are written in the order of their list. A subtable must move along.
+                // Tables with the same position are written in the order of their list. Subtables become inline values,
+                // so that they move with their unit.
                 unit.set_position(position);
                 unit.iter_mut().for_each(|(_, item)| item.make_value());
             }
@@ -175,7 +177,7 @@ impl Merge<'_> {
         }
     }
 
-    /// A new table, with the comments that belong to it and that the target does not have yet.
+    /// Returns a copy of the table, with those of its comments that the target does not have yet.
     fn copy(&self, source: &Table) -> Table {
         let mut table = Table::new();
         table
@@ -191,7 +193,7 @@ impl Merge<'_> {
         Key::new(key.get()).with_leaf_decor(Decor::new(self.new_comments(key.leaf_decor()), " "))
     }
 
-    /// The last paragraph of comments above an item, without the lines that the target already has.
+    /// Returns the last paragraph of comments above an item, without the lines that the target already has.
     fn new_comments(&self, decor: &Decor) -> String {
         let above = text_of(decor.prefix()).replace('\r', "");
         let lines = above.rsplit("\n\n").next().unwrap_or_default().lines();
@@ -199,7 +201,7 @@ impl Merge<'_> {
         comment_lines(&lines.join("\n"))
     }
 
-    /// Places a table after everything else, including the comments at the end of the file.
+    /// Moves a table to the end of the file, after any trailing comments.
     fn append(&mut self, table: &mut Table) {
         self.end += 1;
         table.set_position(Some(self.end));
@@ -245,7 +247,8 @@ fn set(table: &mut Table, key: &Key, item: &Item) {
     }
 }
 
-/// An inline table becomes a table with a header, because only that can hold comments.
+/// Returns the item as a table. An inline table is converted to a table with a header, because only that form can hold
+/// comments.
 fn table_mut(item: &mut Item) -> Option<&mut Table> {
     if item.is_inline_table() {
         *item = take(item).into_table().map_or_else(|item| item, Item::Table);

@@ -1,7 +1,7 @@
 //! The sections `[web]` and `[alerts]`. Only the daemon uses them, and it applies a change without a restart.
 //!
-//! Tokens and passwords are kept in files of their own, because the configuration is readable by every user. No
-//! message may quote such a file or the path of a webhook's URL.
+//! Tokens and passwords are kept in separate files, because the configuration may be readable by every user. No message
+//! may quote such a file or the path of a webhook's URL.
 
 pub(crate) mod alerts;
 pub(crate) mod secret;
@@ -41,13 +41,14 @@ pub(crate) fn check(document: &Document, web: RawWeb, alerts: RawAlerts, own: &N
     }
 }
 
-/// The text of a new node's configuration, with the web server on a loopback address.
+/// Returns the text of a new node's configuration, with the web server on a loopback address.
 pub fn render_initial(config: &Config) -> String {
     crate::render::render_with(config, &initial_sections(&config.cluster.nodes[config.this]))
 }
 
 fn initial_sections(own: &Node) -> String {
-    // Three nodes on one machine differ only in their loopback addresses.
+    // If the node's own address is a loopback address, it is used, because three nodes on one machine differ only in
+    // those addresses.
     let address = Some(own.address).filter(|address| address.is_loopback());
     let port = (WEB_PORT..).find(|port| ![own.replication_port, own.control_port].contains(port));
     let listen = SocketAddr::new(address.unwrap_or(Ipv4Addr::LOCALHOST.into()), port.unwrap_or(WEB_PORT));

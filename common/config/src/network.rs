@@ -1,18 +1,18 @@
-//! Arithmetic on addresses.
+//! Calculations on IP addresses and network prefixes.
 
 use std::net::IpAddr;
 
-/// Bits of an address of this family.
+/// Returns the number of bits in an address of this family.
 pub(crate) fn width(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }
 
-/// Whether both lie in the network of `prefix` bits that the first one names.
+/// Returns true if `other` is in the network `one/prefix`.
 pub fn same_network(one: IpAddr, prefix: u8, other: IpAddr) -> bool {
     one.is_ipv4() == other.is_ipv4() && network_bits(one, prefix) == network_bits(other, prefix)
 }
 
-/// Whether it is the network's own address or its broadcast address, which no machine can have.
+/// Returns true for the network address and the IPv4 broadcast address, which no machine can have.
 pub(crate) fn is_reserved(address: IpAddr, prefix: u8) -> bool {
     let host_bits = width(address) - prefix;
     if host_bits < 2 {
@@ -23,7 +23,8 @@ pub(crate) fn is_reserved(address: IpAddr, prefix: u8) -> bool {
     host == 0 || (address.is_ipv4() && host == mask)
 }
 
-/// Whether a socket can be bound to it with nothing else said: link-local IPv6 would need an interface.
+/// Returns true if a socket can be bound to this unicast address alone. A link-local IPv6 address would also need an
+/// interface.
 pub(crate) fn can_be_bound(address: IpAddr) -> bool {
     let link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
     let broadcast = matches!(address, IpAddr::V4(v4) if v4.is_broadcast());

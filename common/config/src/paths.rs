@@ -41,7 +41,7 @@ pub(crate) fn socket(document: &Document, raw: Option<String>) -> PathBuf {
     path
 }
 
-/// The mount must not hide anything that the daemon needs.
+/// Checks that the mount does not hide the store, the socket or the TLS files, which the daemon needs.
 pub(crate) fn apart(document: &Document, config: &Config) {
     let (store, mount) = (&config.store.path, &config.mount.path);
     if !document.is_valid("mount.path") {
@@ -69,12 +69,13 @@ pub(crate) fn apart(document: &Document, config: &Config) {
     }
 }
 
-/// Returns where the data of one of a unit's `links` or `binds` is: at the same path below the mount.
+/// Returns the location of the data for one of a unit's `links` or `binds`, which is the same path below the mount.
 pub fn link_target(mount: &Path, link: &Path) -> PathBuf {
     mount.join(link.strip_prefix("/").unwrap_or(link))
 }
 
-/// A linked directory exists only on the active node, so it must hold nothing that Holdfast needs, and no other link.
+/// Checks that no link or bind overlaps another one or Holdfast's own paths, because its data is available only on the
+/// active node.
 pub(crate) fn links_apart(document: &Document, config: &Config) {
     let own = [
         &config.mount.path,
@@ -88,7 +89,7 @@ pub(crate) fn links_apart(document: &Document, config: &Config) {
         lists.flat_map(move |(key, paths)| paths.iter().map(move |path| (index, key, path)))
     });
     for (index, key, path) in keyed.clone() {
-        // Several units may name one directory, but only with the same key.
+        // Several units may name the same directory, but all as a link or all as a bind.
         let others = keyed
             .clone()
             .filter(|(_, other_key, other)| (*other_key, *other) != (key, path));

@@ -22,7 +22,7 @@ impl Quantity {
         }
     }
 
-    /// What follows a number in a message, with its leading space.
+    /// Returns the unit's symbol as it follows a number in a message, with its leading space.
     pub(crate) fn symbol(self) -> &'static str {
         match self {
             Self::Count => "",
@@ -31,7 +31,7 @@ impl Quantity {
         }
     }
 
-    /// Converts a string that has a unit. `None` if it has none, or if the result is not a whole number.
+    /// Converts a string that has a unit. Returns `None` if it has none, or if the result is not a whole number.
     pub(crate) fn parse(self, text: &str) -> Option<u64> {
         let text = text.trim();
         match self {

@@ -1,8 +1,9 @@
-//! The file as it is written: every key optional, so that a missing one is reported like any other mistake.
-//! Nothing outside this crate sees these types.
+//! The configuration file before validation. Every key is optional, so that a missing key is reported like any other
+//! mistake. These types are private to this crate.
 //!
-//! `schema` derives the accepted keys from these structs. A field may be a `bool`, `u64`, `String`, `toml::Value`, `Vec`,
-//! `BTreeMap` or another struct. A `u64` whose name ends in `_ms`, `_s`, `_h` or `_mib` also accepts a string with a unit.
+//! `schema` derives the accepted keys from these structs. A field may be a `bool`, `u64`, `String`, `toml::Value`,
+//! `Vec`, `BTreeMap` or another struct. A `u64` whose name ends in `_ms`, `_s`, `_h` or `_mib` also accepts a string
+//! with a unit.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! The sections `[recordings]` and `[archive]`. Only the daemon uses them, and it applies a change without a restart.
 //!
-//! The configuration is readable by every user, so it holds no credentials. No message may quote the credentials file
-//! or a URL with a password.
+//! The configuration may be readable by every user, so it holds no credentials. No message may quote the credentials
+//! file or a URL with a password.
 
 use std::fmt::Write as _;
 use std::path::{Component, Path, PathBuf};
@@ -65,12 +65,13 @@ pub struct Recordings {
     /// Whether a write to a recording returns before a second node has it.
     pub write_behind: bool,
     pub repair_after_failover: bool,
-    /// How long the PBX has after a failover to reopen an interrupted recording, before that is repaired or archived.
+    /// How long the PBX has after a failover to reopen an interrupted recording, before the recording is repaired or
+    /// archived.
     pub settle: Duration,
     pub keep_truncated: bool,
     pub keep_replaced: bool,
     pub keep_deleted: bool,
-    /// How long a version is kept.
+    /// How long the previous version of a truncated, replaced or deleted recording is kept.
     pub keep_for: Duration,
     /// The space for all kept versions together.
     pub keep_bytes: u64,
@@ -109,15 +110,16 @@ pub struct Archive {
     /// Whether the credentials come from the cloud's instance metadata service.
     pub instance_metadata: bool,
     pub metadata_endpoint: Option<String>,
-    /// The most bytes that are uploaded in a second.
+    /// The rate limit for uploads, in bytes per second.
     pub rate: u64,
-    /// How long the local file stays after a verified upload and its last use. `None` means for ever.
+    /// How long the local file stays after a verified upload and its last use. `None` means forever.
     pub delete_after: Option<Duration>,
-    /// How long a recording exists anywhere after its first upload. `None` means for ever.
+    /// How long after its first upload a recording is deleted from both the cluster and the archive. `None` means
+    /// never.
     pub keep_for: Option<Duration>,
-    /// The paths in mixed directories that may be deleted.
+    /// The patterns for the files in mixed directories that may be deleted.
     pub delete_include: Vec<Pattern>,
-    /// The mixed directories in addition to those of the profiles.
+    /// The directories that hold other files as well as recordings, in addition to those of the built-in profiles.
     pub mixed: Vec<String>,
     pub virtual_hosted: bool,
     pub credentials_profile: Option<String>,
@@ -157,7 +159,7 @@ impl Location {
         (path.is_absolute() && !climbs && path.parent().is_some()).then(|| Self::Directory(path.components().collect()))
     }
 
-    /// The value of `archive.url` in its normal form.
+    /// Returns the value of `archive.url` in its normal form.
     pub fn url(&self) -> String {
         match self {
             Self::Directory(path) => path.display().to_string(),
@@ -188,7 +190,8 @@ impl AccessKey {
         })
     }
 
-    /// Reads lines of `NAME=value`, or a profile of an AWS credentials file: the named one, the only one or `[default]`.
+    /// Reads lines of `NAME=value`, or a profile of an AWS credentials file. It uses the named profile, or else the
+    /// only one, or else `[default]`.
     fn parse(text: &str, profile: Option<&str>) -> Option<Self> {
         let (mut section, mut profiles) = ("default", std::collections::BTreeMap::<_, Vec<_>>::new());
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
@@ -216,7 +219,7 @@ impl AccessKey {
 }
 
 impl Archive {
-    /// The default settings for an archive. Returns `None` if the URL is not valid.
+    /// Returns the default settings for an archive at `url`, or `None` if the URL is not valid.
     pub fn at(url: &str) -> Option<Self> {
         Some(Self {
             location: Location::parse(url)?,
@@ -240,7 +243,7 @@ impl Archive {
         })
     }
 
-    /// The directories in which only the files that match `delete_include` are deleted.
+    /// Returns the directories in which only the files that match `delete_include` are deleted.
     pub fn mixed_directories(&self) -> Vec<String> {
         [&crate::defaults::MIXED_DIRECTORIES.map(str::to_owned)[..], &self.mixed].concat()
     }

@@ -1,7 +1,7 @@
-//! Writes a node's configuration as a commented file, for `holdfast init` and for the lab.
+//! Writes a node's configuration as a commented file, for `holdfast init` and for the test lab.
 //!
-//! Every key is written with its value, so that nobody has to guess a default. What comes back from
-//! loading it is what went in.
+//! Keys are written even if they have their default values, so that the operator need not guess them. The exceptions
+//! are unused optional features. Loading the result gives the same configuration again.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -10,13 +10,13 @@ use crate::check::to_ms;
 use crate::defaults::{INIT_HOLD, MIB};
 use crate::{ClassRule, Cluster, Config, Floors, Priorities, Scrub, Timers, Tls, Vip, Watchdog};
 
-/// The text of `config.file`. The TLS files are named relative to its folder where they lie in it.
-/// Durations are written in whole milliseconds, `vip.valid` in whole seconds, the log in whole MiB.
+/// Returns the text for `config.file`. TLS files in that file's directory get relative paths. Most durations are
+/// written in whole milliseconds, `vip.valid` in whole seconds, and the log size in whole MiB.
 pub fn render(config: &Config) -> String {
     render_with(config, "")
 }
 
-/// Like `render`, with the text of further sections in front of the units.
+/// Renders the configuration as `render` does, and inserts the text `sections` before the units.
 pub(crate) fn render_with(config: &Config, sections: &str) -> String {
     let mut out = String::new();
     head(&mut out, config);
@@ -236,7 +236,8 @@ fn timers(out: &mut String, timers: &Timers) {
         out,
         "# How long an active node without a quorum keeps the PBX frozen after the grace period instead of killing it."
     );
-    // An older release refuses a file that has the key, and compares its settings with the ones written here.
+    // Without a hold, the key is commented out. An older release refuses a file that has the key, and its settings are
+    // compared with the ones written here.
     if timers.hold.is_zero() {
         line!(out, "# hold_ms = {}", to_ms(INIT_HOLD));
     } else {
@@ -279,7 +280,7 @@ fn vip(out: &mut String, vip: Option<&Vip>) {
     vip_options(out, vip);
 }
 
-/// These keys are written only if they are used, because an older release refuses a file that has them.
+/// Writes the optional keys of `[vip]` only if they are used, because an older release refuses a file that has them.
 fn vip_options(out: &mut String, vip: &Vip) {
     let list = |words: &[String]| words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(", ");
     let additional = vip.additional.iter().map(|address| match &address.interface {

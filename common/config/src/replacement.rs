@@ -60,7 +60,7 @@ impl Replacement {
         Ok(())
     }
 
-    /// Keeps the old contents as `FILE.bak` and returns that path. `None` if nothing was committed.
+    /// Keeps the old contents as `FILE.bak` and returns that path. Returns `None` if nothing was committed.
     pub fn finish(self) -> io::Result<Option<PathBuf>> {
         if !self.is_committed {
             return Ok(None);

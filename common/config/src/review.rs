@@ -1,4 +1,5 @@
-//! Every error and warning about one configuration, for `holdfast config validate` and the commands that share its checks.
+//! Collects every error and warning about one configuration, for `holdfast config validate` and the commands that share
+//! its checks.
 
 use std::fmt;
 use std::path::Path;
@@ -24,7 +25,7 @@ pub enum Severity {
 pub struct Finding {
     pub severity: Severity,
     pub line: usize,
-    /// For example `unit[0].start`.
+    /// The full name of the key, such as `unit[0].start`.
     pub key: String,
     /// One line without control characters.
     pub message: String,
@@ -82,22 +83,23 @@ impl Review {
         review
     }
 
-    /// The configuration, if it has no errors.
+    /// Returns the configuration, if it has no errors.
     pub fn config(&self) -> Option<&Config> {
         self.draft().filter(|_| self.count(Severity::Error) == 0)
     }
 
-    /// The configuration with substitutes for the keys that are not [valid](Self::is_valid). `None` if it is not TOML.
+    /// Returns the configuration with substitutes for the keys that are not [valid](Self::is_valid), or `None` if the
+    /// file is not TOML.
     pub fn draft(&self) -> Option<&Config> {
         self.draft.as_ref()
     }
 
-    /// The sections `[web]` and `[alerts]` of the draft.
+    /// Returns the sections `[web]` and `[alerts]` of the draft.
     pub fn monitoring(&self) -> &Monitoring {
         &self.monitoring
     }
 
-    /// False if the key, or a key inside it, has an error.
+    /// Returns false if the key, or a key inside it, has an error.
     pub fn is_valid(&self, key: &str) -> bool {
         self.document.is_valid(key)
     }
@@ -114,7 +116,7 @@ impl Review {
         }
     }
 
-    /// The findings in the order of their lines.
+    /// Returns the findings in the order of their lines.
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = self.findings.clone();
         findings.sort_by_key(|finding| (finding.line, finding.severity));
@@ -125,7 +127,7 @@ impl Review {
         self.findings.iter().filter(|found| found.severity == severity).count()
     }
 
-    /// True if the limit on findings was reached, so that there may be more.
+    /// Returns true if the limit on findings was reached, so that there may be more.
     pub fn is_truncated(&self) -> bool {
         self.findings.len() >= FINDINGS_MAX
     }

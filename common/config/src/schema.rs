@@ -11,7 +11,7 @@ use crate::raw;
 
 #[derive(Debug, Default)]
 pub(crate) enum Shape {
-    /// The code that checks the key also checks its type.
+    /// A value of any type. The code that checks the key also checks its type.
     #[default]
     Any,
     Boolean,
@@ -29,7 +29,7 @@ pub(crate) static FILE: LazyLock<Shape> = LazyLock::new(|| {
     shape
 });
 
-/// Every key that a configuration may have, such as `socket`, `timers.tick_ms` and `unit.health_tcp`.
+/// Returns every key that a configuration may have, such as `socket`, `timers.tick_ms` and `unit.health_tcp`.
 pub fn keys() -> Vec<String> {
     fn collect(path: &str, shape: &Shape, keys: &mut Vec<String>) {
         match shape {
@@ -47,7 +47,7 @@ pub fn keys() -> Vec<String> {
     keys
 }
 
-/// A deserializer that notes what it is asked for, and answers with an arbitrary value of that type.
+/// A deserializer that records which type it is asked for, and answers with an arbitrary value of that type.
 struct Tracer<'a>(&'a mut Shape);
 
 impl<'de> Deserializer<'de> for Tracer<'_> {

@@ -15,10 +15,10 @@ pub type Settings = BTreeMap<String, String>;
 
 /// The tables that `holdfast config apply` distributes, in addition to the units and the cluster's name.
 pub(crate) const SHARED_TABLES: [&str; 7] = ["timers", "vip", "classes", "floors", "alerts", "recordings", "archive"];
-/// The only key in those tables that may differ between nodes.
+/// The only key in `SHARED_TABLES` that may differ between nodes.
 pub(crate) const OWN_KEY: &str = "vip.interface";
 
-/// True if `holdfast config apply` distributes the key.
+/// Returns true if `holdfast config apply` distributes the key.
 pub fn is_shared(key: &str) -> bool {
     let section = section(key);
     key == "cluster.name"
@@ -27,22 +27,23 @@ pub fn is_shared(key: &str) -> bool {
         || (SHARED_TABLES.contains(&section) && key != OWN_KEY)
 }
 
-/// True for a node's priority and for the failback settings.
+/// Returns true for a node's priority and for the failback settings.
 pub fn is_priority(key: &str) -> bool {
     key.starts_with("cluster.failback") || (key.starts_with("cluster.nodes.") && key.ends_with(".priority"))
 }
 
-/// True if the key must have the same value on all nodes. `holdfast node` keeps the addresses the same.
+/// Returns true if the key must have the same value on all nodes. That includes the addresses, which `holdfast node`
+/// distributes.
 pub fn must_be_equal(key: &str) -> bool {
     is_shared(key) || section(key) == "cluster"
 }
 
-/// The first part of a key, such as `timers` or `unit`.
+/// Returns the first part of a key, such as `timers` or `unit`.
 pub fn section(key: &str) -> &str {
     key.split(['.', '[']).next().unwrap_or(key)
 }
 
-/// The keys whose values differ, including those that only one side has.
+/// Returns the keys whose values differ, including those that only one side has.
 pub fn differing<'a>(one: &'a Settings, other: &'a Settings) -> impl Iterator<Item = &'a String> {
     let keys: BTreeSet<&String> = one.keys().chain(other.keys()).collect();
     keys.into_iter().filter(|key| one.get(*key) != other.get(*key))
@@ -67,7 +68,7 @@ fn flatten(key: &str, value: Value, settings: &mut Settings) {
             }
         }
         Value::Array(list) if list.first().is_some_and(Value::is_table) => {
-            // The list's own value is the order of its names.
+            // The key of the list itself gets the names of its elements, so that their order is compared too.
             let mut names = Vec::new();
             for mut element in list {
                 let name = element.as_table_mut().and_then(|table| table.remove("name"));

@@ -1,5 +1,5 @@
-//! The settings that must be the same on all three nodes, as each goes by them: a node that has another address or lacks a unit
-//! would take the role over and serve nobody.
+//! A summary of the settings in effect that must be the same on all three nodes. A node that has another VIP or lacks a
+//! unit could take over the active role and then serve no clients.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use crate::{Config, Floors, Timers, units_summary};
 
 const NONE: &str = "none";
 
-/// By the section's name, in words that an operator knows from the file. What names a place of this machine alone is left out.
+/// Returns the summary of each section by its name, in the terms of the configuration file. Paths and interfaces that
+/// are specific to this machine are left out.
 pub fn settings(config: &Config) -> HashMap<String, String> {
     let vip = config.vip.as_ref();
     let all = [
@@ -43,13 +44,13 @@ pub fn priorities(config: &Config) -> String {
     }
 }
 
-/// The VIPs after the first, each as `ADDRESS/PREFIX`.
+/// Returns the VIPs after the first, each as `ADDRESS/PREFIX`.
 pub fn additional_vips(config: &Config) -> Vec<String> {
     let additional = config.vip.iter().flat_map(|vip| &vip.additional);
     additional.map(ToString::to_string).collect()
 }
 
-/// In the order of the file.
+/// Joins the words in their given order. Returns `None` if there are none.
 fn list(words: impl Iterator<Item = String>) -> Option<String> {
     let words: Vec<String> = words.collect();
     (!words.is_empty()).then(|| words.join(", "))
@@ -90,7 +91,8 @@ fn timers(timers: &Timers) -> String {
     )
 }
 
-/// What a peer goes by and this node doesn't; a release that says nothing of a section isn't asked about it.
+/// Describes the sections in which a peer's summary differs from this node's. A section that only one of the two
+/// reports is skipped, because the other may run a release without it.
 pub fn differences(own: &HashMap<String, String>, theirs: &HashMap<String, String>) -> Vec<String> {
     let mut found: Vec<String> = theirs
         .iter()

@@ -64,7 +64,7 @@ fn line_around(text: &str, offset: usize) -> Range<usize> {
     start..offset + after.iter().position(|&byte| byte == b'\n').unwrap_or(after.len())
 }
 
-/// The full key that `line` assigns, if the text before it is valid and the line has the form `name = …`.
+/// Returns the full key that `line` assigns, if the text before it is valid and the line has the form `name = …`.
 fn assigned_key(before: &str, line: &str) -> Option<String> {
     const MARKER: &str = "-marker-";
     let name = line.split_once('=')?.0.trim();
@@ -74,7 +74,7 @@ fn assigned_key(before: &str, line: &str) -> Option<String> {
     key::is_bare(name).then(|| format!("{parent}{name}"))
 }
 
-/// False if the value may continue on the next line.
+/// Returns false if the value may continue on the next line.
 fn is_complete(line: &str) -> bool {
     let count = |marks: [char; 2]| line.matches(marks).count();
     count(['[', '{']) == count([']', '}']) && !line.contains("\"\"\"") && !line.contains("'''")
@@ -130,7 +130,8 @@ fn locate_entries(parent: &str, table: &DeTable<'_>, parsed: &mut Parsed) {
 }
 
 fn locate_value(key: String, offset: usize, value: &Spanned<DeValue<'_>>, parsed: &mut Parsed) {
-    // Each key repeats its parent. No accepted table has so long a name, and copying it could use gigabytes.
+    // Each key contains a copy of its parent's name, so a very long name could use gigabytes of memory. No valid table
+    // has a name above this limit.
     const PARENT_BYTES_MAX: usize = 100;
     match value.get_ref() {
         DeValue::String(_) => parsed.strings.push((key.clone(), value.span())),

@@ -91,7 +91,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Decoded {
     Decoded { text, guessed }
 }
 
-/// Converts a file whose only line ending is a carriage return. Offsets stay the same.
+/// Converts the line endings of a text that has only carriage returns to newlines. Offsets stay the same.
 fn convert_bare_returns(text: &mut String) {
     if !text.contains('\n') {
         *text = text.replace('\r', "\n");

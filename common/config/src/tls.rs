@@ -82,7 +82,8 @@ fn at_least_start(now: UnixTime, own: &CertificateDer<'_>, chain: &[CertificateD
     UnixTime::since_unix_epoch(Duration::from_secs(seconds))
 }
 
-/// Writes the methods that both traits have, and that the standard verifier in this field answers.
+/// Generates the methods that the client and server verifier traits share. They delegate to the standard verifier in
+/// the given field.
 macro_rules! delegate_signatures {
     ($field:ident) => {
         delegate_signatures!($field, verify_tls12_signature);

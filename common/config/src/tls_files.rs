@@ -1,4 +1,5 @@
-//! The certificate, the CA and the key: what a peer would refuse is found here, before the daemon starts.
+//! Checks the node's certificate, the CA and the key, so that anything that a peer would refuse is found before the
+//! daemon starts.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -54,11 +55,11 @@ pub(crate) fn check(document: &Document, config: &Config, now: SystemTime) {
 pub struct End {
     pub file: PathBuf,
     pub unix_s: i64,
-    /// The same, as `2026-12-20`.
+    /// The date of the expiry, such as `2026-12-20`.
     pub day: String,
 }
 
-/// The certificate of the CA or the node that expires first. `None` if none can be read.
+/// Returns the earliest expiry among the CA's and the node's certificates, or `None` if none can be read.
 pub fn first_end(tls: &Tls) -> Option<End> {
     let files = [&tls.ca, &tls.cert].into_iter();
     files.flat_map(|file| ends(file)).min_by_key(|end| end.unix_s)
@@ -104,7 +105,8 @@ impl File<'_> {
         })
     }
 
-    /// At least one, the node's own first.
+    /// Returns the certificates in the file, of which there is at least one. In a node's chain, its own certificate
+    /// comes first.
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
         let bytes = self.read()?;
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
@@ -137,7 +139,7 @@ impl File<'_> {
         Ok(())
     }
 
-    /// Peers tell who speaks by the common name and the one DNS name.
+    /// Checks that `node` is the certificate's common name and its only DNS name. Peers identify a node by these names.
     fn named(&self, der: &CertificateDer<'_>, node: &str) -> Result<(), ConfigError> {
         let certificate = self.parse(der)?;
         let mut names: Vec<String> = certificate
@@ -165,7 +167,7 @@ impl File<'_> {
     }
 }
 
-/// The very check that peers do on both ends of a connection.
+/// Verifies the chain as peers do, both as a server's and as a client's certificate.
 fn signed(
     chain: &[CertificateDer<'_>],
     authorities: Vec<CertificateDer<'_>>,
@@ -182,7 +184,8 @@ fn signed(
     Ok(())
 }
 
-/// Why nodes that trust what is in the file `ca` wouldn't take this certificate (PEM) for the node's.
+/// Returns why nodes that trust the CA in the file `ca` would refuse this PEM certificate for `node`, or `None` if they
+/// would accept it.
 pub fn refusal(ca: &Path, certificate: &str, node: &str, now_unix_ms: u64) -> Option<String> {
     let accepted = || -> Result<(), Box<dyn std::error::Error>> {
         let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text::read_pem(ca)?.as_bytes()).collect();

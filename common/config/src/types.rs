@@ -1,5 +1,5 @@
-//! Compares a parsed file with the schema. It reports and removes unknown keys and values of the wrong type, and converts
-//! strings such as `"3s"` to numbers. What remains always fits the types in `raw`.
+//! Compares a parsed file with the schema. It reports and removes unknown keys and values of the wrong type, and
+//! converts strings such as `"3s"` to numbers. What remains always fits the types in `raw`.
 
 use toml::{Table, Value};
 
@@ -87,7 +87,8 @@ fn most_similar(name: &str, fields: &[(&str, Shape)]) -> Option<usize> {
     best.filter(|(_, score)| *score > 0.88).map(|(index, _)| index)
 }
 
-/// A line that is appended to a file lands in its last table, which is often not the intended one.
+/// Returns a hint that names the table to which an unknown key belongs. A line that is appended to a file lands in its
+/// last table, which is often not the intended one.
 fn other_table(name: &str) -> String {
     let keys = schema::keys();
     let mut owners = keys.iter().filter_map(|key| match key.rsplit_once('.') {

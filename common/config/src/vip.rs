@@ -1,19 +1,21 @@
-//! The virtual address, and the arithmetic that keeps it from being on two machines.
+//! Checks `[vip]`, including the timing rules that keep the VIP from being on two machines at once.
 //!
-//! The kernel of the active node keeps the address up to `valid + KERNEL_SLACK` after its last renewal, and
-//! the agent renews only while at least R (`renew_min_lease`) of the lease remains. So with the lease's end
-//! at E, the last renewal is at E − R or before, and the address is gone at E − R + valid + KERNEL_SLACK.
-//! A new owner adds it not before E + `Vip::wait_after_lease()`, which is that very moment, and not while another
-//! machine answers for it: a kernel that is busy may be later. It skips the wait if the old address is behind a gate
-//! (docs/adr/0030-vip-gate.md).
+//! The kernel of the active node keeps the address for up to `valid + KERNEL_SLACK` after its last renewal. The agent
+//! renews it only while at least R (`renew_min_lease`) of the lease remains. If the lease ends at time E, the last
+//! renewal is therefore at E − R or earlier, and the address is gone by E − R + valid + KERNEL_SLACK.
 //!
-//! With the defaults: the lease is 50 ms × 19 − 1 % = 940 ms, R = 550 ms, valid = 1 s; the address is gone
-//! at the latest 750 ms after the lease's end. For that to work:
-//! - safety: valid + KERNEL_SLACK > R, or the wait would be cut off at zero and the proof with it;
-//! - safety: the slack also has room for the drift between the two machines' clocks over `valid`;
-//! - liveness: R is below what is left of the lease when a renewal is due on a healthy cluster, or the
-//!   address would never be renewed (`renew_min_lease_limit`);
-//! - liveness: at least three renewals in a lifetime, so that one late wake-up doesn't drop the address.
+//! A new owner does not add the address before E + `Vip::wait_after_lease()`, which is that same moment. It also waits
+//! while another machine answers for the address, because a busy kernel may remove it later. It skips the wait if the
+//! old owner's kernel silences the address with a gate (docs/adr/0030-vip-gate.md).
+//!
+//! With the defaults, the lease is 50 ms × 19 − 1 % = 940 ms, R = 550 ms and valid = 1 s. The address is then gone at
+//! most 750 ms after the lease ends. The settings must satisfy these inequalities:
+//! - Safety: valid + KERNEL_SLACK > R. Otherwise the wait would be clamped to zero, and the argument above would not
+//!   hold.
+//! - Safety: the slack must also cover the drift between the two machines' clocks during `valid`.
+//! - Liveness: R must be less than the lease that remains when a renewal is due on a healthy cluster. Otherwise the
+//!   address would never be renewed (`renew_min_lease_limit`).
+//! - Liveness: a lifetime must span at least three renewals, so that one late renewal does not drop the address.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -25,23 +27,24 @@ use crate::document::{Document, shorten};
 use crate::units::sip_target;
 use crate::{KERNEL_SLACK, Node, SipTarget, Timers, Vip, VipAddress, VipCommands, network, raw, types};
 
-/// The highest number of addresses, including `vip.address`.
+/// The maximum number of addresses, including `vip.address`.
 pub const VIPS_MAX: usize = 16;
 
-/// How far the kernel overshot a lifetime at most: it rounds the expiry up by less than 250 ms.
+/// The maximum time by which the kernel exceeds an address's lifetime. It rounds the expiry up by less than 250 ms.
 const KERNEL_OVERSHOOT_MAX: Duration = Duration::from_millis(250);
 
-/// What of the lease is surely left when a renewal is due while all is well; R must be below it.
+/// Returns how much of the lease is certain to remain when a renewal is due on a healthy cluster. R must be below this
+/// limit.
 ///
-/// A lease counts from the sending of a heartbeat. The next one goes out a heartbeat interval later and its
-/// answer has a tick of time; a renewal that then came just too early comes again `renew_every` later:
-/// lease − heartbeat_ticks × tick − tick − renew_every, 940 − 100 − 50 − 200 = 590 ms with the defaults.
+/// A lease counts from the sending of a heartbeat. The next heartbeat is sent one heartbeat interval later, and its
+/// answer may take one tick. A renewal that comes just before that answer is repeated `renew_every` later. The limit is
+/// therefore lease − heartbeat_ticks × tick − tick − renew_every, or 940 − 100 − 50 − 200 = 590 ms with the defaults.
 pub fn renew_min_lease_limit(timers: &Timers, renew_every: Duration) -> Duration {
     let answered = timers.tick * (timers.heartbeat_ticks + 1);
     timers.lease().saturating_sub(answered).saturating_sub(renew_every)
 }
 
-/// A broken inequality: the key, the expected value and the actual value.
+/// A violated inequality: the key, the expected value and the actual value.
 type Broken = (&'static str, String, String);
 
 /// Checks the inequalities that this module's documentation lists.
@@ -141,7 +144,7 @@ pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: 
 }
 
 impl Vip {
-    /// All addresses, beginning with `address`.
+    /// Returns all addresses, beginning with `address`.
     pub fn addresses(&self) -> Vec<VipAddress> {
         let first = VipAddress {
             address: self.address,
@@ -189,7 +192,7 @@ fn additional(document: &Document, texts: &[String], first: IpAddr, nodes: &[Nod
     accepted
 }
 
-/// `ADDRESS/PREFIX` or `ADDRESS/PREFIX dev INTERFACE`.
+/// Parses `ADDRESS/PREFIX` or `ADDRESS/PREFIX dev INTERFACE`.
 fn parse_additional(text: &str) -> Option<VipAddress> {
     let ((address, prefix), interface) = match text.split_whitespace().collect::<Vec<_>>()[..] {
         [address] => (parse(address)?, None),
@@ -285,7 +288,7 @@ fn command(document: &Document, key: &str, words: Option<Vec<String>>) -> Vec<St
     Vec::new()
 }
 
-/// Says why an address cannot be the VIP of these nodes, as the expected and the actual value.
+/// Returns why an address cannot be the VIP of these nodes, as the expected and the actual value.
 fn conflict(
     (address, prefix): (IpAddr, u8),
     nodes: &[Node],
@@ -311,7 +314,7 @@ fn conflict(
     is_unusable.then(|| (FREE, format!("{address}/{prefix}, which no machine can have")))
 }
 
-/// `ADDRESS/PREFIX`.
+/// Parses `ADDRESS/PREFIX`.
 fn parse(text: &str) -> Option<(IpAddr, u8)> {
     let (address, prefix) = text.split_once('/')?;
     let (address, prefix): (IpAddr, u8) = (address.parse().ok()?, prefix.parse().ok()?);
@@ -339,11 +342,11 @@ mod tests {
     }
 
     proptest! {
-        // Many cases are refused by the very check under test: allow for it.
+        // The check under test refuses many of the generated cases, so the limit on rejected cases is raised.
         #![proptest_config(ProptestConfig { max_global_rejects: 100_000, ..ProptestConfig::default() })]
-        /// Whatever is accepted: an address renewed at the last permitted moment has expired, by the old
-        /// owner's kernel and a clock that is as slow as allowed, before the new owner may add it; and a
-        /// renewal that is due on a healthy cluster is permitted.
+        /// Checks two properties of all accepted settings. An address that is renewed at the last permitted moment
+        /// expires before the new owner may add it, even if the old owner's kernel is late and its clock is as slow as
+        /// allowed. A renewal that is due on a healthy cluster is permitted.
         #[test]
         fn accepted_timers_never_leave_two_addresses(
             (tick, renew_every, renew_min_lease) in (ms(10..1000), ms(10..1000), ms(1..2500)),

@@ -35,9 +35,9 @@ pub struct Alerts {
     pub more_webhooks: Vec<Webhook>,
     /// The proxy for all webhooks.
     pub proxy: Option<String>,
-    /// The limit for one attempt.
+    /// The timeout of one delivery attempt.
     pub timeout: Duration,
-    /// How often a node tries to deliver one event.
+    /// How many times a node tries to deliver one event.
     pub attempts: u64,
 }
 
@@ -68,7 +68,7 @@ pub enum MinSeverity {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Webhook {
-    /// Chat services put their access token into the URL's path.
+    /// The URL is a secret, because chat services put their access token into its path.
     pub url: Secret,
     pub token_file: Option<PathBuf>,
     /// `None` means the system's CA certificates.
@@ -144,7 +144,7 @@ pub(super) fn check(document: &Document, raw: RawAlerts) -> Alerts {
     }
 }
 
-/// The error does not quote the URL.
+/// Checks an HTTP or HTTPS URL. The error does not quote the URL, which may contain a secret.
 pub(crate) fn check_url(url: &str) -> Result<(), &'static str> {
     let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
     let rest = rest.ok_or("one that does not begin with http:// or https://")?;

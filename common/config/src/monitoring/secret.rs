@@ -6,11 +6,11 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// This is far more than a bundle of CA certificates needs.
+/// The maximum number of bytes that are read from a file. It is far more than a bundle of CA certificates needs.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const SECRET_BYTES_MAX: usize = 4096;
 
-/// A file that `[web]`, `[alerts]` or `[archive]` names cannot be used.
+/// The error for an unusable file that `[web]`, `[alerts]` or `[archive]` names.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {}: {problem}", path.display())]
 pub struct FileError {
@@ -69,7 +69,7 @@ pub(super) fn read(key: &'static str, path: &Path) -> Result<Vec<u8>, FileError>
     Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }
 
-/// Like `read`, but refuses a file that every user can access.
+/// Reads a file as `read` does, but refuses a file that every user can access.
 pub(crate) fn read_private(key: &'static str, path: &Path) -> Result<Vec<u8>, FileError> {
     let bytes = read(key, path)?;
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o007 != 0) {

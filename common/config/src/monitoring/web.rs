@@ -25,7 +25,8 @@ pub(crate) struct RawWeb {
     password_file: Option<String>,
 }
 
-/// Unless `listen` is a loopback address, `tls` and at least one of the two secrets are present.
+/// The web server's settings. Unless `listen` is a loopback address, `tls` and at least one of the two secret files are
+/// present.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Web {
     pub listen: SocketAddr,

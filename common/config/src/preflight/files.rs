@@ -1,4 +1,4 @@
-//! Looks at files without entering the mount.
+//! Inspects files without accessing the replicated mount.
 
 use std::fs::{self, File, Metadata};
 use std::io::{ErrorKind, Read as _};
@@ -49,7 +49,7 @@ pub(crate) fn look_up(path: &Path, replicated: &[PathBuf]) -> Lookup {
     }
 }
 
-/// The path itself if it exists, or else the closest ancestor that does.
+/// Returns the path itself if it exists, or else the closest ancestor that does.
 pub fn existing_ancestor(path: &Path) -> &Path {
     let mut ancestors = path.ancestors();
     ancestors
@@ -68,7 +68,7 @@ pub fn can_be_directory(path: &Path) -> Result<(), String> {
     Err(format!("expected a directory; got {existing:?}, which is {kind}"))
 }
 
-/// Returns the absolute path that a link's contents name, without looking into the mount.
+/// Returns the absolute path to which a symbolic link with these contents points, without accessing the mount.
 fn leads_to(link: &Path, contents: &Path) -> PathBuf {
     let mut path = PathBuf::new();
     for part in resolve_parent(link).with_file_name(contents).components() {
@@ -80,7 +80,7 @@ fn leads_to(link: &Path, contents: &Path) -> PathBuf {
     path
 }
 
-/// Checks that `link` points to its place in the mount.
+/// Checks that `link` is a symbolic link to the same path below the mount.
 pub fn is_linked(link: &Path, mount: &Path) -> Result<(), String> {
     let target = crate::link_target(mount, link);
     let found = match (fs::read_link(link), fs::symlink_metadata(link)) {
@@ -95,9 +95,10 @@ pub fn is_linked(link: &Path, mount: &Path) -> Result<(), String> {
     ))
 }
 
-/// Checks that the path is a directory or can become one. A link to its data works too, until it is converted.
+/// Checks that the path is a directory or can be created as one. A symbolic link to its data in the mount is accepted
+/// too, until it is converted to a bind.
 pub fn can_be_bound(directory: &Path, mount: &Path) -> Result<(), String> {
-    // Looking at a bind would wait during a hold.
+    // The mount table is checked first, because an access to an existing bind would block while the node is suspended.
     if Mounts::read().is_ok_and(|mounts| mounts.has_one_at(directory)) || is_linked(directory, mount).is_ok() {
         return Ok(());
     }
@@ -159,7 +160,7 @@ fn is_on_noexec(path: &Path) -> bool {
     rustix::fs::statvfs(path).is_ok_and(|found| found.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC))
 }
 
-/// The program in a script's `#!` line, with the carriage return if the line ends in one.
+/// Returns the program in a script's `#!` line, with the carriage return if the line ends in one.
 fn interpreter(script: &Path) -> Option<String> {
     let mut head = Vec::new();
     File::open(script).ok()?.take(256).read_to_end(&mut head).ok()?;

@@ -21,7 +21,7 @@ pub struct Fault {
     /// The key within its section, such as `start`.
     pub key: &'static str,
     pub message: String,
-    /// The message quotes arguments, so it is only for those who may read the configuration.
+    /// True if the message quotes a command's arguments. Only users who may read the configuration may then see it.
     pub quotes_arguments: bool,
 }
 
@@ -29,7 +29,7 @@ pub struct Fault {
 pub struct Checked {
     pub faults: Vec<Fault>,
     programs: Vec<PathBuf>,
-    /// What lies below these is on the mount, although a standby has other files there.
+    /// The units' binds. Paths below them count as replicated, although a standby has its local files there.
     binds: Vec<PathBuf>,
 }
 
@@ -84,7 +84,7 @@ pub fn unit(unit: &Unit, mount: &Path) -> Checked {
     unit_among(unit, std::slice::from_ref(unit), mount)
 }
 
-/// Checks one of these units, whose files may be in the `binds` of any of them.
+/// Checks `unit`, whose files may be in the `binds` of any unit in `all`.
 pub fn unit_among(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
     let mut checked = Checked {
         binds: all.iter().flat_map(|unit| unit.binds.clone()).collect(),
@@ -173,7 +173,7 @@ fn compose_program() -> Result<(), String> {
     found.map(drop).ok_or_else(|| missing.to_owned())
 }
 
-/// The socket of the Docker engine that a compose unit uses. `None` if `DOCKER_HOST` names no Unix socket.
+/// Returns the socket of the Docker engine that a compose unit uses, or `None` if `DOCKER_HOST` names no Unix socket.
 pub fn docker_socket(compose: &Compose) -> Option<PathBuf> {
     let host = std::env::var("DOCKER_HOST").ok().filter(|host| !host.is_empty());
     match (&compose.docker_socket, host) {

@@ -63,7 +63,8 @@ fn files(name: &str, directories: &[&Path]) -> Result<Vec<PathBuf>, &'static str
     Ok(std::iter::once(main).chain(drop_ins).collect())
 }
 
-/// Only plain values are judged. A specifier, a quote or a prefix such as `-` leaves the answer to systemd.
+/// Checks the programs, environment files, user and group of a service. Only plain values are checked. A value with a
+/// specifier, a quote or a prefix such as `-` is left to systemd.
 fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
     let text = Vec::from_iter(files.iter().filter_map(|file| fs::read_to_string(file).ok()))
         .join("\n")
@@ -75,7 +76,7 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
             .rev()
             .filter(|(key, _)| key.trim() == wanted)
             .map(|(_, value)| value.trim());
-        // An empty value resets the list. The last assignment comes first.
+        // An empty value resets the list, so the assignments are read from the last one back to an empty one.
         Vec::from_iter(values.take_while(|value| !value.is_empty()))
     };
     let has_own_view = [

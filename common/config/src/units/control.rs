@@ -13,7 +13,7 @@ const KINDS: [&str; 4] = ["systemd", "compose", "ocf", "start"];
 const ONE_KIND: &str = "exactly one of systemd, compose, ocf and start";
 
 impl Entry<'_> {
-    /// Checks the keys of every kind. After an error, the result may be a command unit without commands.
+    /// Checks the keys of all kinds of units. After an error, the result may be a command unit without commands.
     pub(super) fn control(&self, raw: &mut raw::Unit) -> UnitControl {
         self.one_kind(raw);
         let systemd = self.systemd(raw.systemd.take());
@@ -78,7 +78,8 @@ impl Entry<'_> {
             );
             return None;
         }
-        // What a target has started can be neither waited for nor killed through it.
+        // A systemd target is refused, because the services that it starts can be neither waited for nor killed through
+        // it.
         let what = "the full name of a service, not of a target, such as \"portsip.service\"";
         self.string("systemd", unit, what, |unit| {
             let has_stem = unit.strip_suffix(".service").is_some_and(|stem| !stem.is_empty());

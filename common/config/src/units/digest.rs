@@ -2,14 +2,15 @@
 
 use crate::{Unit, UnitControl};
 
-/// A hash of every setting of every unit. Comments and layout do not count.
+/// Returns a hash of every setting of every unit. Comments and layout do not affect it.
 ///
 /// It shows whether `vip-agent` uses the units of the file on the same node. It is not comparable between releases.
 pub fn units_fingerprint(units: &[Unit]) -> String {
     blake3::hash(format!("{units:?}").as_bytes()).to_hex()[..16].to_owned()
 }
 
-/// The names and kinds of the units, which must be equal on all nodes. Commands and paths may differ and are left out.
+/// Returns the names and kinds of the units, which must be equal on all nodes. Commands and paths may differ and are
+/// left out.
 pub fn units_summary(units: &[Unit]) -> String {
     if units.is_empty() {
         return "none".to_owned();

@@ -19,7 +19,8 @@ const HOUR_MS: u64 = 3_600_000;
 const COMMAND: &str =
     "a list of a program's absolute path and its arguments, such as [\"/usr/bin/docker\", \"stop\", \"db\"]";
 
-/// The result has one unit for each table, also after an error, so that a unit's index identifies its keys.
+/// Checks the units. The result has one unit for each table, even after an error, so that a unit's index identifies its
+/// keys.
 pub(crate) fn check(document: &Document, raw: Vec<raw::Unit>) -> Vec<Unit> {
     if raw.len() > UNITS_MAX {
         let what = format!("at most {UNITS_MAX} units, which is the limit");
@@ -159,7 +160,7 @@ impl Entry<'_> {
         }
     }
 
-    /// A unit may name only units above it, so the order can have no cycle.
+    /// Checks `after`. A unit may name only units above it, so the order can have no cycle.
     fn order(&self, unit: &Unit, earlier: &[Unit]) {
         for name in unit.after.iter().flatten() {
             let what = match earlier.iter().find(|other| other.name == *name) {
@@ -173,7 +174,7 @@ impl Entry<'_> {
         }
     }
 
-    /// The result is empty if the key is absent or wrong.
+    /// Checks a command. The result is empty if the key is absent or invalid.
     fn command(&self, name: &str, command: Option<Vec<String>>) -> Vec<String> {
         self.document.describe(&self.key(name), COMMAND);
         let Some(command) = command else { return Vec::new() };

@@ -16,7 +16,7 @@ const HTTP: &str = "http://HOST:PORT/PATH without TLS, such as \"http://127.0.0.
 const SIP: &str = "udp, tcp or tls, a host and a port, such as \"udp:192.168.1.130:5060\"";
 const CANCEL: &str = ";method=CANCEL";
 
-/// A probe as the file has it.
+/// A probe as it is written in the file.
 #[derive(Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
 enum Written<T> {

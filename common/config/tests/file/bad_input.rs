@@ -1,4 +1,4 @@
-//! Each mistake is refused with the file, the line, the key and what would be right.
+//! Tests that each mistake is refused with a message that names the file, the line, the key and the expected value.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use holdfast_config::load;
 use holdfast_config::tls_files::first_end;
 use rcgen::KeyPair;
 
-/// The message of the refusal, its source included.
+/// Loads the configuration, which must fail, and returns the error message including its source.
 fn refusal(folder: &Folder) -> String {
     let error = load(&folder.config()).expect_err("must be refused");
     match std::error::Error::source(&error) {
@@ -315,7 +315,8 @@ fn timers_that_break_the_vip_inequality() {
     let vip = |lines: &str| format!("10.0.0.130/24\"\n{lines}");
     let never = ["got 600 ms", "less than 590", "lease 940"];
     refuses("10.0.0.130/24\"", &vip("renew_min_lease_ms = 600"), 30, key, &never);
-    // The default R with a clock that makes leases too short; the key isn't written, so its table is named.
+    // A short tick makes the lease too short for the default `renew_min_lease_ms`. That key is not in the file, so the
+    // error has the line of its table.
     refuses(
         "tick_ms = 50",
         "tick_ms = 20",

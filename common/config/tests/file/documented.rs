@@ -1,8 +1,8 @@
-//! docs/configuration.md describes every key that the parser accepts.
+//! Tests that docs/configuration.md describes every key that the parser accepts.
 
 use std::fs;
 
-/// The text under the heading of a table, such as `[timers]`, or under "Top level".
+/// Returns the text under the heading of a table, such as `[timers]`, or under "Top level".
 fn section<'a>(page: &'a str, table: &str) -> Option<&'a str> {
     let headings = match table {
         "" => vec!["Top level".to_owned()],

@@ -1,4 +1,5 @@
-//! One check reports every finding, and files are accepted as people type and save them.
+//! Tests that one check reports every finding, and that files are accepted in the notations and encodings that people
+//! use.
 
 use std::fs;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A folder with a good configuration, its certificates, and ways to spoil them.
+//! A temporary directory with a valid configuration and its certificates, and helpers that make them invalid.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -94,7 +94,7 @@ impl Folder {
         fs::write(self.config(), text).unwrap();
     }
 
-    /// Another CA's certificate in the place of the cluster's.
+    /// Replaces the cluster's CA certificate with that of another CA.
     pub(crate) fn change_ca(&self) {
         fs::write(self.path("ca.pem"), authority().pem()).unwrap();
     }

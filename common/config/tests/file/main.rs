@@ -1,4 +1,4 @@
-//! The configuration file, from the outside: what is accepted, what is refused and how.
+//! Tests of the configuration file through the public API: which files are accepted, and how the others are refused.
 
 mod bad_input;
 mod documented;

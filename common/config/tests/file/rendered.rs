@@ -1,4 +1,4 @@
-//! What `render` writes loads as what it was given.
+//! Tests that loading the output of `render` gives the original configuration.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! A password in the file reaches no user who could not read it before.
+//! Tests that a password in the configuration never becomes visible to a user who could not read it before.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
