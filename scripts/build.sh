@@ -7,7 +7,11 @@ cd "$(dirname "$0")/.."
 
 scripts/rocksdb.sh
 # The whole workspace, whatever is wanted of it: a smaller choice has other features and is compiled anew.
-(($# == 0)) || exec cargo build --profile "$profile" --workspace --locked "${@/#/--bin=}"
+if (($# > 0)); then
+    features=holdfast-tests/clusters
+    [[ " $* " != *" holdfast-sim "* ]] || features+=,holdfast-tests/simulation
+    exec cargo build --profile "$profile" --workspace --locked --no-default-features --features "$features" "${@/#/--bin=}"
+fi
 cargo build --profile "$profile" --workspace --bins --locked
 # Root's optimised programs are also at a path that does not depend on the checkout.
 if [[ $profile == release && $cache == /var/cache/holdfast ]] && ! printenv CARGO_TARGET_DIR >/dev/null; then

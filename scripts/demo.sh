@@ -6,11 +6,8 @@ cd "$(dirname "$0")/.."
 . scripts/env.sh
 
 needs_root_and_fuse demo
-if [[ $profile == dist ]]; then
-    scripts/build.sh holdfast vip-agent holdfast-demo
-else
-    scripts/build.sh
-fi
+# holdfast-lab removes the cluster of a demo that was killed.
+scripts/build.sh holdfast vip-agent holdfast-demo holdfast-lab
 echo
 if [[ $profile == dev ]]; then
     echo "demo: this is the quick build, whose calls are silent for longer; \`make demo OPTIMISED=1\` gives the manual's figures"

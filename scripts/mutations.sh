@@ -27,7 +27,8 @@ for name in "${names[@]}"; do
 done
 if [[ -z ${SIMULATOR:-} ]]; then
     echo "mutations: building the simulation with all mutations"
-    cat "${patches[@]}" | scripts/patched-build.sh --quiet --no-default-features --bin holdfast-sim
+    cat "${patches[@]}" | scripts/patched-build.sh --quiet --no-default-features \
+        --features holdfast-tests/simulation --bin holdfast-sim
     SIMULATOR=$patched_programs/holdfast-sim
 fi
 

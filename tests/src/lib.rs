@@ -1,6 +1,14 @@
-//! What tests, drills and newcomers use: a real three-node cluster on one machine (`lab`), the same on booted machines
-//! (`machines`), the demonstration of its failovers (`demo`) with real calls (`phones`), random operations against a model (`torture`),
-//! power cuts (`power`), the comparison of its speed (`bench`), and the whole product simulated in one thread (`simulation`). Nothing that runs on a customer's server belongs here.
+//! The tools for tests, demos and benchmarks. Nothing that runs on a customer's server belongs here.
+//!
+//! | Module | Provides |
+//! |---|---|
+//! | `lab` | A real three-node cluster in network namespaces on one machine |
+//! | `machines` | The same on booted containers with systemd |
+//! | `demo`, `phones` | The demonstration of failovers, with real SIP calls |
+//! | `torture` | Random file operations that are compared with a model |
+//! | `power` | Power cuts |
+//! | `bench` | Benchmarks |
+//! | `simulation` | The whole product, simulated in one thread |
 
 #[cfg(feature = "clusters")]
 pub mod bench;
@@ -27,6 +35,7 @@ pub mod process;
 pub mod seccomp;
 #[cfg(feature = "clusters")]
 pub mod signals;
+#[cfg(feature = "simulation")]
 pub use holdfast_simulation as simulation;
 #[cfg(feature = "clusters")]
 pub mod torture;
