@@ -10,9 +10,9 @@ work=$(mktemp --directory --tmpdir=/var/tmp holdfast-install-XXXXXX)
 lab() { "$work/bin/holdfast-lab" "$1" --dir "$work/lab" "${@:2}"; }
 trap '[[ ! -d $work/lab ]] || lab down; rm -rf --one-file-system "$work"' EXIT
 
-# The lab runs the programs in its own directory.
-[[ -x $CARGO_TARGET_DIR/release/holdfast-lab ]] || scripts/build.sh
-install -D --target-directory "$work/bin" "$CARGO_TARGET_DIR/release/holdfast-lab"
+# The lab runs the programs in its own directory. It is not under test, so its quick build is enough.
+HOLDFAST_PROFILE=dev scripts/build.sh holdfast-lab
+install -D --target-directory "$work/bin" "$CARGO_TARGET_DIR/debug/holdfast-lab"
 # A user has no prebuilt RocksDB.
 unset ROCKSDB_LIB_DIR ROCKSDB_STATIC
 commit=$(git rev-parse HEAD)
