@@ -44,7 +44,7 @@ for node in n1 n2 n3; do
     wait_until compgen -G "$work/$node/meta/*.sst"
 done
 
-# The nodes are killed after a large append, so their logs have placed entries to replay.
+# The nodes are killed after a large append, so their logs have bypass entries to replay.
 dd if=<(yes stream) of="$mount/stream" bs=1M count=14 iflag=fullblock conv=fsync status=none
 holdfast-lab exec "$active" -- holdfast check --quick
 for node in n1 n2 n3; do

@@ -18,7 +18,7 @@ fn ino() -> impl Strategy<Value = Ino> {
 }
 
 /// Generates an offset that stays within `MAX_OFFSET` even after the data from `bytes` is added.
-fn place() -> impl Strategy<Value = u64> {
+fn position() -> impl Strategy<Value = u64> {
     0..=MAX_OFFSET - 50
 }
 
@@ -30,14 +30,14 @@ fn effect() -> impl Strategy<Value = Effect> {
     prop_oneof![
         (bytes(), bytes()).prop_map(|(key, value)| Effect::Put { key, value }),
         bytes().prop_map(|key| Effect::Delete { key }),
-        (ino(), place(), bytes()).prop_map(|(ino, offset, data)| Effect::Write { ino, offset, data }),
+        (ino(), position(), bytes()).prop_map(|(ino, offset, data)| Effect::Write { ino, offset, data }),
         (ino(), 0..1_u64 << 40, 4096usize..=MAX_WRITE).prop_map(|(ino, offset, len)| Effect::Write {
             ino,
             offset,
             data: zeros::of(len),
         }),
-        (ino(), place()).prop_map(|(ino, size)| Effect::Truncate { ino, size }),
-        (ino(), place(), any::<u64>()).prop_map(|(ino, offset, len)| Effect::Zero {
+        (ino(), position()).prop_map(|(ino, size)| Effect::Truncate { ino, size }),
+        (ino(), position(), any::<u64>()).prop_map(|(ino, offset, len)| Effect::Zero {
             ino,
             offset,
             len: len % (MAX_OFFSET - offset + 1),

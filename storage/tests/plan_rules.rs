@@ -292,12 +292,12 @@ fn the_last_allowed_link_is_the_65000th() {
 fn names_keep_their_place_in_a_directory() {
     let mut fs = Fs::new();
     let (_, new) = (fs.file("config", 0o644), fs.file("config.new", 0o644));
-    let (old_place, new_place) = (fs.cookie(Ino::ROOT, "config"), fs.cookie(Ino::ROOT, "config.new"));
+    let (old_cookie, new_cookie) = (fs.cookie(Ino::ROOT, "config"), fs.cookie(Ino::ROOT, "config.new"));
     fs.rename((Ino::ROOT, "config.new"), (Ino::ROOT, "config"), Rename::Replace)
         .expect("done");
     assert_eq!(
         fs.cookie(Ino::ROOT, "config"),
-        old_place,
+        old_cookie,
         "a name that is taken over is still shown once"
     );
     assert_eq!(fs.replica.list(Ino::ROOT, 0).len(), 1);
@@ -305,12 +305,12 @@ fn names_keep_their_place_in_a_directory() {
         .expect("done");
     assert_eq!(
         fs.cookie(Ino::ROOT, "other"),
-        old_place,
+        old_cookie,
         "an entry is never shown twice"
     );
     assert_eq!(fs.replica.list(Ino::ROOT, 0)[0].1.ino, new);
     fs.file("later", 0o644);
-    assert!(fs.cookie(Ino::ROOT, "later") > new_place, "no cookie comes twice");
+    assert!(fs.cookie(Ino::ROOT, "later") > new_cookie, "no cookie comes twice");
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn live_in(format: u32) -> Node<SimDisk> {
     if format == 3 {
         Identity::upgrade_to(&node.disk, format).expect("the disk takes it");
         node.checkpoint().expect("the disk takes it");
-        node.placing = Some(Thresholds {
+        node.bypass = Some(Thresholds {
             write_bytes: 0,
             after_bytes: 0,
         });
@@ -132,8 +132,8 @@ fn files() -> Vec<String> {
 /// Metadata keys are named `meta:` followed by the key in hexadecimal.
 fn recording(node: &Node<SimDisk>) -> BTreeMap<String, Vec<u8>> {
     let mut all = BTreeMap::new();
-    let placed = node.placing.map(|_| "placed".to_owned());
-    for path in files().into_iter().chain(placed) {
+    let bypassed = node.bypass.map(|_| "placed".to_owned());
+    for path in files().into_iter().chain(bypassed) {
         let file = node.disk.open(&path, OpenHow::default()).expect("it is there");
         let len = file.len().expect("reads");
         let mut bytes = vec![0; len as usize];
@@ -228,7 +228,7 @@ fn a_recorded_store_is_what_it_was() {
 }
 
 #[test]
-fn a_recorded_store_with_placed_blocks_is_what_it_was() {
+fn a_recorded_store_with_bypassed_blocks_is_what_it_was() {
     let (disk, meta) = restored_from(FILE_3);
     is_as_it_was(disk, meta);
     let today = live_in(3);

@@ -22,7 +22,7 @@ pub(crate) fn render_with(config: &Config, sections: &str) -> String {
     head(&mut out, config);
     cluster(&mut out, &config.cluster, config.priorities);
     tls(&mut out, &config.tls, config.file.parent().unwrap_or(Path::new("/")));
-    places(&mut out, config);
+    paths(&mut out, config);
     scrub(&mut out, &config.scrub);
     classes(&mut out, &config.classes);
     floors(&mut out, config.floors);
@@ -131,7 +131,7 @@ fn tls(out: &mut String, tls: &Tls, folder: &Path) {
     line!(out, "key = {}", near(&tls.key));
 }
 
-fn places(out: &mut String, config: &Config) {
+fn paths(out: &mut String, config: &Config) {
     line!(out, "");
     line!(out, "# This node's replica.");
     line!(out, "[store]");

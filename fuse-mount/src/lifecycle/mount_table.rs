@@ -50,12 +50,12 @@ pub(crate) fn read() -> Result<Vec<Entry>, MountError> {
 
 /// Parses a line of the form `36 35 98:0 /root /point options [tags...] - type source options`.
 pub(crate) fn parse(line: &str) -> Option<Entry> {
-    let (place, what) = line.split_once(" - ")?;
-    let mut place = place.split(' ');
-    let (id, parent) = (place.next()?.parse().ok()?, place.next()?.parse().ok()?);
-    let (major, minor) = place.next()?.split_once(':')?;
-    let is_whole = place.next()? == "/";
-    let point = unescape(place.next()?);
+    let (fields, what) = line.split_once(" - ")?;
+    let mut fields = fields.split(' ');
+    let (id, parent) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let (major, minor) = fields.next()?.split_once(':')?;
+    let is_whole = fields.next()? == "/";
+    let point = unescape(fields.next()?);
     let mut what = what.split(' ');
     Some(Entry {
         id,

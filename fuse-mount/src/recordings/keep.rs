@@ -115,8 +115,8 @@ impl Recordings {
             return None;
         }
         let place = match name {
-            Some((parent, name)) => self.names.place_at(&*self.backend, parent, name.clone()),
-            None => self.names.place_anywhere(&*self.backend, ino),
+            Some((parent, name)) => self.names.locate_at(&*self.backend, parent, name.clone()),
+            None => self.names.locate(&*self.backend, ino),
         };
         let target = |place: Place| -> Result<Option<Target>, Failure> {
             if inode.size > lock(&self.rules).keep_bytes {

@@ -208,12 +208,12 @@ impl Recordings {
 
     /// Returns the full path of a name in a directory, or `None` if no path leads to the directory.
     pub fn place_at(&self, parent: Ino, name: Bytes) -> Result<Option<Place>, Failure> {
-        self.names.place_at(&*self.backend, parent, name)
+        self.names.locate_at(&*self.backend, parent, name)
     }
 
     /// Finds a name of the file. Returns `None` if it has none below the root.
     pub fn place_of(&self, ino: Ino) -> Result<Option<Place>, Failure> {
-        self.names.place_anywhere(&*self.backend, ino)
+        self.names.locate(&*self.backend, ino)
     }
 
     /// Reads bytes of a file, and waits for the repair of corrupt blocks.

@@ -39,7 +39,7 @@ impl Names {
     }
 
     /// Builds the full path of a name in a directory. Returns `None` if no path leads to the directory.
-    pub(super) fn place_at(&self, backend: &dyn Backend, parent: Ino, name: Bytes) -> Result<Option<Place>, Failure> {
+    pub(super) fn locate_at(&self, backend: &dyn Backend, parent: Ino, name: Bytes) -> Result<Option<Place>, Failure> {
         let (mut parts, mut directory) = (vec![name.clone()], parent);
         while directory != Ino::ROOT {
             match self.name_of(backend, directory)? {
@@ -57,12 +57,12 @@ impl Names {
 
     /// Finds a name of the file. This searches the whole tree if the file has lost the name in its recorded parent
     /// directory but has a hard link elsewhere.
-    pub(super) fn place_anywhere(&self, backend: &dyn Backend, ino: Ino) -> Result<Option<Place>, Failure> {
+    pub(super) fn locate(&self, backend: &dyn Backend, ino: Ino) -> Result<Option<Place>, Failure> {
         let found = match self.name_of(backend, ino)? {
             None if backend.getattr(ino)?.nlink > 0 => self.search_tree(backend, ino)?,
             found => found,
         };
-        found.map_or(Ok(None), |(parent, name)| self.place_at(backend, parent, name))
+        found.map_or(Ok(None), |(parent, name)| self.locate_at(backend, parent, name))
     }
 
     pub(super) fn remembered(&self, backend: &dyn Backend, ino: Ino) -> Option<(Ino, Bytes)> {

@@ -131,8 +131,8 @@ pub(crate) async fn start(
 
 /// Accepts connections on the control port. Each handshake uses the certificates that are current when it begins.
 async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<io::Result<TlsStream<TcpStream>>>) {
-    let places = |count| Arc::new(Semaphore::new(count));
-    let (greeting, strangers) = (places(GREETING_MAX), places(STRANGERS_MAX));
+    let permits = |count| Arc::new(Semaphore::new(count));
+    let (greeting, strangers) = (permits(GREETING_MAX), permits(STRANGERS_MAX));
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -145,15 +145,15 @@ async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<i
         };
         let from = from.ip().to_canonical();
         let is_a_node = live.now().config.cluster.nodes.iter().any(|node| node.address == from);
-        let places = if is_a_node { &greeting } else { &strangers };
-        let Ok(place) = places.clone().try_acquire_owned() else {
+        let permits = if is_a_node { &greeting } else { &strangers };
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
             continue;
         };
         let _ = stream.set_nodelay(true);
         let acceptor = acceptor(&live);
         let accepted = accepted.clone();
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             // A failure is not reported here. A caller without a certificate of this cluster gets the error from the
             // handshake.
             if let Ok(Ok(stream)) = tokio::time::timeout(GREETING_LONGEST, acceptor.accept(stream)).await {

@@ -131,7 +131,7 @@ pub(crate) fn read_all(config: &Config, paths: impl Iterator<Item = (String, Pat
 }
 
 pub fn write(config_file: &Path, files: &Files) -> Result<Written> {
-    let (config, mut placed) = (load(config_file)?, Vec::new());
+    let (config, mut trees) = (load(config_file)?, Vec::new());
     for tree in &files.trees {
         let own = compared(&config).find(|(key, _)| *key == tree.key);
         let (_, path) = own.with_context(|| {
@@ -140,9 +140,9 @@ pub fn write(config_file: &Path, files: &Files) -> Result<Written> {
                 escape::path(&tree.path)
             )
         })?;
-        placed.push((path, tree));
+        trees.push((path, tree));
     }
-    write_all(&config, &placed)
+    write_all(&config, &trees)
 }
 
 pub(crate) fn is_present(tree: &Tree) -> bool {

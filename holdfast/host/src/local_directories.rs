@@ -46,9 +46,9 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     if !is_link && (occupant(directory).is_some() || directory.symlink_metadata().is_ok()) {
         return Ok(());
     }
-    let place = RootedPath::anywhere(&directory.with_file_name(""))?.join(directory.file_name().unwrap_or_default());
+    let target = RootedPath::anywhere(&directory.with_file_name(""))?.join(directory.file_name().unwrap_or_default());
     let old = aside(directory).join(".");
-    let new = place.with_suffix(".holdfast-new");
+    let new = target.with_suffix(".holdfast-new");
     if new.find()?.is_some() {
         new.remove_tree()?;
     }
@@ -68,7 +68,7 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
         new.set_directory_access((original.uid(), original.gid()), original.mode())?;
     }
     new.rename(
-        &place,
+        &target,
         if is_link {
             RenameFlags::EXCHANGE
         } else {
@@ -78,7 +78,7 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     if is_link {
         new.remove_file()?;
     }
-    Ok(place.sync_parent()?)
+    Ok(target.sync_parent()?)
 }
 
 /// Lists the directories recursively. For each file, `contents` holds its size instead of its data.

@@ -282,8 +282,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             self.write_large()?;
         }
         let (head, whole, tail) = split_blocks(data, offset);
-        let placement = (!whole.is_empty()).then(|| self.store.placements.get(index)).flatten();
-        if whole.len() < LARGE && placement.is_none() {
+        let bypass = (!whole.is_empty()).then(|| self.store.placements.get(index)).flatten();
+        if whole.len() < LARGE && bypass.is_none() {
             return self.queue_small(index, ino, offset, data);
         }
         let whole_at = offset + head.len() as u64;
@@ -291,16 +291,16 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             self.queue_small(index, ino, offset, &data.slice_ref(head))?;
         }
         self.write_run_of(ino)?;
-        match placement {
-            Some(placement) => {
+        match bypass {
+            Some(bypass) => {
                 assert_eq!(
-                    (placement.ino, placement.offset),
+                    (bypass.ino, bypass.offset),
                     (ino, whole_at),
-                    "entry {index} is placed elsewhere"
+                    "entry {index} has its bypassed blocks elsewhere"
                 );
                 self.sums
-                    .set_all(&self.store.meta, ino, whole_at / BLOCK, &placement.sums)?;
-                self.store.data.count_placed(ino, whole.len());
+                    .set_all(&self.store.meta, ino, whole_at / BLOCK, &bypass.sums)?;
+                self.store.data.count_bypassed(ino, whole.len());
             }
             None => self.large.push(ino, whole_at, data.slice_ref(whole)),
         }

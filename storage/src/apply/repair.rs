@@ -49,9 +49,9 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// need of repair. An `Err` comes from the metadata database or a checkpoint. A failed write or sync of a block
     /// gives `Mended::DoesNotHold`.
     pub fn mend_blocks(&mut self, blocks: &[Block], since: &Since) -> Result<Vec<Mended>, StoreError> {
-        self.release_placed(blocks.iter().map(|block| block.ino))?;
-        let placements = self.store.placements.clone();
-        let _paused = placements.pause();
+        self.release_bypassed(blocks.iter().map(|block| block.ino))?;
+        let bypasses = self.store.placements.clone();
+        let _paused = bypasses.pause();
         let mut outcomes = Vec::with_capacity(blocks.len());
         let mut files = BTreeSet::new();
         for block in blocks {
@@ -85,8 +85,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     /// Publishes a checkpoint if the log has written blocks directly to one of these files. The log then no longer
     /// needs the blocks that are already applied.
-    fn release_placed(&self, mut files: impl Iterator<Item = Ino>) -> Result<(), StoreError> {
-        if !self.is_redoing() && files.any(|ino| self.has_placed(ino)) {
+    fn release_bypassed(&self, mut files: impl Iterator<Item = Ino>) -> Result<(), StoreError> {
+        if !self.is_redoing() && files.any(|ino| self.has_bypassed(ino)) {
             checkpoint::run(&self.store)?;
         }
         Ok(())
@@ -94,7 +94,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     /// Returns true if the log still needs blocks that it wrote directly to this file. They may lie beyond the applied
     /// size.
-    fn has_placed(&self, ino: Ino) -> bool {
+    fn has_bypassed(&self, ino: Ino) -> bool {
         self.store.placements.range_of(ino).is_some()
     }
 
@@ -121,8 +121,11 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         if number * BLOCK >= inode.size && block.is != sums::HOLE {
             return Ok(Mended::Changed);
         }
-        let placed = self.store.placements.range_of(ino);
-        if placed.as_ref().is_some_and(|placed| number * BLOCK >= placed.start) {
+        let bypassed = self.store.placements.range_of(ino);
+        if bypassed
+            .as_ref()
+            .is_some_and(|bypassed| number * BLOCK >= bypassed.start)
+        {
             return Ok(Mended::Changed);
         }
         let data = &self.store.data;
@@ -135,7 +138,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         };
         // The last block of a file is stored only up to the file's end.
         let put = put.and_then(|()| {
-            if inode.size / BLOCK == number && placed.is_none() {
+            if inode.size / BLOCK == number && bypassed.is_none() {
                 data.truncate(ino, inode.size)
             } else {
                 Ok(())
@@ -146,9 +149,9 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     /// Repairs metadata keys. The changes are flushed before this returns, because no log entry would redo them.
     pub fn mend_keys(&mut self, keys: &[Key], since: &Since) -> Result<Vec<Mended>, StoreError> {
-        self.release_placed(keys.iter().filter_map(|mend| key::owner(&mend.key)))?;
-        let placements = self.store.placements.clone();
-        let _paused = placements.pause();
+        self.release_bypassed(keys.iter().filter_map(|mend| key::owner(&mend.key)))?;
+        let bypasses = self.store.placements.clone();
+        let _paused = bypasses.pause();
         let mended = keys.iter().map(|mend| self.mend_key(mend, since));
         let mended: Vec<Mended> = mended.collect::<Result<_, _>>()?;
         if mended.contains(&Mended::Done) {
@@ -166,7 +169,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         }
         let mut changes = Vec::new();
         let ino = key::owner(&mend.key).filter(|_| mend.key.first() == Some(&b'i'));
-        if ino.is_some_and(|ino| self.has_placed(ino)) {
+        if ino.is_some_and(|ino| self.has_bypassed(ino)) {
             return Ok(Mended::Changed);
         }
         // The data file is changed first, so that the metadata stays as it is if the disk fails.

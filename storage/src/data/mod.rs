@@ -259,7 +259,7 @@ impl<D: Disk> DataFiles<D> {
     }
 
     /// Records that the log has written this many bytes directly to the file, bypassing the page cache.
-    pub(crate) fn count_placed(&self, ino: Ino, bytes: usize) {
+    pub(crate) fn count_bypassed(&self, ino: Ino, bytes: usize) {
         if let Some(handle) = self.open.get(ino) {
             handle.count_direct(bytes);
         }
@@ -437,7 +437,7 @@ mod tests {
     use crate::disk::sim::SimDisk;
 
     #[test]
-    fn a_sync_covers_the_name_of_a_file_that_a_failed_placement_has_left() {
+    fn a_sync_covers_the_name_of_a_file_that_a_failed_bypass_has_left() {
         for seed in 0..20 {
             let disk = SimDisk::default();
             DataFiles::format(&disk).unwrap();

@@ -7,7 +7,7 @@ use crate::open;
 use crate::open::recover::{self, Rest};
 use crate::resync::mark;
 use crate::store::checkpoint;
-use crate::store::identity::{FORMAT, Identity, WITHOUT_PLACEMENT};
+use crate::store::identity::{FORMAT, Identity, WITHOUT_BYPASS};
 use crate::types::{LogIndex, Term};
 
 fn identity_text(text: &str) {
@@ -104,8 +104,8 @@ pub(super) fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         checkpoint::encoded(9, LogIndex(42)),
     ];
     vec![
-        ("identity", super::of_a_store().encode(WITHOUT_PLACEMENT).into_bytes()),
-        ("identity", copied.encode(WITHOUT_PLACEMENT).into_bytes()),
+        ("identity", super::of_a_store().encode(WITHOUT_BYPASS).into_bytes()),
+        ("identity", copied.encode(WITHOUT_BYPASS).into_bytes()),
         ("checkpoint", slots.concat()),
         ("marks", rest.encode().into_bytes()),
         ("marks", b"7 3\n".to_vec()),

@@ -71,7 +71,7 @@ mod tests {
             segment,
             offset,
             len,
-            placed: 0,
+            bypassed: 0,
         }
     }
 

@@ -34,11 +34,11 @@ pub(super) fn create<D: Disk>(disk: &D, geometry: Geometry, log_id: Hash) -> Res
         return Err(LogError::AlreadyFormatted);
     }
     let zeros = zeros(geometry);
-    for place in 0..geometry.segments {
-        let path = free_path(place);
+    for position in 0..geometry.segments {
+        let path = free_path(position);
         zero_segment(disk, &path, geometry.segment_bytes, &zeros).map_err(LogError::io("zeroing", path))?;
         tracing::info!(
-            segment = place + 1,
+            segment = position + 1,
             of = geometry.segments,
             "preparing the log: segment zeroed"
         );
@@ -100,13 +100,13 @@ pub(super) fn give_up<D: Disk>(disk: &D, new_id: Hash) -> Result<(), LogError> {
     let names = disk
         .list(FOLDER)
         .map_err(LogError::io("listing the directory", FOLDER))?;
-    let mut places = (0..)
+    let mut free_paths = (0..)
         .map(free_path)
         .filter(|path| !names.iter().any(|name| format!("{FOLDER}/{name}") == *path));
     for name in names.iter().filter(|name| name.ends_with(".seg")) {
         let path = format!("{FOLDER}/{name}");
-        let place = places.next().expect("numbers don't end");
-        disk.rename(&path, &place).map_err(LogError::io("renaming", path))?;
+        let free = free_paths.next().expect("numbers don't end");
+        disk.rename(&path, &free).map_err(LogError::io("renaming", path))?;
     }
     disk.sync_dir(FOLDER)
         .map_err(LogError::io("syncing the directory", FOLDER))?;

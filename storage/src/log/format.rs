@@ -76,7 +76,7 @@ const CRC_AT: usize = HEADER - 4;
 const DESCRIPTION_CRC_AT: usize = DESCRIPTION - 4;
 const TAG_ENTRY: u8 = 1;
 const TAG_HARD_STATE: u8 = 2;
-const TAG_PLACED: u8 = 3;
+const TAG_BYPASS: u8 = 3;
 
 pub(super) fn hash(bytes: &[u8]) -> Hash {
     let mut short = Hash::default();
@@ -250,8 +250,8 @@ pub(super) fn entry_len(entry: &LogEntry) -> usize {
     ENTRY_HEAD + entry.data.len()
 }
 
-pub(super) fn put_entry(out: &mut impl BufMut, entry: &LogEntry, is_placed: bool) {
-    out.put_u8(if is_placed { TAG_PLACED } else { TAG_ENTRY });
+pub(super) fn put_entry(out: &mut impl BufMut, entry: &LogEntry, is_bypass: bool) {
+    out.put_u8(if is_bypass { TAG_BYPASS } else { TAG_ENTRY });
     out.put_u8(entry.kind);
     out.put_u16_le(0);
     out.put_u32_le(u32::try_from(entry.data.len()).expect("a batch is far below 4 GiB"));
@@ -275,7 +275,7 @@ pub(super) enum Record {
         term: Term,
         kind: u8,
         data: Range<usize>,
-        is_placed: bool,
+        is_bypass: bool,
     },
     HardState(HardState),
 }
@@ -302,7 +302,7 @@ pub(super) fn records(bytes: &[u8]) -> impl Iterator<Item = Result<Record, BadRe
 
 fn record_at(bytes: &[u8], at: usize) -> Option<(Record, usize)> {
     match bytes[at] {
-        tag @ (TAG_ENTRY | TAG_PLACED) => {
+        tag @ (TAG_ENTRY | TAG_BYPASS) => {
             let mut head = bytes.get(at..at + ENTRY_HEAD)?;
             head.advance(1);
             let kind = head.get_u8();
@@ -318,7 +318,7 @@ fn record_at(bytes: &[u8], at: usize) -> Option<(Record, usize)> {
                     term,
                     kind,
                     data,
-                    is_placed: tag == TAG_PLACED,
+                    is_bypass: tag == TAG_BYPASS,
                 },
                 end,
             ))
@@ -399,7 +399,7 @@ mod tests {
         let data = HARD_STATE + ENTRY_HEAD..HARD_STATE + ENTRY_HEAD + 5;
         let read: Vec<_> = records(&bytes).collect();
         let as_read = Record::Entry {
-            is_placed: false,
+            is_bypass: false,
             index: LogIndex(4),
             term: Term(2),
             kind: 1,

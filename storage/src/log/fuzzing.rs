@@ -41,13 +41,13 @@ pub fn batch(data: &[u8]) {
                 index,
                 term,
                 kind,
-                data: place,
-                is_placed,
+                data: range,
+                is_bypass,
             }) => {
                 let from = data.get(HEADER..).unwrap_or(data);
-                let data = Bytes::copy_from_slice(&from[place]);
-                if let Some(record) = super::placement::record::Record::decode(&data) {
-                    assert!(record.placement.bytes() <= crate::types::MAX_WRITE as u64);
+                let data = Bytes::copy_from_slice(&from[range]);
+                if let Some(record) = super::bypass::record::Record::decode(&data) {
+                    assert!(record.bypass.bytes() <= crate::types::MAX_WRITE as u64);
                 }
                 let entry = LogEntry {
                     index,
@@ -55,7 +55,7 @@ pub fn batch(data: &[u8]) {
                     kind,
                     data,
                 };
-                format::put_entry(&mut again, &entry, is_placed);
+                format::put_entry(&mut again, &entry, is_bypass);
             }
             Err(_) => break,
         }

@@ -39,9 +39,9 @@ pub(super) fn grow<D: Disk>(disk: &D, log_id: Hash, from: Geometry, to: Geometry
 fn make<D: Disk>(disk: &D, from: Geometry, to: Geometry) -> Result<Vec<String>, LogError> {
     let names = list(disk)?;
     let zeros = zeros(to);
-    let places = (0..).map(free_path).filter(|path| !names.contains(path));
+    let free_paths = (0..).map(free_path).filter(|path| !names.contains(path));
     let mut made = Vec::new();
-    for path in places.take((to.segments - from.segments) as usize) {
+    for path in free_paths.take((to.segments - from.segments) as usize) {
         let path = format!("{path}{NEW}");
         zero_segment(disk, &path, to.segment_bytes, &zeros).map_err(LogError::io("zeroing", path.as_str()))?;
         made.push(path);

@@ -15,13 +15,13 @@ pub(super) struct BatchRef {
     /// The batch's length in bytes, including padding.
     pub(super) len: u32,
     /// The number of bytes of its entries that were written directly to data files.
-    pub(super) placed: u32,
+    pub(super) bypassed: u32,
 }
 
 impl BatchRef {
     /// Returns how many bytes must be read from disk to get the batch's entries.
     pub(super) fn bytes(&self) -> u64 {
-        u64::from(self.len) + u64::from(self.placed)
+        u64::from(self.len) + u64::from(self.bypassed)
     }
 
     pub(super) fn end(&self) -> u64 {
@@ -184,7 +184,7 @@ mod tests {
             segment,
             offset: 0,
             len: 4096,
-            placed: 0,
+            bypassed: 0,
         }
     }
 

@@ -31,6 +31,7 @@
 
 pub mod admission;
 mod ahead;
+pub(crate) mod bypass;
 mod create;
 pub mod effects;
 mod format;
@@ -39,11 +40,15 @@ pub(crate) mod fuzzing;
 mod grow;
 mod index;
 mod older;
-pub mod placement;
 mod reader;
 mod recover;
 mod segments;
 mod writer;
+
+/// The log bypass under its released names. It has nothing to do with the placement of the PBX.
+pub mod placement {
+    pub use super::bypass::{Bypass as Placement, Bypasses as Placements, Thresholds};
+}
 
 pub use crate::error::LogError;
 pub use create::was_used;

@@ -28,8 +28,8 @@ pub(super) fn unneeded<F: DiskFile>(
     trimmed: LogIndex,
 ) -> Option<(usize, Unread)> {
     let mut block = AlignedBuf::zeroed(BLOCK as usize);
-    (1..used.len().saturating_sub(1)).rev().find_map(|place| {
-        let Segment { number, file } = &used[place];
+    (1..used.len().saturating_sub(1)).rev().find_map(|position| {
+        let Segment { number, file } = &used[position];
         file.read_at(&mut block, 0).ok()?;
         let header = Header::decode(&block).ok()?;
         let unread = Unread {
@@ -38,7 +38,8 @@ pub(super) fn unneeded<F: DiskFile>(
             batch: header.batch,
             chain: header.chain,
         };
-        (header.log_id == log_id && header.segment == *number && header.before.0 <= trimmed).then_some((place, unread))
+        (header.log_id == log_id && header.segment == *number && header.before.0 <= trimmed)
+            .then_some((position, unread))
     })
 }
 

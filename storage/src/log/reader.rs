@@ -2,10 +2,10 @@
 
 use super::LogEntry;
 use super::ahead::Ahead;
+use super::bypass::{Bypasses, record};
 use super::format::{self, BadRecord, HEADER, Header, Record};
 use super::index::BatchRef;
 use super::older;
-use super::placement::{Placements, record};
 use super::segments::{Shared, segment_path};
 use crate::data;
 use crate::disk::aligned::AlignedBuf;
@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub struct LogReader<D: Disk> {
     disk: D,
     shared: Arc<Shared<D::File>>,
-    placements: Arc<Placements>,
+    bypasses: Arc<Bypasses>,
     recent: Mutex<Option<Batch>>,
 }
 
@@ -34,15 +34,15 @@ struct Batch {
 
 impl<D: Disk> Clone for LogReader<D> {
     fn clone(&self) -> Self {
-        Self::new(self.disk.clone(), self.shared.clone(), self.placements.clone())
+        Self::new(self.disk.clone(), self.shared.clone(), self.bypasses.clone())
     }
 }
 
 impl<D: Disk> LogReader<D> {
-    pub(super) fn new(disk: D, shared: Arc<Shared<D::File>>, placements: Arc<Placements>) -> Self {
+    pub(super) fn new(disk: D, shared: Arc<Shared<D::File>>, bypasses: Arc<Bypasses>) -> Self {
         Self {
             disk,
-            placements,
+            bypasses,
             shared,
             recent: Mutex::new(None),
         }
@@ -112,8 +112,8 @@ impl<D: Disk> LogReader<D> {
     /// entries must never be sent to a peer.
     pub fn read_to_apply(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
         self.read_with(low..high, max_bytes, |index, record| {
-            let placement = self.placements.get(index).filter(|placed| **placed == record.placement);
-            let short = placement.and_then(|placed| record.with_blocks(&crate::zeros::of(placed.bytes() as usize)));
+            let bypass = self.bypasses.get(index).filter(|bypassed| **bypassed == record.bypass);
+            let short = bypass.and_then(|bypassed| record.with_blocks(&crate::zeros::of(bypassed.bytes() as usize)));
             short.map_or_else(|| self.restore(index, record), Ok)
         })
     }
@@ -122,7 +122,7 @@ impl<D: Disk> LogReader<D> {
         &self,
         Range { start: low, end: high }: Range<LogIndex>,
         max_bytes: usize,
-        of_placed: impl Fn(LogIndex, &record::Record<'_>) -> Result<Bytes, LogError>,
+        read_bypassed: impl Fn(LogIndex, &record::Record<'_>) -> Result<Bytes, LogError>,
     ) -> Result<Vec<LogEntry>, LogError> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -138,14 +138,14 @@ impl<D: Disk> LogReader<D> {
             let (from, to) = (batch.first.max(low), batch.last.min(LogIndex(high.0 - 1)));
             for entry in entries_of(&records, from, to) {
                 let bad = |BadRecord { at }| damaged(batch, format!("bad record at byte {at}"));
-                let (mut entry, is_placed) = entry.map_err(bad)?;
-                if is_placed {
+                let (mut entry, is_bypass) = entry.map_err(bad)?;
+                if is_bypass {
                     let unreadable = || damaged(batch, format!("entry {} is unreadable", entry.index));
                     let record = record::Record::decode(&entry.data).ok_or_else(unreadable)?;
-                    if !entries.is_empty() && bytes + record.placement.bytes() as usize > max_bytes {
+                    if !entries.is_empty() && bytes + record.bypass.bytes() as usize > max_bytes {
                         return Ok(entries);
                     }
-                    entry.data = match of_placed(entry.index, &record) {
+                    entry.data = match read_bypassed(entry.index, &record) {
                         // Return what was read so far. The next read starts at this entry and reports the error.
                         Err(_) if !entries.is_empty() => return Ok(entries),
                         data => data?,
@@ -162,7 +162,7 @@ impl<D: Disk> LogReader<D> {
     }
 
     fn restore(&self, index: LogIndex, record: &record::Record<'_>) -> Result<Bytes, LogError> {
-        let path = || data::path(record.placement.ino);
+        let path = || data::path(record.bypass.ino);
         let restored = record.restore(&self.disk, index);
         let restored = restored.map_err(|error| LogError::io("reading", path())(error))?;
         restored.ok_or(LogError::Superseded { index })
@@ -266,7 +266,7 @@ fn entries_of(
             term,
             kind,
             data,
-            is_placed,
+            is_bypass,
         }) if from <= index && index <= to => {
             let data = records.slice(data);
             Some(Ok((
@@ -276,7 +276,7 @@ fn entries_of(
                     kind,
                     data,
                 },
-                is_placed,
+                is_bypass,
             )))
         }
         Ok(_) => None,

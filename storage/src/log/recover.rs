@@ -1,12 +1,12 @@
 //! Opens a log: reads its segments, follows the hash chain and truncates a torn tail. Corruption in checkpointed
 //! entries is skipped. Corruption anywhere else is an error.
 
+use super::bypass::{Bypass, record};
 use super::create::read_description;
 use super::format::{self, BadRecord, Geometry, HEADER, Hash, Header, NoHeader, Record};
 use super::grow;
 use super::index::{BatchRef, Index};
 use super::older::{self, Unread};
-use super::placement::{Placement, record};
 use super::segments::{Files, Free, Held, Segment, segment_path};
 use super::{Extent, HardState, Recovered};
 use crate::disk::aligned::AlignedBuf;
@@ -38,8 +38,8 @@ pub(super) struct Opened<F> {
     pub(super) free: Vec<Free<F>>,
     pub(super) cursor: Cursor,
     pub(super) recovered: Recovered,
-    /// The direct writes of the entries above the checkpoint.
-    pub(super) placements: BTreeMap<LogIndex, Placement>,
+    /// The bypasses of the entries above the checkpoint.
+    pub(super) bypasses: BTreeMap<LogIndex, Bypass>,
 }
 
 pub(super) fn open<D: Disk>(
@@ -69,7 +69,7 @@ pub(super) fn open<D: Disk>(
         hard_state,
         batch,
         chain,
-        placements,
+        bypasses,
         ..
     } = replay;
     let passed = passed.map(|Passed { segments, why }| {
@@ -114,7 +114,7 @@ pub(super) fn open<D: Disk>(
         free,
         cursor,
         recovered,
-        placements,
+        bypasses,
     })
 }
 
@@ -168,7 +168,7 @@ fn sound<F: DiskFile>(
         Ok(sound) => return Ok((sound, None)),
         Err(why) => why,
     };
-    let place = match &why {
+    let location = match &why {
         LogError::Damaged { path, offset, what } => format!("{path} offset {offset}: {what}"),
         LogError::Io { path, source, .. } => format!("{path}: {source}"),
         _ => return Err(why),
@@ -178,7 +178,15 @@ fn sound<F: DiskFile>(
         let mut scanner = Scanner::new(log_id, geometry, &used[segments..]);
         match scanner.scan(trimmed) {
             // Require at least one batch, because otherwise the hard state would be lost.
-            Ok(sound) if sound.replay.batch > 0 => return Ok((sound, Some(Passed { segments, why: place }))),
+            Ok(sound) if sound.replay.batch > 0 => {
+                return Ok((
+                    sound,
+                    Some(Passed {
+                        segments,
+                        why: location,
+                    }),
+                ));
+            }
             Ok(_) => break,
             Err(_) => segments += scanner.suspects(),
         }
@@ -343,11 +351,11 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         let number = self.segments[segment].number;
         let bytes = self.bytes(segment, offset, header.disk_len())?;
         let records = &bytes[HEADER..HEADER + header.records_len as usize];
-        let place = Place {
+        let location = Location {
             segment: number,
             offset: u32::try_from(offset).expect("segments are at most 2 GiB"),
         };
-        let done = replay.batch(header, records, place, format::hash(&bytes[..HEADER]));
+        let done = replay.batch(header, records, location, format::hash(&bytes[..HEADER]));
         done.map_err(|what| self.damaged(segment, offset, what))
     }
 
@@ -457,13 +465,13 @@ pub(super) struct Replay {
     /// The number of the last batch scanned, or 0 before the first.
     pub(super) batch: u64,
     pub(super) chain: Hash,
-    /// The direct writes of the entries above `checkpoint`.
-    placements: BTreeMap<LogIndex, Placement>,
+    /// The bypasses of the entries above `checkpoint`.
+    bypasses: BTreeMap<LogIndex, Bypass>,
     checkpoint: LogIndex,
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct Location {
     segment: u64,
     offset: u32,
 }
@@ -476,7 +484,7 @@ impl Default for Replay {
             hard_state: HardState::default(),
             batch: 0,
             chain: Hash::default(),
-            placements: BTreeMap::new(),
+            bypasses: BTreeMap::new(),
             checkpoint: LogIndex(u64::MAX),
         }
     }
@@ -493,15 +501,15 @@ impl Replay {
         (self.batch != 0 || segment == 1).then_some(self.batch + 1)
     }
 
-    fn batch(&mut self, header: &Header, records: &[u8], place: Place, hash: Hash) -> Result<(), String> {
+    fn batch(&mut self, header: &Header, records: &[u8], location: Location, hash: Hash) -> Result<(), String> {
         if self.batch == 0 {
             self.index = Index::after(header.before.0, known(header.before.1));
         }
         if header.entries > 0 {
             self.make_room(header)?;
-            self.placements.split_off(&header.first);
+            self.bypasses.split_off(&header.first);
         }
-        let (mut next, mut placed) = (header.first, 0);
+        let (mut next, mut bypassed) = (header.first, 0);
         for record in format::records(records) {
             match record.map_err(|BadRecord { at }| format!("the record at byte {at} of the batch is unreadable"))? {
                 Record::HardState(state) => self.hard_state = state,
@@ -509,19 +517,19 @@ impl Replay {
                     index,
                     term,
                     data,
-                    is_placed,
+                    is_bypass,
                     ..
                 } => {
                     if index != next || header.entries == 0 {
                         return Err(format!("expected entry {next}, got entry {index}"));
                     }
                     let is_empty = data.is_empty();
-                    if is_placed {
+                    if is_bypass {
                         let record = record::Record::decode(&records[data]);
-                        let placement = record.ok_or_else(|| format!("entry {index} is unreadable"))?.placement;
-                        placed += placement.bytes();
+                        let bypass = record.ok_or_else(|| format!("entry {index} is unreadable"))?.bypass;
+                        bypassed += bypass.bytes();
                         if index > self.checkpoint {
-                            self.placements.insert(index, placement);
+                            self.bypasses.insert(index, bypass);
                         }
                     }
                     self.index.push_term(index, term);
@@ -541,10 +549,10 @@ impl Replay {
             self.index.push(BatchRef {
                 first,
                 last,
-                segment: place.segment,
-                offset: place.offset,
+                segment: location.segment,
+                offset: location.offset,
                 len,
-                placed: u32::try_from(placed).unwrap_or(u32::MAX),
+                bypassed: u32::try_from(bypassed).unwrap_or(u32::MAX),
             });
         }
         self.batch = header.batch;

@@ -17,8 +17,8 @@ pub(super) fn segment_path(number: u64) -> String {
     format!("{FOLDER}/{number:016x}.seg")
 }
 
-pub(super) fn free_path(place: u32) -> String {
-    format!("{FOLDER}/{place:04}.free")
+pub(super) fn free_path(position: u32) -> String {
+    format!("{FOLDER}/{position:04}.free")
 }
 
 /// A segment in use.
@@ -77,8 +77,8 @@ impl<F> Held<F> {
 
     pub(super) fn file(&self, number: u64) -> Option<Arc<F>> {
         let oldest = self.segments.front()?.number;
-        let place = usize::try_from(number.checked_sub(oldest)?).ok()?;
-        self.segments.get(place).map(|segment| segment.file.clone())
+        let position = usize::try_from(number.checked_sub(oldest)?).ok()?;
+        self.segments.get(position).map(|segment| segment.file.clone())
     }
 }
 

@@ -1,10 +1,10 @@
 //! Appends to the log. Each batch is built in one aligned buffer and takes one write and one sync.
 
+use super::bypass::{BypassEntry, BypassWriter, Bypasses, Thresholds};
 use super::create;
 use super::format::{self, Geometry, HARD_STATE, HEADER, Hash, Header};
 use super::grow;
 use super::index::{BatchRef, Index};
-use super::placement::{Placed, Placements, Placer, Thresholds};
 use super::recover::{self, Cursor, Opened};
 use super::segments::{FOLDER, Free, Segment, Shared, segment_path};
 use super::{Extent, HardState, LogEntry, LogReader, MAX_BATCH, Recovered, Synced};
@@ -16,15 +16,15 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-type AllPlaced = BTreeMap<LogIndex, Placed>;
+type BypassEntries = BTreeMap<LogIndex, BypassEntry>;
 
 /// The log's only writer. Readers see entries after it has made them durable.
 pub struct Log<D: Disk> {
     disk: D,
     geometry: Geometry,
     shared: Arc<Shared<D::File>>,
-    placements: Arc<Placements>,
-    placer: Placer<D>,
+    bypasses: Arc<Bypasses>,
+    bypass_writer: BypassWriter<D>,
     free: Vec<Free<D::File>>,
     cursor: Cursor,
     hard_state: HardState,
@@ -64,17 +64,17 @@ impl<D: Disk> Log<D> {
             free,
             cursor,
             recovered,
-            placements,
+            bypasses,
         } = recover::open(&disk, log_id, trimmed, extent)?;
         let hard_state = recovered.hard_state;
         let shared = Arc::new(Shared::new(log_id, held));
         let buffer = AlignedBuf::default();
-        let placements = Arc::new(Placements::new(trimmed, placements));
-        let mut placer = Placer::new(disk.clone(), placements.clone());
-        placer.restart_after(recovered.last);
+        let bypasses = Arc::new(Bypasses::new(trimmed, bypasses));
+        let mut bypass_writer = BypassWriter::new(disk.clone(), bypasses.clone());
+        bypass_writer.restart_after(recovered.last);
         let mut log = Self {
-            placements,
-            placer,
+            bypasses,
+            bypass_writer,
             disk,
             geometry,
             shared,
@@ -127,26 +127,28 @@ impl<D: Disk> Log<D> {
         let last = self.shared.read().index.last();
         let mut replaced_from = entries.first().map(|entry| entry.index).filter(|first| *first <= last);
         if let Some(first) = replaced_from {
-            self.placer.restart_after(LogIndex(first.0 - 1));
+            self.bypass_writer.restart_after(LogIndex(first.0 - 1));
         }
         // Direct writes above the checkpoint are limited to the log's size, so that this size still bounds how far
         // applying and checkpoints can fall behind.
-        let may_place = replaced_from.is_none() && self.placements.bytes() < self.geometry.total_bytes();
-        let placed = self.placer.place(entries, thresholds.filter(|_| may_place));
-        let placed = self.or_fail(placed)?;
-        let records = with_records(entries, &placed);
+        let may_bypass = replaced_from.is_none() && self.bypasses.bytes() < self.geometry.total_bytes();
+        let bypassed = self
+            .bypass_writer
+            .write_blocks(entries, thresholds.filter(|_| may_bypass));
+        let bypassed = self.or_fail(bypassed)?;
+        let records = with_records(entries, &bypassed);
         let mut rest = &records[..];
         while !rest.is_empty() || self.hard_state != target {
-            let written = self.write_next(target, rest, &placed);
-            // The old entries stay valid until the batch that replaces them is durable, so their directly written
+            let written = self.write_next(target, rest, &bypassed);
+            // The old entries stay valid until the batch that replaces them is durable, so their bypassed
             // blocks must be kept until then.
             let discard_from = match &written {
                 Ok(_) => replaced_from.take(),
-                Err(_) if self.failed || placed.is_empty() => None,
+                Err(_) if self.failed || bypassed.is_empty() => None,
                 Err(_) => rest.first().map(|entry| entry.index),
             };
             if let Some(first) = discard_from {
-                let discarded = self.placer.discard_from(first);
+                let discarded = self.bypass_writer.discard_from(first);
                 self.or_fail(discarded)?;
             }
             rest = &rest[written?..];
@@ -160,14 +162,19 @@ impl<D: Disk> Log<D> {
     }
 
     /// Writes as many of the entries as fit into one batch, and returns their number.
-    fn write_next(&mut self, target: HardState, entries: &[LogEntry], placed: &AllPlaced) -> Result<usize, LogError> {
+    fn write_next(
+        &mut self,
+        target: HardState,
+        entries: &[LogEntry],
+        bypassed: &BypassEntries,
+    ) -> Result<usize, LogError> {
         let (now, later) = entries.split_at(self.fitting(entries)?);
         let state = if later.is_empty() {
             target
         } else {
             held_back(target, self.hard_state, now)
         };
-        self.write_batch(state, now, placed).map(|()| now.len())
+        self.write_batch(state, now, bypassed).map(|()| now.len())
     }
 
     fn or_fail<T>(&mut self, reclaimed: Result<T, StoreError>) -> Result<T, LogError> {
@@ -175,14 +182,14 @@ impl<D: Disk> Log<D> {
         reclaimed.map_err(|error| LogError::Reclaim(Box::new(error)))
     }
 
-    pub fn placements(&self) -> &Arc<Placements> {
-        &self.placements
+    pub fn placements(&self) -> &Arc<Bypasses> {
+        &self.bypasses
     }
 
     /// Disables direct writes until the checkpoint has reached `index`. Up to that index, the data files may be ahead
     /// of the log.
-    pub(crate) fn place_only_after(&mut self, index: LogIndex) {
-        self.placer.restart_after(index);
+    pub(crate) fn bypass_only_after(&mut self, index: LogIndex) {
+        self.bypass_writer.restart_after(index);
     }
 
     /// Enlarges the log to `total_bytes`, in whole segments of the current size and to at most 1,024 segments. The log
@@ -211,7 +218,7 @@ impl<D: Disk> Log<D> {
     }
 
     pub fn reader(&self) -> LogReader<D> {
-        LogReader::new(self.disk.clone(), self.shared.clone(), self.placements.clone())
+        LogReader::new(self.disk.clone(), self.shared.clone(), self.bypasses.clone())
     }
 
     pub fn hard_state(&self) -> HardState {
@@ -300,7 +307,12 @@ impl<D: Disk> Log<D> {
         Ok(entries.len())
     }
 
-    fn write_batch(&mut self, state: HardState, entries: &[LogEntry], placed: &AllPlaced) -> Result<(), LogError> {
+    fn write_batch(
+        &mut self,
+        state: HardState,
+        entries: &[LogEntry],
+        bypassed: &BypassEntries,
+    ) -> Result<(), LogError> {
         let entries_len: usize = entries.iter().map(format::entry_len).sum();
         let needs_state = |log: &Self| log.cursor.offset == 0 || state != log.hard_state;
         let len_with = |with_state: bool| HEADER + if with_state { HARD_STATE } else { 0 } + entries_len;
@@ -310,7 +322,7 @@ impl<D: Disk> Log<D> {
         let with_state = needs_state(self);
         let len = len_with(with_state);
         let padded = format::padded(len as u64);
-        self.fill_records(with_state.then_some(&state), entries, placed, len..padded as usize);
+        self.fill_records(with_state.then_some(&state), entries, bypassed, len..padded as usize);
         let chain = self.fill_header(entries, len);
         let (number, file) = self.newest();
         if let Err(source) = file.write_synced(&self.buffer[..padded as usize], self.cursor.offset) {
@@ -321,7 +333,7 @@ impl<D: Disk> Log<D> {
                 source,
             });
         }
-        self.show(entries, placed, number, padded);
+        self.show(entries, bypassed, number, padded);
         self.hard_state = state;
         self.written += padded;
         self.cursor = Cursor {
@@ -336,7 +348,7 @@ impl<D: Disk> Log<D> {
         &mut self,
         state: Option<&HardState>,
         entries: &[LogEntry],
-        placed: &AllPlaced,
+        bypassed: &BypassEntries,
         padding: std::ops::Range<usize>,
     ) {
         let (len, padded) = (padding.start, padding.end);
@@ -346,7 +358,7 @@ impl<D: Disk> Log<D> {
             format::put_hard_state(&mut out, state);
         }
         for entry in entries {
-            format::put_entry(&mut out, entry, placed.contains_key(&entry.index));
+            format::put_entry(&mut out, entry, bypassed.contains_key(&entry.index));
         }
         // Zero the padding, because the buffer may still hold bytes of an earlier, longer batch.
         self.buffer[len..padded].fill(0);
@@ -385,7 +397,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Adds a batch that is now durable to the index, which makes it visible to readers.
-    fn show(&self, entries: &[LogEntry], placed: &AllPlaced, segment: u64, len: u64) {
+    fn show(&self, entries: &[LogEntry], bypassed: &BypassEntries, segment: u64, len: u64) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
         };
@@ -402,12 +414,12 @@ impl<D: Disk> Log<D> {
         }
         let small = |number: u64| u32::try_from(number).expect("segments are at most 2 GiB");
         let (offset, len) = (small(self.cursor.offset), small(len));
-        let placed: u64 = placed
+        let bypassed: u64 = bypassed
             .range(first.index..=last.index)
-            .map(|(_, placed)| placed.bytes)
+            .map(|(_, bypassed)| bypassed.bytes)
             .sum();
         held.index.push(BatchRef {
-            placed: u32::try_from(placed).unwrap_or(u32::MAX),
+            bypassed: u32::try_from(bypassed).unwrap_or(u32::MAX),
             first: first.index,
             last: last.index,
             segment,
@@ -481,10 +493,10 @@ impl<D: Disk> Drop for Log<D> {
 
 /// Returns the entries as the log stores them. In an entry with a direct write, the record of that write replaces the
 /// data.
-fn with_records<'a>(entries: &'a [LogEntry], placed: &AllPlaced) -> Cow<'a, [LogEntry]> {
+fn with_records<'a>(entries: &'a [LogEntry], bypassed: &BypassEntries) -> Cow<'a, [LogEntry]> {
     let mut records = Cow::Borrowed(entries);
-    for (index, placed) in placed {
-        records.to_mut()[(index.0 - entries[0].index.0) as usize].data = placed.record.clone();
+    for (index, bypassed) in bypassed {
+        records.to_mut()[(index.0 - entries[0].index.0) as usize].data = bypassed.record.clone();
     }
     records
 }

@@ -9,14 +9,14 @@ use crate::data::DataFiles;
 use crate::disk::Disk;
 use crate::disk::state_file::remove;
 use crate::error::StoreError;
-use crate::log::placement::reclaim;
+use crate::log::bypass::reclaim;
 use crate::log::{self, Extent, Geometry, Log, Recovered};
 use crate::meta::{Meta, stored_index};
 use crate::resync;
 use crate::store::Store;
 use crate::store::checkpoint;
 use crate::store::clean_stop::{read_clean, unmark_clean};
-use crate::store::identity::{Identity, WITHOUT_PLACEMENT};
+use crate::store::identity::{Identity, WITHOUT_BYPASS};
 use crate::types::LogIndex;
 use std::sync::Arc;
 
@@ -100,7 +100,7 @@ pub fn open_with_log<D: Disk, M: Meta>(
     if opened.clean {
         grow(&mut opened.log, opened.store.data.disk(), log_bytes);
     }
-    Identity::upgrade_to(opened.store.data.disk(), WITHOUT_PLACEMENT)?;
+    Identity::upgrade_to(opened.store.data.disk(), WITHOUT_BYPASS)?;
     // Remove the marker, so that a crash from here on is not mistaken for a clean shutdown.
     unmark_clean(opened.store.data.disk())?;
     Ok(opened)
@@ -185,7 +185,7 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
     let mut store = Store::new(disk, meta, checkpoint);
     store.placements = log.placements().clone();
     reclaim::after_start(&store.data, &store.meta, &store.placements)?;
-    log.place_only_after(identity.joined);
+    log.bypass_only_after(identity.joined);
     let store = Arc::new(store);
     // A resynced store contains changes that its source applied during the resync, up to `joined`. It is consistent
     // only after redo has reached that index, and the log may not have these entries yet.

@@ -14,9 +14,14 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 /// A directory and a name in it.
-type Place<'a> = (Ino, &'a Bytes);
+type EntryName<'a> = (Ino, &'a Bytes);
 
-pub(super) fn rename(scratch: &mut Scratch<'_>, from: Place<'_>, to: Place<'_>, how: Rename) -> Result<Reply, Stop> {
+pub(super) fn rename(
+    scratch: &mut Scratch<'_>,
+    from: EntryName<'_>,
+    to: EntryName<'_>,
+    how: Rename,
+) -> Result<Reply, Stop> {
     names::check(from.1, Refusal::Invalid)?;
     names::check(
         to.1,
@@ -114,8 +119,8 @@ fn parent(scratch: &Scratch<'_>, directory: Ino) -> Result<Ino, Stop> {
 
 fn replace(
     scratch: &mut Scratch<'_>,
-    from: Place<'_>,
-    to: Place<'_>,
+    from: EntryName<'_>,
+    to: EntryName<'_>,
     source: &Dirent,
     target: Option<&Dirent>,
 ) -> Result<Option<Ino>, Stop> {
@@ -148,8 +153,8 @@ fn replace(
 
 fn exchange(
     scratch: &mut Scratch<'_>,
-    from: Place<'_>,
-    to: Place<'_>,
+    from: EntryName<'_>,
+    to: EntryName<'_>,
     source: &Dirent,
     target: &Dirent,
 ) -> Result<(), Stop> {

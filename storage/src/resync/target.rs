@@ -9,7 +9,7 @@ use crate::data::DataFiles;
 use crate::data::sums::{self, GROUP, GROUP_MAX, Group};
 use crate::disk::{Disk, Space};
 use crate::error::StoreError;
-use crate::log::placement::{Placements, reclaim};
+use crate::log::bypass::{Bypasses, reclaim};
 use crate::log::{Extent, Log};
 use crate::meta::digest;
 use crate::meta::key;
@@ -113,7 +113,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
         } else {
             // The resync discards the log, so remove the blocks that it wrote directly for entries that were never
             // applied.
-            reclaim::after_start(&data, &meta, &Placements::default())?;
+            reclaim::after_start(&data, &meta, &Bypasses::default())?;
         }
         Ok(Self {
             disk,

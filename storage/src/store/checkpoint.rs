@@ -8,7 +8,7 @@ use crate::data;
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
-use crate::log::placement::retained;
+use crate::log::bypass::retained;
 use crate::meta::Meta;
 use crate::store::Store;
 use crate::types::{LogIndex, NUMBER_MAX};

@@ -11,7 +11,7 @@ const NEW: &str = "identity.new";
 /// The newest store format. The number covers everything in the store's directory.
 pub const FORMAT: u32 = 3;
 /// The format of a store whose log has never written blocks directly to the data files. The first release reads it too.
-pub(crate) const WITHOUT_PLACEMENT: u32 = 2;
+pub(crate) const WITHOUT_BYPASS: u32 = 2;
 /// The oldest format that can be opened. It must never exceed 2, the first released one (docs/adr/0016-versions.md).
 const OLDEST: u32 = 1;
 const HEAD: &str = "holdfast store, format ";
@@ -146,7 +146,7 @@ impl Identity {
     ///
     /// The log is always empty when this is called, so the format without direct writes is sufficient.
     pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
-        self.write_as(disk, WITHOUT_PLACEMENT)
+        self.write_as(disk, WITHOUT_BYPASS)
     }
 
     fn write_as<D: Disk>(&self, disk: &D, format: u32) -> Result<(), StoreError> {

@@ -16,7 +16,7 @@ use crate::data::{self, DataFiles, blocks, sums};
 use crate::disk::buffer::Buffer;
 use crate::disk::{Disk, Space};
 use crate::error::StoreError;
-use crate::log::placement::Placements;
+use crate::log::bypass::Bypasses;
 use crate::meta::Meta;
 use crate::meta::key::{self, Key};
 use crate::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
@@ -51,7 +51,7 @@ pub struct Store<D: Disk, M: Meta> {
     pub data: DataFiles<D>,
     pub overlay: Overlay,
     /// The blocks that the log has written directly to the data files.
-    pub placements: Arc<Placements>,
+    pub placements: Arc<Bypasses>,
     /// Held during a checkpoint, because the apply thread can start one while the checkpoint thread runs another.
     checkpointing: Mutex<()>,
     applied: AtomicU64,

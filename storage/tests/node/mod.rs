@@ -48,7 +48,7 @@ pub struct Node<D: Disk> {
     /// The entries that are sequenced but not yet in the log.
     pub waiting: Vec<LogEntry>,
     /// Selects the writes that the log writes directly to the data files. By default there are none.
-    pub placing: Option<Thresholds>,
+    pub bypass: Option<Thresholds>,
     pub clean: bool,
     pub torn: Option<String>,
 }
@@ -111,7 +111,7 @@ impl<D: Disk> Node<D> {
             log,
             applier,
             waiting: Vec::new(),
-            placing: None,
+            bypass: None,
             clean,
             torn: recovered.torn,
         })
@@ -160,7 +160,7 @@ impl<D: Disk> Node<D> {
             vote: 1,
             commit: LogIndex::ZERO,
         };
-        self.log.append_placing(Some(state), &self.waiting, self.placing)?;
+        self.log.append_placing(Some(state), &self.waiting, self.bypass)?;
         self.waiting.clear();
         Ok(())
     }

@@ -127,15 +127,15 @@ fn rename((from, to): ((Ino, Bytes), (Ino, Bytes)), how: Rename) -> Chosen {
 /// operations are refused, because they would create a loop or remove a directory that is not empty.
 fn choose_directory(files: &Files, random: &mut Random) -> Chosen {
     let all: Vec<Ino> = files.directories.keys().copied().collect();
-    let place = |random: &mut Random| {
+    let entry = |random: &mut Random| {
         let letter = b'A' + random.between(0, DIRECTORY_NAMES) as u8;
         (random.one_of(&all), Bytes::from(vec![letter]))
     };
     let is_one = |((_, name), ino): &(&(Ino, Bytes), &Ino)| name.len() == 1 && files.directories.contains_key(ino);
-    let named = files.names.iter().filter(is_one).map(|(place, _)| place.clone());
+    let named = files.names.iter().filter(is_one).map(|(entry, _)| entry.clone());
     let named: Vec<(Ino, Bytes)> = named.collect();
     if named.is_empty() || (named.len() < DIRECTORIES_MAX && random.chance(400)) {
-        return make(place(random), None, true);
+        return make(entry(random), None, true);
     }
     let from = named[random.between(0, named.len() as u64) as usize].clone();
     if random.chance(400) {
@@ -147,7 +147,7 @@ fn choose_directory(files: &Files, random: &mut Random) -> Chosen {
         let (dir, name) = from;
         return Chosen::Change(op, Change::Unlink { dir, name });
     }
-    let to = place(random);
+    let to = entry(random);
     if to == from {
         return Chosen::Read(None);
     }

@@ -38,7 +38,7 @@ pub struct Running {
     wait: Wait,
     /// The index and term of the operation's log entry, and the state that the entry must reach before it is
     /// acknowledged.
-    placed: Option<(u64, u64, Wait)>,
+    logged: Option<(u64, u64, Wait)>,
     /// How many processes had ended when the entry was sequenced.
     ends: u64,
     /// For an fsync, the index and term of each entry that it must make durable.
@@ -214,9 +214,9 @@ impl World {
     }
 
     /// Returns the number of the operation on this node that equals `op` and has no log entry yet.
-    fn unplaced(&self, node: u64, op: &Op) -> Option<u64> {
+    fn unlogged(&self, node: u64, op: &Op) -> Option<u64> {
         let is_it =
-            |running: &Running| running.node == node && running.placed.is_none() && running.op.as_ref() == Some(op);
+            |running: &Running| running.node == node && running.logged.is_none() && running.op.as_ref() == Some(op);
         let mut running = self.clients.running.iter();
         running.find_map(|(number, running)| is_it(running).then_some(*number))
     }
@@ -224,7 +224,7 @@ impl World {
     /// Registers an operation and returns the command that submits it. Returns `None` if an equal operation is already
     /// waiting for its log entry.
     fn submit(&mut self, slot: u64, node: u64, (op, change): (Op, Change), wait: Wait) -> Option<Command> {
-        if self.unplaced(node, &op).is_some() {
+        if self.unlogged(node, &op).is_some() {
             return None;
         }
         let done = self.begin(slot, node, Some((op.clone(), change)), wait, Vec::new());
@@ -257,7 +257,7 @@ impl World {
             start,
             change,
             wait,
-            placed: None,
+            logged: None,
             ends: 0,
             covers,
         };
@@ -299,8 +299,8 @@ impl World {
 
     /// Applies the entries that a node has just sequenced to the model, and checks that the planner's answers were
     /// correct.
-    pub(super) fn placed(&mut self, id: u64, sequenced: Vec<Sequenced>) {
-        let numbers: Vec<_> = sequenced.iter().map(|entry| self.unplaced(id, &entry.op)).collect();
+    pub(super) fn logged(&mut self, id: u64, sequenced: Vec<Sequenced>) {
+        let numbers: Vec<_> = sequenced.iter().map(|entry| self.unlogged(id, &entry.op)).collect();
         let mut doubted = self.answered_without_entry(id, &numbers);
         for (Sequenced { index, term, data, .. }, op) in sequenced.into_iter().zip(numbers) {
             let (index, term) = (index.0, term.0);
@@ -333,7 +333,7 @@ impl World {
                 _ if is_only_ctime && files.wait_for(&touched) < Wait::Committed => Wait::Sequenced,
                 _ => files.wait_for(&touched),
             };
-            running.placed = Some((index, term, class_wants.max(running.wait)));
+            running.logged = Some((index, term, class_wants.max(running.wait)));
             let timeline = &mut self.judge.timelines[machine.timeline];
             running.ends = timeline.received.ends;
             let names = matches!(
@@ -358,10 +358,10 @@ impl World {
 
     /// Returns the operations that the planner has just answered without creating a log entry. Refusals for lack of
     /// space are left out, because the model does not track free space.
-    fn answered_without_entry(&self, id: u64, placed: &[Option<u64>]) -> Vec<Answered> {
+    fn answered_without_entry(&self, id: u64, logged: &[Option<u64>]) -> Vec<Answered> {
         let answered = |(op, outcome): &(u64, Result<Option<Reply>, Failure>)| {
             let running = self.clients.running.get(op).filter(|running| running.node == id)?;
-            if running.placed.is_some() || placed.contains(&Some(*op)) {
+            if running.logged.is_some() || logged.contains(&Some(*op)) {
                 return None;
             }
             let answer = match outcome {
@@ -396,7 +396,7 @@ impl World {
     fn succeeded(&mut self, running: Running, reply: Option<&Reply>) {
         let (now_us, timeline) = (self.now_us, self.machines[running.node as usize - 1].timeline);
         let was_alone = running
-            .placed
+            .logged
             .is_some_and(|(index, ..)| self.was_alone_at(running.node, index));
         let Timeline {
             order,
@@ -412,7 +412,7 @@ impl World {
             holds_are_safe::PROMISE,
             holds_are_safe::acknowledged(running.node, &mut self.machines),
         ));
-        match running.placed {
+        match running.logged {
             Some((index, term, Wait::Committed)) => {
                 self.figures.durable += 1;
                 verdicts.push((DURABLE, durable.acknowledged(index, term, order)));
@@ -450,7 +450,7 @@ impl World {
     }
 
     fn refused(&mut self, op: u64, running: &Running, failure: Failure) {
-        if let Some((index, ..)) = running.placed {
+        if let Some((index, ..)) = running.logged {
             let facts = format!("operation {op} was refused ({failure}), but stands in the log at {index}");
             self.judge.blame(self.now_us, "what is refused isn't done", facts);
         }

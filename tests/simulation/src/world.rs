@@ -411,7 +411,7 @@ impl World {
         }
         self.committed(id, &committed);
         self.role_changed(id, was, role);
-        self.placed(id, sequenced);
+        self.logged(id, sequenced);
         for part in parts {
             let machine = &self.machines[id as usize - 1];
             let verdict = self.judge.timelines[machine.timeline].agree.found(machine, part);

@@ -26,7 +26,7 @@ struct Cli {
 }
 
 #[derive(Args)]
-struct Place {
+struct LabDirectory {
     /// The lab's directory. Labs in different directories can run at the same time.
     #[arg(long, value_name = "DIR", env = "HOLDFAST_LAB_DIR", default_value = "./lab")]
     dir: PathBuf,
@@ -38,7 +38,7 @@ enum Verb {
     #[command(after_help = "Example:\n  holdfast-lab up --dir /var/tmp/lab")]
     Up {
         #[command(flatten)]
-        place: Place,
+        lab_directory: LabDirectory,
         /// TOML file with [[unit]] tables for the nodes' PBX; {mnt}, {dir} (DIR/NODE), {node}, {vip} and {bin}
         /// (directory of the binaries) are filled in.
         #[arg(long, value_name = "FILE")]
@@ -58,7 +58,7 @@ enum Verb {
     #[command(after_help = "Example:\n  holdfast-lab exec n1 -- holdfast switchover")]
     Exec {
         #[command(flatten)]
-        place: Place,
+        lab_directory: LabDirectory,
         /// n1, n2 or n3.
         node: String,
         #[arg(last = true, required = true, value_name = "CMD")]
@@ -68,7 +68,7 @@ enum Verb {
     #[command(after_help = "Example:\n  holdfast-lab client -- ip neighbour")]
     Client {
         #[command(flatten)]
-        place: Place,
+        lab_directory: LabDirectory,
         #[arg(last = true, required = true, value_name = "CMD")]
         command: Vec<OsString>,
     },
@@ -88,18 +88,18 @@ enum Verb {
     #[command(after_help = "Example:\n  holdfast-lab cut n1:n2")]
     Cut {
         #[command(flatten)]
-        place: Place,
+        lab_directory: LabDirectory,
         #[arg(value_name = "NODE|NODE:NODE")]
         what: String,
     },
     /// Restore all links.
     #[command(after_help = "Example:\n  holdfast-lab heal")]
-    Heal(Place),
+    Heal(LabDirectory),
     /// Run `holdfast status` on a live node.
     #[command(after_help = "Example:\n  holdfast-lab status --json")]
     Status {
         #[command(flatten)]
-        place: Place,
+        lab_directory: LabDirectory,
         /// Print JSON, including each node's processes.
         #[arg(long)]
         json: bool,
@@ -108,7 +108,7 @@ enum Verb {
     #[command(after_help = "Example:\n  holdfast-lab down --keep")]
     Down {
         #[command(flatten)]
-        place: Place,
+        lab_directory: LabDirectory,
         /// Keep the nodes' files; the next `up` continues with them.
         #[arg(long)]
         keep: bool,
@@ -118,7 +118,7 @@ enum Verb {
 #[derive(Args)]
 struct OneNode {
     #[command(flatten)]
-    place: Place,
+    lab_directory: LabDirectory,
     /// n1, n2 or n3.
     node: String,
 }
@@ -138,28 +138,32 @@ fn main() -> ExitCode {
 fn run(verb: Verb) -> Result<ExitCode> {
     match verb {
         Verb::Up {
-            place,
+            lab_directory,
             unit_file,
             settings,
             log_mib,
             no_agent,
         } => up(
-            &place.dir,
+            &lab_directory.dir,
             unit_file.as_deref(),
             settings.as_deref(),
             log_mib,
             !no_agent,
         )?,
-        Verb::Exec { place, node, command } => exec(&place.dir, Some(&node), &command)?,
-        Verb::Client { place, command } => exec(&place.dir, None, &command)?,
-        Verb::Kill(one) => Lab::open(&one.place.dir)?.find(&one.node)?.kill()?,
+        Verb::Exec {
+            lab_directory,
+            node,
+            command,
+        } => exec(&lab_directory.dir, Some(&node), &command)?,
+        Verb::Client { lab_directory, command } => exec(&lab_directory.dir, None, &command)?,
+        Verb::Kill(one) => Lab::open(&one.lab_directory.dir)?.find(&one.node)?.kill()?,
         Verb::Start(one) => start(&one)?,
-        Verb::Pause(one) => Lab::open(&one.place.dir)?.find(&one.node)?.pause()?,
-        Verb::Resume(one) => Lab::open(&one.place.dir)?.find(&one.node)?.resume()?,
-        Verb::Cut { place, what } => cut(&Lab::open(&place.dir)?, &what)?,
-        Verb::Heal(place) => Lab::open(&place.dir)?.heal()?,
-        Verb::Status { place, json } => return status(&Lab::open(&place.dir)?, json),
-        Verb::Down { place, keep } => take_down::take_down(&place.dir, keep)?,
+        Verb::Pause(one) => Lab::open(&one.lab_directory.dir)?.find(&one.node)?.pause()?,
+        Verb::Resume(one) => Lab::open(&one.lab_directory.dir)?.find(&one.node)?.resume()?,
+        Verb::Cut { lab_directory, what } => cut(&Lab::open(&lab_directory.dir)?, &what)?,
+        Verb::Heal(lab_directory) => Lab::open(&lab_directory.dir)?.heal()?,
+        Verb::Status { lab_directory, json } => return status(&Lab::open(&lab_directory.dir)?, json),
+        Verb::Down { lab_directory, keep } => take_down::take_down(&lab_directory.dir, keep)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -235,7 +239,7 @@ fn print_table(lab: &Lab, view: &Value) {
 }
 
 fn start(one: &OneNode) -> Result<()> {
-    let lab = Lab::open(&one.place.dir)?;
+    let lab = Lab::open(&one.lab_directory.dir)?;
     let started = lab.find(&one.node)?.start()?;
     if started.is_empty() {
         println!("{} is already running", one.node);

@@ -38,22 +38,26 @@ pub struct Client {
 
 /// The client's network namespace, and the VIP at which it reaches the server.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct Endpoint {
     pub netns: Netns,
     pub vip: Ipv4Addr,
 }
 
+/// The released name of [`Endpoint`].
+#[doc(hidden)]
+pub type Place = Endpoint;
+
 impl Client {
-    pub fn start(place: Place) -> Self {
-        Self::numbered(place, 0)
+    pub fn start(endpoint: Endpoint) -> Self {
+        Self::numbered(endpoint, 0)
     }
 
     /// Starts a client whose transaction numbers begin after `before`. Concurrent clients need separate ranges.
-    pub fn numbered(place: Place, before: u64) -> Self {
+    pub fn numbered(endpoint: Endpoint, before: u64) -> Self {
         let (acks, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
         let (into, until) = (Arc::clone(&acks), Arc::clone(&stop));
         let thread = thread::spawn(move || {
-            if let Err(error) = work(&place, before, &into, &until) {
+            if let Err(error) = work(&endpoint, before, &into, &until) {
                 eprintln!("the client ended: {error:#}");
             }
         });
@@ -76,14 +80,14 @@ impl Client {
     }
 }
 
-fn work(place: &Place, before: u64, acks: &Mutex<Vec<Ack>>, stop: &AtomicBool) -> Result<()> {
-    place.netns.enter_thread()?;
+fn work(endpoint: &Endpoint, before: u64, acks: &Mutex<Vec<Ack>>, stop: &AtomicBool) -> Result<()> {
+    endpoint.netns.enter_thread()?;
     // Each number is used only once. A transaction with an unknown outcome is not retried.
     let mut number = before;
     let mut session = None;
     while !stop.load(Ordering::Relaxed) {
         let Some(open) = session.as_mut() else {
-            session = reachable(place).then(|| Session::open(place)).transpose()?;
+            session = reachable(endpoint).then(|| Session::open(endpoint)).transpose()?;
             pause(if session.is_some() {
                 Duration::ZERO
             } else {
@@ -106,8 +110,8 @@ fn work(place: &Place, before: u64, acks: &Mutex<Vec<Ack>>, stop: &AtomicBool) -
 }
 
 /// Probes the server with a short TCP connect. `psql` would wait two seconds for a VIP that no node holds yet.
-fn reachable(place: &Place) -> bool {
-    TcpStream::connect_timeout(&SocketAddr::new(place.vip.into(), PORT), Duration::from_millis(250)).is_ok()
+fn reachable(endpoint: &Endpoint) -> bool {
+    TcpStream::connect_timeout(&SocketAddr::new(endpoint.vip.into(), PORT), Duration::from_millis(250)).is_ok()
 }
 
 /// A `psql` that is fed statements one by one.
@@ -118,8 +122,8 @@ struct Session {
 }
 
 impl Session {
-    fn open(place: &Place) -> Result<Self> {
-        let mut child = psql(place)?
+    fn open(endpoint: &Endpoint) -> Result<Self> {
+        let mut child = psql(endpoint)?
             .args(["-v", "ON_ERROR_STOP=1"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -164,13 +168,13 @@ impl Drop for Session {
 
 /// Returns a `psql` command for the client's network namespace. It reads no start-up file and prints unformatted
 /// values.
-pub fn psql(place: &Place) -> Result<Command> {
+pub fn psql(endpoint: &Endpoint) -> Result<Command> {
     let mut command = Command::new(programs()?.join("psql"));
     let connection = format!(
         "host={} port={PORT} user=postgres dbname=postgres connect_timeout=2 tcp_user_timeout=2000 keepalives_idle=1 keepalives_interval=1 keepalives_count=2",
-        place.vip
+        endpoint.vip
     );
     command.args(["-X", "-q", "-A", "-t", "-d", &connection]);
-    place.netns.enter(&mut command)?;
+    endpoint.netns.enter(&mut command)?;
     Ok(command)
 }

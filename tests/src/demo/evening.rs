@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use super::client::{Ack, Client, Place};
+use super::client::{Ack, Client, Endpoint};
 use super::messages::{self, Publisher};
 use super::report::{table, verdict};
 use super::run::{Demo, FAILOVER_LIMIT, own_program, prepare_database, reckoning, say, with_lab};
@@ -71,19 +71,19 @@ pub fn run_with(dir: &Path, length: Duration, calls: u32, options: &Options, int
     }
     let crashes = !options.no_crash && !options.write_behind;
     with_lab(lab_options, interrupted, |lab| {
-        let place = Place {
+        let endpoint = Endpoint {
             netns: lab.client_netns(),
             vip: lab.vip(),
         };
-        prepare_database(lab, &place)?;
-        messages::make_stream(&place)?;
+        prepare_database(lab, &endpoint)?;
+        messages::make_stream(&endpoint)?;
         let watcher = Watcher::start(&own_program()?, lab.dir())?;
-        let client = |number| Client::numbered(place.clone(), number * NUMBERS_EACH);
+        let client = |number| Client::numbered(endpoint.clone(), number * NUMBERS_EACH);
         let clients: Vec<_> = (0..CLIENTS).map(client).collect();
-        let publisher = Publisher::start(place.clone(), MESSAGE_EVERY);
+        let publisher = Publisher::start(endpoint.clone(), MESSAGE_EVERY);
         let demo = Demo {
             lab,
-            place: place.clone(),
+            endpoint: endpoint.clone(),
             began,
         };
         let count = || clients.iter().map(|client| client.acks().len()).sum::<usize>();
@@ -109,8 +109,8 @@ pub fn run_with(dir: &Path, length: Duration, calls: u32, options: &Options, int
         demo.say("pausing the recorder and verifying the data");
         let active = lab.wait_active(FAILOVER_LIMIT)?;
         service::hold(&lab.node(&active).dir().join("recorder.pid"))?;
-        let mut findings = reckoning(lab, &demo.place, &each.concat(), &seen)?;
-        findings.push(Finding::of("messages", messages::verify(&demo.place, published)));
+        let mut findings = reckoning(lab, &demo.endpoint, &each.concat(), &seen)?;
+        findings.push(Finding::of("messages", messages::verify(&demo.endpoint, published)));
         let (sentences, good) = verdict(
             &findings,
             if crashes {

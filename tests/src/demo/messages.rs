@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::client::Place;
+use super::client::Endpoint;
 use super::nats::Nats;
 use crate::clock::{Deadline, pause, wait_for};
 
@@ -37,16 +37,16 @@ pub struct Publisher {
 
 impl Publisher {
     /// Starts publishing. `every` is the minimum time between two messages.
-    pub fn start(place: Place, every: Duration) -> Self {
+    pub fn start(endpoint: Endpoint, every: Duration) -> Self {
         let (acknowledged, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (count, until) = (Arc::clone(&acknowledged), Arc::clone(&stop));
         let thread = thread::spawn(move || {
-            place.netns.enter_thread()?;
+            endpoint.netns.enter_thread()?;
             let mut client = None;
             while !until.load(Ordering::SeqCst) {
                 let next = Deadline::after(every);
                 let Some(open) = client.as_mut() else {
-                    client = Nats::connect(place.vip).ok();
+                    client = Nats::connect(endpoint.vip).ok();
                     pause(RECONNECT_EVERY);
                     continue;
                 };
@@ -84,19 +84,19 @@ impl Publisher {
 
 /// Runs `work` with a NATS connection from the client's network namespace. It uses a new thread, because entering a
 /// namespace affects the calling thread.
-fn ask<T: Send>(place: &Place, work: impl FnOnce(&mut Nats) -> Result<T> + Send) -> Result<T> {
+fn ask<T: Send>(endpoint: &Endpoint, work: impl FnOnce(&mut Nats) -> Result<T> + Send) -> Result<T> {
     thread::scope(|scope| {
         let asked = scope.spawn(|| {
-            place.netns.enter_thread()?;
-            let mut client = wait_for("NATS to answer", START_LIMIT, || Nats::connect(place.vip).map(Some))?;
+            endpoint.netns.enter_thread()?;
+            let mut client = wait_for("NATS to answer", START_LIMIT, || Nats::connect(endpoint.vip).map(Some))?;
             work(&mut client)
         });
         asked.join().expect("nothing here panics")
     })
 }
 
-pub fn make_stream(place: &Place) -> Result<()> {
-    ask(place, |client| {
+pub fn make_stream(endpoint: &Endpoint) -> Result<()> {
+    ask(endpoint, |client| {
         wait_for("the stream to be created", START_LIMIT, || {
             let answer = client.request("$JS.API.STREAM.CREATE.numbers", None, STREAM)?;
             Ok((!answer.payload.contains("error") && answer.payload.contains("created")).then_some(()))
@@ -125,9 +125,9 @@ fn stored(client: &mut Nats) -> Result<BTreeMap<u64, u64>> {
 
 /// Checks that each acknowledged message is stored exactly once. The only other message allowed is the one that was in
 /// flight at the end.
-pub fn verify(place: &Place, acknowledged: u64) -> Result<String> {
+pub fn verify(endpoint: &Endpoint, acknowledged: u64) -> Result<String> {
     ensure!(acknowledged > 0, "no message was ever acknowledged");
-    let numbers = ask(place, stored)?;
+    let numbers = ask(endpoint, stored)?;
     for number in 1..=acknowledged {
         let times = numbers.get(&number).copied().unwrap_or(0);
         ensure!(

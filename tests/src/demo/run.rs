@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use super::client::{Ack, Client, Place, psql};
+use super::client::{Ack, Client, Endpoint, psql};
 use super::report::{Fault, phases, table, verdict};
 use super::sampler::{self, Watcher};
 use super::service;
@@ -26,7 +26,7 @@ const FIRST_START_LIMIT: Duration = Duration::from_secs(120);
 
 pub(super) struct Demo<'a> {
     pub(super) lab: &'a Lab,
-    pub(super) place: Place,
+    pub(super) endpoint: Endpoint,
     pub(super) began: Instant,
 }
 
@@ -39,8 +39,8 @@ pub fn run(dir: &Path, interrupted: &AtomicBool) -> Result<bool> {
         "three nodes, a switch and a client, in network namespaces of this machine",
     );
     let units = service::units(&own_program()?, CALLS)?;
-    in_lab(dir, 256, units, interrupted, |lab, place| {
-        Demo { lab, place, began }.course()
+    in_lab(dir, 256, units, interrupted, |lab, endpoint| {
+        Demo { lab, endpoint, began }.course()
     })
 }
 
@@ -50,7 +50,7 @@ pub fn in_lab(
     log_mib: u64,
     units: String,
     interrupted: &AtomicBool,
-    course: impl FnOnce(&Lab, Place) -> Result<bool>,
+    course: impl FnOnce(&Lab, Endpoint) -> Result<bool>,
 ) -> Result<bool> {
     let options = LabOptions {
         dir: Some(dir.to_owned()),
@@ -59,11 +59,11 @@ pub fn in_lab(
         ..LabOptions::default()
     };
     with_lab(options, interrupted, |lab| {
-        let place = Place {
+        let endpoint = Endpoint {
             netns: lab.client_netns(),
             vip: lab.vip(),
         };
-        course(lab, place)
+        course(lab, endpoint)
     })
 }
 
@@ -94,9 +94,9 @@ pub fn own_program() -> Result<PathBuf> {
 }
 
 /// Runs the final checks: all acknowledged data is present, the replicas are equal, and no two nodes served at once.
-pub fn reckoning(lab: &Lab, place: &Place, acks: &[Ack], seen: &sampler::Verdict) -> Result<Vec<Finding>> {
+pub fn reckoning(lab: &Lab, endpoint: &Endpoint, acks: &[Ack], seen: &sampler::Verdict) -> Result<Vec<Finding>> {
     let active = lab.wait_active(FAILOVER_LIMIT)?;
-    let mut findings = vec![verify::transactions(place, acks)];
+    let mut findings = vec![verify::transactions(endpoint, acks)];
     findings.extend(verify::files(lab, &active));
     findings.push(verify::replicas(lab));
     findings.extend(verify::one_writer(seen));
@@ -106,9 +106,9 @@ pub fn reckoning(lab: &Lab, place: &Place, acks: &[Ack], seen: &sampler::Verdict
 impl Demo<'_> {
     fn course(&self) -> Result<bool> {
         self.say("waiting for PostgreSQL to initialize on the mount and answer through the VIP");
-        prepare_database(self.lab, &self.place)?;
+        prepare_database(self.lab, &self.endpoint)?;
         let watcher = Watcher::start(&own_program()?, self.lab.dir())?;
-        let client = Client::start(self.place.clone());
+        let client = Client::start(self.endpoint.clone());
         self.say(&format!(
             "a client outside commits through the VIP; {CALLS} calls are recorded; a log is written"
         ));
@@ -117,7 +117,7 @@ impl Demo<'_> {
         let acks = client.stop();
         let seen = watcher.finish()?;
         self.say("verifying the data");
-        let findings = reckoning(self.lab, &self.place, &acks, &seen)?;
+        let findings = reckoning(self.lab, &self.endpoint, &acks, &seen)?;
         let (sentences, good) = verdict(&findings, "a crash, a link cut and a switchover");
         println!("\n{}\n{sentences}", table(&faults, &acks));
         Ok(good)
@@ -213,9 +213,9 @@ impl Demo<'_> {
 
 /// Waits until PostgreSQL has created its database on the mount and answers through the VIP, and creates the demo's
 /// table.
-pub fn prepare_database(lab: &Lab, place: &Place) -> Result<()> {
+pub fn prepare_database(lab: &Lab, endpoint: &Endpoint) -> Result<()> {
     wait_for("PostgreSQL behind the VIP", FIRST_START_LIMIT, || {
-        let mut create = psql(place)?;
+        let mut create = psql(endpoint)?;
         create.args(["-c", "CREATE TABLE IF NOT EXISTS demo (number bigint PRIMARY KEY)"]);
         run_ok(&mut create, Duration::from_secs(10)).map(Some)
     })?;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use super::client::{Client, Place};
+use super::client::{Client, Endpoint};
 use super::report::verdict;
 use super::run::{CALLS, in_lab, own_program, prepare_database, reckoning, say};
 use super::sampler::Watcher;
@@ -45,7 +45,7 @@ pub fn run(dir: &Path, length: Duration, seed: u64, interrupted: &AtomicBool) ->
         &format!("random faults for {} s, with seed {seed}", length.as_secs()),
     );
     let units = service::units(&own_program()?, CALLS)?;
-    in_lab(dir, LOG_MIB, units, interrupted, |lab, place| {
+    in_lab(dir, LOG_MIB, units, interrupted, |lab, endpoint| {
         let soak = Soak {
             lab,
             began,
@@ -53,15 +53,15 @@ pub fn run(dir: &Path, length: Duration, seed: u64, interrupted: &AtomicBool) ->
             counts: BTreeMap::new(),
             outages: Vec::new(),
         };
-        soak.course(&place, length)
+        soak.course(&endpoint, length)
     })
 }
 
 impl Soak<'_> {
-    fn course(mut self, place: &Place, length: Duration) -> Result<bool> {
-        prepare_database(self.lab, place)?;
+    fn course(mut self, endpoint: &Endpoint, length: Duration) -> Result<bool> {
+        prepare_database(self.lab, endpoint)?;
         let watcher = Watcher::start(&own_program()?, self.lab.dir())?;
-        let client = Client::start(place.clone());
+        let client = Client::start(endpoint.clone());
         let mut round = 0;
         while self.began.elapsed() < length {
             round += 1;
@@ -76,7 +76,7 @@ impl Soak<'_> {
         // The last fault may have replaced a disk, so a resync may still be running.
         self.lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
         say(self.began, "verifying the data");
-        let findings = reckoning(self.lab, place, &acks, &seen)?;
+        let findings = reckoning(self.lab, endpoint, &acks, &seen)?;
         let (sentences, good) = verdict(&findings, "the faults above");
         println!("\n{}\n{sentences}", self.summary(round));
         Ok(good)

@@ -30,11 +30,11 @@ pub fn run(dir: &Path, length: Duration, interrupted: &AtomicBool) -> Result<boo
         LOG_MIB,
         service::units(&program, CALLS)?,
         interrupted,
-        |lab, place| {
-            prepare_database(lab, &place)?;
+        |lab, endpoint| {
+            prepare_database(lab, &endpoint)?;
             lab.wait_all_up_to_date(FAILOVER_LIMIT)?;
             let before = leadership(lab)?;
-            let (watcher, client) = (Watcher::start(&program, lab.dir())?, Client::start(place.clone()));
+            let (watcher, client) = (Watcher::start(&program, lab.dir())?, Client::start(endpoint.clone()));
             say(
                 began,
                 &format!("saturating all cores and stalling processes for {length:?}"),
@@ -42,7 +42,7 @@ pub fn run(dir: &Path, length: Duration, interrupted: &AtomicBool) -> Result<boo
             let stalls = while_saturated(|| stall(lab, Deadline::after(length)))?;
             let (acks, seen) = (client.stop(), watcher.finish()?);
             let mut findings = vec![Finding::of("failovers", verify_unchanged(lab, &before, stalls))];
-            findings.extend(reckoning(lab, &place, &acks, &seen)?);
+            findings.extend(reckoning(lab, &endpoint, &acks, &seen)?);
             let (sentences, good) = verdict(&findings, "the stalls");
             println!("\n{sentences}");
             Ok(good)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use super::client::{Ack, Place, psql};
+use super::client::{Ack, Endpoint, psql};
 use super::unit::{Noted, verify as verify_file};
 use crate::clock::wait_for;
 use crate::lab::{CheckVerdict, Lab};
@@ -32,7 +32,7 @@ impl Finding {
 }
 
 /// Checks that every acknowledged transaction is in the database.
-pub fn transactions(place: &Place, acks: &[Ack]) -> Finding {
+pub fn transactions(endpoint: &Endpoint, acks: &[Ack]) -> Finding {
     let look = || -> Result<String> {
         if acks.is_empty() {
             bail!("none was ever acknowledged");
@@ -40,7 +40,7 @@ pub fn transactions(place: &Place, acks: &[Ack]) -> Finding {
         // A failed query is retried, since a switchover may still be finishing. A result with missing rows is never
         // retried.
         let there = wait_for("an answer from PostgreSQL", Duration::from_secs(20), || {
-            let mut query = psql(place)?;
+            let mut query = psql(endpoint)?;
             query.args(["-c", "SELECT number FROM demo ORDER BY number"]);
             run_ok(&mut query, Duration::from_secs(10)).map(Some)
         })?;

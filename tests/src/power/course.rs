@@ -21,7 +21,7 @@ use super::ledger::Ledger;
 use super::load::{UNITS, units};
 use super::look::Seen;
 use crate::clock::{now, pause, wait_for};
-use crate::demo::client::{Client, Place, psql};
+use crate::demo::client::{Client, Endpoint, psql};
 use crate::demo::postgresql::programs;
 use crate::demo::run::{prepare_database, say};
 use crate::demo::sampler::Watcher;
@@ -97,19 +97,19 @@ impl Course {
 
     fn on(&self, lab: &Lab, random: StdRng, began: Instant, interrupt: &Interrupt) -> Result<()> {
         lab.wait_ready(BACK_LIMIT)?;
-        let place = Place {
+        let endpoint = Endpoint {
             netns: lab.client_netns(),
             vip: lab.vip(),
         };
-        prepare_database(lab, &place)?;
+        prepare_database(lab, &endpoint)?;
         let watcher = Watcher::start(&self.program, lab.dir())?;
         let mut run = Run {
             course: self,
             interrupt,
             lab,
             random,
-            client: Client::start(place.clone()),
-            place,
+            client: Client::start(endpoint.clone()),
+            endpoint,
             began,
             ledger: Ledger::default(),
             figures: Figures::default(),
@@ -154,7 +154,7 @@ struct Run<'a> {
     lab: &'a Lab,
     random: StdRng,
     client: Client,
-    place: Place,
+    endpoint: Endpoint,
     began: Instant,
     ledger: Ledger,
     figures: Figures,
@@ -284,7 +284,7 @@ impl Run<'_> {
         let said = run_ok(look.arg("look").arg(&mount), LOOK_LIMIT)?;
         let seen: Seen = serde_json::from_str(&said).context("parsing the list of files")?;
         let mut broken = self.ledger.judge(&seen);
-        let transactions = verify::transactions(&self.place, &acks);
+        let transactions = verify::transactions(&self.endpoint, &acks);
         if !transactions.holds {
             broken.push(transactions.sentence);
         }
@@ -316,11 +316,11 @@ impl Run<'_> {
 
     /// Verifies PostgreSQL's tables and indexes with `pg_amcheck`.
     fn amcheck(&self) -> Result<()> {
-        let mut extension = psql(&self.place)?;
+        let mut extension = psql(&self.endpoint)?;
         extension.args(["-c", "CREATE EXTENSION IF NOT EXISTS amcheck"]);
         run_ok(&mut extension, LOOK_LIMIT)?;
         let mut amcheck = self.lab.client_command(programs()?.join("pg_amcheck"))?;
-        let host = self.place.vip.to_string();
+        let host = self.endpoint.vip.to_string();
         amcheck.args(["--heapallindexed", "-h", &host, "-U", "postgres", "-d", "postgres"]);
         let output = run(&mut amcheck, LOOK_LIMIT)?;
         let said = String::from_utf8_lossy(&output.stdout);

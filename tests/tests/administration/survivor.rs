@@ -3,7 +3,7 @@
 use std::fs;
 
 use holdfast_tests::clock::wait_for;
-use holdfast_tests::demo::client::{Client, Place};
+use holdfast_tests::demo::client::{Client, Endpoint};
 use holdfast_tests::demo::verify;
 use holdfast_tests::lab::{LabOptions, Node};
 use holdfast_tests::process::run_ok;
@@ -50,18 +50,18 @@ fn postgresql_serves_alone_and_keeps_every_transaction_when_two_nodes_join() {
         },
         seconds(600),
     );
-    let place = Place {
+    let endpoint = Endpoint {
         netns: lab.client_netns(),
         vip: lab.vip(),
     };
     sql(
-        &place,
+        &endpoint,
         seconds(120),
         "CREATE TABLE demo (number bigint PRIMARY KEY, at timestamptz DEFAULT now())",
     );
     let first = ready(&lab);
     let (lost, survivor) = ([&first, lab.others(first.name())[0]], lab.others(first.name())[1]);
-    let before = Client::start(place.clone());
+    let before = Client::start(endpoint.clone());
     wait_for("commits", PATIENCE, || Ok(before.last().filter(|ack| ack.number > 20))).unwrap();
     lab.cut_together(&lost.map(|node| node.name().to_owned())).unwrap();
     for node in lost {
@@ -70,10 +70,10 @@ fn postgresql_serves_alone_and_keeps_every_transaction_when_two_nodes_join() {
     before.stop();
     stop(survivor);
     serve_alone(survivor);
-    assert_ne!(sql(&place, seconds(60), "SELECT count(*) FROM demo").trim(), "0");
-    sql(&place, PATIENCE, "TRUNCATE demo");
+    assert_ne!(sql(&endpoint, seconds(60), "SELECT count(*) FROM demo").trim(), "0");
+    sql(&endpoint, PATIENCE, "TRUNCATE demo");
 
-    let client = Client::start(place.clone());
+    let client = Client::start(endpoint.clone());
     let progress = |what: &str| {
         let from = client.last().map_or(0, |ack| ack.number);
         let committed = wait_for(what, seconds(60), || {
@@ -85,7 +85,7 @@ fn postgresql_serves_alone_and_keeps_every_transaction_when_two_nodes_join() {
     survivor.kill().unwrap();
     survivor.start().unwrap();
     progress("commits after a crash of that node");
-    let started = || sql(&place, PATIENCE, "SELECT pg_postmaster_start_time()");
+    let started = || sql(&endpoint, PATIENCE, "SELECT pg_postmaster_start_time()");
     let started_alone = started();
     lab.heal().unwrap();
     lost[0].start().unwrap();
@@ -100,7 +100,7 @@ fn postgresql_serves_alone_and_keeps_every_transaction_when_two_nodes_join() {
     wait_other(&lab, survivor);
     progress("commits after a failover");
     survivor.start().unwrap();
-    let finding = verify::transactions(&place, &client.stop());
+    let finding = verify::transactions(&endpoint, &client.stop());
     assert!(finding.holds, "{}", finding.sentence);
     amcheck(&lab);
     ready(&lab);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::common::{PATIENCE, assert_same, lab, ready, seconds};
 use holdfast_tests::clock::{pause, wait_for};
-use holdfast_tests::demo::client::{Client, Place, psql};
+use holdfast_tests::demo::client::{Client, Endpoint, psql};
 use holdfast_tests::demo::{postgresql, service, verify};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
 use holdfast_tests::process::{ProcessId, run_ok};
@@ -24,10 +24,10 @@ pub(crate) fn unit() -> String {
     toml::to_string(&table).unwrap()
 }
 
-pub(crate) fn sql(place: &Place, limit: Duration, statement: &str) -> String {
+pub(crate) fn sql(endpoint: &Endpoint, limit: Duration, statement: &str) -> String {
     let answer = wait_for("PostgreSQL to answer", limit, || {
         run_ok(
-            psql(place)?.args(["-v", "ON_ERROR_STOP=1", "-c", statement]),
+            psql(endpoint)?.args(["-v", "ON_ERROR_STOP=1", "-c", statement]),
             seconds(20),
         )
         .map(Some)
@@ -82,16 +82,16 @@ fn every_acknowledged_row_survives_three_failovers() {
         units: unit(),
         ..LabOptions::default()
     });
-    let place = Place {
+    let endpoint = Endpoint {
         netns: lab.client_netns(),
         vip: lab.vip(),
     };
     sql(
-        &place,
+        &endpoint,
         seconds(120),
         "CREATE TABLE demo (number bigint PRIMARY KEY, at timestamptz DEFAULT now())",
     );
-    let client = Client::start(place.clone());
+    let client = Client::start(endpoint.clone());
     let progress = |what: &str| {
         let from = client.last().map_or(0, |ack| ack.number);
         let committed = wait_for(what, seconds(60), || {
@@ -109,7 +109,7 @@ fn every_acknowledged_row_survives_three_failovers() {
         active.start().unwrap();
     }
     let acks = client.stop();
-    let finding = verify::transactions(&place, &acks);
+    let finding = verify::transactions(&endpoint, &acks);
     assert!(finding.holds, "{}", finding.sentence);
     amcheck(&lab);
     verify_checksums(&ready(&lab));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::common::{PATIENCE, assert_same, lab, ready, seconds, start, wait_other};
 use holdfast_tests::clock::wait_for;
-use holdfast_tests::demo::client::Place;
+use holdfast_tests::demo::client::Endpoint;
 use holdfast_tests::demo::messages::{self, Publisher};
 use holdfast_tests::lab::LabOptions;
 use holdfast_tests::process::{ProcessId, run_ok, wait_child};
@@ -25,12 +25,12 @@ fn every_message_that_nats_acknowledged_is_there_once_after_three_failovers() {
         ..LabOptions::default()
     });
     ready(&lab);
-    let place = Place {
+    let endpoint = Endpoint {
         netns: lab.client_netns(),
         vip: lab.vip(),
     };
-    messages::make_stream(&place).unwrap();
-    let publisher = Publisher::start(place.clone(), Duration::ZERO);
+    messages::make_stream(&endpoint).unwrap();
+    let publisher = Publisher::start(endpoint.clone(), Duration::ZERO);
     for failover in 0..FAILOVERS {
         let active = ready(&lab);
         let wait_for_more = |what: &str| {
@@ -56,7 +56,7 @@ fn every_message_that_nats_acknowledged_is_there_once_after_three_failovers() {
     });
     more.unwrap_or_else(|error| panic!("{error:#}\n{}", lab.log_tails(30)));
     let acknowledged = publisher.stop().unwrap();
-    messages::verify(&place, acknowledged).unwrap();
+    messages::verify(&endpoint, acknowledged).unwrap();
     assert_same(&lab);
 }
 
@@ -266,10 +266,10 @@ fn a_bind_mount_of_a_folder_ends_with_the_role() {
         read go_on
         cat "$1/file" 2>&1; umount "$1"
     "#;
-    let place = active.dir().join("bound");
+    let bound = active.dir().join("bound");
     let mut child = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "sh", "-c", script])
-        .args([&folder, &place])
+        .args([&folder, &bound])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

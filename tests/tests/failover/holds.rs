@@ -7,7 +7,7 @@ use crate::common::{
 };
 use crate::failover::takeover::{settled, wait_gone};
 use holdfast_tests::clock::{pause, wait_for};
-use holdfast_tests::demo::client::{Place, psql};
+use holdfast_tests::demo::client::{Endpoint, psql};
 use holdfast_tests::demo::postgresql::PORT;
 use holdfast_tests::lab::{Lab, LabOptions, Node, cluster_status};
 use holdfast_tests::process::run_ok;
@@ -118,15 +118,19 @@ fn postgresql_under_load_survives_a_freeze_of_all_stores() {
         units: postgres::unit(),
         ..disks.options()
     });
-    let place = Place {
+    let endpoint = Endpoint {
         netns: lab.client_netns(),
         vip: lab.vip(),
     };
-    postgres::sql(&place, seconds(120), "create table rows (n int); create table done ()");
+    postgres::sql(
+        &endpoint,
+        seconds(120),
+        "create table rows (n int); create table done ()",
+    );
     let active = ready(&lab);
     let load =
         "do $$ begin while not exists (select from done) loop insert into rows values (1); commit; end loop; end $$";
-    let mut session = psql(&place).unwrap();
+    let mut session = psql(&endpoint).unwrap();
     session.args(["-d", &format!("host={} port={PORT} user=postgres", lab.vip())]);
     let session = start(move || run_ok(session.args(["-v", "ON_ERROR_STOP=1", "-c", load]), seconds(120)));
     pause(seconds(3));
@@ -146,7 +150,7 @@ fn postgresql_under_load_survives_a_freeze_of_all_stores() {
             "{view:#}"
         );
     }
-    postgres::sql(&place, PATIENCE, "insert into done default values");
+    postgres::sql(&endpoint, PATIENCE, "insert into done default values");
     session.within(PATIENCE).unwrap().unwrap();
     assert!(!log(&active, "vip-agent").contains("[unit-restarted]"));
     postgres::amcheck(&lab);

@@ -420,9 +420,9 @@ fn big_directory(folder: &Path) {
     assert_eq!((seen, names().len()), (COUNT, COUNT - COUNT.div_ceil(3)));
 }
 
-/// Lists a directory from the `readdir` offset `place`. Returns each name with the offset of the next entry.
-fn names_from(dir: &File, place: u64) -> Vec<(Vec<u8>, u64)> {
-    seek(dir, SeekFrom::Start(place)).unwrap();
+/// Lists a directory from the `readdir` offset `cookie`. Returns each name with the offset of the next entry.
+fn names_from(dir: &File, cookie: u64) -> Vec<(Vec<u8>, u64)> {
+    seek(dir, SeekFrom::Start(cookie)).unwrap();
     let mut buffer = [MaybeUninit::uninit(); 1 << 16];
     let mut entries = RawDir::new(dir, &mut buffer);
     let mut found = Vec::new();
@@ -451,14 +451,14 @@ fn hundred_thousand_names(folder: &Path) {
     assert_eq!((all.len(), different.len()), (NAMES + 2, NAMES + 2));
     // An offset in the middle of the directory stays valid while names before and after it are removed.
     let (before, behind) = all.split_at(NAMES / 2);
-    let place = before[before.len() - 1].1;
-    assert_eq!(names_from(&dir, place), behind);
+    let cookie = before[before.len() - 1].1;
+    assert_eq!(names_from(&dir, cookie), behind);
     let gone: BTreeSet<_> = before[100..600].iter().chain(&behind[100..600]).collect();
     for (name, _) in &gone {
         fs::remove_file(folder.join(<OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(name))).unwrap();
     }
     let left = behind.iter().filter(|entry| !gone.contains(entry));
-    assert_eq!(names_from(&dir, place), left.cloned().collect::<Vec<_>>());
+    assert_eq!(names_from(&dir, cookie), left.cloned().collect::<Vec<_>>());
     assert_eq!(names_from(&dir, 0).len(), all.len() - gone.len());
 }
 

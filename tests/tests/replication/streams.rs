@@ -20,8 +20,8 @@ fn bytes(len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Starts a lab and waits until every node has upgraded its store to the format that allows direct writes.
-fn placing_lab() -> (Lab, Node) {
+/// Starts a lab and waits until every node has upgraded its store to the format that allows the log bypass.
+fn bypassing_lab() -> (Lab, Node) {
     let lab = lab(LabOptions {
         log_mib: 128,
         ..LabOptions::default()
@@ -47,7 +47,7 @@ fn written(node: &Node) -> usize {
 }
 
 fn a_stream_is_written_once_and_survives_a_crash(engine: &str) {
-    let (lab, active) = placing_lab();
+    let (lab, active) = bypassing_lab();
     wait_status(&active, &[engine]);
     let (data, before) = (bytes(48 * MIB + 77), written(&active));
     let mut file = std::fs::File::create(active.mnt().join("stream")).unwrap();
@@ -85,7 +85,7 @@ fn a_stream_is_written_once_where_io_uring_is_forbidden() {
 
 #[test]
 fn a_standby_that_missed_a_stream_catches_up_although_the_file_was_changed() {
-    let (lab, active) = placing_lab();
+    let (lab, active) = bypassing_lab();
     let away = lab.others(active.name())[0];
     let mut data = bytes(40 * MIB);
     let mut file = std::fs::File::create(active.mnt().join("stream")).unwrap();
@@ -109,7 +109,7 @@ fn a_standby_that_missed_a_stream_catches_up_although_the_file_was_changed() {
 
 #[test]
 fn a_stream_goes_through_the_log_while_a_standby_is_away() {
-    let (lab, active) = placing_lab();
+    let (lab, active) = bypassing_lab();
     let away = lab.others(active.name())[0];
     stop(away);
     wait_logged(&active, "holdfast", &["not connected", away.name()]);

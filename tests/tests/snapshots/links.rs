@@ -32,13 +32,16 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Runs `work` while a thread keeps swapping the `DIRECTORIES` in each of `places` with a symbolic link to `outside`.
-fn while_swapping(places: &[PathBuf], outside: &Path, random: &mut StdRng, work: impl FnOnce()) {
+/// Runs `work` while a thread keeps swapping the `DIRECTORIES` in each of `parents` with a symbolic link to `outside`.
+fn while_swapping(parents: &[PathBuf], outside: &Path, random: &mut StdRng, work: impl FnOnce()) {
     let (has_ended, mut swaps) = (AtomicBool::new(false), 0);
     std::thread::scope(|threads| {
         threads.spawn(|| {
             while !has_ended.load(Ordering::Relaxed) {
-                let directory = places.choose(random).unwrap().join(DIRECTORIES.choose(random).unwrap());
+                let directory = parents
+                    .choose(random)
+                    .unwrap()
+                    .join(DIRECTORIES.choose(random).unwrap());
                 let link = directory.with_file_name("swap");
                 // The commands may remove either name at any moment.
                 let _ = symlink(outside, &link).and_then(|()| lchown(&link, Some(PBX_USER), None));
@@ -55,7 +58,7 @@ fn while_swapping(places: &[PathBuf], outside: &Path, random: &mut StdRng, work:
         let _stop = Stop(&has_ended);
         work();
     });
-    assert!(swaps > 0, "no directory was swapped in {places:?}");
+    assert!(swaps > 0, "no directory was swapped in {parents:?}");
 }
 
 #[test]
@@ -84,11 +87,13 @@ fn no_command_follows_a_link_that_is_swapped_in() {
         &format!("mkdir outside; cd outside; {}; rm 2*.wav", populate("secret")),
     );
     let untouched = sh(&node, &outside, FINGERPRINT);
-    let mut attack = |places: &[PathBuf], command: &str| {
+    let mut attack = |parents: &[PathBuf], command: &str| {
         // A command may fail when it meets a link. Repeating it reaches its later steps too.
         let script = format!("{restic} for round in 1 2 3; do {command} || true; done");
         let mut output = None;
-        while_swapping(places, &outside, random, || output = Some(try_sh(&node, work, &script)));
+        while_swapping(parents, &outside, random, || {
+            output = Some(try_sh(&node, work, &script))
+        });
         let errors = text(&output.unwrap().stderr);
         assert_eq!(
             sh(&node, &outside, FINGERPRINT),

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::backup::{place, script, settings};
+use super::backup::{endpoint, script, settings};
 use super::{roles, sh, text, try_sh, without_agent};
 use crate::applications::postgres::{amcheck, sql, unit};
 use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, wait_other, wait_problem};
@@ -19,7 +19,7 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
         ..LabOptions::default()
     };
     let lab = lab_for(options, seconds(600));
-    let query = |statement| sql(&place(&lab), seconds(180), statement);
+    let query = |statement| sql(&endpoint(&lab), seconds(180), statement);
     query(
         "CREATE TABLE calls (id int PRIMARY KEY, caller int); INSERT INTO calls SELECT n, n FROM generate_series(1, 9000) n",
     );

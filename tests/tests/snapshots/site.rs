@@ -11,7 +11,7 @@ use holdfast_tests::lab::LabOptions;
 use holdfast_tests::lab::options::find_binaries;
 use holdfast_tests::process::run_ok;
 
-use super::backup::place;
+use super::backup::endpoint;
 use super::{sh, without_agent};
 use crate::applications::postgres::{sql, unit};
 use crate::common::{PATIENCE, lab_for, ready, seconds, status};
@@ -61,7 +61,7 @@ fn a_fourth_machine_serves_the_database_without_the_deleted_recordings() {
         },
         seconds(900),
     );
-    sql(&place(&old), seconds(120), "SELECT 1");
+    sql(&endpoint(&old), seconds(120), "SELECT 1");
     let (active, vip) = (ready(&old), old.vip().to_string());
     let pgbench = |arguments: &[&str]| {
         let mut command = old
@@ -80,7 +80,7 @@ fn a_fourth_machine_serves_the_database_without_the_deleted_recordings() {
         .spawn()
         .unwrap();
     let count = || {
-        sql(&place(&old), PATIENCE, "SELECT count(*) FROM pgbench_history")
+        sql(&endpoint(&old), PATIENCE, "SELECT count(*) FROM pgbench_history")
             .trim()
             .parse::<u64>()
             .unwrap()

@@ -352,9 +352,9 @@ fn timers_that_break_the_vip_inequality() {
 }
 
 #[test]
-fn places_that_cannot_be() {
-    let place = |text: &str| format!("{text}\n\n[vip]");
-    let refused = |text: &str, key, words: &[&str]| refuses("[vip]", &place(text), 29, key, words);
+fn impossible_paths_are_refused() {
+    let before_vip = |text: &str| format!("{text}\n\n[vip]");
+    let refused = |text: &str, key, words: &[&str]| refuses("[vip]", &before_vip(text), 29, key, words);
     refused("[store]\npath = \"data\"", "store.path", &["\"data\"", "absolute"]);
     refused("[store]\npath = \"/srv/../etc\"", "store.path", &["\"..\"", "absolute"]);
     refused("[mount]\npath = \"/\"", "mount.path", &["\"/\"", "absolute"]);

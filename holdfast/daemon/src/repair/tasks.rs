@@ -27,7 +27,7 @@ async fn reads(repairer: &Arc<Repairer>) {
     let turns = Arc::new(Semaphore::new(READS_REPAIRED));
     let waiting = Arc::new(Semaphore::new(READS_WAITING));
     while let Some(read) = reads.recv().await {
-        let Ok(place) = waiting.clone().try_acquire_owned() else {
+        let Ok(permit) = waiting.clone().try_acquire_owned() else {
             let _ = tokio::task::spawn_blocking(read.then).await;
             continue;
         };
@@ -46,7 +46,7 @@ async fn reads(repairer: &Arc<Repairer>) {
                 repairer.integrity.damage().defer(&blocks);
             }
             let _ = tokio::task::spawn_blocking(read.then).await;
-            drop(place);
+            drop(permit);
         });
     }
 }

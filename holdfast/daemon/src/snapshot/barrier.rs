@@ -44,7 +44,7 @@ pub(crate) fn server(local: &Arc<LocalNode>) -> BarrierServer<BarrierService> {
 impl Barrier for BarrierService {
     async fn place(&self, request: Request<PlaceRequest>) -> Result<Response<PlaceAnswer>, Status> {
         asking(&self.0, &request, None)?;
-        let LogIndex(index) = place_here(&self.0).await?;
+        let LogIndex(index) = insert_here(&self.0).await?;
         Ok(Response::new(PlaceAnswer { index }))
     }
 }
@@ -53,7 +53,7 @@ fn no_lease() -> Status {
     Status::unavailable("it does not hold the lease")
 }
 
-async fn place_here(local: &LocalNode) -> Result<LogIndex, Status> {
+async fn insert_here(local: &LocalNode) -> Result<LogIndex, Status> {
     // Without the lease, another node may already have committed entries beyond the end of this log.
     if !local.handle.gate().may_answer(boottime_ms()) {
         return Err(no_lease());
@@ -62,14 +62,14 @@ async fn place_here(local: &LocalNode) -> Result<LogIndex, Status> {
         from: Bytes::new(),
         limit: 0,
     };
-    let placed = local.handle.begin_check(digest).await;
-    let (index, mut results) = placed.map_err(|error| Status::unavailable(error.to_string()))?;
+    let inserted = local.handle.begin_check(digest).await;
+    let (index, mut results) = inserted.map_err(|error| Status::unavailable(error.to_string()))?;
     // The leader tells the standbys of the commit at once only while a caller waits for the check's result.
     let _ = timeout(COMMIT_WITHIN, results.recv()).await;
     Ok(index)
 }
 
-async fn place_on(peers: &Peers, active: &str) -> Result<LogIndex, Status> {
+async fn insert_on(peers: &Peers, active: &str) -> Result<LogIndex, Status> {
     let channel = peers
         .client
         .channel(active)
@@ -98,16 +98,16 @@ async fn place_on(peers: &Peers, active: &str) -> Result<LogIndex, Status> {
     Err(Status::unavailable("it did not report a log index"))
 }
 
-async fn place(local: &LocalNode, peers: &Peers) -> Result<LogIndex, String> {
+async fn insert(local: &LocalNode, peers: &Peers) -> Result<LogIndex, String> {
     let active = local.active().ok_or("it knows no active node")?;
-    let placed = async {
+    let inserted = async {
         match active == local.node().name {
-            true => place_here(local).await,
-            false => place_on(peers, &active).await,
+            true => insert_here(local).await,
+            false => insert_on(peers, &active).await,
         }
     };
-    let placed = within(ANSWER_WITHIN, placed).await;
-    placed.map_err(|why| format!("the active node {active} did not confirm the end of the log ({why})"))
+    let inserted = within(ANSWER_WITHIN, inserted).await;
+    inserted.map_err(|why| format!("the active node {active} did not confirm the end of the log ({why})"))
 }
 
 /// Fails if this node has halted or is divergent, because a backup must not come from a replica that is known to be
@@ -152,10 +152,10 @@ pub(super) async fn take(
                 }
                 "it has not finished applying its log".to_owned()
             }
-            Some((placed_in, index)) if placed_in == term => {
+            Some((inserted_in, index)) if inserted_in == term => {
                 format!("it has applied the log up to entry {applied} of {index}")
             }
-            _ => match place(local, peers).await {
+            _ => match insert(local, peers).await {
                 Ok(index) => {
                     (barrier, progress_ms) = (Some((term, index)), boottime_ms());
                     continue;
@@ -167,7 +167,7 @@ pub(super) async fn take(
             },
         };
         // Applied entries count as progress only while there is a barrier of the current term to reach.
-        if store.applied() > applied && barrier.is_some_and(|(placed_in, _)| placed_in == term) {
+        if store.applied() > applied && barrier.is_some_and(|(inserted_in, _)| inserted_in == term) {
             progress_ms = boottime_ms();
         }
         applied = store.applied();

@@ -23,8 +23,8 @@ pub(crate) use readiness::{cannot_take_over, findings};
 const KEPT_MS: u64 = 24 * 60 * 60 * 1000;
 
 fn last_panic() -> Option<(Notice, u64)> {
-    let (place, at_ms) = holdfast_monitoring::panics::last()?;
-    let what = format!("a part of the daemon crashed at {place} and is restarted");
+    let (location, at_ms) = holdfast_monitoring::panics::last()?;
+    let what = format!("a part of the daemon crashed at {location} and is restarted");
     Some((Kind::InternalError.notice(what), at_ms))
 }
 

@@ -6,7 +6,7 @@
 
 pub mod compose;
 pub mod network;
-mod places;
+mod paths;
 mod units;
 
 use std::os::unix::net::UnixStream;
@@ -75,4 +75,4 @@ impl Daemon {
 
 pub use holdfast_config::preflight::docker_socket;
 pub use holdfast_config::preflight::files::{existing_ancestor, find_program};
-pub use places::store_file_system;
+pub use paths::store_file_system;

@@ -8,8 +8,8 @@ mod hazards;
 mod history;
 mod holds;
 mod leases;
+mod log_bypass;
 mod orders;
-mod placement;
 mod priorities;
 mod register;
 mod reverts;
@@ -73,8 +73,8 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     takeover::a_drill_is_a_failover,
     takeover::earlier_promises_hold_against_the_leader,
     leases::a_gated_lease_leaves_no_vip_behind,
-    placement::the_blocks_of_a_discarded_append_are_removed,
-    placement::a_standby_catches_up_on_placed_blocks_that_have_changed,
+    log_bypass::the_blocks_of_a_discarded_append_are_removed,
+    log_bypass::a_standby_catches_up_on_bypassed_blocks_that_have_changed,
     reverts::a_reverted_node_applies_nothing_of_its_divergent_tail,
     holds::the_pbx_is_held_while_the_switch_restarts,
     holds::the_pbx_is_held_while_both_standbys_are_down_or_all_nodes_pause,

@@ -11,7 +11,7 @@ use super::recordings::Recordings;
 use super::site::{self, Site, count_audible, hang_up_all, refresh_all};
 use super::write_monitor::{WriteMonitor, Writes};
 use crate::clock::{pause, wait_for};
-use crate::demo::client::{Ack, Client, Place};
+use crate::demo::client::{Ack, Client, Endpoint};
 use crate::demo::run::{FAILOVER_LIMIT, prepare_database};
 use crate::demo::sampler::Watcher;
 use crate::demo::service;
@@ -64,11 +64,11 @@ impl Scenario<'_> {
     /// Runs the scenario on a lab that was made with `lab_options`.
     pub fn run(&self, lab: &Lab, progress: &dyn Fn(&str)) -> Result<Outcome> {
         let site = Site::new(lab)?;
-        let place = Place {
+        let endpoint = Endpoint {
             netns: lab.client_netns(),
             vip: lab.vip(),
         };
-        prepare_database(lab, &place)?;
+        prepare_database(lab, &endpoint)?;
         progress(&format!(
             "The PBX is healthy. Registering phones and setting up {} calls.",
             self.calls
@@ -76,7 +76,10 @@ impl Scenario<'_> {
         let spare = site.add_lines("spare", 1)?.remove(0);
         let monitor = WriteMonitor::start(lab.nodes());
         let calls = site.start_calls(self.calls)?;
-        let (watcher, client) = (Watcher::start(self.program, lab.dir())?, Client::start(place.clone()));
+        let (watcher, client) = (
+            Watcher::start(self.program, lab.dir())?,
+            Client::start(endpoint.clone()),
+        );
         progress("All calls have audio in both directions and are being recorded. A client commits to PostgreSQL.");
 
         let mut recoveries = Vec::new();
@@ -106,7 +109,7 @@ impl Scenario<'_> {
         let (commits, samples, writes) = (client.stop(), watcher.finish()?, monitor.finish());
         findings.extend(self.verify_recordings(&lab.node(&active).mnt(), &calls, &writes));
         findings.extend([
-            verify::transactions(&place, &commits),
+            verify::transactions(&endpoint, &commits),
             verify::log(lab, &active),
             verify::replicas(lab),
         ]);

@@ -29,10 +29,10 @@ impl Notices<'_> {
             let what = "a restore from a backup is unfinished, so no node starts the PBX";
             self.raise(Kind::RestoreUnfinished, what);
         } else if sources.backup.has_set_aside.load(Ordering::Relaxed) {
-            let place = crate::escape::path(sources.local.config.mount.path.join(holdfast_host::SET_ASIDE));
+            let directory = crate::escape::path(sources.local.config.mount.path.join(holdfast_host::SET_ASIDE));
             self.raise(
                 Kind::RestoreFilesKept,
-                format!("{place} has the files that a restore has set aside"),
+                format!("{directory} has the files that a restore has set aside"),
             );
         }
     }

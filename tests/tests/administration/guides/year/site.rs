@@ -102,9 +102,9 @@ impl Site {
     /// Carries out one step. A step has the form `TARGET: COMMAND`, where the target selects the machines.
     pub(super) fn step(&self, step: &str, node: &Machine, other: &Machine) -> Result<()> {
         let step = step.replace("$node", node.name());
-        let (place, command) = step.split_once(": ").context("a step begins with its place")?;
+        let (target, command) = step.split_once(": ").context("a step begins with its target")?;
         let all = || self.machines.all().iter();
-        match place {
+        match target {
             "node" => self.run(node, command),
             "other" => self.run(other, command),
             "active" => self.run(self.active()?, command),
@@ -114,7 +114,7 @@ impl Site {
                 .try_for_each(|it| self.run(it, command)),
             "host" => self.on_host(node, command),
             "hosts" => all().try_for_each(|it| self.on_host(it, command)),
-            _ => bail!("{place:?} is no place"),
+            _ => bail!("{target:?} is no target"),
         }
     }
 

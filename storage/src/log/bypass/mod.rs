@@ -14,12 +14,12 @@
 //!    Redo can therefore skip them. The checkpoint first copies the blocks that a peer still lacks (`retained`).
 
 mod fresh;
-mod placer;
 pub(crate) mod reclaim;
 pub(super) mod record;
 pub(crate) mod retained;
+mod writer;
 
-pub(super) use placer::{Placed, Placer};
+pub(super) use writer::{BypassEntry, BypassWriter};
 
 use super::effects;
 use crate::data::sums::{self, Sum};
@@ -55,14 +55,14 @@ impl Default for Thresholds {
 
 /// One direct write: the blocks of an entry that are in the data file and not in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placement {
+pub struct Bypass {
     pub ino: Ino,
     /// The offset of the first block.
     pub offset: u64,
     pub sums: Vec<Sum>,
 }
 
-impl Placement {
+impl Bypass {
     pub fn bytes(&self) -> u64 {
         self.sums.len() as u64 * BLOCK
     }
@@ -90,7 +90,7 @@ impl Placement {
 /// The direct writes of the entries above the published checkpoint. The log's writer adds them, and the applier looks
 /// them up.
 #[derive(Default)]
-pub struct Placements {
+pub struct Bypasses {
     state: Mutex<State>,
     /// This lock is held during a direct write and during a repair.
     turn: Mutex<()>,
@@ -103,57 +103,57 @@ struct State {
     checkpoint: LogIndex,
     /// A peer may need the entries after this index. It is `None` in a process that knows nothing of peers.
     retain_after: Option<LogIndex>,
-    by_index: BTreeMap<LogIndex, Arc<Placement>>,
-    /// For each file, the range that covers all its direct writes.
+    by_index: BTreeMap<LogIndex, Arc<Bypass>>,
+    /// For each file, the range that covers all its bypasses.
     by_file: BTreeMap<Ino, Range<u64>>,
     bytes: u64,
 }
 
 impl State {
-    fn insert(&mut self, index: LogIndex, placement: Arc<Placement>) {
-        let range = placement.range();
-        let all = self.by_file.entry(placement.ino).or_insert_with(|| range.clone());
+    fn insert(&mut self, index: LogIndex, bypass: Arc<Bypass>) {
+        let range = bypass.range();
+        let all = self.by_file.entry(bypass.ino).or_insert_with(|| range.clone());
         *all = all.start.min(range.start)..all.end.max(range.end);
-        self.bytes += placement.bytes();
-        self.by_index.insert(index, placement);
+        self.bytes += bypass.bytes();
+        self.by_index.insert(index, bypass);
     }
 
-    /// Keeps the direct writes whose log index `keep` selects, and returns the others.
-    fn retain(&mut self, keep: impl Fn(LogIndex) -> bool) -> Vec<Arc<Placement>> {
+    /// Keeps the bypasses whose log index `keep` selects, and returns the others.
+    fn retain(&mut self, keep: impl Fn(LogIndex) -> bool) -> Vec<Arc<Bypass>> {
         (self.bytes, self.by_file) = (0, BTreeMap::new());
         let mut removed = Vec::new();
-        for (index, placement) in std::mem::take(&mut self.by_index) {
+        for (index, bypass) in std::mem::take(&mut self.by_index) {
             if keep(index) {
-                self.insert(index, placement);
+                self.insert(index, bypass);
             } else {
-                removed.push(placement);
+                removed.push(bypass);
             }
         }
         removed
     }
 }
 
-impl Placements {
-    /// Returns true if the sync of a direct write has failed. The kernel may then have dropped any unsynced page of the
+impl Bypasses {
+    /// Returns true if the sync of a bypass has failed. The kernel may then have dropped any unsynced page of the
     /// file. No checkpoint may follow, because redo must write those pages again.
     pub(crate) fn has_failed_sync(&self) -> bool {
         self.has_failed_sync.load(Ordering::Acquire)
     }
 
-    pub(super) fn new(checkpoint: LogIndex, found: BTreeMap<LogIndex, Placement>) -> Self {
-        let placements = Self::default();
-        placements.state().checkpoint = checkpoint;
-        for (index, placement) in found {
-            placements.insert(index, Arc::new(placement));
+    pub(super) fn new(checkpoint: LogIndex, found: BTreeMap<LogIndex, Bypass>) -> Self {
+        let bypasses = Self::default();
+        bypasses.state().checkpoint = checkpoint;
+        for (index, bypass) in found {
+            bypasses.insert(index, Arc::new(bypass));
         }
-        placements
+        bypasses
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn get(&self, index: LogIndex) -> Option<Arc<Placement>> {
+    pub fn get(&self, index: LogIndex) -> Option<Arc<Bypass>> {
         self.state().by_index.get(&index).cloned()
     }
 
@@ -181,8 +181,8 @@ impl Placements {
         }
         effects::data_changes(data).any(|change| {
             let overlaps = |range: &Range<u64>| range.start < change.range.end && change.range.start < range.end;
-            let is_hit = |placed: &Arc<Placement>| placed.ino == change.ino && overlaps(&placed.range());
-            let mut earlier = state.by_index.range(..index).map(|(_, placed)| placed);
+            let is_hit = |bypassed: &Arc<Bypass>| bypassed.ino == change.ino && overlaps(&bypassed.range());
+            let mut earlier = state.by_index.range(..index).map(|(_, bypassed)| bypassed);
             state.by_file.get(&change.ino).is_some_and(overlaps) && earlier.any(is_hit)
         })
     }
@@ -204,12 +204,12 @@ impl Placements {
         self.turn.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn insert(&self, index: LogIndex, placement: Arc<Placement>) {
-        self.state().insert(index, placement);
+    pub(super) fn insert(&self, index: LogIndex, bypass: Arc<Bypass>) {
+        self.state().insert(index, bypass);
     }
 
-    /// Removes and returns the direct writes of the entries from `first` on.
-    pub(super) fn discard_from(&self, first: LogIndex) -> Vec<Arc<Placement>> {
+    /// Removes and returns the bypasses of the entries from `first` on.
+    pub(super) fn discard_from(&self, first: LogIndex) -> Vec<Arc<Bypass>> {
         self.state().retain(|index| index < first)
     }
 

@@ -2,7 +2,7 @@
 //! durable.
 
 use super::fresh::Fresh;
-use super::{Placement, Placements, Thresholds, reclaim, record};
+use super::{Bypass, Bypasses, Thresholds, reclaim, record};
 use crate::data::{self, split_blocks, sums};
 use crate::disk::io::{self, DirectWrite, Io};
 use crate::disk::{Disk, DiskFile, OpenHow};
@@ -37,14 +37,14 @@ struct Target<F> {
 }
 
 /// What the log stores instead of an entry's data.
-pub(in crate::log) struct Placed {
+pub(in crate::log) struct BypassEntry {
     pub(in crate::log) record: Bytes,
     pub(in crate::log) bytes: u64,
 }
 
-pub(in crate::log) struct Placer<D> {
+pub(in crate::log) struct BypassWriter<D> {
     disk: D,
-    placements: Arc<Placements>,
+    bypasses: Arc<Bypasses>,
     fresh: Fresh,
     /// The files that this process has listed for `reclaim`.
     listed: BTreeSet<Ino>,
@@ -52,11 +52,11 @@ pub(in crate::log) struct Placer<D> {
     has_failed: bool,
 }
 
-impl<D: Disk> Placer<D> {
-    pub(in crate::log) fn new(disk: D, placements: Arc<Placements>) -> Self {
+impl<D: Disk> BypassWriter<D> {
+    pub(in crate::log) fn new(disk: D, bypasses: Arc<Bypasses>) -> Self {
         Self {
             disk,
-            placements,
+            bypasses,
             fresh: Fresh::default(),
             listed: BTreeSet::new(),
             has_failed: false,
@@ -72,26 +72,26 @@ impl<D: Disk> Placer<D> {
     /// Observes entries that are about to be logged, and writes the blocks of those that qualify directly to their data
     /// files. The blocks are durable on return. An error means that a sync has failed or that blocks without a log
     /// record may remain, so nothing more may be logged.
-    pub(in crate::log) fn place(
+    pub(in crate::log) fn write_blocks(
         &mut self,
         entries: &[LogEntry],
         thresholds: Option<Thresholds>,
-    ) -> Result<BTreeMap<LogIndex, Placed>, StoreError> {
-        self.fresh.set_checkpoint(self.placements.checkpoint());
-        self.placements
+    ) -> Result<BTreeMap<LogIndex, BypassEntry>, StoreError> {
+        self.fresh.set_checkpoint(self.bypasses.checkpoint());
+        self.bypasses
             .was_allowed
             .fetch_or(thresholds.is_some(), Ordering::Relaxed);
         let thresholds = thresholds.filter(|_| !self.has_failed);
         let candidates = entries.iter().filter_map(|entry| self.observe(entry, thresholds));
         let candidates: Vec<_> = candidates.collect();
-        let placements = self.placements.clone();
-        let turn = (!candidates.is_empty()).then(|| placements.turn.try_lock().ok());
+        let bypasses = self.bypasses.clone();
+        let turn = (!candidates.is_empty()).then(|| bypasses.turn.try_lock().ok());
         let Some(_turn) = turn.flatten() else {
             return Ok(BTreeMap::new());
         };
         let mut targets = BTreeMap::new();
         self.write(candidates, &mut targets).or_else(|error| {
-            if self.placements.has_failed_sync() {
+            if self.bypasses.has_failed_sync() {
                 return Err(error);
             }
             tracing::warn!(
@@ -106,9 +106,9 @@ impl<D: Disk> Placer<D> {
 
     /// Removes the blocks of the entries from `first` on, which are no longer in the log or never reached it.
     pub(in crate::log) fn discard_from(&mut self, first: LogIndex) -> Result<(), StoreError> {
-        let placements = self.placements.clone();
-        let _turn = placements.pause();
-        let discarded = placements.discard_from(first);
+        let bypasses = self.bypasses.clone();
+        let _turn = bypasses.pause();
+        let discarded = bypasses.discard_from(first);
         reclaim::discard(&self.disk, discarded.iter().map(Arc::as_ref))
     }
 
@@ -137,7 +137,7 @@ impl<D: Disk> Placer<D> {
         &mut self,
         mut candidates: Vec<Candidate<'_>>,
         targets: &mut BTreeMap<Ino, Target<D::File>>,
-    ) -> Result<BTreeMap<LogIndex, Placed>, StoreError> {
+    ) -> Result<BTreeMap<LogIndex, BypassEntry>, StoreError> {
         self.open(&candidates, targets)?;
         candidates.retain(|candidate| targets.contains_key(&candidate.ino));
         let direct = candidates.iter().map(|candidate| DirectWrite {
@@ -158,17 +158,17 @@ impl<D: Disk> Placer<D> {
         self.disk
             .run(targets.len(), syncs)
             .try_for_each(data::checked("syncing"))
-            .inspect_err(|_| self.placements.has_failed_sync.store(true, Ordering::Release))?;
-        let mut placed = BTreeMap::new();
+            .inspect_err(|_| self.bypasses.has_failed_sync.store(true, Ordering::Release))?;
+        let mut bypassed = BTreeMap::new();
         for (mut candidate, sums) in candidates.into_iter().zip(all_sums) {
             candidate.record.extend_from_slice(sums.as_flattened());
             let (ino, offset, bytes) = (candidate.ino, candidate.offset, candidate.blocks.len() as u64);
-            self.placements
-                .insert(candidate.index, Arc::new(Placement { ino, offset, sums }));
+            self.bypasses
+                .insert(candidate.index, Arc::new(Bypass { ino, offset, sums }));
             let record = candidate.record.into();
-            placed.insert(candidate.index, Placed { record, bytes });
+            bypassed.insert(candidate.index, BypassEntry { record, bytes });
         }
-        Ok(placed)
+        Ok(bypassed)
     }
 
     /// Opens each data file that does not extend past the offset of its first candidate. Makes the file's name durable,
@@ -192,19 +192,19 @@ impl<D: Disk> Placer<D> {
             }
             // An earlier direct write above the checkpoint proves that the file's name is durable and has not been
             // removed.
-            if self.placements.range_of(ino).is_none() {
+            if self.bypasses.range_of(ino).is_none() {
                 let directory = data::directory(ino);
                 self.disk
                     .sync_dir(&directory)
                     .map_err(StoreError::disk("syncing", &directory))
-                    .inspect_err(|_| self.placements.has_failed_sync.store(true, Ordering::Release))?;
+                    .inspect_err(|_| self.bypasses.has_failed_sync.store(true, Ordering::Release))?;
             }
             let file = Arc::new(file);
             targets.insert(ino, Target { file, start });
         }
         if !targets.keys().all(|ino| self.listed.contains(ino)) {
             self.listed = self
-                .placements
+                .bypasses
                 .state()
                 .by_file
                 .keys()

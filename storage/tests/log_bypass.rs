@@ -241,7 +241,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(crate::model::config(150, "tests/regressions/placement.txt"))]
+    #![proptest_config(crate::model::config(150, "tests/regressions/log_bypass.txt"))]
 
     #[test]
     fn entries_stay_readable_until_no_peer_needs_them(steps in prop::collection::vec(step(), 1..40), seed: u64) {
@@ -320,11 +320,11 @@ fn overwrites_and_appends_after_an_uncheckpointed_truncation_stay_in_the_log() {
 
 #[test]
 fn changed_or_corrupt_blocks_cannot_be_sent_but_do_not_stop_redo() {
-    let placed = [Step::Append(2 * BLOCK), Step::Log];
-    let replica = Replica::after(&[&placed[..], &[Step::Overwrite(0, 1), Step::Log, Step::Apply(9)]].concat());
+    let bypassed = [Step::Append(2 * BLOCK), Step::Log];
+    let replica = Replica::after(&[&bypassed[..], &[Step::Overwrite(0, 1), Step::Log, Step::Apply(9)]].concat());
     assert_eq!(replica.opened.store.checkpointed(), LogIndex(1));
     assert!(matches!(replica.read(1), Err(LogError::Superseded { .. })));
-    let mut replica = Replica::after(&placed);
+    let mut replica = Replica::after(&bypassed);
     replica.disk.rot(&data::path(FILE), 5000).unwrap();
     assert!(matches!(replica.read(1), Err(LogError::Superseded { .. })));
     replica.crash(1);
@@ -349,8 +349,8 @@ fn a_resync_removes_the_blocks_of_the_log_that_it_gives_up() {
 }
 
 #[test]
-fn no_checkpoint_follows_the_failed_sync_of_a_placement() {
-    // The first direct write to a file begins by syncing the file's directory, so both cases are tested.
+fn no_checkpoint_follows_the_failed_sync_of_a_bypass() {
+    // The first bypass to a file begins by syncing the file's directory, so both cases are tested.
     for first in [100, BLOCK] {
         let mut replica = Replica::after(&[Step::Append(first), Step::Log, Step::Apply(1), Step::Append(4 * BLOCK)]);
         replica.disk.fail_sync_after(0);
@@ -362,7 +362,7 @@ fn no_checkpoint_follows_the_failed_sync_of_a_placement() {
 }
 
 #[test]
-fn a_placement_that_cannot_be_listed_falls_back_to_the_log() {
+fn a_bypass_that_cannot_be_listed_falls_back_to_the_log() {
     let mut replica = Replica::after(&[Step::Append(4 * BLOCK)]);
     replica.disk.fail_sync_after(1);
     replica.step(Step::Log).unwrap();

@@ -8,7 +8,7 @@
 //! | below 4096 | the bytes after its last whole block |
 //! | 16 each | the checksums of the whole blocks |
 
-use super::{Placement, retained};
+use super::{Bypass, retained};
 use crate::data::sums::Sum;
 use crate::data::{self, split_blocks};
 use crate::disk::Disk;
@@ -44,7 +44,7 @@ pub(in crate::log) struct Record<'a> {
     pub(in crate::log) outline: &'a [u8],
     head: &'a [u8],
     tail: &'a [u8],
-    pub(in crate::log) placement: Placement,
+    pub(in crate::log) bypass: Bypass,
 }
 
 impl<'a> Record<'a> {
@@ -61,7 +61,7 @@ impl<'a> Record<'a> {
         let (head, rest) = rest.split_at_checked(head.len())?;
         let (tail, rest) = rest.split_at_checked(tail.len())?;
         let (sums, extra): (&[Sum], _) = rest.as_chunks();
-        let placement = Placement {
+        let bypass = Bypass {
             ino: write.ino,
             offset: write.range.start + head.len() as u64,
             sums: sums.to_vec(),
@@ -70,17 +70,17 @@ impl<'a> Record<'a> {
             outline,
             head,
             tail,
-            placement,
+            bypass,
         })
     }
 
     /// Returns the complete entry, or `None` if neither its file nor a retained copy has its blocks.
     pub(in crate::log) fn restore(&self, disk: &impl Disk, index: LogIndex) -> io::Result<Option<Bytes>> {
-        let placed = &self.placement;
+        let bypassed = &self.bypass;
         // A retained copy is made before the data file changes. Reading the data file first therefore finds the blocks
         // in one of the two, even during such a change.
-        let blocks = match placed.read(disk, &data::path(placed.ino), placed.offset)? {
-            None => placed.read(disk, &retained::path(index), 0)?,
+        let blocks = match bypassed.read(disk, &data::path(bypassed.ino), bypassed.offset)? {
+            None => bypassed.read(disk, &retained::path(index), 0)?,
             blocks => blocks,
         };
         Ok(blocks.and_then(|blocks| self.with_blocks(&blocks)))

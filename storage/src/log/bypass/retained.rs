@@ -5,7 +5,7 @@
 //! peers keep up, there is nothing to copy. Readers verify a copy against the checksums in the log, so a torn or stale
 //! copy does no harm. A missing copy only means that the peer needs a resync.
 
-use super::{Placement, Placements};
+use super::{Bypass, Bypasses};
 use crate::data;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::types::LogIndex;
@@ -19,11 +19,11 @@ pub(super) fn path(index: LogIndex) -> String {
 }
 
 /// Removes the copies that no peer needs, and makes those that are needed before `checkpoint` is published.
-pub(crate) fn update(disk: &impl Disk, placements: &Placements, checkpoint: LogIndex) {
-    let state = placements.state();
+pub(crate) fn update(disk: &impl Disk, bypasses: &Bypasses, checkpoint: LogIndex) {
+    let state = bypasses.state();
     let Some(after) = state.retain_after else { return };
     let needed = state.by_index.range(..=checkpoint).filter(|(index, _)| **index > after);
-    let needed: Vec<_> = needed.map(|(index, placed)| (*index, placed.clone())).collect();
+    let needed: Vec<_> = needed.map(|(index, bypassed)| (*index, bypassed.clone())).collect();
     drop(state);
     if let Err(error) = remove_up_to(disk, after).and(copy(disk, &needed)) {
         tracing::warn!(%error, "cannot update the data retained for a lagging peer; it may need a resync");
@@ -41,7 +41,7 @@ fn remove_up_to(disk: &impl Disk, last: LogIndex) -> io::Result<()> {
         .try_for_each(|index| disk.remove(&path(index)))
 }
 
-fn copy(disk: &impl Disk, needed: &[(LogIndex, Arc<Placement>)]) -> io::Result<()> {
+fn copy(disk: &impl Disk, needed: &[(LogIndex, Arc<Bypass>)]) -> io::Result<()> {
     if needed.is_empty() {
         return Ok(());
     }
@@ -51,8 +51,8 @@ fn copy(disk: &impl Disk, needed: &[(LogIndex, Arc<Placement>)]) -> io::Result<(
         create: true,
         direct: true,
     };
-    for (index, placed) in needed {
-        if let Some(blocks) = placed.read(disk, &data::path(placed.ino), placed.offset)? {
+    for (index, bypassed) in needed {
+        if let Some(blocks) = bypassed.read(disk, &data::path(bypassed.ino), bypassed.offset)? {
             disk.open(&path(*index), how)?.write_synced(&blocks, 0)?;
         }
     }

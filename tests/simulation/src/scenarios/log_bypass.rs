@@ -34,15 +34,15 @@ fn create_stream(world: &mut World, active: u64) -> Ino {
 
 /// A standby misses an append that is written directly and then overwritten. Its peers restart, so they no longer have
 /// the original data in memory.
-pub fn a_standby_catches_up_on_placed_blocks_that_have_changed(world: &mut World) {
+pub fn a_standby_catches_up_on_bypassed_blocks_that_have_changed(world: &mut World) {
     let active = world.expect_recovery();
     let ino = create_stream(world, active);
     let ((lagging, other), resyncs) = (world.others(active), world.figures.copies);
     world.cut_off(lagging);
     world.perform(active, write(ino, 0, FIRST_APPEND as usize, 1));
     world.perform(active, write(ino, FIRST_APPEND, 2 * BLOCK as usize, 2));
-    let is_placed = |world: &World| world.replica(active).store.placements.bytes() > 0;
-    world.expect_within(SECOND, "the append is placed", is_placed);
+    let is_bypassed = |world: &World| world.replica(active).store.placements.bytes() > 0;
+    world.expect_within(SECOND, "the append bypasses the log", is_bypassed);
     world.perform(active, write(ino, FIRST_APPEND, 100, 3));
     world.run_for(2 * SECOND);
     world.cut_power(active);
@@ -62,11 +62,13 @@ pub fn the_blocks_of_a_discarded_append_are_removed(world: &mut World) {
     world.cut_off(old);
     world.perform(old, write(ino, 0, FIRST_APPEND as usize, 1));
     world.perform(old, write(ino, FIRST_APPEND, 2 * BLOCK as usize, 2));
-    let is_placed = |world: &World| data_file_len(world, old, ino) > FIRST_APPEND;
-    world.expect_within(SECOND, "the append is placed", is_placed);
+    let is_bypassed = |world: &World| data_file_len(world, old, ino) > FIRST_APPEND;
+    world.expect_within(SECOND, "the append bypasses the log", is_bypassed);
     let new = world.expect_successor(old);
     world.restore_everything();
-    world.expect_within(FAILOVER_US, "the placed blocks are removed", |world| !is_placed(world));
+    world.expect_within(FAILOVER_US, "the bypassed blocks are removed", |world| {
+        !is_bypassed(world)
+    });
 
     // This leaves a hole where the discarded blocks were.
     world.perform(new, write(ino, FIRST_APPEND + BLOCK + 100, 100, 3));

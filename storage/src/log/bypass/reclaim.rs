@@ -3,7 +3,7 @@
 //! The state file `placed` lists every file that may have such blocks. A file is listed before blocks are written
 //! directly to it, so that the start after a crash knows where to look.
 
-use super::{Placement, Placements};
+use super::{Bypass, Bypasses};
 use crate::data::{self, DataFiles, sums};
 use crate::disk::state_file::{self, Contents};
 use crate::disk::{Disk, DiskFile, OpenHow};
@@ -24,7 +24,7 @@ pub(super) fn write_list(disk: &impl Disk, files: &BTreeSet<Ino>) -> Result<(), 
 pub(crate) fn after_start<D: Disk>(
     files: &DataFiles<D>,
     meta: &impl Meta,
-    placements: &Placements,
+    bypasses: &Bypasses,
 ) -> Result<(), StoreError> {
     let listed: Option<Vec<Ino>> = match state_file::read(files.disk(), FILE)? {
         Contents::Absent => return Ok(()),
@@ -34,17 +34,17 @@ pub(crate) fn after_start<D: Disk>(
     let listed = listed.map_or_else(|| files.list(), Ok)?;
     for ino in listed {
         // Other bytes beyond the last checksum belong to entries above the checkpoint, and redo writes them again.
-        let end = (sums::end(meta, ino)? * BLOCK).max(placements.range_of(ino).map_or(0, |placed| placed.end));
+        let end = (sums::end(meta, ino)? * BLOCK).max(bypasses.range_of(ino).map_or(0, |bypassed| bypassed.end));
         truncate(files.disk(), ino, end)?;
     }
     Ok(())
 }
 
 /// Removes the blocks of entries that are discarded.
-pub(super) fn discard<'a>(disk: &impl Disk, placements: impl Iterator<Item = &'a Placement>) -> Result<(), StoreError> {
+pub(super) fn discard<'a>(disk: &impl Disk, bypasses: impl Iterator<Item = &'a Bypass>) -> Result<(), StoreError> {
     let mut starts = BTreeMap::new();
-    for placement in placements {
-        starts.entry(placement.ino).or_insert(placement.offset);
+    for bypass in bypasses {
+        starts.entry(bypass.ino).or_insert(bypass.offset);
     }
     starts
         .into_iter()
