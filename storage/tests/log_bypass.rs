@@ -1,4 +1,4 @@
-//! Tests direct writes, with which large appends are written only once. After any crash and any replacement of entries,
+//! Tests bypasses, with which large appends are written only once. After any crash and any replacement of entries,
 //! the data file holds exactly the bytes of the log's entries, and every entry above the checkpoint can be read back.
 
 use crate::node::{SMALL, identity};

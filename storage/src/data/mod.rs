@@ -124,7 +124,7 @@ impl<D: Disk> DataFiles<D> {
             },
         ) {
             Ok(file) => {
-                // A failed direct write by the log leaves an empty file whose name may not be durable.
+                // A failed bypass of the log leaves an empty file whose name may not be durable.
                 if file.len().map_err(StoreError::disk("reading the length of", &path))? == 0 {
                     self.dirty().folders.insert(folder(ino));
                 }

@@ -163,7 +163,7 @@ pub fn data_changes(entry: &[u8]) -> impl Iterator<Item = DataChange<'_>> {
 }
 
 /// Lists an entry's changes to the metadata. The result is the same for the entry's outline, in which zeros replace the
-/// written data (see `placement::record`).
+/// written data (see `bypass::record`).
 pub(crate) fn key_changes(entry: &[u8]) -> impl Iterator<Item = KeyChange<'_>> {
     skim(entry).filter_map(|effect| match effect {
         Skimmed::Key(change) => Some(change),

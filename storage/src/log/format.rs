@@ -53,7 +53,7 @@
 //! |---|---|---|
 //! | 1 | entry | kind u8, zeros 2, length u32, index u64, term u64, data |
 //! | 2 | hard state | zeros 7, term u64, vote u64, commit u64 |
-//! | 3 | entry with directly written blocks | the same as for tag 1, with the data that `placement::record` describes |
+//! | 3 | entry with bypassed blocks | the same as for tag 1, with the data that `bypass::record` describes |
 //!
 //! The first batch of each segment starts with a hard state record, so that reusing an older segment never loses the
 //! hard state. The last such record in the log is the current one.

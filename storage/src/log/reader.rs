@@ -70,7 +70,7 @@ impl<D: Disk> LogReader<D> {
         self.shared.read().index.last()
     }
 
-    /// Returns the size on disk of the entries above `after` and up to `up_to`, including their directly written
+    /// Returns the size on disk of the entries above `after` and up to `up_to`, including their bypassed
     /// blocks. A batch counts in full if its last entry is in that range. This does not read the disk.
     pub fn bytes_between(&self, after: LogIndex, up_to: LogIndex) -> u64 {
         self.shared.read().index.bytes_between(after, up_to)
@@ -99,15 +99,15 @@ impl<D: Disk> LogReader<D> {
         self.read_with(low..high, max_bytes, |index, record| self.restore(index, record))
     }
 
-    /// Works like `read`, but returns a direct write (see `placement`) as a write of zeros. This is for callers that
-    /// only need to know what changed. The entries must never be applied or sent to a peer.
+    /// Works like `read`, but returns a write that bypassed the log (see `bypass`) as a write of zeros. This is for
+    /// callers that only need to know what changed. The entries must never be applied or sent to a peer.
     pub fn read_outlines(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
         self.read_with(low..high, max_bytes, |_, record| {
             Ok(Bytes::copy_from_slice(record.outline))
         })
     }
 
-    /// Works like `read`, but returns zeros for the directly written blocks that applying would skip. Redo therefore
+    /// Works like `read`, but returns zeros for the bypassed blocks that applying would skip. Redo therefore
     /// does not read these blocks, and does not fail if one is corrupt. Such a block is repaired like any other. The
     /// entries must never be sent to a peer.
     pub fn read_to_apply(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
@@ -253,7 +253,7 @@ fn damaged(batch: &BatchRef, what: String) -> LogError {
     }
 }
 
-/// Yields each entry in `from..=to`, and whether its data is the record of a direct write (see `placement::record`).
+/// Yields each entry in `from..=to`, and whether its data is the record of a bypass (see `bypass::record`).
 fn entries_of(
     records: &Bytes,
     from: LogIndex,

@@ -129,7 +129,7 @@ impl<D: Disk> Log<D> {
         if let Some(first) = replaced_from {
             self.bypass_writer.restart_after(LogIndex(first.0 - 1));
         }
-        // Direct writes above the checkpoint are limited to the log's size, so that this size still bounds how far
+        // Bypasses above the checkpoint are limited to the log's size, so that this size still bounds how far
         // applying and checkpoints can fall behind.
         let may_bypass = replaced_from.is_none() && self.bypasses.bytes() < self.geometry.total_bytes();
         let bypassed = self
@@ -186,7 +186,7 @@ impl<D: Disk> Log<D> {
         &self.bypasses
     }
 
-    /// Disables direct writes until the checkpoint has reached `index`. Up to that index, the data files may be ahead
+    /// Disables bypasses until the checkpoint has reached `index`. Up to that index, the data files may be ahead
     /// of the log.
     pub(crate) fn bypass_only_after(&mut self, index: LogIndex) {
         self.bypass_writer.restart_after(index);
@@ -491,7 +491,7 @@ impl<D: Disk> Drop for Log<D> {
     }
 }
 
-/// Returns the entries as the log stores them. In an entry with a direct write, the record of that write replaces the
+/// Returns the entries as the log stores them. In an entry with a bypass, the record of that write replaces the
 /// data.
 fn with_records<'a>(entries: &'a [LogEntry], bypassed: &BypassEntries) -> Cow<'a, [LogEntry]> {
     let mut records = Cow::Borrowed(entries);

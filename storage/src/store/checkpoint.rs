@@ -178,7 +178,7 @@ fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreErr
             return Err(StoreError::disk("syncing", "data")(data::earlier_sync_failed()));
         }
     }
-    // Save copies of the directly written blocks that a peer still lacks. This comes after the syncs, because the peers
+    // Save copies of the bypassed blocks that a peer still lacks. This comes after the syncs, because the peers
     // have usually caught up by then.
     retained::update(store.data.disk(), &store.placements, index);
     if !has_advanced {
@@ -187,7 +187,7 @@ fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreErr
     // After a crash here, redo starts at the previous checkpoint and repeats changes that are already synced.
     publish(store.data.disk(), index)?;
     if store.placements.is_enabled() {
-        // Write the other slot too. Direct writes rely on redo never starting at an earlier checkpoint, even if one
+        // Write the other slot too. Bypasses rely on redo never starting at an earlier checkpoint, even if one
         // slot becomes unreadable.
         publish(store.data.disk(), index)?;
     }

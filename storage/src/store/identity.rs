@@ -144,7 +144,7 @@ impl Identity {
     /// Writes the identity, which is the last step of formatting. The file appears by a rename, so an earlier crash
     /// leaves a directory that counts as unformatted.
     ///
-    /// The log is always empty when this is called, so the format without direct writes is sufficient.
+    /// The log is always empty when this is called, so the format without the log bypass is sufficient.
     pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
         self.write_as(disk, WITHOUT_BYPASS)
     }

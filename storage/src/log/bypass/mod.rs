@@ -1,16 +1,15 @@
-//! Direct writes, which save the disk from writing large appends twice. The whole blocks of such an append are written
-//! directly to the data file, and the log stores only their checksums (docs/adr/0028-write-large-data-once.md).
-//! Identifiers call these blocks *placed*, and one direct write a `Placement`.
+//! The log bypass, which saves the disk from writing large appends twice. The whole blocks of such an append are
+//! written directly to the data file, and the log stores only their checksums (docs/adr/0028-write-large-data-once.md).
 //!
-//! Each node's log decides on direct writes independently. Entries are complete in memory and on the network, and a
-//! reader of the log restores the blocks from the data file. Four rules keep this safe:
+//! Each node's log decides independently which writes bypass it. Entries are complete in memory and on the network, and
+//! a reader of the log restores the blocks from the data file. Four rules keep this safe:
 //!
-//! 1. Blocks are written directly only beyond the end of the data file, where no entry above the checkpoint has changed
+//! 1. Blocks bypass the log only beyond the end of the data file, where no entry above the checkpoint has changed
 //!    anything (`fresh`). They overwrite nothing, and redo never writes over them out of order.
-//! 2. The blocks are synced before their log record is written (`placer`), so a record is never found without them.
+//! 2. The blocks are synced before their log record is written (`writer`), so a record is never found without them.
 //! 3. Blocks whose entry is replaced, or never reached the log, are removed before anything else is applied
 //!    (`reclaim`). Until then they have no checksum and read as holes.
-//! 4. The applier publishes a checkpoint before it changes directly written blocks ([`Placements::is_changed_by`]).
+//! 4. The applier publishes a checkpoint before it changes bypassed blocks ([`Bypasses::is_changed_by`]).
 //!    Redo can therefore skip them. The checkpoint first copies the blocks that a peer still lacks (`retained`).
 
 mod fresh;
@@ -53,7 +52,7 @@ impl Default for Thresholds {
     }
 }
 
-/// One direct write: the blocks of an entry that are in the data file and not in the log.
+/// One bypass of the log: the blocks of an entry that are in the data file and not in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bypass {
     pub ino: Ino,
@@ -87,12 +86,12 @@ impl Bypass {
     }
 }
 
-/// The direct writes of the entries above the published checkpoint. The log's writer adds them, and the applier looks
+/// The bypasses of the entries above the published checkpoint. The log's writer adds them, and the applier looks
 /// them up.
 #[derive(Default)]
 pub struct Bypasses {
     state: Mutex<State>,
-    /// This lock is held during a direct write and during a repair.
+    /// This lock is held during a bypass and during a repair.
     turn: Mutex<()>,
     was_allowed: AtomicBool,
     has_failed_sync: AtomicBool,
@@ -162,12 +161,12 @@ impl Bypasses {
         self.state().retain_after = Some(index);
     }
 
-    /// Returns how many bytes the entries above the checkpoint have written directly.
+    /// Returns how many bytes the entries above the checkpoint have in their data files instead of the log.
     pub fn bytes(&self) -> u64 {
         self.state().bytes
     }
 
-    /// Returns the range that covers the directly written blocks of a file.
+    /// Returns the range that covers the bypassed blocks of a file.
     pub(crate) fn range_of(&self, ino: Ino) -> Option<Range<u64>> {
         self.state().by_file.get(&ino).cloned()
     }
@@ -187,19 +186,19 @@ impl Bypasses {
         })
     }
 
-    /// Returns true if the log contains direct writes or has been allowed to make them.
+    /// Returns true if the log contains bypasses or has been allowed to make them.
     pub(crate) fn is_enabled(&self) -> bool {
         self.was_allowed.load(Ordering::Relaxed) || self.bytes() > 0
     }
 
-    /// Records that this checkpoint is published, and forgets the direct writes up to it.
+    /// Records that this checkpoint is published, and forgets the bypasses up to it.
     pub(crate) fn release(&self, checkpoint: LogIndex) {
         let mut state = self.state();
         state.checkpoint = checkpoint;
         state.retain(|index| index > checkpoint);
     }
 
-    /// Prevents new direct writes until the guard is dropped.
+    /// Prevents new bypasses until the guard is dropped.
     pub(crate) fn pause(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,6 +1,6 @@
-//! Removes directly written blocks that no log entry refers to. They are always at the end of their data file.
+//! Removes bypassed blocks that no log entry refers to. They are always at the end of their data file.
 //!
-//! The state file `placed` lists every file that may have such blocks. A file is listed before blocks are written
+//! The state file `bypassed` lists every file that may have such blocks. A file is listed before blocks are written
 //! directly to it, so that the start after a crash knows where to look.
 
 use super::{Bypass, Bypasses};
@@ -20,7 +20,7 @@ pub(super) fn write_list(disk: &impl Disk, files: &BTreeSet<Ino>) -> Result<(), 
     state_file::write(disk, FILE, &text)
 }
 
-/// Removes the blocks that a crash left without a log record. `placements` holds the direct writes that have a record.
+/// Removes the blocks that a crash left without a log record. `bypasses` holds the bypasses that have a record.
 pub(crate) fn after_start<D: Disk>(
     files: &DataFiles<D>,
     meta: &impl Meta,

@@ -1,4 +1,4 @@
-//! The data of the log record for an entry with directly written blocks (docs/formats.md, *Placed entries*):
+//! The data of the log record for an entry with bypassed blocks (docs/formats.md, *Bypass entries*):
 //!
 //! | bytes | field |
 //! |---|---|
@@ -86,7 +86,7 @@ impl<'a> Record<'a> {
         Ok(blocks.and_then(|blocks| self.with_blocks(&blocks)))
     }
 
-    /// Returns the entry with `blocks` as the contents of its directly written blocks.
+    /// Returns the entry with `blocks` as the contents of its bypassed blocks.
     pub(in crate::log) fn with_blocks(&self, blocks: &[u8]) -> Option<Bytes> {
         let data = [self.head, blocks, self.tail].concat();
         with_data(&Bytes::copy_from_slice(self.outline), |_| data.into())

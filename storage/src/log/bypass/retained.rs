@@ -1,4 +1,4 @@
-//! Keeps a copy of the directly written blocks that a peer may still need, so that the peer can catch up even if their
+//! Keeps a copy of the bypassed blocks that a peer may still need, so that the peer can catch up even if their
 //! data file changes.
 //!
 //! Such blocks change only after a checkpoint has passed their entry, so the checkpoint makes the copies. While the

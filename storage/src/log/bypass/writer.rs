@@ -21,7 +21,7 @@ const DEPTH: usize = 4;
 /// The maximum number of files that one batch opens. Writes to further files go through the log.
 const FILES_MAX: usize = 32;
 
-/// A write that qualifies for being written directly.
+/// A write that may bypass the log.
 struct Candidate<'a> {
     index: LogIndex,
     ino: Ino,
@@ -30,7 +30,7 @@ struct Candidate<'a> {
     record: Vec<u8>,
 }
 
-/// A data file that is open for direct writes, and the offset of the first block that goes into it.
+/// A data file that is open for bypassed blocks, and the offset of the first block that goes into it.
 struct Target<F> {
     file: Arc<F>,
     start: u64,
@@ -63,7 +63,7 @@ impl<D: Disk> BypassWriter<D> {
         }
     }
 
-    /// Disables direct writes until the checkpoint has reached `index`, because the entries up to that index were not
+    /// Disables bypasses until the checkpoint has reached `index`, because the entries up to that index were not
     /// observed.
     pub(in crate::log) fn restart_after(&mut self, index: LogIndex) {
         self.fresh.restart_after(index);
@@ -190,7 +190,7 @@ impl<D: Disk> BypassWriter<D> {
             if file.len().map_err(StoreError::disk("reading the length of", &path))? > start {
                 continue;
             }
-            // An earlier direct write above the checkpoint proves that the file's name is durable and has not been
+            // An earlier bypass above the checkpoint proves that the file's name is durable and has not been
             // removed.
             if self.bypasses.range_of(ino).is_none() {
                 let directory = data::directory(ino);

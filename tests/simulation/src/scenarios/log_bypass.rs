@@ -19,7 +19,7 @@ fn data_file_len(world: &World, id: u64, ino: Ino) -> u64 {
     file.map_or(0, |file| file.len().expect("the disk works"))
 }
 
-/// Stops the clients and creates a file whose appends can be written directly.
+/// Stops the clients and creates a file whose appends can bypass the log.
 fn create_stream(world: &mut World, active: u64) -> Ino {
     world.clients.quiet = true;
     let name = (Ino::ROOT, Bytes::from_static(b"stream"));
@@ -27,12 +27,12 @@ fn create_stream(world: &mut World, active: u64) -> Ino {
     world.run_for(SECOND);
     let files = world.machines[active as usize - 1].sequenced.as_ref();
     let ino = files.expect("the node is active").names[&name];
-    // The log does no direct writes before the first checkpoint.
+    // Nothing bypasses the log before the first checkpoint.
     world.run_for(FAILOVER_US);
     ino
 }
 
-/// A standby misses an append that is written directly and then overwritten. Its peers restart, so they no longer have
+/// A standby misses an append that bypasses the log and is then overwritten. Its peers restart, so they no longer have
 /// the original data in memory.
 pub fn a_standby_catches_up_on_bypassed_blocks_that_have_changed(world: &mut World) {
     let active = world.expect_recovery();
