@@ -36,8 +36,8 @@ pub enum Effect {
         offset: u64,
         len: u64,
     },
-    /// Permanently removes an inode's data, checksums and attributes. Separate effects delete its inode record (the `i`
-    /// key) and its orphan record (the `o` key).
+    /// Permanently removes an inode's data and checksums. Separate effects delete its inode record (the `i` key), its
+    /// extended attributes (the `x` key) and its orphan record (the `o` key).
     Purge {
         ino: Ino,
     },

@@ -14,7 +14,7 @@ pub(super) struct BatchRef {
     pub(super) offset: u32,
     /// The batch's length in bytes, including padding.
     pub(super) len: u32,
-    /// The number of bytes of its entries that were written directly to data files.
+    /// The number of bytes of its entries that bypassed the log and are in data files.
     pub(super) bypassed: u32,
 }
 

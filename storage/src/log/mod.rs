@@ -27,7 +27,8 @@
 //!   others, lowest number first. Until all of them are reused, each start finds and skips the remaining corruption.
 //! - *Reading the older segments* after a start changes nothing on disk.
 //!
-//! After a failed write or sync, the log writes nothing more (`LogError::Failed`), and the caller ends the process.
+//! After a failed write or sync during an append, the log writes nothing more (`LogError::Failed`), and the caller ends
+//! the process. A failed write of bypassed blocks is the exception: that data goes through the log instead.
 
 pub mod admission;
 mod ahead;

@@ -13,14 +13,14 @@ use crate::types::{BLOCK, LogIndex};
 pub(super) struct Unread {
     geometry: Geometry,
     segment: u64,
-    /// The number of that segment's first batch. `chain` is the hash of the batch before it.
+    /// The number of that segment's first batch. `chain` is the hash of the previous batch's header.
     batch: u64,
     chain: Hash,
 }
 
 /// Returns how many of the oldest segments a start can skip because they hold no entry above `trimmed`, or `None` if it
 /// can skip none. The first batch header of a segment shows where the previous segment ends. The last two segments are
-/// never skipped, because they show which files were changed last.
+/// never skipped, because their entries are used to report which files were changed last before a crash.
 pub(super) fn unneeded<F: DiskFile>(
     log_id: Hash,
     geometry: Geometry,

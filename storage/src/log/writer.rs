@@ -112,7 +112,7 @@ impl<D: Disk> Log<D> {
         self.append_placing(hard_state, entries, None)
     }
 
-    /// Works like `append`. If `thresholds` is given, large appends to files are written directly to their data files.
+    /// Works like `append`. If `thresholds` is given, large appends to files may bypass the log (see `bypass`).
     pub fn append_placing(
         &mut self,
         hard_state: Option<HardState>,

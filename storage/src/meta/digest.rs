@@ -132,6 +132,6 @@ pub fn verify(meta: &impl Meta) -> Result<Option<Mismatch>, StoreError> {
 /// Works like `verify`, but calls `rest` after every `KEYS_AT_ONCE` keys so that the caller can pause.
 pub fn verify_at_pace(meta: &impl Meta, rest: &mut dyn FnMut()) -> Result<Option<Mismatch>, StoreError> {
     let (holds, kept) = read_all(meta, rest)?;
-    // There is no stored digest until a batch has been applied, and then there is nothing to compare.
+    // Before the first batch is applied, no digest is stored, so there is nothing to compare.
     Ok(kept.filter(|kept| *kept != holds).map(|kept| Mismatch { kept, holds }))
 }

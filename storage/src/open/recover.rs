@@ -169,7 +169,8 @@ pub(crate) struct Rest {
     pub(crate) last_term: Term,
     pub(crate) state: HardState,
     pub(crate) store: [u8; 16],
-    /// The number of the new history, or 0 if that history has already been started.
+    /// The random number from which `resync::history` derives the new history, or 0 if that history has already been
+    /// started.
     pub(crate) epoch: u64,
 }
 
@@ -246,8 +247,8 @@ fn write<D: Disk>(disk: &D, path: &str, text: &str) -> Result<(), StoreError> {
         .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
-/// Runs a forced recovery: applies the whole log and starts the history with the number `epoch`. Returns the last log
-/// index. `epoch` and `store_id` must be unique, so choose them at random.
+/// Runs a forced recovery: applies the whole log and starts a new history, which is derived from `epoch`. Returns the
+/// last log index. `epoch` and `store_id` must be unique, so choose them at random.
 ///
 /// After a crash at any point, the store is unchanged, or needs `force` again, or needs `go_on`.
 pub fn force<D: Disk, M: Meta>(opened: Opened<D, M>, epoch: u64, store_id: [u8; 16]) -> Result<LogIndex, StoreError> {
@@ -339,8 +340,8 @@ pub fn survivor(meta: &impl Meta) -> Result<Option<u64>, StoreError> {
     meta.get(&key::own(key::SURVIVOR))?.map(decode).transpose()
 }
 
-/// Stores the new history's number, and adds the previous history to the list of superseded ones. It can be repeated
-/// after an interruption that left some of these keys written.
+/// Stores `epoch`, which starts the new history, and adds the previous history to the list of superseded ones. It can
+/// be repeated after an interruption that left some of these keys written.
 fn begin_history<D: Disk, M: Meta>(applier: &mut Applier<D, M>, epoch: u64) -> Result<(), StoreError> {
     let put = |name, value: &[u8]| Key {
         key: key::own(name),

@@ -180,8 +180,8 @@ impl<D: Disk, M: Meta> Source<D, M> {
         unreachable!("the last look returns")
     }
 
-    /// Fills the buffer, except for unreadable blocks, which must not hold up the others. Returns their positions,
-    /// counted from `first`.
+    /// Fills the buffer, except for unreadable blocks, which must not hold up the others. Returns the positions of the
+    /// unreadable blocks, counted from `first`.
     fn read(&self, ino: Ino, first: u64, sums: &[Sum], buffer: &mut [u8]) -> Result<BTreeSet<usize>, StoreError> {
         let data = &self.store.data;
         let mut unreadable = self.known(ino, first, sums);

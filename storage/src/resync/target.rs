@@ -52,8 +52,9 @@ pub struct Target<D: Disk, M: Meta> {
     pub(super) voted: Voted,
     /// This node's current checksums, for the groups in which blocks are being fetched.
     groups: BTreeMap<(Ino, u64), Group>,
-    /// The files that lost a whole group of blocks and have no inode here. They were created and deleted during the
-    /// resync, and `finish` removes their data files.
+    /// The files that lost a whole group of blocks and have no inode here. This happens if the source deletes a file
+    /// after its data was transferred, but before its inode was. `finish` removes the data files of those that still
+    /// have no inode.
     pub(super) emptied: BTreeSet<Ino>,
     pub counts: Counts,
     /// The ancestry of the last source, which `finish` stores.
@@ -111,8 +112,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
         if again || !sound {
             rebuild::checksums(&disk, &data, &meta, told)?;
         } else {
-            // The resync discards the log, so remove the blocks that it wrote directly for entries that were never
-            // applied.
+            // The resync discards the log, so remove the bypassed blocks of entries that were never applied.
             reclaim::after_start(&data, &meta, &Bypasses::default())?;
         }
         Ok(Self {
@@ -154,8 +154,8 @@ impl<D: Disk, M: Meta> Target<D, M> {
         &self.voted.given_up
     }
 
-    /// Records that data is about to arrive from this source. Returns false if the source has a different file system;
-    /// nothing may then be taken from it.
+    /// Records that data is about to arrive from this source. Returns false if `Voted::accepts` rejects the source, for
+    /// example because it has an unrelated file system; nothing may then be taken from it.
     pub fn begin_from(&mut self, source: Origin<'_>) -> Result<bool, StoreError> {
         if !self.voted.accepts(self.history()?, source) {
             return Ok(false);

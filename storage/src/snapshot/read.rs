@@ -1,4 +1,4 @@
-//! Reads a snapshot. Every function fails once the snapshot has ended.
+//! Reads a snapshot. Every public function except `taken` fails once the snapshot has ended.
 
 use super::{Snapshot, is_zeros};
 use crate::data::sums::{self, GROUP, Sum};

@@ -378,7 +378,7 @@ fn fingerprint_of_encoded(index: LogIndex, data: &Bytes) -> u64 {
 }
 
 /// Hashes the keys and values that an entry puts, or returns 0 if it puts none. File data is left out, because the
-/// entries that redo reads lack the blocks that the log wrote directly to the data files.
+/// entries that redo reads lack their bypassed blocks.
 fn fingerprint(effects: &[Effect]) -> u64 {
     let mut hash = blake3::Hasher::new();
     for effect in effects {

@@ -1,5 +1,5 @@
 //! Tracks the entries above the checkpoint to find *fresh* writes: writes to offsets that none of these entries has
-//! changed. Only a fresh write may be written directly to its data file.
+//! changed. Only a fresh write may bypass the log.
 
 use crate::log::effects::{ChangeKind, DataChange};
 use crate::types::{Ino, LogIndex};

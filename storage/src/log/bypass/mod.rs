@@ -32,7 +32,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The conditions under which a write goes directly to its data file.
+/// The conditions under which a write bypasses the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Thresholds {
     /// The minimum size of the write in bytes, counting only its whole blocks.
@@ -91,7 +91,7 @@ impl Bypass {
 #[derive(Default)]
 pub struct Bypasses {
     state: Mutex<State>,
-    /// This lock is held during a bypass and during a repair.
+    /// This lock is held while bypassed blocks are written or discarded, and during a repair.
     turn: Mutex<()>,
     was_allowed: AtomicBool,
     has_failed_sync: AtomicBool,
@@ -171,8 +171,8 @@ impl Bypasses {
         self.state().by_file.get(&ino).cloned()
     }
 
-    /// Returns true if applying the entry with this index and data would change blocks that an earlier entry wrote
-    /// directly.
+    /// Returns true if applying the entry with this index and data would change the bypassed blocks of an earlier
+    /// entry.
     pub(crate) fn is_changed_by(&self, index: LogIndex, data: &[u8]) -> bool {
         let state = self.state();
         if state.by_index.is_empty() || state.by_index.contains_key(&index) {

@@ -1,7 +1,7 @@
 //! Removes bypassed blocks that no log entry refers to. They are always at the end of their data file.
 //!
-//! The state file `bypassed` lists every file that may have such blocks. A file is listed before blocks are written
-//! directly to it, so that the start after a crash knows where to look.
+//! The state file `placed` lists every file that may have such blocks. A file is listed before bypassed blocks are
+//! written to it, so that the start after a crash knows where to look.
 
 use super::{Bypass, Bypasses};
 use crate::data::{self, DataFiles, sums};

@@ -1,5 +1,4 @@
-//! Selects the entries of a batch whose blocks are written directly to their data files, and makes those blocks
-//! durable.
+//! Selects the entries of a batch whose blocks bypass the log, and makes those blocks durable.
 
 use super::fresh::Fresh;
 use super::{Bypass, Bypasses, Thresholds, reclaim, record};
