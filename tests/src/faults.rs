@@ -24,7 +24,7 @@ pub enum Act {
     Cut(String),
     CutBetween(String, String),
     CutAll,
-    /// All nodes lose contact with each other for `ms`, which is at most twice the sum of the lease and the grace
+    /// All nodes lose contact with each other for `ms`, which is at most about twice the sum of the lease and the grace
     /// period.
     Outage {
         active: String,

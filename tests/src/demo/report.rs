@@ -50,8 +50,8 @@ pub fn silence(acks: &[Ack], fault: Instant, until: Instant) -> Option<(Duration
     ))
 }
 
-/// Formats the table of failover phases. The phases are timed from the last message of the former active node. The
-/// client measures the last two columns.
+/// Formats the table of failover phases. The phases are timed from the last message of the former active node, or from
+/// the start of a switchover. The client measures the last two columns.
 pub fn table(faults: &[Fault], acks: &[Ack]) -> String {
     let mut out = format!("{:<34}{:<10}", "fault", "from, to");
     for (title, _) in COLUMNS {

@@ -13,7 +13,8 @@ use super::postgresql;
 use super::unit::{logger, recorder};
 use crate::process::ProcessId;
 
-/// The commands that vip-agent runs. A start command stays in the foreground and records its process in the pid file.
+/// The commands that vip-agent runs. A start command stays in the foreground. If it is given a pid file, it records its
+/// process there.
 #[derive(Debug, Subcommand)]
 pub enum Service {
     /// Runs PostgreSQL with its data in DATA.

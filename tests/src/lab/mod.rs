@@ -382,8 +382,8 @@ fn preflight() -> Result<()> {
     Ok(())
 }
 
-/// Creates the lab's directory if necessary. Returns its canonical path, and whether this lab or an earlier one created
-/// it.
+/// Creates the lab's directory if necessary. Returns its canonical path, and true if a lab (this one or an earlier one)
+/// created it.
 fn own_folder(dir: &Path) -> Result<(PathBuf, bool)> {
     let fresh = !dir.exists();
     fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;

@@ -72,7 +72,7 @@ impl Machines {
         Ok(machines)
     }
 
-    /// Like `boot_empty`, with the programs that the profiles need.
+    /// Like `boot_empty`, with Docker and the packages of the Kamailio profile.
     pub fn boot_with_pbx(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
         let machines = Self::prepare(addresses, vip, [image::prepare_with_pbx; 3])?;
         machines.power_on(0..NODES.len())?;

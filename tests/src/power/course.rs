@@ -1,9 +1,10 @@
 //! Runs the power test: starts a cluster with one disk per node, runs a PBX workload on it, cuts the power repeatedly,
 //! and verifies the data after each cut.
 //!
-//! Data that was synced or closed must survive any cut. So must every change that was acknowledged before it, because
-//! all changes are in one ordered log. Later writes, which were acknowledged but not synced, must survive if only one
-//! node lost power and all three were up to date. Nothing may be acknowledged without a quorum.
+//! Synced data and closed recordings must survive any cut. So must every change that was acknowledged before such a
+//! sync or close, because all changes are in one ordered log. Later writes, which were acknowledged but not synced,
+//! must survive if only one node lost power and all three were up to date. Nothing may be acknowledged without a
+//! quorum.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -249,8 +250,8 @@ impl Run<'_> {
         }
     }
 
-    /// Reads the notes, then waits for a later transaction to commit. All writes in those notes precede that
-    /// transaction in the log, so they are durable too.
+    /// Reads the workload's notes of acknowledged writes, then waits for a later transaction to commit. All writes in
+    /// those notes precede that transaction in the log, so they are durable too.
     fn put_in_order(&mut self) -> Result<()> {
         self.read_notes()?;
         let noted = now();

@@ -20,7 +20,8 @@ pub enum Note {
     Durable(String, u64),
     /// Closing a recording has returned, so the data is on two disks and the file will not grow.
     Sealed(String, u64),
-    /// The setting with this number has replaced the previous one, and the sync of its directory has returned.
+    /// The version of the settings file with this number has replaced the previous one, and the sync of its directory
+    /// has returned.
     Setting(u64),
 }
 

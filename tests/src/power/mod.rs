@@ -1,6 +1,6 @@
 //! The power-loss test. One, two or all three nodes of a real cluster lose power at random moments under a PBX
-//! workload, which discards their page caches and affects their disk caches. Acknowledged data must be present when
-//! they return.
+//! workload. A node that loses power loses its page cache, and may lose unflushed data in its disk's cache.
+//! Acknowledged data must be present afterwards; `course` states the exact guarantees.
 //!
 //! `load` writes and notes each acknowledgement, `cut` cuts and restores the power, `look` reads the files, and
 //! `ledger` compares them with the notes. `course` repeats these steps, and `figures` collects the statistics.

@@ -127,12 +127,13 @@ impl Course {
         let sequenced = roots.len() > 1 && SEQUENCED.contains(&self.class);
         let mut workers = Workers(Vec::new());
         for number in 0..self.workers {
-            // Half of the workers use private directories. Most of those test file data, which involves the most code.
+            // At least half of the workers use private directories. Most of those test file data, which involves the
+            // most code.
             let (kind, folder) = match number % 6 {
                 0 | 2 => (Kind::Data, format!("{own}/{number}")),
                 4 => (Kind::Names, format!("{own}/{number}")),
-                // These classes get no shared workers: a worker cannot tell how much of the others' work a failover has
-                // undone.
+                // The classes in `SEQUENCED` get no shared workers: a worker cannot tell how much of the others' work a
+                // failover has undone.
                 1 | 3 if sequenced => (Kind::Data, format!("{own}/{number}")),
                 _ if sequenced => (Kind::Names, format!("{own}/{number}")),
                 _ => (Kind::Shared, format!("{own}/shared")),

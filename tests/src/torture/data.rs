@@ -539,7 +539,8 @@ impl Work for Data {
     }
 }
 
-/// Returns the file's contents after zero, one, two or more pages of a write, up to but excluding the last page.
+/// Returns the contents that an interrupted write at `from` may leave: nothing is written, or the write has stopped at
+/// a page boundary.
 fn pieces<'a>(before: &'a [u8], after: &'a [u8], from: usize) -> impl Iterator<Item = Vec<u8>> + 'a {
     let boundaries = (from / PAGE + 1..)
         .map(|page| page * PAGE)

@@ -1,5 +1,4 @@
-//! Runs one worker. Each worker is a separate process, because the kernel treats all files of a process as having one
-//! owner.
+//! Runs one worker. Each worker is a separate process.
 
 use std::io::Read as _;
 use std::sync::Arc;

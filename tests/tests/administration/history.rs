@@ -160,7 +160,7 @@ fn a_node_keeps_what_two_restored_peers_lack() {
     lab.nodes().iter().for_each(|node| drop(node.start().unwrap()));
     record(&ready(&lab), "late");
     lab.wait_all_up_to_date(PATIENCE).unwrap();
-    // A clean stop takes a checkpoint, so this node knows that it has committed the entry.
+    // A clean stop takes a checkpoint, so this node knows that the write of `late` is committed.
     crate::common::stop(&current);
     kill_all(&lab);
     for (node, backup) in others.iter().zip(&backups) {

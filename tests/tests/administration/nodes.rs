@@ -251,8 +251,8 @@ impl Drop for Fixed {
     }
 }
 
-/// A new machine counts only after both remaining nodes have adopted its address. Otherwise each of them could count a
-/// different machine under the same name.
+/// A new machine counts towards the quorum only after both remaining nodes have adopted its address. Otherwise each of
+/// them could count a different machine under the same name.
 #[test]
 fn a_new_machine_counts_only_when_all_go_by_its_place() {
     let lab = lab(LabOptions {

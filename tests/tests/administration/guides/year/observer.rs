@@ -116,7 +116,7 @@ impl<'a> Observer<'a> {
             .extend(verdict.map(|it| (self.site.time(), it)));
     }
 
-    /// Sends one SIP request to the VIP and counts the answers. The switch floods this address's packets to all
+    /// Sends one SIP request to the VIP and counts the answers. The switch floods the packets from 10.0.0.253 to all
     /// machines, so every PBX that has the VIP answers.
     fn count_answers(&self, number: u32) -> Result<()> {
         let socket = self
