@@ -7,7 +7,7 @@ use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Every request gets a reply within this time.
+    /// Every request gets a reply within this time, measured on the clock of `Backend::now_ms`.
     pub deadline: Duration,
     /// The directories that get a class when they are created.
     pub classes: Arc<[ClassRule]>,
@@ -45,6 +45,6 @@ pub struct RecordingRules {
     pub keep_deleted: bool,
     /// The size limit for a kept version. The content of a larger file is not kept.
     pub keep_bytes: u64,
-    /// Whether renames are reported as changes.
+    /// Whether `Recordings::take_changes` reports renames.
     pub report_renames: bool,
 }

@@ -1,9 +1,9 @@
 //! Limits concurrent reads from the store and enforces their deadlines, because a disk may be slow or never respond.
 //!
 //! The FUSE threads run the reads themselves, since a hand-off to another thread costs more than most reads. Only a
-//! limited number read at once, so that some threads are always free for requests that need no disk. A query that finds
-//! no free slot is run by the next thread that finishes a read. If a query has no reply at its deadline, a thread that
-//! never reads fails it. The reading thread then finds that the reply is taken.
+//! limited number read at once, so that some threads are always free for requests that need no disk. A read that finds
+//! no free slot is run by the next thread that finishes a read. If a request (a `Query`) has no reply at its deadline,
+//! a thread that never reads fails it. The reading thread then finds that the reply is taken.
 
 use crate::protocol::reply::Refuse;
 use holdfast_replicator::write::request::Failure;

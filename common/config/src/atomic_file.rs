@@ -35,7 +35,7 @@ pub(crate) fn write_like(model: &Path, path: &Path, bytes: &[u8], restrict: impl
     let file = create(path, 0o600)?;
     fchown(&file, Some(metadata.uid()), Some(metadata.gid()))?;
     let mode = restrict(metadata.mode());
-    // Setting an ACL also sets the mode, so it would open a private file for a moment.
+    // Setting an ACL also sets the mode, so it would let other users access a private file for a moment.
     if mode & 0o077 != 0 {
         copy_acl(model, &file)?;
     }

@@ -12,7 +12,7 @@ pub(crate) fn config(document: &Document) -> Result<Config, ConfigError> {
     complete(document).map(|(config, _)| config)
 }
 
-/// Returns the configuration together with `[web]` and `[alerts]`, which only the daemon uses, or the first error.
+/// Returns the configuration together with `[web]` and `[alerts]`, or the first error.
 pub(crate) fn complete(document: &Document) -> Result<(Config, Monitoring), ConfigError> {
     let draft = draft(document);
     document.finish()?;

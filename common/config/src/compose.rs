@@ -101,8 +101,8 @@ pub fn review(text: &str, unit: &Unit, mount: &Path, replicated: &[PathBuf]) -> 
             && match path.is_absolute().then(|| look_up(path, &[mount.to_owned()])) {
                 Some(Lookup::Found(found)) => found.is_dir() || (found.is_file() && !is_setting(path)),
                 Some(Lookup::Unknown) => false,
-                // Docker creates a missing path as a directory. A missing path below /etc is exempt, because it is a
-                // file on other servers.
+                // Docker creates a missing path as a directory. A missing path below /etc is exempt, because it
+                // probably names a settings file, such as /etc/localtime, that this server lacks.
                 Some(Lookup::Missing) => !path.starts_with("/etc"),
                 None => true,
             }

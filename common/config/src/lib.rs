@@ -257,7 +257,8 @@ pub struct Vip {
     pub renew_min_lease: Duration,
     /// Further addresses that move together with `address`.
     pub additional: Vec<VipAddress>,
-    /// Whether the kernel silences the addresses when the lease ends, so that a failover need not wait for them.
+    /// Whether the kernel silences the addresses when the lease ends, so that a failover need not wait for them to
+    /// expire.
     pub gate: bool,
     /// Whether the agents probe the network for the addresses.
     pub probe: bool,

@@ -1,4 +1,4 @@
-//! The sections `[web]` and `[alerts]`. Only the daemon uses them, and it applies a change without a restart.
+//! The sections `[web]` and `[alerts]`. The daemon applies a change to them without a restart.
 //!
 //! Tokens and passwords are kept in separate files, because the configuration may be readable by every user. No message
 //! may quote such a file or the path of a webhook's URL.

@@ -1,4 +1,5 @@
-//! Checks the paths of the store, the mount point and the socket. They are absolute, and the mount hides none of them.
+//! Checks the paths of the store, the mount point and the socket. They must be absolute, and the mount must not hide
+//! the store or the socket.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -74,8 +75,8 @@ pub fn link_target(mount: &Path, link: &Path) -> PathBuf {
     mount.join(link.strip_prefix("/").unwrap_or(link))
 }
 
-/// Checks that no link or bind overlaps another one or Holdfast's own paths, because its data is available only on the
-/// active node.
+/// Checks that no link or bind overlaps another one or Holdfast's own paths, because the data of a link or bind is
+/// available only on the active node.
 pub(crate) fn links_apart(document: &Document, config: &Config) {
     let own = [
         &config.mount.path,

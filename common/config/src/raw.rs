@@ -2,8 +2,8 @@
 //! mistake. These types are private to this crate.
 //!
 //! `schema` derives the accepted keys from these structs. A field may be a `bool`, `u64`, `String`, `toml::Value`,
-//! `Vec`, `BTreeMap` or another struct. A `u64` whose name ends in `_ms`, `_s`, `_h` or `_mib` also accepts a string
-//! with a unit.
+//! `Vec`, `BTreeMap` or another struct. A `u64` whose name ends in `_ms`, `_s`, `_h`, `_for` or `_mib` also accepts a
+//! string with a unit, except for the rate `mib_s`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The sections `[recordings]` and `[archive]`. Only the daemon uses them, and it applies a change without a restart.
+//! The sections `[recordings]` and `[archive]`. The daemon applies a change to them without a restart.
 //!
 //! The configuration may be readable by every user, so it holds no credentials. No message may quote the credentials
 //! file or a URL with a password.

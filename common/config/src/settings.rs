@@ -13,7 +13,7 @@ use crate::{Config, key, render};
 /// The value of each key, in TOML notation.
 pub type Settings = BTreeMap<String, String>;
 
-/// The tables that `holdfast config apply` distributes, in addition to the units and the cluster's name.
+/// The tables that `holdfast config apply` distributes, in addition to the other keys that `is_shared` accepts.
 pub(crate) const SHARED_TABLES: [&str; 7] = ["timers", "vip", "classes", "floors", "alerts", "recordings", "archive"];
 /// The only key in `SHARED_TABLES` that may differ between nodes.
 pub(crate) const OWN_KEY: &str = "vip.interface";

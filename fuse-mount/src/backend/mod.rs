@@ -57,11 +57,12 @@ pub trait Backend: Send + Sync + 'static {
     /// must lie inside the file.
     fn seek_hole(&self, ino: Ino, offset: u64) -> Result<u64, Failure>;
 
-    /// Returns the inodes that have no name. No program can still have one open that lost its last name before this
-    /// mount began.
+    /// Returns the inodes that have no name. An inode that lost its last name before this mount began cannot still be
+    /// open.
     fn orphans(&self) -> Result<Vec<Ino>, Failure>;
 
-    /// Returns the first records about recordings whose keys have this prefix. By default a backend has none.
+    /// Returns the first `limit` key-value records whose keys have this prefix. The store keeps such records about
+    /// recordings. By default a backend has none.
     fn records(&self, _prefix: &[u8], _limit: usize) -> Result<Vec<(Bytes, Bytes)>, Failure> {
         Ok(Vec::new())
     }

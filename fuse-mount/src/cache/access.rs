@@ -39,8 +39,8 @@ impl Access {
 
     /// Returns the flags for the reply to an open. It calls `class` only if the class matters.
     ///
-    /// Cached pages stay valid across opens, because files change only through this mount. A mapping may also hold the
-    /// only copy of some bytes.
+    /// Cached pages stay valid across opens, because a file changes only through this kernel, or through the daemon,
+    /// which then invalidates the pages. A mapping may also hold the only copy of some bytes.
     ///
     /// `FOPEN_DIRECT_IO` must never be set. With it, the write-back of a shared mapping overwrites acknowledged writes,
     /// and io_uring does not advance the file position. The kernel honors `O_DIRECT` without it. See

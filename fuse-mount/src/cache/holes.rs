@@ -81,9 +81,9 @@ impl Drop for PunchGuard {
     }
 }
 
-/// The reply to a punch whose first pass has stored the hole. From then on, no error may claim that nothing was done,
-/// so every error becomes `EIO`. The tracking ends before the reply, because the caller may then write to the range
-/// again.
+/// The reply to a punch that has stored the hole once (`Dispatcher::punch` stores it twice). From then on, no error may
+/// claim that nothing was done, so every error becomes `EIO`. The tracking ends before the reply, because the caller
+/// may then write to the range again.
 pub(crate) struct PunchReply<R>(pub(crate) R, pub(crate) PunchGuard);
 
 impl<R: Refuse> Refuse for PunchReply<R> {
@@ -116,7 +116,8 @@ mod tests {
         assert!(punches.all().is_empty());
     }
 
-    /// The kernel may learn of the hole much later, and bytes that are stored through a mapping until then are new.
+    /// After a failed punch, the kernel may drop its pages much later. Bytes that a program writes through a mapping in
+    /// the meantime are new, and must not be zeroed.
     #[test]
     fn a_failed_punch_no_longer_masks_write_back() {
         struct NoReply;

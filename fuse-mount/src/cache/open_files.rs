@@ -18,8 +18,8 @@ pub(crate) struct OpenFiles {
     pub(crate) deletions: Deletions,
 }
 
-/// The state of one inode. When a million files are open, most are open once, and each of those takes 24 bytes here
-/// instead of 32.
+/// The state of one inode. A million files may be open, most of them only once, so that case has a smaller form without
+/// an allocation.
 enum Entry {
     Once(Access),
     Counted(Box<Counts>),

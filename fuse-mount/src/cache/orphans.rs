@@ -15,7 +15,8 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The number of scans of the store's orphans after a removal with an unknown outcome, or after a failure to free an
-/// orphan. The scans span an hour, because an uncommitted change may still commit when the quorum returns.
+/// orphan. With the default request deadline of 10 s between them, the scans span an hour, because an uncommitted
+/// change may still commit when the quorum returns.
 const SCANS: u32 = 360;
 
 #[derive(Default)]

@@ -8,15 +8,17 @@ use holdfast_storage::plan::op::{Refusal, SetTime};
 use holdfast_storage::types::{BLOCK, Ino, Time};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The kernel may cache names practically forever, because all changes go through this one kernel.
+/// The kernel may cache names practically forever, because every change either goes through this kernel or is followed
+/// by an invalidation.
 pub(crate) const TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Returns how long the kernel may cache attributes that it queried. The kernel drops what a change makes stale, but a
-/// reply that was already in flight may bring the old values back. It does not notice that for changes in a directory,
-/// to an ACL or through a mapping.
+/// reply that was already in flight may bring the old values back. The kernel does not detect such a stale reply if the
+/// change was made in a directory, to an ACL or through a mapping.
 ///
-/// The attributes of a sparse file are not cached. A program that skips holes while copying must learn when a mapping
-/// may write into them.
+/// The attributes of a sparse file are not cached, because it must appear without holes as soon as it has a writer
+/// (`Dispatcher::describe`). Otherwise a program that skips holes while copying could miss bytes that were written
+/// through a mapping.
 pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
     let is_sparse = attr.kind == FileType::RegularFile && attr.blocks * 512 < attr.size;
     Duration::from_secs(match attr.kind {
@@ -26,7 +28,8 @@ pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
     })
 }
 
-/// Returns how long the kernel may cache the attributes in the reply to a change, which do not account for holes.
+/// Returns how long the kernel may cache the attributes in the reply to a change. Those attributes do not account for
+/// holes.
 pub(crate) fn changed_ttl(attr: &FileAttr) -> Duration {
     if attr.kind == FileType::RegularFile && attr.size > HOLES_FROM {
         Duration::ZERO
@@ -36,8 +39,8 @@ pub(crate) fn changed_ttl(attr: &FileAttr) -> Duration {
 }
 
 /// Returns how long the kernel may cache the names and attributes in a listing. The time is long because a walk through
-/// a million files returns to the first ones only after minutes. Directories keep `queried_ttl`. For a file, only an
-/// ACL or a time set through a mapping could be stale.
+/// a million files returns to the first ones only after minutes. Directories and sparse files keep `queried_ttl`. For a
+/// file, only an ACL or a time set through a mapping could be stale.
 pub(crate) fn listed_ttl(attr: &FileAttr) -> Duration {
     match queried_ttl(attr) {
         ttl if attr.kind == FileType::Directory || ttl.is_zero() => ttl,

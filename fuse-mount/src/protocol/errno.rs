@@ -1,4 +1,4 @@
-//! Chooses every errno that an application may see. That choice belongs nowhere else in the project.
+//! Maps failures to the errno that an application sees.
 //!
 //! `EIO` after a change means that the outcome is unknown: the change may or may not have been made. `EAGAIN` means
 //! that nothing was done, because this node is not the active one.

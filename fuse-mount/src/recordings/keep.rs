@@ -41,7 +41,8 @@ enum How {
     Replace(Place),
     /// This content is written to a new inode.
     Inline(Bytes),
-    /// The file has several names, so this many bytes are copied to a new inode before the truncation.
+    /// The file has several names, or the table of aliases is full, so this many bytes are copied to a new inode before
+    /// the truncation.
     Copy(u64),
 }
 
@@ -107,7 +108,8 @@ impl Recordings {
         if !inode.is_file() || inode.nlink == 0 || inode.size == 0 || (name.is_some() && inode.nlink > 1) {
             return None;
         }
-        // After `link`, the inode's parent may not be the directory of the name that makes it a recording.
+        // After `link`, the name that makes the file a recording may be in another directory than the inode's recorded
+        // parent.
         let linked = self.names.remembered(&*self.backend, ino).map(|(parent, _)| parent);
         let directories = name.map_or([Some(inode.parent), linked], |(parent, _)| [Some(parent), None]);
         let holds = |directory| self.holds_recordings(directory).unwrap_or(is_recording(&inode));
@@ -143,7 +145,7 @@ impl Recordings {
         if inode.size <= COPIED_MAX {
             match self.backend.read(ino, 0, inode.size as usize) {
                 Ok(content) => return Ok(How::Inline(content)),
-                // Use one of the other two methods, which allow the corrupt block to be repaired.
+                // Use `Replace` or `Copy` instead, which allow the corrupt block to be repaired.
                 Err(Failure::Rotten) => {}
                 Err(failure) => return Err(failure),
             }

@@ -1,7 +1,8 @@
 //! Handles recordings in the mount. It keeps their previous content, and lets the daemon change them without going
 //! through the kernel.
 //!
-//! All inode numbers here are the store's. `aliases` explains why the kernel may know a file by another one.
+//! Inode numbers here are the store's, except for those named `known_as` or passed through `in_kernel`. `aliases`
+//! explains why the kernel may know a file by another one.
 
 mod aliases;
 mod backend;

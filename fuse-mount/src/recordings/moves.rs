@@ -13,8 +13,8 @@ use holdfast_storage::plan::op::{Op, Refusal, Rename, Step};
 use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
-/// A limit that is high enough to read all move records, in order to find the highest number. This many would not fit
-/// into memory.
+/// A limit that is high enough to read all move records, in order to find the highest number. It is never reached,
+/// because so many records would not fit into memory.
 const ALL: usize = u32::MAX as usize;
 
 /// Submits a rename. `reason` is set if a file that it replaces is to be kept.

@@ -4,13 +4,13 @@ use crate::{Unit, UnitControl};
 
 /// Returns a hash of every setting of every unit. Comments and layout do not affect it.
 ///
-/// It shows whether `vip-agent` uses the units of the file on the same node. It is not comparable between releases.
+/// The daemon uses it to check that `vip-agent` has loaded the units that are now in this node's file. The hash is not
+/// comparable between releases.
 pub fn units_fingerprint(units: &[Unit]) -> String {
     blake3::hash(format!("{units:?}").as_bytes()).to_hex()[..16].to_owned()
 }
 
-/// Returns the names and kinds of the units, which must be equal on all nodes. Commands and paths may differ and are
-/// left out.
+/// Returns the names and kinds of the units, which must be equal on all nodes. Commands and paths are left out.
 pub fn units_summary(units: &[Unit]) -> String {
     if units.is_empty() {
         return "none".to_owned();
