@@ -1,4 +1,4 @@
-//! Handles writes through the page cache. If one fails, its pages must be invalidated before the reply.
+//! Handles writes through the page cache. If one fails, its pages may have to be invalidated before the reply.
 //!
 //! Before Linux 7.3, the kernel marks those pages as not up to date, which discards what a program has stored in them
 //! through a mapping. That data must be written back first, or an `fsync` would succeed for data that is gone. From 7.3

@@ -29,7 +29,8 @@ impl Listings {
         self.ends().insert(handle.0, end);
     }
 
-    /// Returns the end of a listing that resumes, possibly from a position of an earlier listing.
+    /// Returns the cookie at which the handle's listing stops. There is no limit if the handle has never read from
+    /// offset 0, as when a program seeks to a position that it saved from another handle.
     pub(crate) fn end(&self, handle: FileHandle) -> u64 {
         self.ends().get(&handle.0).copied().unwrap_or(u64::MAX)
     }

@@ -50,7 +50,7 @@ impl<B: Backend> Dispatcher<B> {
     pub(crate) fn attr(&self, ino: Ino) -> Result<FileAttr, Failure> {
         let inode = self.backend.getattr(ino)?;
         if inode.nlink == 0 {
-            // The result of the removal may have been lost.
+            // The orphan may not be tracked yet, if the removal of its last name had an unknown outcome.
             self.orphans.add(ino);
         }
         self.describe(ino, &inode)

@@ -64,7 +64,8 @@ pub(crate) fn serve<B: Backend>(
 /// Frees an orphan unless the kernel holds it. A forget request alone proves nothing, because the kernel may have
 /// received the inode again before that request arrived.
 fn reap_unless_held<B: Backend>(ino: Ino, kernel: &Kernel, dispatcher: &Dispatcher<B>) -> io::Result<()> {
-    // From here on, the inode is tracked again only if it loses its last name later.
+    // Stop tracking the inode before its link count is read. If it has a name now, it is tracked again when it loses
+    // its last name.
     if !dispatcher.orphans.remove(ino) {
         return Ok(());
     }
@@ -126,7 +127,8 @@ impl<B: Backend> Dispatcher<B> {
         }
     }
 
-    /// Frees an orphan. The log applies this after the removal of the last name, or applies neither.
+    /// Frees an orphan. This change follows the removal of the last name in the log, so it is never applied without
+    /// that removal.
     pub(crate) fn reap(&self, ino: Ino) {
         let orphans = Arc::clone(&self.orphans);
         let done = move |outcome: Result<Reply, Failure>| match outcome {

@@ -38,8 +38,8 @@ impl<B: Backend> Dispatcher<B> {
         self.backend.sync(scope, deadline_ms, Box::new(done));
     }
 
-    /// Clears a loss once no writer relies on the lost data. The pages are invalidated first, so that the kernel shows
-    /// what is stored.
+    /// Clears the record of a failed write-back (a loss), once an `fsync` has reported it and the file has no writer.
+    /// The pages are invalidated first, so that the kernel shows what is stored.
     fn clear_loss(&self, ino: Ino) {
         if self.open_files.begin_clearing_loss(ino) {
             let open_files = Arc::clone(&self.open_files);

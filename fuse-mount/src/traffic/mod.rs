@@ -1,6 +1,6 @@
 //! Counts the bytes and the latency of requests, for all mounts of this process.
 //!
-//! The data path waits for no lock here, so a reader can never delay it.
+//! The data path waits for no lock here, so reading the counters cannot delay it.
 
 mod waits;
 

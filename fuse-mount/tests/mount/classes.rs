@@ -203,8 +203,7 @@ fn a_recording_is_sealed_when_its_last_writer_has_closed_it() {
     file.write_all_at(b"SIZE", 4).unwrap();
     let second = OpenOptions::new().append(true).open(&path).unwrap();
     drop(file);
-    // Files are sealed in the order in which they are closed. Once the other file has its seal, the close above has
-    // been processed.
+    // Seal another file, to give the mount time to process the close above.
     fs::write(fs.path("pbx/recordings/other"), "o").unwrap();
     assert_sealed(&fs.path("pbx/recordings/other"), b"o");
     assert_eq!(seal(&path), None, "somebody may still write");
@@ -303,7 +302,8 @@ fn a_recording_whose_writer_forks_is_not_sealed_before_its_end() {
     file.write_all(b"one").unwrap();
     // The child closes its copy of the descriptor when it calls `exec`.
     assert!(std::process::Command::new("true").status().unwrap().success());
-    // Files are sealed in order. Once `b` has its seal, a wrong seal for `a` would exist too.
+    // Small files are normally sealed in the order in which they are closed. Once `b` has its seal, a wrong seal for
+    // `a` should exist too.
     fs::write(fs.path("pbx/recordings/b"), "b").unwrap();
     assert_sealed(&fs.path("pbx/recordings/b"), b"b");
     assert_eq!(seal(&path), None);

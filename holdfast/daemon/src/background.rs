@@ -13,7 +13,7 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Res
     std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
 }
 
-/// Returns `None` if no thread could be started.
+/// Returns `None` if no thread could be started, or if `work` panicked.
 pub(crate) async fn run<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, result) = oneshot::channel();
     spawn(name, move || drop(done.send(work()))).ok()?;

@@ -1,5 +1,6 @@
-//! Passes the list of TCP connections to the VIPs from the active node's agent to the standbys, whose agents reset
-//! those connections after a failover. The lists are kept in memory only, and the daemon does not interpret them.
+//! The active node's agent lists the TCP connections that clients have to the VIPs. This module passes that list to the
+//! standbys, whose agents reset those connections after a failover. The lists are kept in memory only, and the daemon
+//! does not interpret them.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

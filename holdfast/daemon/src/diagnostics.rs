@@ -1,4 +1,5 @@
-//! The `Diagnostics` service for `holdfast doctor`, which needs a peer to test the connections towards its own node.
+//! The `Diagnostics` service for `holdfast doctor`. That command asks a peer to connect back to the node on which the
+//! command runs, to test the incoming connections.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Receives a peer's report that its daemon has exited. The consensus core decides whether the report still applies.
+//! Receives the report of a peer's vip-agent that the daemon on that peer has exited. The consensus core decides
+//! whether the report still applies.
 
 use holdfast_proto::failover::exits_server::Exits;
 use holdfast_proto::failover::{ExitAnswer, ExitNotice};

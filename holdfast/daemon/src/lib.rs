@@ -106,8 +106,8 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     let mut copy = Receiver::is_needed(&options(&config, protocol))?.then_some(false);
     let live = Arc::new(Live::new(config)?);
     let monitor = holdfast_monitoring::start(&live.now().config)?;
-    // `between` feeds systemd's watchdog between serving and a resync. It is not needed before the first resync,
-    // because systemd is then still waiting for the start.
+    // `between` feeds systemd's watchdog between serving and a resync. It is not needed before a resync with which the
+    // daemon starts, because systemd is then still waiting for the start.
     let mut between = None;
     let mut dropped = None;
     // The signal listener starts when the daemon first serves or resyncs. Until then, a signal ends the process at

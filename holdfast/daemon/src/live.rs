@@ -1,5 +1,6 @@
 //! The parts of the configuration that the daemon reloads while it runs: the nodes' addresses and priorities, the
-//! certificates, and the settings for recordings. The daemon reads the rest of `Config` only when it starts.
+//! certificates, and the settings for recordings. The rest of `Current::config` keeps the values from the daemon's
+//! start.
 
 use anyhow::{Context as _, bail};
 use holdfast_config::tls_files::{End, first_end};
@@ -216,7 +217,8 @@ impl Live {
                     "reloaded the addresses and certificates; other changes in the file take effect at the next start"
                 );
                 set(&self.fault, None);
-                // The operator may have entered the membership that could not be adopted into the file by hand.
+                // If a peer's membership could not be adopted, the operator may now have written it into the file by
+                // hand.
                 set(&self.deaf, None);
                 self.now.send_replace(Arc::new(next));
             }

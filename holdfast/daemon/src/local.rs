@@ -28,13 +28,14 @@ impl LocalNode {
         self.config.vip.is_some() || !self.config.units.is_empty()
     }
 
-    /// Returns true if the peer with this status has other data than this node. See `Local::is_foreign`.
+    /// Returns true if the peer with this status has another history, has a log that has forked from this node's, or
+    /// serves alone while this node belongs to a quorum. See `Local::is_foreign`.
     pub(crate) fn is_of_another_history(&self, status: &NodeStatus) -> bool {
         self.for_exchange(&self.view()).is_foreign(NodeId(status.id), status)
     }
 
-    /// If the peer has other data than this node, removes from its status everything that this node would otherwise
-    /// adopt. See `Local::screen`.
+    /// Clears the membership, the configuration id and the orders in the status of a peer for which
+    /// `is_of_another_history` is true, so that this node does not adopt them. See `Local::screen`.
     pub(crate) fn screen(&self, from: NodeId, status: &mut NodeStatus) {
         self.for_exchange(&self.view()).screen(from, status);
     }

@@ -21,13 +21,14 @@ use super::records::unchanged;
 /// The limit on renamed files that wait for the next pass. The versions of further files are still found by their birth
 /// time, as long as those files exist.
 const FILES_MAX: usize = 100_000;
-/// A pass over the versions is followed by a pause that is this many times as long.
+/// The minimum time from the start of one pass over the versions to the start of the next, as a multiple of the first
+/// pass's duration.
 const PAUSE_FACTOR: u64 = 20;
 
 fn relist(session: &Session, mut version: Version, inode: &Inode, path: Bytes) -> Result<()> {
     version.path = path;
     let (key, value) = (version.key(), Some(version.encode()));
-    // The condition keeps a version that has just been purged from being listed again.
+    // The `unchanged` step keeps a version that has just been purged from being listed again.
     let steps = vec![unchanged(version.ino, inode), Step::Record { key, value }];
     session.files.commit(steps, Wait::Sequenced)?;
     Ok(())

@@ -1,7 +1,7 @@
 //! The active node's periodic work: finds the recordings that need a repair or an upload, and expires kept versions.
 //!
-//! The mount reports each change, so the inodes are scanned only after a takeover, after a change of the settings and
-//! once a day.
+//! The mount reports each change, so scans of the inodes are rare. They run after a takeover, after a change of the
+//! archive or repair settings, once a day, and to find files that were dropped from a full list or could not be read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -190,7 +190,8 @@ impl Upkeep {
     /// Records the use of archived files, and looks at closed recordings that the mount does not seal.
     fn take_used(&mut self) -> Result<()> {
         let session = Arc::clone(&self.session);
-        // The lock keeps a file from being deleted while neither the mount nor its record shows the use.
+        // `take_used` clears the mount's note that a file was used, before `note_use` stores that in the file's record.
+        // The lock keeps the file from being deleted as unused in between.
         let editing = lock(&session.editing);
         let used = session
             .files
@@ -216,8 +217,8 @@ impl Upkeep {
             return Ok(());
         };
         if inode.is_dir() {
-            // A scan skips a subdirectory that has its own class, because it already starts from every directory that
-            // was given the class `recordings`.
+            // A scan skips a subdirectory that has its own class, because the scan already starts from every directory
+            // that was given the class `recordings`.
             self.directories
                 .extend((cause != Cause::Scan || !inode.own_class).then_some((ino, 0, cause)));
             return Ok(());

@@ -23,7 +23,7 @@ use words::Paths;
 
 /// The operator's command gives up after a minute of silence, so the daemon sends the progress at least this often.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
-/// The maximum number of differences that one check with repair logs.
+/// One run of `holdfast check --repair` writes at most this many differences to the daemon's log.
 const LOGGED_MAX: u64 = 100;
 
 type Events = mpsc::Sender<Result<CheckEvent, Status>>;

@@ -19,7 +19,7 @@ const ACCOUNTS_MAX: usize = 64;
 pub(super) struct Owners(LogIndex, BTreeSet<(u32, bool)>);
 
 impl Owners {
-    /// Returns the owners that have a name on this machine.
+    /// Returns up to `ACCOUNTS_MAX` owners that have a name on this machine. The id 0 is left out.
     pub(super) fn named(&mut self, store: &RealStore) -> Vec<Account> {
         if self.0 != store.applied() {
             *self = Self(store.applied(), sample(store));

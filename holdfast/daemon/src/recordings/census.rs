@@ -12,7 +12,8 @@ use holdfast_recordings::{Volume as _, catalog};
 
 /// The pause between two counts is this many times as long as the last count took, which limits the CPU usage.
 const PAUSE_FACTOR: u32 = 200;
-/// The pause is shorter while no file is covered or archived, so that the first recording soon ends the alarm.
+/// The pause is shorter while the count of recordings or of archived copies is 0, so that the first recording soon ends
+/// the notice `archive-covers-nothing`.
 const PAUSE_FACTOR_WHILE_EMPTY: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);

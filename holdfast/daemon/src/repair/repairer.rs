@@ -33,7 +33,7 @@ const FETCH_WITHIN: Duration = Duration::from_secs(2);
 const ORDER_WITHIN: Duration = Duration::from_secs(20);
 /// The timeout of a repair order that verifies the digest, which reads all metadata.
 const VERIFY_WITHIN: Duration = Duration::from_secs(3600);
-/// The timeout for inspecting blocks on the apply thread. Only a full disk stops that thread for longer.
+/// The timeout for inspecting blocks on the apply thread. A full or stalled disk can stop that thread for longer.
 const INSPECT_WITHIN: Duration = Duration::from_secs(30);
 /// A read waits this long for a repair. The wait counts towards the read's deadline.
 pub(super) const READER_WAITS: Duration = Duration::from_secs(4);

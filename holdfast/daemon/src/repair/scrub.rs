@@ -290,7 +290,8 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
         }
         let asked = {
             let mut state = scrubber.state();
-            // A new scrub was requested meanwhile. If this one finished, the operator would get its result instead.
+            // A new scrub was requested meanwhile. The old scrub must not finish, or the operator would get the old
+            // scrub's result.
             if state.begin_now {
                 return Ok(());
             }
