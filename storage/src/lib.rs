@@ -12,7 +12,7 @@
 //! - [`store`]: reads, checkpoints and the identity of the store;
 //! - [`integrity`]: checks, scrubs and the description of repairs;
 //! - [`snapshot`]: read-only views as of one log index;
-//! - [`apply`]: the only code that changes a running store;
+//! - [`apply`]: the applier, which carries out committed entries and repairs;
 //! - [`resync`]: both ends of a resync;
 //! - [`open`]: formatting, opening and forced recovery.
 

@@ -1,5 +1,5 @@
-//! Listens for SIGTERM and SIGINT. One thread listens until the process ends, so a signal is not lost while the daemon
-//! switches between serving and a resync.
+//! Listens for SIGTERM and SIGINT. A dedicated thread waits for the first of these signals, so a signal is not lost
+//! while the daemon switches between serving and a resync.
 
 use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};

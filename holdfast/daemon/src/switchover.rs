@@ -57,7 +57,8 @@ pub(crate) async fn run(
 }
 
 /// Requests the switchover and waits for its outcome. The replicator decides whether it is allowed, because the
-/// published view may be out of date. The view is used only to explain a refusal.
+/// published view may be out of date. After a refusal, the view is used to explain it or, with `--force`, to choose the
+/// target of a second, forced request.
 async fn carry_out(
     local: &LocalNode,
     peers: &Peers,

@@ -8,8 +8,8 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs work that may wait for a disk on a blocking thread. The runtime's threads must not wait, because they also end
-/// a lost role.
+/// Runs work that may wait for a disk on a blocking thread. The runtime's threads must not wait, because they must
+/// react at once when this node loses the active role.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|_| Status::internal("the daemon hit an internal error; see `journalctl -u holdfast`"))

@@ -27,7 +27,8 @@ fn if_known<T>(lookup: nix::Result<Option<T>>) -> nix::Result<Option<T>> {
     lookup.or_else(|error| if error == Errno::ENOENT { Ok(None) } else { Err(error) })
 }
 
-/// Returns the owners of the directories, and the system accounts that own something in them, if they have a name.
+/// Returns the owners of the directories, and the system accounts that own something in them. Root and ids without a
+/// name are left out.
 pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
     let (mut ids, mut left) = (BTreeSet::new(), ENTRIES_MAX);
     let mut pending = VecDeque::from_iter(directories.iter().map(|it| it.join(".")));

@@ -194,7 +194,7 @@ fn foreign_vip(running: &Config, future: &Config) -> Result<Option<(String, Stri
     Ok(holder.map(|interface| (interface.name, vip.address.to_string())))
 }
 
-/// Returns everything that would make the cut-over fail on this node, each with what to do.
+/// Describes the problems with this node's directories, VIP and units that would make the cut-over fail.
 fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Result<Vec<String>> {
     let (directory, runs_pbx) = (&future.mount.path, future.this == running.this);
     let (name, kept) = (escape::path(directory), escape::path(aside(directory)));
@@ -262,8 +262,8 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
     Ok(found)
 }
 
-/// Describes everything that would still start the old PBX or mount its data. The old PBX needs these until the
-/// operator confirms the cut-over.
+/// Describes what would still start the old PBX or mount its data: Pacemaker, and mounts at boot. The old PBX needs
+/// these until the operator confirms the cut-over.
 fn old_managers(directories: &[PathBuf]) -> Result<Vec<String>> {
     let mut found = Vec::new();
     if mounts::processes().any(|process| fs::read(process.join("comm")).is_ok_and(|name| name == b"pacemakerd\n")) {

@@ -115,8 +115,8 @@ pub fn commands_to_add(present: IpAddr, new: &str) -> Result<Vec<String>> {
                 shell_line(&["nmcli", "device", "reapply", interface]),
             ]
         };
-    // `brd +` sets the broadcast address. systemd-networkd 252 stops managing the interface if it finds one of its
-    // addresses without one.
+    // `brd +` sets the broadcast address. systemd-networkd 252 stops managing the interface if one of its addresses has
+    // no broadcast address.
     commands.push(
         shell_line(&["ip", "address", "replace", new, "dev", interface])
             + if present.is_ipv4() { " brd +" } else { "" },

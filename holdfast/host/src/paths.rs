@@ -14,7 +14,7 @@ const PAGE: usize = 1024;
 const DEEPEST: usize = 100_000;
 
 /// Returns the path of an inode, relative to the root. A file is looked up only in the directory in which it got its
-/// first name.
+/// first name or into which it was last renamed.
 pub fn path(store: &RealStore, mut ino: Ino) -> Result<String, ReadError> {
     let mut names = Vec::new();
     while ino != Ino::ROOT {

@@ -10,7 +10,8 @@ use holdfast_config::atomic_file;
 use holdfast_status::procedures::Progress;
 use rustix::fs::{FlockOperation, flock};
 
-/// Release 5a04c3b keeps this file next to the configuration during a migration. It lists the directories.
+/// Release 5a04c3b keeps this file next to the configuration during a migration. It lists the directories that are
+/// being migrated, one per line.
 pub const OLD_MIGRATION_MARKER: &str = "migrating";
 
 /// A request to the process that runs a procedure.

@@ -52,7 +52,8 @@ pub fn is_only_address(own: IpAddr) -> bool {
     all.any(|it| it.addresses.contains(&own) && it.addresses.iter().filter(is_candidate).count() == 1)
 }
 
-/// Returns true if this is the server's only address, and a program has a socket on one of the usual SIP ports.
+/// Returns true if `own` is the only address of its family on its interface, and a program has a socket on one of the
+/// usual SIP ports.
 pub fn is_used_by_phones(own: IpAddr) -> bool {
     let port = |line: &str| u16::from_str_radix(line.split_whitespace().nth(1)?.rsplit(':').next()?, 16).ok();
     let tables = ["udp", "udp6", "tcp", "tcp6"]

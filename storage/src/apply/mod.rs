@@ -140,8 +140,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 });
             }
             pause();
-            // This entry changes blocks that the log wrote directly to a data file. The log has no other copy of them,
-            // so a checkpoint must first ensure that redo no longer needs them.
+            // The log has no copy of bypassed blocks. Before an entry changes such blocks, a checkpoint must ensure
+            // that redo no longer needs them.
             if self.store.placements.is_changed_by(entry.index, &entry.data) {
                 self.answer(&mut questions, &mut answer, pause)?;
                 self.commit(applied, pause)?;
@@ -215,7 +215,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// Writes the queued file data, stores the collected metadata in one atomic batch, and advances the applied index.
     fn commit(&mut self, index: LogIndex, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
         self.write_runs(pause)?;
-        // Save the list first. Once the new checksums are stored, a second redo no longer sees the mismatches.
+        // Save the list of unverified blocks first. Once the new checksums are stored, a second redo no longer sees the
+        // mismatches.
         self.store.unverified.save(self.store.data.disk())?;
         let mut changes = std::mem::take(&mut self.ranges);
         self.sums.flush(&mut changes, &mut self.digest);
@@ -274,9 +275,9 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(())
     }
 
-    /// Queues a write. The whole blocks of a large write go to `large`, unless the log has already written them
-    /// directly to the data file. Everything else goes to `runs`. The two queues never hold the same block, so they may
-    /// be written in any order.
+    /// Queues a write. The whole blocks of a large write go to `large`, unless the log bypass has already written them
+    /// to the data file. Everything else goes to `runs`. The two queues never hold the same block, so they may be
+    /// written in any order.
     fn queue_write(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &Bytes) -> Result<(), StoreError> {
         if self.large.overlaps(ino, &(offset..offset + data.len() as u64)) {
             self.write_large()?;

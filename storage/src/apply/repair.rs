@@ -83,8 +83,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(outcomes)
     }
 
-    /// Publishes a checkpoint if the log has written blocks directly to one of these files. The log then no longer
-    /// needs the blocks that are already applied.
+    /// Publishes a checkpoint if one of these files has bypassed blocks. The log then no longer needs those that are
+    /// already applied.
     fn release_bypassed(&self, mut files: impl Iterator<Item = Ino>) -> Result<(), StoreError> {
         if !self.is_redoing() && files.any(|ino| self.has_bypassed(ino)) {
             checkpoint::run(&self.store)?;
@@ -92,8 +92,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(())
     }
 
-    /// Returns true if the log still needs blocks that it wrote directly to this file. They may lie beyond the applied
-    /// size.
+    /// Returns true if the log still needs bypassed blocks in this file. They may lie beyond the applied size.
     fn has_bypassed(&self, ino: Ino) -> bool {
         self.store.placements.range_of(ino).is_some()
     }

@@ -1,7 +1,8 @@
 //! The contents of files. Each inode has one plain sparse file with the data at the same offsets, so that an operator
-//! can always extract the data with `cp`. An empty inode has no data file.
+//! can always extract the data with `cp`. The data file is created by the first write.
 //!
-//! Changes are synced only when a checkpoint asks for it. After a crash, redo from the log repairs torn writes.
+//! The changes of log entries are not synced here until a checkpoint asks for it. After a crash, redo from the log
+//! repairs torn writes.
 
 mod cache;
 mod handle;
@@ -24,8 +25,8 @@ use std::sync::{Arc, Mutex};
 
 /// The number of directories that hold data files. The low bits of the inode number select the directory.
 const FOLDERS: u64 = 256;
-/// Reads and writes of at least this length bypass the page cache. The mount has its own cache and a standby serves no
-/// reads, so a second cached copy would only cost memory and time.
+/// Reads and writes of at least this length normally bypass the page cache. The mount has its own cache and a standby
+/// serves no reads, so a second cached copy would only cost memory and time.
 pub(crate) const LARGE: usize = 256 << 10;
 /// The maximum number of large writes in flight.
 const WRITE_DEPTH: usize = 4;
@@ -258,7 +259,7 @@ impl<D: Disk> DataFiles<D> {
         Ok(outcome)
     }
 
-    /// Records that the log has written this many bytes directly to the file, bypassing the page cache.
+    /// Records that the log bypass has written this many bytes to the file with direct I/O.
     pub(crate) fn count_bypassed(&self, ino: Ino, bytes: usize) {
         if let Some(handle) = self.open.get(ino) {
             handle.count_direct(bytes);

@@ -46,7 +46,7 @@ fn take_ring() -> io::Result<IoUring> {
     Ok(ring)
 }
 
-/// Returns why this process cannot use io_uring, or `None` if it does.
+/// Returns why this process cannot use io_uring, or `None` if it can.
 pub fn io_uring_refusal() -> Option<&'static str> {
     static REFUSAL: OnceLock<Option<String>> = OnceLock::new();
     let probe = || new_ring().err().map(|error| error.to_string());

@@ -1,5 +1,5 @@
-//! Fuzz targets for every decoder in this crate that reads bytes from a disk or a peer, used by `tests/fuzz/`. No input
-//! may cause a panic, and a decoded value must stay the same when it is encoded and decoded again.
+//! Fuzz targets for decoders in this crate that read bytes from a disk or a peer, used by `tests/fuzz/`. No input may
+//! cause a panic, and a decoded value must stay the same when it is encoded and decoded again.
 //!
 //! This module is compiled only for tests and fuzzing.
 

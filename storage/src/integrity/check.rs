@@ -39,7 +39,8 @@ pub struct Found {
     /// For data: the checksum of each block, or `HOLE`. It is `DAMAGED` for a block that is unreadable or does not
     /// match its stored checksum.
     pub sums: Vec<Sum>,
-    /// For data: the offset of the next block after this part, or `NO_MORE`. It lets the requester skip holes.
+    /// For data: the offset of the first block after this part that is not a hole, or `NO_MORE`. It lets the requester
+    /// skip holes.
     pub next_data: u64,
     /// For metadata: the total size of the files whose `i` key is in this part.
     pub sizes: u64,

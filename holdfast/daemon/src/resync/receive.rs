@@ -99,8 +99,8 @@ pub(crate) async fn receive(
     outcome
 }
 
-/// Mounts a standby's notice, which keeps programs from writing into the directory below the mount point. The resync
-/// continues even if mounting fails.
+/// Mounts the placeholder file system of a standby, so that programs cannot write into the local directory that the
+/// mount covers. The resync continues even if mounting fails.
 fn standby_mount(config: &Config, progress: &Arc<Shown>) -> Option<Mounted> {
     let (here, shown) = (config.cluster.nodes[config.this].name.clone(), progress.clone());
     let notice = move || format!("not active here ({here}): {}\n", shown.get().notice().what);

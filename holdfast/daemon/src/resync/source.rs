@@ -1,4 +1,5 @@
-//! The `Copy` service, with which this node is the source of a resync. It reads on low-priority threads.
+//! The `Copy` service, with which this node is the source of a resync. Its streams read the store on low-priority
+//! threads.
 
 use crate::background;
 use crate::local::LocalNode;
@@ -29,7 +30,7 @@ use tonic::{Request, Response, Status};
 
 /// The maximum number of answers in one stream that are read ahead and wait to be sent.
 const AHEAD: usize = 4;
-/// The maximum number of reader threads. There are at most two receivers, with at most two streams each.
+/// The maximum number of reader threads. It is twice what two receivers with two streams each need.
 const STREAMS_MAX: usize = 8;
 
 #[derive(Clone)]
@@ -149,7 +150,7 @@ impl Copy for ResyncService {
         };
         let theirs = Speaker {
             node: &request.node,
-            // Early builds of protocol 2 do not send their version.
+            // Early builds of protocol 2 do not send the protocol number.
             protocol: if request.protocol == 0 { 2 } else { request.protocol },
             version: &request.version,
         };

@@ -24,8 +24,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How often the snapshot checks that it is still mounted. Reading the mount table is slow on a machine with many
 /// containers.
 const REACH_EVERY_MS: u64 = 1000;
-/// A snapshot ends while at least this much space is free above the store's reserve, so that it never fills the disk
-/// for the PBX.
+/// The smallest margin of free space above the store's reserve. A snapshot ends when less than the margin is left, so
+/// that it does not take space that the PBX needs.
 const MARGIN_BYTES_MIN: u64 = 64 << 20;
 /// The limit on unapplied changes while a snapshot delays the apply thread. It is half of the amount at which the
 /// active node makes writes wait.

@@ -135,7 +135,7 @@ async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage) -> Resul
         let status = peers.fresh(&name).await;
         sources.extend(status.filter(|status| status.agent.iter().flat_map(|it| &it.images).any(has_it)));
     }
-    // Saving an image loads the disks, so the active node is the last choice.
+    // `docker save` keeps the source's disks busy, so the active node is the last choice.
     sources.sort_by_key(|status| status.role() == Role::Active);
     let mut outcome = Ok(());
     for source in sources.iter().take_while(|_| is_lacking()) {

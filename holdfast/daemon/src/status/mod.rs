@@ -60,7 +60,7 @@ pub(crate) struct Sources {
     pub(crate) started_ms: u64,
 }
 
-/// All that the daemon remembers between status queries.
+/// The start times of the reported conditions, which are kept between status queries.
 #[derive(Default)]
 pub(crate) struct Memory {
     links: Onsets,
@@ -167,7 +167,8 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     status
 }
 
-/// Returns the status of the cluster as `holdfast status` gets it, from peers' answers that are up to a second old.
+/// Returns the status of the cluster as `holdfast status` gets it, from each peer's latest answer. That answer is
+/// normally at most a second old.
 ///
 /// Call `Peers::refresh` first for newer answers. The work runs on a blocking thread because it accesses the disk,
 /// which may hang.

@@ -6,8 +6,8 @@ use holdfast_config::{Config, Unit, UnitControl};
 use crate::likeness::with_engine;
 use crate::output;
 
-/// Returns the remarks on a compose unit's files. Returns `None` for a project that cannot be resolved on this node,
-/// which other checks report.
+/// Returns the remarks on a compose unit's files. Returns `None` if the unit is of another kind, if its compose file is
+/// in the replicated data, or if Compose cannot resolve the project on this node.
 pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
     let (UnitControl::Compose(compose), mount) = (&unit.control, &config.mount.path) else {
         return None;

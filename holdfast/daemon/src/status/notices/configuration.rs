@@ -52,8 +52,8 @@ impl Notices<'_> {
         }
     }
 
-    /// Reports edits of the file that are not in effect yet. Addresses, certificates, `[web]` and `[alerts]` are
-    /// reloaded automatically, so they are never pending.
+    /// Reports edits of the file that are not in effect yet. Addresses, certificates, `[web]` and `[alerts]` are not
+    /// compared here, because they are reloaded automatically.
     fn pending_edits(&mut self) {
         let current = self.sources.local.live.now();
         let (running, file) = (
