@@ -1,5 +1,6 @@
-//! Tests bypasses, with which large appends are written only once. After any crash and any replacement of entries,
-//! the data file holds exactly the bytes of the log's entries, and every entry above the checkpoint can be read back.
+//! Tests the log bypass, with which large appends are written only once. After any crash and any replacement of
+//! entries, the data file holds exactly the bytes of the log's entries, and every entry above the checkpoint can be
+//! read back.
 
 use crate::node::{SMALL, identity};
 use bytes::Bytes;

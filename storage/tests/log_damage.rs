@@ -360,7 +360,8 @@ fn gaps_and_replacing_what_is_checkpointed_are_refused() {
     log.append(None, &[entry(6, 1, 1)]).expect("still usable");
 }
 
-/// A resync starts such a log. Its first batch is the only record of the term of the entry that precedes the log.
+/// A resync starts a new log that begins after a given entry. Its first batch is the only record of the term of that
+/// entry.
 #[test]
 fn a_log_that_goes_on_behind_a_copy_is_refused_without_its_beginning() {
     const NEW: [u8; 16] = [8; 16];

@@ -61,8 +61,8 @@ fn live() -> Node<SimDisk> {
     live_in(2)
 }
 
-/// Builds the test store in the given format. In format 3, the log writes the blocks of the first write directly to the
-/// data file, and none of the operations is applied.
+/// Builds the test store in the given format. In format 3, the whole blocks of the first write use the log bypass, and
+/// none of the operations is applied.
 fn live_in(format: u32) -> Node<SimDisk> {
     let mut node = Node::format(SimDisk::new(), now(0));
     if format == 3 {
@@ -236,7 +236,7 @@ fn a_recorded_store_with_bypassed_blocks_is_what_it_was() {
     assert_eq!(recording(&today), fixtures::read(FILE_3));
 }
 
-/// This ensures that a node with the previous release can read what this release writes.
+/// This ensures that a node with the previous release can read a store of format 2 that this release writes.
 #[test]
 fn what_is_written_today_is_what_was_recorded() {
     assert_eq!(recording(&live()), fixtures::read(FILE));

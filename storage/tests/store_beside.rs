@@ -1,5 +1,5 @@
-//! Checkpoints run concurrently with the apply thread. Whichever of its disk calls a checkpoint falls between,
-//! everything that a later checkpoint publishes is durable.
+//! Checkpoints run concurrently with the apply thread. A checkpoint may run between any two of that thread's disk
+//! calls. Everything that a later checkpoint publishes must still be durable.
 
 use crate::model::ops;
 use crate::node::Node;
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 
 type Hook = Box<dyn FnMut() + Send>;
 
-/// A disk that calls a hook before and after each change.
+/// A disk that calls a hook before and after creating or removing a file, and around `write_at`, `set_len` and `punch`.
 #[derive(Clone)]
 struct Beside {
     disk: SimDisk,

@@ -108,8 +108,8 @@ fn copy_all(alive: &mut Alive<'_, '_>, target: Node<SimDisk>, fate: &Fate) -> No
                 disk.crash(fate.seed + attempt);
                 meta.crash(fate.seed / 3 + attempt);
                 if !resync::is_copying(&disk).expect("reads") {
-                    // The target crashed either before it was marked, and is unchanged, or after the resync was
-                    // complete.
+                    // The target crashed either before it was marked as being resynced, and is unchanged, or after the
+                    // resync was complete.
                     had = resync::history(&meta).expect("reads");
                     let identity = Identity::read(&disk).expect("reads").expect("is formatted");
                     if identity.joined != LogIndex::ZERO {
@@ -261,8 +261,8 @@ fn copy_of(before: &[Step], during: &[Step], after: &[Step], stale: &[Step], fat
     catch_up(&mut copy, &mut source, fate.seed);
 }
 
-/// Marking the store discards its log, so the ancestry must then record the entries that were committed but not
-/// applied.
+/// Marking a store as being resynced discards its log, so the ancestry must then record the entries that were committed
+/// but not applied.
 #[test]
 fn a_crash_at_the_start_of_a_resync_keeps_the_record_of_committed_entries() {
     let begin =

@@ -63,8 +63,8 @@ proptest! {
         prop_assert!(found.keys > 0);
     }
 
-    /// `verify` finds an undecodable value, a wrong link count, a name without an inode, and any missing key except
-    /// those of extended attributes and assigned classes.
+    /// `verify` finds an undecodable value, a wrong link count, a name without an inode, and a missing inode, directory
+    /// entry or orphan key.
     #[test]
     fn what_is_missing_or_damaged_is_found(
         ops in prop::collection::vec(ops::op(), 60..150),

@@ -2,7 +2,7 @@
 //!
 //! The ancestry alone cannot detect a fork if one log ends inside the section in which the two logs diverged. The
 //! hashes of entries that a peer has not stored are kept even after the log is trimmed, because that peer's log may end
-//! at any of those entries.
+//! at any of those entries. `EntryHashes::trim` limits their number.
 
 use crate::disk::Disk;
 use crate::error::StoreError;

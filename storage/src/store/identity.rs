@@ -10,7 +10,7 @@ const FILE: &str = "identity";
 const NEW: &str = "identity.new";
 /// The newest store format. The number covers everything in the store's directory.
 pub const FORMAT: u32 = 3;
-/// The format of a store whose log has never written blocks directly to the data files. The first release reads it too.
+/// The format of a store whose log has never used the log bypass. The first release reads it too.
 pub(crate) const WITHOUT_BYPASS: u32 = 2;
 /// The oldest format that can be opened. It must never exceed 2, the first released one (docs/adr/0016-versions.md).
 const OLDEST: u32 = 1;

@@ -50,7 +50,7 @@ pub struct Store<D: Disk, M: Meta> {
     pub meta: M,
     pub data: DataFiles<D>,
     pub overlay: Overlay,
-    /// The blocks that the log has written directly to the data files.
+    /// The bypassed blocks, which the log has written straight to their data files.
     pub placements: Arc<Bypasses>,
     /// Held during a checkpoint, because the apply thread can start one while the checkpoint thread runs another.
     checkpointing: Mutex<()>,
@@ -77,8 +77,8 @@ pub struct Store<D: Disk, M: Meta> {
 }
 
 /// The most times that one request rereads blocks that fail their checksum, before it gives up. The waits between the
-/// attempts add up to at most eight seconds. That allows for slow batches on a slow disk, and is below the deadline of
-/// a request.
+/// attempts add up to at most eight seconds. That allows for slow batches on a slow disk, and is below the default
+/// deadline of a request.
 const LOOKS: u32 = 80;
 /// A block that no write is changing counts as corrupt after this many rereads. Half of them bypass the page cache.
 const QUIET_LOOKS: u32 = 4;

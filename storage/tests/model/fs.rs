@@ -43,8 +43,8 @@ struct Node {
     class: Class,
     own_class: bool,
     seal: Option<[u8; 32]>,
-    /// The directory in which the node was created, or into which it was last renamed. More hard links do not change
-    /// it.
+    /// The directory in which the node was created, or into which it was last renamed. A hard link changes it only if
+    /// the node had no name.
     home: u64,
 }
 

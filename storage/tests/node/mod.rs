@@ -47,7 +47,7 @@ pub struct Node<D: Disk> {
     pub applier: Applier<D, SimMeta>,
     /// The entries that are sequenced but not yet in the log.
     pub waiting: Vec<LogEntry>,
-    /// Selects the writes that the log writes directly to the data files. By default there are none.
+    /// Selects the writes that use the log bypass. By default there are none.
     pub bypass: Option<Thresholds>,
     pub clean: bool,
     pub torn: Option<String>,

@@ -78,7 +78,8 @@ impl Clients {
     }
 }
 
-/// A caller that does not wait for the result of its check. The judge gets each replica's result directly.
+/// A caller that does not wait for the result of its check. The simulator's `Judge` gets each replica's result by
+/// another route.
 struct Gone;
 
 impl<T> Recipient<T> for Gone {

@@ -37,8 +37,8 @@ impl Machine {
 }
 
 impl World {
-    /// Makes a replica diverge. Returns false and does nothing unless it has finished redo and the other two are
-    /// intact.
+    /// Makes a replica diverge. Does nothing and returns false if that replica has not finished redo, if another
+    /// replica is not intact, or if no suitable file exists.
     pub(super) fn diverge(&mut self, id: u64, how: Divergence, dice: &mut Random) -> bool {
         let is_redone = self.machines[id as usize - 1].replica().is_some_and(Replica::is_redone);
         if !is_redone || !self.others_are_sound(id) {

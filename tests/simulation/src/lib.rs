@@ -4,7 +4,8 @@
 //! run.
 //!
 //! A run has two phases. The first injects faults, which are chosen in advance (`plan`). In the second, the faults stop
-//! and the cluster must recover fully within a time limit. The invariants (`promises`) are checked after each event.
+//! and the cluster must recover fully within a time limit. The invariants (`promises`) are checked during the run,
+//! several of them after each event, and at its end.
 
 #![allow(unreachable_pub, reason = "these modules are private, and so is what they share")]
 

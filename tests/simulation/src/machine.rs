@@ -136,7 +136,7 @@ pub struct Machine {
     pub is_blank: bool,
     /// The index of the last entry that the node has committed.
     pub committed: u64,
-    /// The last entry that the node knew to be committed when it stopped for a resync.
+    /// The last entry that the node had applied when it stopped for a resync, or 0 if that stop failed.
     pub given_up: u64,
     /// The log may lack entries that the node has synced, because the machine was reverted or its log was damaged.
     pub may_have_forgotten: bool,

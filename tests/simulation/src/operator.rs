@@ -10,8 +10,8 @@ use holdfast_replicator::node::Command;
 use holdfast_replicator::resync::ResyncError;
 use holdfast_status::orders;
 
-/// The operator empties an obsolete store only after the same node has been active for this long. The nodes get this
-/// time to choose a side, and to show that they overwrite no store.
+/// Once the same node has been active for this long, the operator empties the stores that conflict with it. The nodes
+/// get this time to decide which data continues, and to show that they overwrite no store.
 const SETTLED_US: u64 = 6 * SECOND;
 /// The operator recovers by force only when no node has served for this long.
 pub(super) const PATIENCE_US: u64 = 20 * SECOND;
@@ -98,7 +98,8 @@ impl World {
                         .blame(self.now_us, ONE_HISTORY, format!("n{id} is obsolete without a reason"));
                 }
             } else if machine.is_blank {
-                // The empty node has met stores of the other side, and reports `store-changed`.
+                // The empty node has recorded the store ids of another timeline than the active node's, and reports
+                // `store-changed`.
                 if active_as_seen.is_some_and(|peer| peer.strange) {
                     self.empty_store(id);
                 }

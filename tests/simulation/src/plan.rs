@@ -1,5 +1,5 @@
-//! Chooses all faults of a run before it begins. Each fault has a number, a time, and its own seed for its other random
-//! choices, so that a run can skip any fault without changing the others.
+//! Chooses all faults of a run before it begins. Each fault has a number, a time, and its own seed for choices such as
+//! its target, so that a run can skip any fault without changing the plan of the others.
 
 use super::clock::SECOND;
 use super::random::Random;
@@ -233,8 +233,8 @@ fn break_pbx(seed: u64, ends_us: u64, faults: &mut Vec<Fault>) {
     if random.chance(300) {
         add(&mut random, 5, SECOND..ends_us, |_| Kind::PbxFails, faults);
     }
-    // Also fail the PBX shortly before the faults stop. No later fault forces a failover, so the cluster must recover
-    // from the state that this failure leaves.
+    // Also fail the PBX shortly before the faults stop. A later fault is then less likely to force a failover, so the
+    // cluster must recover from the state that this failure leaves.
     if random.chance(200) {
         add(
             &mut random,

@@ -120,7 +120,8 @@ impl World {
         for peer in (1..=3).filter(|peer| *peer != id) {
             *self.net.link(id, peer) = None;
             if let Some(link) = *self.net.link(peer, id) {
-                // Peers notice a dead process at once, but a dead machine only after a while.
+                // A peer notices the broken connection after a random delay: up to 100 ms, as for a dead process, or up
+                // to 2 s, as for a dead machine.
                 let pause = if self.random.chance(500) { 100_000 } else { 2 * SECOND };
                 let pause = self.random.between(100, pause);
                 self.schedule(pause, Whom::World, What::Broken(peer, id, link));

@@ -1,5 +1,6 @@
 //! The rules of consensus itself: a term has one leader, at most one lease is valid, a node that has just started does
-//! not vote, and no proposal is forwarded.
+//! not vote, and no proposal is forwarded. A node may vote at once if its store is new or the leadership is being
+//! transferred.
 
 use crate::machine::Machine;
 use holdfast_replicator::raft::wire::{PeerMessage, travels};

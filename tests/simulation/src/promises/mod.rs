@@ -1,4 +1,4 @@
-//! The invariants that must hold under all faults, called promises. Each has its own file. The first broken promise
+//! The invariants that must hold under all faults, called promises. Most have their own file. The first broken promise
 //! ends the run.
 
 pub mod addresses_converge;

@@ -1,5 +1,5 @@
-//! Two machines never answer for the VIP at the same time. A machine whose gate (packet filter) has closed does not
-//! answer, even if it still has the address.
+//! Two machines of one timeline (see `timeline`) never answer for the VIP at the same time. A machine whose gate
+//! (packet filter) has closed does not answer, even if it still has the address.
 
 use crate::machine::Machine;
 

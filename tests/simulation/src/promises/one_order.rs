@@ -23,8 +23,8 @@ pub struct OneOrder {
     proposed: BTreeMap<(u64, u64), Change>,
 }
 
-/// Hashes an entry without the whole blocks of its writes, because redo leaves out the blocks that the log wrote
-/// directly to their data files. Other promises compare the contents of the files.
+/// Hashes an entry without the whole blocks of its writes, because redo leaves out bypassed blocks, which are already
+/// in their data files. Other promises compare the contents of the files.
 fn fingerprint(entry: &Committed) -> blake3::Hash {
     let Ok(mut decoded) = effects::Entry::decode(entry.index, &entry.data) else {
         return blake3::hash(&entry.data);

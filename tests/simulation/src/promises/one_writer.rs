@@ -1,5 +1,5 @@
-//! At most one node at a time accepts changes and answers requests. A node does so if its role allows it and its lease
-//! is valid by its own clock.
+//! Within a timeline (see `timeline`), at most one node at a time accepts changes and answers requests. A node does so
+//! if its role allows it and its lease is valid by its own clock.
 
 use crate::machine::Machine;
 

@@ -1,5 +1,5 @@
 //! An entry that was acknowledged as received survives as long as one node still has it, in memory or on disk. The
-//! failure of a single node therefore never loses it.
+//! failure of a single node therefore does not lose it, unless that node was serving alone.
 //!
 //! There is one documented exception. After an unclean shutdown, a node waits `forgetful_wait_ms` for the third node.
 //! It then allows an election based only on the durable logs, which may lack such entries.

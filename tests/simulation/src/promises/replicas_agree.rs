@@ -15,8 +15,8 @@ pub struct ReplicasAgree {
 
 impl ReplicasAgree {
     /// Compares a replica's result of a check with the first result for the same entry. A failed check and a result
-    /// that reports damage are skipped. So is a replica that was tampered with, or in which redo may have accepted
-    /// corrupt data.
+    /// that reports damage are skipped. So is a replica that was tampered with, or that may have wrong data with valid
+    /// checksums.
     pub fn found(&mut self, machine: &Machine, part: Part) -> Result<(), String> {
         let Ok(found) = part.found else { return Ok(()) };
         // A digest includes the marks of damaged blocks, so it may differ on a replica with corruption.

@@ -1,10 +1,13 @@
 //! A corrupt block is never served and never spreads as valid data. The module `look` compares every read with the
 //! model: a read of a corrupt block may fail, but must not return wrong data. This module tracks the inodes whose reads
-//! may fail. They are those that were corrupted on this machine, and those that were corrupt on the source of a resync.
+//! may fail. They include those that were corrupted on this machine or on the source of a resync, and those whose data
+//! files hold writes of entries that the log has lost.
 //!
-//! One case is exempt. Redo cannot distinguish corruption from a write that a crash has torn. A corrupt block that was
-//! partly overwritten between the last checkpoint and a crash therefore gets a valid checksum. An inode is called
-//! "doubtful" if it was corrupt when its process ended and redo then writes to it.
+//! "Doubtful" inodes are exempt, because they may have wrong data with valid checksums. Redo cannot distinguish
+//! corruption from a write that a crash has torn, so it gives a partly overwritten corrupt block a valid checksum. An
+//! inode is therefore doubtful if it was corrupt when the daemon ended and redo then writes to it, or if it is
+//! corrupted before redo has finished. It is also doubtful if `Divergence::Block` has falsified it, if it holds writes
+//! of a timeline that its node has left, or if it was doubtful on the source of a resync.
 
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +53,7 @@ impl Rot {
         self.doubtful.insert(ino);
     }
 
-    /// Returns true if redo may have given a corrupt block a valid checksum.
+    /// Returns true if any inode may have wrong data with a valid checksum.
     pub fn is_in_doubt(&self) -> bool {
         !self.doubtful.is_empty() || !self.undecided.is_empty()
     }
