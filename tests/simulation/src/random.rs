@@ -1,5 +1,6 @@
-//! The simulator's only source of randomness (splitmix64), so that a seed determines the whole run. Each component has
-//! its own stream, so that skipping a fault does not change the other random choices.
+//! The simulator's only source of randomness (splitmix64), so that a seed determines the whole run. The plan, the
+//! network and each fault have their own streams, so skipping a fault leaves the other planned faults as they are.
+//! Their effects may still change, because they also draw from the shared `World::random` and `World::fate`.
 
 pub struct Random(u64);
 

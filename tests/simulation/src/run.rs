@@ -11,9 +11,10 @@ use super::{operator, timers};
 use holdfast_placement::Findings;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Some node must serve within this time after the last fault.
+/// Some node must serve within this time, counted from the end of the faults plus `unavoidable_wait_us`.
 const SERVES_WITHIN_US: u64 = 40 * SECOND;
-/// All three replicas must have caught up within this time after the last fault.
+/// All three replicas must have caught up within this time, counted from the end of the faults plus
+/// `unavoidable_wait_us`.
 const WELL_WITHIN_US: u64 = 120 * SECOND;
 /// After this many scrubs, each followed by its repairs, no corrupt block may remain.
 const SCRUBS: u32 = 5;
@@ -142,7 +143,8 @@ fn recover(world: &mut World) {
 impl World {
     /// Returns for how long the product or the operator must wait before the recovery can begin.
     fn unavoidable_wait_us(&self) -> u64 {
-        // A node that has crashed votes without the hung node only after three times the usual wait without a leader.
+        // After an unclean shutdown, a node may wait for the node with the hung disk before it votes. It gives up once
+        // there has been no leader for three times `FORGETFUL_WAIT_MS`.
         let for_a_vote_us = 3000 * timers::FORGETFUL_WAIT_MS;
         match self.hung_disk() {
             Some(id) => for_a_vote_us + self.machines[id as usize - 1].timers.hold.as_micros() as u64,
@@ -151,7 +153,8 @@ impl World {
         }
     }
 
-    /// Stops all faults, heals the network and the disks, and starts the processes that are down.
+    /// Stops all faults, heals the network and the disks, and starts the processes that are down. A disk that hangs
+    /// permanently stays hung.
     fn calm_down(&mut self) {
         self.calm = true;
         self.tell("faults have stopped");

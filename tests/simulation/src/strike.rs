@@ -239,7 +239,7 @@ impl World {
                 let id = self.active_or(any);
                 self.isolate(id, now_us + 3 * SECOND + pause);
                 let until_us = (!dice.chance(300)).then_some(now_us + 3 * SECOND);
-                // The node's lease ends 840 to 940 ms after the last answers to its heartbeats.
+                // The agent fails around the end of the lease, which comes 840 to 940 ms after the cut.
                 let moment = dice.between(500_000, 1_100_000);
                 self.schedule(moment, Whom::World, What::AgentFails(id, until_us));
             }
@@ -249,7 +249,7 @@ impl World {
                 let (voter, deaf) = if dice.chance(500) { (voter, deaf) } else { (deaf, voter) };
                 self.net.cut(id, deaf, now_us + 8 * SECOND);
                 self.net.cut(deaf, id, now_us + 8 * SECOND);
-                // The clients pause, so that the log of the cut-off standby stays long enough to win an election.
+                // The clients pause, so that the cut-off standby misses no entries and can still win an election.
                 self.clients.rest_until_us = now_us + 8 * SECOND;
                 for time in 1..=4 {
                     let moment = time * 1_600_000 + dice.between(0, 800_000);
@@ -576,8 +576,9 @@ impl World {
         self.schedule(SECOND, Whom::World, What::Start(id));
     }
 
-    /// Scrubs the other nodes, and returns true if they are idle and have no corrupt block. Corrupt data that redo has
-    /// given a valid checksum may remain, because only a third replica could reveal it.
+    /// Scrubs the other nodes if they are idle and have applied all committed entries. Returns true if the scrub ran
+    /// and found no corrupt block. Corrupt data that redo has given a valid checksum may remain, because only a third
+    /// replica could reveal it.
     fn others_are_scrubbed(&mut self, id: u64) -> bool {
         let last = self.timeline(id).order.last();
         let is_still = |machine: &Machine| {
@@ -585,13 +586,13 @@ impl World {
             applied == Some(last) && !machine.disk.is_harmed()
         };
         let mut machines = self.machines.iter();
-        // The blocks of the two replicas can be compared only while both are idle at the same index.
         let are_still = self.clients.are_done() && machines.all(|machine| machine.id == id || is_still(machine));
         are_still && self.scrub().is_ok()
     }
 
-    /// Replaces a node's disk with an empty one, unless another node's store is damaged. During a forced recovery, the
-    /// disk may hold the only copy of the data.
+    /// Replaces a node's disk with an empty one, if both other stores are intact and their nodes can continue without
+    /// it. During a forced recovery, it is enough that no other store is damaged, so the fault may then destroy the
+    /// only copy of the data.
     fn new_disk(&mut self, id: u64, pause: u64) {
         let is_tolerated = self.others_are_sound(id) && self.others_can_go_on(id) && self.timeline(id).order.last() > 0;
         let others_are_undamaged = self

@@ -1,4 +1,5 @@
-//! The timers of the simulated nodes. They are the defaults of the configuration unless a scenario changes them.
+//! The timers of the simulated nodes. They start from the defaults of the configuration. Each run chooses its own hold,
+//! and some scenarios change other timers.
 
 use holdfast_config::Timers;
 use holdfast_replicator::NodeId;
@@ -54,7 +55,7 @@ pub fn node_config(id: u64, timers: &Timers, priority: u32, seed: u64) -> Config
             in_flight_bytes: 0,
             checkpoint_room_bytes: 256 << 10,
             idle_checkpoint_polls: 20,
-            // With an even seed, every whole block that qualifies is written directly to its data file.
+            // With an even seed, every whole block that qualifies bypasses the log.
             placement: Thresholds {
                 write_bytes: 0,
                 after_bytes: if seed.is_multiple_of(2) { 0 } else { 20_000 },

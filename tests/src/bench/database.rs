@@ -146,8 +146,8 @@ pub fn postgresql(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Measures PostgreSQL's own quorum replication. Its two standbys stream over a Unix socket without TLS, which favours
-/// it.
+/// Measures PostgreSQL's own quorum replication. Its two standbys stream over a Unix socket without TLS, which gives it
+/// an advantage over Holdfast.
 pub(super) fn with_own_replication(dir: &Path, length: Duration) -> Result<Vec<Figure>> {
     let (primary, mut standbys) = (Server::new(dir)?, [Server::new(dir)?, Server::new(dir)?]);
     primary.create()?;

@@ -15,9 +15,10 @@ use holdfast_tests::demo::{calls, evening, run, sampler, service::Service, soak,
 use holdfast_tests::lab::{take_down::take_down, temporary_folder};
 use holdfast_tests::signals;
 
-/// Runs Kamailio and rtpengine on a cluster on this machine, and takes recorded calls through a crash, a link cut, a
-/// switchover and a hung media server. Exits with 0 only if every call and all acknowledged data survived, and a
-/// control run without replicated state lost its calls. Needs root and the packages that scripts/setup.sh installs.
+/// Runs Kamailio and rtpengine on a cluster on this machine, and takes recorded calls through a switch outage, an agent
+/// restart, a crash, a link cut, a switchover and a hung media server. Exits with 0 only if every call and all
+/// acknowledged data survived, and a control run without replicated state lost its calls. Needs root and the packages
+/// that scripts/setup.sh installs.
 #[derive(Parser)]
 #[command(
     name = "holdfast-demo",

@@ -34,7 +34,7 @@ struct Cli {
     #[arg(long)]
     seed: Option<u64>,
     /// The number of workers, at most 64. Of every six, two work on private data, one on private names and three on
-    /// shared files.
+    /// shared files. In classes whose unsynced changes a failover may undo, all work on private files.
     #[arg(long, default_value_t = 6)]
     workers: u64,
     /// The class of the directory. The default is a random one.

@@ -17,8 +17,9 @@ const LIMIT: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 const SERVICES: usize = 17;
 
-/// Returns two lists of times until the call manager answers: from the mount when the agent starts the containers, and
-/// from the first call when they are started directly through the Engine API.
+/// Returns two lists of times until the call manager answers. In the first, the agent starts the containers, and the
+/// time counts from the moment the file system is mounted. In the second, this code starts them through the Engine API,
+/// and the time counts from its first request.
 pub(super) fn measure(lab: &Lab, runs: u32, progress: &dyn Fn(&str)) -> Result<(Vec<Duration>, Vec<Duration>)> {
     let engines = containers::install(lab, containers::PORTSIP_FILE, &containers::portsip_unit())?;
     let mut samples = Vec::new();

@@ -1,5 +1,6 @@
-//! The demonstrations. Each puts a load on a real cluster, causes faults, and verifies all acknowledged data. `calls`
-//! runs a real PBX. `run`, `soak` and `evening` imitate a PBX with PostgreSQL, synthetic recordings and a log file.
+//! The demonstrations. They put a load on a real cluster, cause faults, and verify the acknowledged data or measure the
+//! recovery. `calls` runs a real PBX. `run`, `soak` and `evening` imitate a PBX with PostgreSQL, synthetic recordings
+//! and a log file.
 
 pub mod calls;
 pub mod client;

@@ -151,8 +151,8 @@ impl Workers {
         self.is_checkpointing = false;
         let during = Arc::new(Mutex::new(Vec::new()));
         let disk = store.data.disk();
-        // If blocks were written directly to data files, the apply worker may wait for this checkpoint. One thread
-        // cannot simulate that.
+        // If blocks have bypassed the log, the apply worker may wait for this checkpoint. One thread cannot simulate
+        // that.
         if turn.random.chance(500) && store.placements.bytes() == 0 {
             let (apply, reports) = (self.apply.clone(), during.clone());
             let step = move || {

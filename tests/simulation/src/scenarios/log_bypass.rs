@@ -1,4 +1,4 @@
-//! Scenarios about large appends, whose blocks the log writes directly to their files.
+//! Scenarios about the log bypass, which writes the whole blocks of large appends straight to their data files.
 
 use super::script::FAILOVER_US;
 use crate::choice::{make, write};
@@ -9,7 +9,7 @@ use holdfast_storage::data;
 use holdfast_storage::disk::{Disk, DiskFile, OpenHow};
 use holdfast_storage::types::{BLOCK, Ino};
 
-/// With every seed, appends are written directly to the data file once this many bytes have been appended.
+/// With every seed, appends bypass the log once this many bytes have been appended to the file.
 const FIRST_APPEND: u64 = 5 * BLOCK;
 
 /// Returns the length of an inode's data file, or 0 if there is none, as for an empty file.
@@ -32,8 +32,8 @@ fn create_stream(world: &mut World, active: u64) -> Ino {
     ino
 }
 
-/// A standby misses an append that bypasses the log and is then overwritten. Its peers restart, so they no longer have
-/// the original data in memory.
+/// A standby misses an append that bypasses the log. Part of the appended data is then overwritten. The standby's peers
+/// restart, so they no longer have the original data in memory.
 pub fn a_standby_catches_up_on_bypassed_blocks_that_have_changed(world: &mut World) {
     let active = world.expect_recovery();
     let ino = create_stream(world, active);
@@ -54,7 +54,7 @@ pub fn a_standby_catches_up_on_bypassed_blocks_that_have_changed(world: &mut Wor
     assert_eq!(world.figures.copies, resyncs, "the standby was resynced");
 }
 
-/// The active node is cut off, and then writes an append directly to its data file. No standby receives that append.
+/// The active node is cut off, and then writes an append that bypasses the log. No standby receives that append.
 pub fn the_blocks_of_a_discarded_append_are_removed(world: &mut World) {
     let old = world.expect_recovery();
     let ino = create_stream(world, old);

@@ -6,8 +6,8 @@ use crate::revert::Step;
 use crate::world::World;
 use holdfast_storage::types::Ino;
 
-/// The snapshot holds entries that were never committed. The cluster then commits other entries: fewer than those in
-/// the first round, and more in the second.
+/// The snapshot holds entries that were never committed. The cluster discards them and commits other entries.
+/// In the first round it commits fewer entries than it has discarded, and in the second round more.
 pub fn a_reverted_node_applies_nothing_of_its_divergent_tail(world: &mut World) {
     for (lost, committed) in [(6, 1), (2, 6)] {
         let old = world.expect_recovery();

@@ -192,7 +192,7 @@ pub fn a_promise_does_not_hold_against_its_leader(world: &mut World) {
 }
 
 /// A standby that has just started does not know to which leader it had promised not to vote. It must therefore refuse
-/// a vote even to its current leader. The consensus check fails the run if it grants one.
+/// a vote even to its current leader. The consensus check fails the run if the standby grants one.
 pub fn earlier_promises_hold_against_the_leader(world: &mut World) {
     let active = world.expect_recovery();
     let (voter, _) = world.others(active);

@@ -109,8 +109,8 @@ impl Fault {
         })
     }
 
-    /// Causes the fault and runs `then` as soon as the old PBX can take no more calls. Returns the time at which the
-    /// fault began, and the result of `then`.
+    /// Causes the fault and runs `then` as soon as the old PBX can take no more calls, or, for a `HARMLESS` fault, as
+    /// soon as the fault is over. Returns the time at which the fault began, and the result of `then`.
     fn inject<T>(self, lab: &Lab, node: &Node, then: impl FnOnce() -> Result<T>) -> Result<(Instant, T)> {
         let kamailio = processes_named(node, "kamailio");
         let rtpengine = *processes_named(node, "rtpengine")
