@@ -1,4 +1,5 @@
-//! Checks that no crate gains an import cycle, and that the modules of `storage` and `replicator` keep their order.
+//! Checks that no crate gains an import cycle, and that the modules of `storage` and `replicator` import only from
+//! lower layers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -10,7 +11,8 @@ fn sources(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// Lists the places where a module names a later one. Tests and fuzz targets may use anything.
+/// Lists the source lines in which a module refers to one that comes after it in `layers`. Tests and fuzz targets may
+/// use anything.
 fn upward_imports(krate: &str, layers: &[&str]) -> Vec<String> {
     let root = Path::new("..").join(krate).join("src");
     let mut found = Vec::new();
@@ -85,7 +87,7 @@ fn modules_in_cycles(root: &Path) -> Vec<String> {
         );
         let text = std::fs::read_to_string(file).unwrap();
         let lines = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines();
-        // A module that keeps a released path alive does not depend on what it re-exports.
+        // A re-export from `compat` only keeps a released import path working, so it does not count as a dependency.
         let is_code =
             |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with("pub use crate::compat::");
         let code = String::from_iter(lines.filter(is_code));
@@ -99,7 +101,8 @@ fn modules_in_cycles(root: &Path) -> Vec<String> {
             .or_default()
             .extend(named.into_iter().filter(|other| other != parts[0]));
     }
-    // This is the model test of `recordings`, whose mutations are switches in the product's code.
+    // `model` is a test module of the crate `recordings`. Other modules refer to it only for its mutations, which are
+    // deliberate bugs that the test can switch on.
     imports.remove("model");
     let is_in_cycle = |module: &&String| {
         let (mut reached, mut next) = (BTreeSet::new(), vec![*module]);
@@ -167,7 +170,7 @@ fn compat_names(krate: &str) -> Vec<String> {
     items.filter_map(last_word).collect()
 }
 
-/// Returns the Rust files of all crates except the one that records the released interfaces.
+/// Returns the Rust files of all crates except `tests/compatibility`, which records the released interfaces.
 pub(crate) fn workspace_sources() -> Vec<PathBuf> {
     let manifest: toml::Table = std::fs::read_to_string("../Cargo.toml").unwrap().parse().unwrap();
     let members = manifest["workspace"]["members"].as_array().unwrap().iter();

@@ -1,4 +1,5 @@
-//! Checks that no problem id is added without a test. It sees only that a test names the id, not that it raises it.
+//! Checks that no problem id is added without a test. The check sees only that a test names the id, not that the test
+//! provokes the problem.
 
 use std::collections::BTreeSet;
 use std::fs;

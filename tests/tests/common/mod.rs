@@ -1,8 +1,8 @@
 //! Helpers for the cluster tests. Each test runs in a lab: a cluster of three nodes in network namespaces on this
 //! machine.
 //!
-//! Every access to a mount that may hang runs on its own thread and is awaited with a timeout. A thread that does hang
-//! is released when the lab is taken down.
+//! An access to a mount may hang, so the helpers in this file run it on its own thread, which the test can await with a
+//! timeout. A thread that does hang is released when the lab is taken down.
 #![allow(dead_code, reason = "each test file uses its own part of this")]
 
 use std::fs::{self, File, OpenOptions};

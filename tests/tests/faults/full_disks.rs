@@ -216,8 +216,8 @@ fn a_standby_that_comes_back_full_gets_its_copy() {
 }
 
 /// Writes of zeros take little space in the log, and none in the data files until they are committed. They must still
-/// count against the free space. Otherwise no node would have the space to apply them, or the later deletion that frees
-/// space.
+/// count against the free space. Otherwise no node would have the space to apply them, and so none could apply a later
+/// deletion that frees space.
 #[test]
 fn zeros_on_their_way_do_not_fill_a_disk_for_good() {
     let disks = Disks::ext4([700; 3]);

@@ -334,7 +334,8 @@ fn closing_goes_by_the_class_that_the_file_has_by_then() {
     assert!(good, "{said}");
     let standbys: Vec<_> = lab.others(active.name()).into_iter().cloned().collect();
     let frozen = [0, 1].map(|at| disks.of(standbys[at].name()).freeze());
-    // This duplicate stays open until the disks are thawed, as `both` itself would if its thread were slow.
+    // This duplicate keeps the file open for the rest of the test. The `close` of `both` must wait for the disks
+    // although it is not the last one.
     let _copy = Held::new(both.try_clone().unwrap());
     let ended = [both, written].map(|mut file| {
         start(move || {

@@ -59,8 +59,8 @@ fn system_calls_answer_as_on_a_local_file_system() {
     let active = ready(&lab);
     let there = fresh(Path::new("/var/tmp"));
     let there = calls(there.path().to_owned());
-    // The results of these calls do not show a class's extra guarantees. Recordings differ only in what `close` waits
-    // for and in how holes are reported.
+    // A class's extra guarantees, such as what `close` waits for, do not show in the results of these calls. Only the
+    // way in which recordings report holes does.
     for class in ["default", "database", "recordings"] {
         println!("class {class}");
         let here = fresh(&directory_of(class, &active.mnt()));

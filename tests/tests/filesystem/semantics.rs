@@ -58,7 +58,7 @@ fn a_time_that_was_set_is_overwritten_by_what_a_mapping_has_stored_before() {
 }
 
 /// Only the first and the last page of each file are written. `SEEK_HOLE` always finds the hole, but `st_blocks` shows
-/// it only for large files that are not open for writing.
+/// it only for files over 64 KiB that are not open for writing, and never for recordings or logs.
 #[test]
 fn what_a_file_takes_is_shown_of_large_ones_that_nobody_writes() {
     let lab = lab(LabOptions::default());

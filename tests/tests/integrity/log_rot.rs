@@ -92,7 +92,8 @@ fn a_peer_gets_a_copy_where_no_log_can_be_read() {
     damage(&other.dir().join("store/log"));
     away.start().unwrap();
     wait_logged(&away, "holdfast", &["the resync has transferred all differences"]);
-    // The resynced node has the only intact log, so it becomes active. Wait for that, because it would abort a check.
+    // The resynced node has the only intact log, so it becomes active. Wait for that now, because a change of the
+    // active node would abort the check in `assert_same`.
     let sound = wait_for("the role to go there", seconds(90), || {
         Ok(lab.wait_active(PATIENCE)?.eq(away.name()).then_some(()))
     });

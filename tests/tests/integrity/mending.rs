@@ -667,7 +667,8 @@ fn a_replica_resynced_before_the_divergence_was_found_outvotes_nobody() {
     assert!(content(&good.mnt().join("file")) == bytes());
 }
 
-/// After the restart, the divergent node and one other have a vote each, so only the `trust` file tells which is wrong.
+/// One of the two correct replicas is wiped, and all nodes restart. The two remaining replicas disagree, so only the
+/// `trust` file tells which is wrong.
 #[test]
 fn a_divergent_replica_stays_known_across_a_restart() {
     let lab = lab(LabOptions::default());
@@ -777,7 +778,7 @@ fn the_store_of_a_stopped_node_is_looked_at() {
         assert!(said.contains(wrong), "{wrong} isn't in: {said}");
     }
     assert!(stray.exists(), "nothing was to be changed");
-    // The stray file is not moved, because it may belong to the corrupt metadata.
+    // The stray file is not moved, because the metadata is corrupt and may have lost the file's inode.
     let (code, said) = check(&["--repair"]);
     assert!(code == Some(1) && said.contains("not moved"), "{said}");
     assert!(stray.exists());

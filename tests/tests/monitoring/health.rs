@@ -209,7 +209,8 @@ fn addresses_and_a_log_size_that_one_node_does_not_share_are_reported() {
         assert!(text.contains(from), "{text}");
         fs::write(node.files().config(), text.replace(from, to)).unwrap();
     };
-    // This edits the entry of n1, which is never the chosen standby.
+    // Change n1's port in the standby's file. That is a peer's entry, because `healthy_lab` never returns n1 as the
+    // standby.
     let port = |port: u16| format!("name = \"n1\"\nreplication_port = {port}");
     edit(&standby, &port(7400), &port(7500));
     wait_problem(&active, "membership-differs", &[standby.name()]);

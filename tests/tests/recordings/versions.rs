@@ -19,8 +19,8 @@ fn a_truncated_recording_is_kept_through_a_failover_until_it_is_purged() {
     let lab = lab(options());
     let first = ready(&lab);
     let directory = directory_of("recordings", &first.mnt());
-    // The three files cover the ways to keep a version: a small file is copied in one log entry, a large one changes
-    // its inode, and a hard-linked one is copied in pieces.
+    // The three files cover the ways to keep a version: a small file is copied in one log entry, a large one gives its
+    // name to a new inode (the mount keeps showing the old inode number), and a hard-linked one is copied in pieces.
     let files = [("large", 3 << 20), ("linked", 3 << 20), ("small", 5000)];
     for (name, len) in files {
         let path = directory.join(name);

@@ -38,7 +38,8 @@ fn a_write_is_not_acknowledged_while_both_standbys_are_stopped() {
         writes[0].within(seconds(2)).is_none(),
         "a write returned that nobody else has"
     );
-    // Each call has its own thread. An fsync that overtook the writes would have nothing to wait for.
+    // Start the fsync only now. Each call has its own thread, and an fsync that overtook the writes would have nothing
+    // to wait for.
     let synced = file.sync();
     for pending in &writes[1..] {
         let outcome = pending

@@ -316,7 +316,8 @@ fn an_old_store_that_comes_back_after_a_copy_is_copied_over() {
     assert_eq!(content(&next.mnt().join("large")), bytes(1, 40 * MIB));
 }
 
-/// A machine that is restored from a snapshot has the same store, but lacks entries that it has acknowledged since.
+/// A machine that is restored from a disk snapshot has the same store id, but lacks the entries that it acknowledged
+/// after that snapshot.
 #[test]
 fn an_older_store_that_is_put_back_is_told_of() {
     let lab = lab(LabOptions::default());
@@ -469,7 +470,7 @@ fn a_new_disk_is_not_taken_for_the_first_by_a_node_that_never_met_that() {
 }
 
 /// Two nodes that have lost their disks must not create a new file system while the third has the data. If the operator
-/// makes them create one in its absence, its data must not be overwritten.
+/// makes them create one while the third node is off, that node's data must not be overwritten when it returns.
 #[test]
 fn the_last_node_with_the_data_is_not_copied_over() {
     let (lab, active, _) = with_tree();
@@ -490,7 +491,7 @@ fn the_last_node_with_the_data_is_not_copied_over() {
     let elected = lab.wait_active(seconds(8));
     assert!(elected.is_err(), "{elected:?} begins an empty file system");
 
-    // They create no file system either when they are restarted without the third node.
+    // The two emptied nodes must not create a file system after a restart without the third node either.
     lab.nodes().iter().for_each(|node| node.kill().unwrap());
     emptied.iter().for_each(|node| drop(node.start().unwrap()));
     let elected = lab.wait_active(seconds(15));

@@ -42,8 +42,8 @@ fn write_with(dir: &Path, flags: i32) -> io::Result<()> {
         .write(true)
         .custom_flags(flags)
         .open(dir.join("old"))?;
-    // The file is not closed here, because `close` could block too. The kernel releases it later, on a thread of its
-    // own.
+    // The file is not closed here, because `close` could block too. The kernel closes it when this thread exits, after
+    // the result has been sent.
     let written = file.write_at(b"new", 100).map(drop);
     std::mem::forget(file);
     written
@@ -382,8 +382,8 @@ fn a_file_replaced_by_rename_is_the_old_or_the_new_one_after_a_crash_in_every_cl
             let last = replaced.within(PATIENCE).expect("it ends with its mount");
             let found = content(&next.mnt().join(class).join("file"));
             let number = version_in(&found).unwrap_or_else(|| panic!("{class}: empty, or a mixture of versions"));
-            // In the other classes, a rename that was only sequenced may be lost. In these, a second node had received
-            // it.
+            // In these three classes, a rename returns only after a second node has received it. In the other classes,
+            // the last renames may be lost.
             if ["default", "recordings", "durable"].contains(class) {
                 assert!(number >= last, "{class}: version {number}, but {last} had been renamed");
             }

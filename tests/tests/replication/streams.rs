@@ -1,5 +1,5 @@
-//! Large appends are written directly to their data files, so each node writes them only once. That must work with and
-//! without io_uring, and be as safe as small writes.
+//! Large appends use the log bypass: their blocks go straight to the data files, so each node writes them only once.
+//! That must work with and without io_uring, and be as safe as small writes.
 
 use crate::common::disks::Disks;
 use crate::common::{PATIENCE, assert_same, content, lab, log, ready, stop, wait_logged, wait_status};
@@ -90,7 +90,7 @@ fn a_standby_that_missed_a_stream_catches_up_although_the_file_was_changed() {
     let mut data = bytes(40 * MIB);
     let mut file = std::fs::File::create(active.mnt().join("stream")).unwrap();
     file.write_all(&data[..10 * MIB]).unwrap();
-    // The other nodes notice the pause only after a while, and keep writing blocks directly until then.
+    // The other nodes notice the pause only after a while, and keep using the log bypass until then.
     away.pause().unwrap();
     file.write_all(&data[10 * MIB..]).unwrap();
     for at in (0..data.len()).step_by(MIB) {

@@ -175,7 +175,7 @@ fn one_file_can_be_restored_and_a_backup_whose_snapshot_ended_is_not_marked_comp
     );
     fs::write(work.join("restic"), wrapper).unwrap();
     sh(&active, &active.mnt(), "echo third >prompts/welcome");
-    // Only the node that made the last backup begins a new round within five minutes.
+    // Use the node that made the last backup, because the other nodes skip the job for five minutes after it.
     let status = lab.status().unwrap();
     let last = lab.node(status["backups"][0]["node"].as_str().unwrap());
     let failed = try_sh(

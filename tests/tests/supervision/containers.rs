@@ -46,7 +46,7 @@ impl Cluster {
             std::os::unix::fs::symlink(compose, plugins.join("docker-compose")).unwrap();
         }
         let docker_config = format!("{}/{{node}}", files.path().display());
-        // A test can replace a program for one node in that node's directory.
+        // Each node's PATH begins with `files/NODE`, so a test can replace a program for one node there.
         let options = LabOptions::default().env("PATH", &format!("{docker_config}:{}", engine::path()));
         let lab = lab(options.env("DOCKER_CONFIG", &docker_config));
         let engines = containers::install(&lab, file, unit).unwrap();

@@ -96,7 +96,8 @@ fn the_pgsql_agent_runs_postgresql_through_a_restart_and_two_failovers() {
     let server = wait_server(&second, Some(server));
     sql(&lab, "INSERT INTO calls VALUES (3)");
 
-    // A node that learns of its successor kills the server, although the agent can no longer read its pid file.
+    // A node that learns of its successor kills the server, although the resource agent can no longer read the server's
+    // pid file on the mount.
     lab.cut(second.name()).unwrap();
     let third = wait_other(&lab, &second);
     lab.heal().unwrap();

@@ -20,7 +20,8 @@ use crate::common::watch::{TEST_LIMIT, watch};
 use crate::common::{PATIENCE, assert_all_run, assert_same, content, holds_vip, ready, stop, wait_other, write_synced};
 use crate::replication::copies::lose_store;
 
-/// Starts a lab with that release's own `holdfast-lab`, because its daemons refuse newer configuration keys.
+/// Starts a lab with the `holdfast-lab` in `binaries`, because the daemons of an earlier release refuse newer
+/// configuration keys.
 fn old_lab(binaries: &Path) -> Lab {
     let dir = temporary_folder().unwrap();
     let mut command = Command::new(binaries.join("holdfast-lab"));
@@ -164,7 +165,8 @@ fn a_store_that_was_left_serving_alone_opens_whole_and_takes_its_peers_back() {
     assert_same(&lab);
 }
 
-/// The lab has no systemd, so the command asks for each restart even if there is no earlier release.
+/// The lab has no systemd, so `holdfast cluster restart` asks the operator to restart each node. The test therefore
+/// also works without an earlier release.
 #[test]
 fn cluster_restart_asks_for_each_node_that_it_cannot_restart() {
     let new = find_binaries(None).unwrap();

@@ -80,7 +80,7 @@ fn a_lost_link_is_reported_and_moves_the_role_to_a_standby_that_has_one() {
         let done = lab.exec(node, &["ip", "link", "set", "far0", state]).unwrap();
         assert!(done.status.success(), "{done:?}");
     };
-    // A failed switch takes the link from all nodes, and moving the role would not help.
+    // A failed network switch takes the link from all nodes, and moving the role would not help.
     lab.nodes().iter().for_each(|node| set_link(node.name(), "down"));
     says(true);
     holdfast_tests::clock::pause(seconds(8));

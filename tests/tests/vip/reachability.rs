@@ -1,7 +1,7 @@
 //! Tests that the active node is judged by whether it can be reached from outside: firewalls, gateways, routes, and the
 //! source address of containers.
 //!
-//! The lab's switch is the nodes' default gateway, and forwards nothing.
+//! The lab's switch is the nodes' default gateway, but routes nothing to other networks.
 
 use std::net::{IpAddr, UdpSocket};
 use std::process::Command;
