@@ -83,13 +83,14 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
         }
     }
 
-    /// Returns true if the peer with this status has other data than this node.
+    /// Returns true if the peer with this status has another history than this node, has a log that has forked from
+    /// this node's, or serves alone while this node belongs to a quorum.
     pub fn is_foreign(&self, from: NodeId, status: &NodeStatus) -> bool {
         let has_forked = self.view.peers.get(&from.0).is_some_and(|peer| peer.has_forked);
         has_forked || self.shared.lineage.is_foreign(status.history, status.alone)
     }
 
-    /// Removes from a peer's status all that this node would otherwise adopt, if the peer has other data. A driver calls
+    /// Removes from a peer's status all that this node would otherwise adopt, if the peer is foreign. A driver calls
     /// this before it passes the status on.
     pub fn screen(&self, from: NodeId, status: &mut NodeStatus) {
         if self.is_foreign(from, status) {

@@ -139,7 +139,8 @@ impl File<'_> {
         Ok(())
     }
 
-    /// Checks that `node` is the certificate's common name and its only DNS name. Peers identify a node by these names.
+    /// Checks that `node` is the certificate's common name and its only DNS name. Peers identify a node by the DNS
+    /// name.
     fn named(&self, der: &CertificateDer<'_>, node: &str) -> Result<(), ConfigError> {
         let certificate = self.parse(der)?;
         let mut names: Vec<String> = certificate

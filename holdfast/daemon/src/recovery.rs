@@ -1,5 +1,6 @@
-//! Supports the recovery of a cluster that has lost stores. This module records the file system's history, confirms the
-//! creation of an empty file system, and announces the new address of a node that has moved.
+//! Supports the recovery of a cluster that has lost stores. This module records that the cluster has had a file system,
+//! that another node has the data, or that this store is superseded. It also confirms the creation of an empty file
+//! system, and announces the new address of a node that has moved.
 
 use std::sync::Arc;
 use std::time::Duration;

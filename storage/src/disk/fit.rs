@@ -10,7 +10,8 @@ use rustix::process::{Resource, getrlimit};
 use std::io;
 use std::path::Path;
 
-/// The name of the test file. An interrupted format may also leave this name, so a leftover file does no harm.
+/// The name of the test file. It is one of `open::UNFORMATTED_ENTRIES`, so a file that an interrupted test leaves
+/// behind does not prevent the directory from being formatted later.
 const PROBE: &str = "identity.new";
 const ADVICE: &str =
     "the store requires a local file system such as XFS, or ext4 with 4 KiB blocks (`mkfs.ext4 -b 4096`)";

@@ -13,7 +13,7 @@
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 8 | magic `HFLOG\0\0\1`; the last byte is the version |
-//! | 8 | 16 | log id: chosen at random when a node's store is created, and never reused |
+//! | 8 | 16 | log id: the store's random id; formatting, a resync and a forced recovery each assign a new one |
 //! | 24 | 8 | size of a segment in bytes, a multiple of 4096 |
 //! | 32 | 4 | number of segments |
 //! | 36 | 24 | zeros |

@@ -92,7 +92,7 @@ fn no_command_follows_a_link_that_is_swapped_in() {
         let script = format!("{restic} for round in 1 2 3; do {command} || true; done");
         let mut output = None;
         while_swapping(parents, &outside, random, || {
-            output = Some(try_sh(&node, work, &script))
+            output = Some(try_sh(&node, work, &script));
         });
         let errors = text(&output.unwrap().stderr);
         assert_eq!(

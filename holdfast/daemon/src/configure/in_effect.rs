@@ -29,8 +29,9 @@ impl InEffect {
         }
     }
 
-    /// Returns the configuration in use, and whether its units are known. The units of `candidate` are among those that
-    /// are compared with the agent's fingerprint.
+    /// Returns the configuration in use, and whether its units are known. To find the agent's units, it tries those of
+    /// `candidate`, the remembered ones and the daemon's own against the agent's fingerprint. If none match, the units
+    /// are unknown. If the agent reports no fingerprint, the daemon's own units count as known.
     pub(super) fn config(&self, candidate: &Config) -> (Config, bool) {
         let mut config = self.local.live.now().config.clone();
         let Some(reported) = self.agent.units_config() else {
@@ -54,8 +55,8 @@ impl InEffect {
     /// the file automatically, so they are never pending.
     pub(super) fn pending(&self, wanted: &Config) -> Vec<Change> {
         let (running, knows_units) = self.config(wanted);
-        // The daemon also reloads `[recordings]`, `[archive]` and the priorities, unless this node's priority changes
-        // to or from 0.
+        // The daemon also reloads `[recordings]` and `[archive]`. It reloads the priorities too, unless this node's
+        // priority changes to or from 0.
         let running = Config {
             recordings: wanted.recordings.clone(),
             priorities: if wanted.never_serves() == running.never_serves() {

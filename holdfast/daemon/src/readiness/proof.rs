@@ -15,12 +15,13 @@ const EVERY: Duration = Duration::from_millis(700);
 /// How often the record is renewed. A node that crashes cannot record the end of its run, so its record may be out of
 /// date by this much.
 const RENEW_EVERY_MS: u64 = 10 * 60 * 1000;
-/// Within this time after a start, the agent has read the fingerprint of the started software. A later change of the
-/// fingerprint is ignored, because that software has not run yet.
+/// Within this time after a start, the agent has read the fingerprint of the started software. Once one is recorded, a
+/// change after this time is ignored, because that software has not run yet.
 const SETTLED_MS: u64 = 15_000;
 
-/// If all critical units are healthy, returns when the last of them became healthy, and the software's current
-/// fingerprint.
+/// Returns when the last critical unit became healthy, and the software's current fingerprint. Returns `None` if there
+/// is no critical unit, if one is not healthy, or while a standby has yet to confirm that a critical probe passes from
+/// outside.
 fn healthy_run(agent: &AgentReport) -> Option<(u64, String)> {
     if agent.reach.as_ref().is_some_and(|reach| reach.awaits_witness) {
         return None;

@@ -17,7 +17,7 @@ pub enum Event {
     /// An event that is passed to the node unchanged.
     Node(node::Event),
     Tick,
-    /// The round that the node asked for is due.
+    /// A round is due. The node asked for it, or the simulator put it off to handle several messages in one round.
     Wake,
     /// The simulated duration of a worker's job has passed.
     Work(Work),
