@@ -1,29 +1,55 @@
 //! Compiles the .proto files with a compiler in Rust, so that no `protoc` has to be installed.
 
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::{env, fs};
+
+use protox::prost::Message as _;
+
 const EQ_AND_HASH: &str = "#[derive(Eq, Hash)]";
 
+/// The files that have a public module in src/lib.rs. Every other file gets a module in `internal`.
+const PUBLIC: [&str; 15] = [
+    "configure",
+    "connections",
+    "control",
+    "copy",
+    "diagnostics",
+    "events",
+    "failover",
+    "history",
+    "recordings",
+    "recovery",
+    "repair",
+    "setup",
+    "snapshot",
+    "software",
+    "stream",
+];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = [
-        "proto/configure.proto",
-        "proto/connections.proto",
-        "proto/control.proto",
-        "proto/copy.proto",
-        "proto/diagnostics.proto",
-        "proto/events.proto",
-        "proto/failover.proto",
-        "proto/history.proto",
-        "proto/recordings.proto",
-        "proto/recovery.proto",
-        "proto/repair.proto",
-        "proto/setup.proto",
-        "proto/snapshot.proto",
-        "proto/software.proto",
-        "proto/stream.proto",
-    ];
-    for file in files {
-        println!("cargo:rerun-if-changed={file}");
+    println!("cargo:rerun-if-changed=proto");
+    let mut files = Vec::new();
+    for entry in fs::read_dir("proto")? {
+        files.push(entry?.path());
     }
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
+    files.sort();
+
+    let output = PathBuf::from(env::var("OUT_DIR")?);
+    let mut internal = String::new();
+    let names = files.iter().filter_map(|file| file.file_stem()?.to_str());
+    for name in names.filter(|name| !PUBLIC.contains(name)) {
+        writeln!(
+            internal,
+            "pub mod {name} {{ tonic::include_proto!(\"holdfast.{name}\"); }}"
+        )?;
+    }
+    fs::write(output.join("internal.rs"), internal)?;
+
     let descriptors = protox::compile(files, ["proto"])?;
+    // For tests/interface.rs.
+    fs::write(output.join("descriptors.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
         .bytes(".holdfast.stream")
         .bytes(".holdfast.copy")

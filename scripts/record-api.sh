@@ -11,7 +11,6 @@ record=tests/compatibility/tests/released/$commit.rs
 work=$(mktemp --directory)
 trap 'rm -rf "$work"' EXIT
 
-scripts/rocksdb.sh
 git archive "$commit" | tar --extract --touch --directory "$work"
 # Rustdoc's JSON is not a stable interface. scripts/api/ reads that of Rust 1.95.
 rm -rf "$CARGO_TARGET_DIR/api/doc"

@@ -3,6 +3,16 @@
 pub mod route;
 mod secrets;
 
+/// A module for each .proto file that has no public one. The compatibility promise excludes these Rust items, so a
+/// service here can gain methods. Its calls and fields are promised like all others.
+#[doc(hidden)]
+pub mod internal {
+    #![allow(clippy::all, missing_docs, unreachable_pub, unused_imports, unused_qualifications)]
+    // Generated code names another package as a sibling module.
+    use super::*;
+    include!(concat!(env!("OUT_DIR"), "/internal.rs"));
+}
+
 /// Control, status and the agent's view of the lease (tonic).
 pub mod control {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_qualifications)]

@@ -70,7 +70,7 @@ def field(syntax: Syntax, owner: Json, pattern: str, member: Json) -> str:
 
 def fields(crates: Crates, ref: Ref, shape: Json) -> Iterator[Json]:
     kind, content = variant(shape)
-    return crates.children(ref, content if kind == "tuple" else content["fields"] if content else [])
+    return crates.members(ref, content if kind == "tuple" else content["fields"] if content else [])
 
 
 def method(syntax: Syntax, block: Json, member: Json) -> str:
@@ -93,15 +93,15 @@ def type_checks(syntax: Syntax, ref: Ref, kind: str, content: Json) -> Iterator[
     syntax = replace(syntax, self_type=path + syntax.generics(content["generics"]).arguments())
     if kind == "struct":
         yield from (partial(field, syntax, content, path, member) for member in fields(crates, ref, content["kind"]))
-    for case in crates.children(ref, content.get("variants", [])):
+    for case in crates.members(ref, content.get("variants", [])):
         pattern, shape = f"{path}::{case['name']}", case["inner"]["variant"]["kind"]
         yield partial(str, f"use {pattern} as _;")
         yield from (partial(field, syntax, content, pattern, member) for member in fields(crates, ref, shape))
     traits = []
-    for item in crates.children(ref, content["impls"]):
+    for item in crates.members(ref, content["impls"]):
         block = item["inner"]["impl"]
         if not block["trait"]:
-            yield from (partial(method, syntax, block, member) for member in crates.children(ref, block["items"]))
+            yield from (partial(method, syntax, block, member) for member in crates.members(ref, block["items"]))
         elif not (block["blanket_impl"] or block["is_negative"] or block["generics"]["params"]):
             trait = block["trait"]
             is_wanted = trait["path"].split("::")[-1] in TRAITS or crates.definition(Ref(ref.crate, trait["id"]))

@@ -1,4 +1,4 @@
-"""Reads rustdoc's JSON for several crates, and finds the public paths of their items."""
+"""Reads rustdoc's JSON for several crates, and finds the public paths of their items outside `internal`."""
 
 import json
 from collections.abc import Iterator
@@ -49,6 +49,13 @@ class Crates:
         items = (self.item(Ref(ref.crate, number)) for number in numbers if number is not None)
         return (item for item in items if item)
 
+    def members(self, ref: Ref, numbers: list[int | None]) -> Iterator[Json]:
+        """Returns a type's fields, variants, `impl` blocks or methods, without the hidden ones.
+
+        A hidden member is either internal or kept for an earlier release, whose record names it.
+        """
+        return (item for item in self.children(ref, numbers) if "#[doc(hidden)]" not in str(item["attrs"]))
+
     def definition(self, ref: Ref) -> Ref | None:
         """Follows a reference into the crate that defines the item. Returns None for an item of another project."""
         summary = self.summary(ref)
@@ -68,7 +75,7 @@ class Crates:
             own = Ref(ref.crate, member["id"])
             kind, content = variant(member["inner"])
             if kind != "use":
-                if member["visibility"] == "public":
+                if member["visibility"] == "public" and (kind, member["name"]) != ("module", "internal"):
                     self.add(own, f"{path}::{member['name']}", (*parents, ref))
                 continue
             target = self.definition(Ref(ref.crate, content["id"])) if content["id"] is not None else None

@@ -26,6 +26,8 @@ PUBLIC_MODULES = {
     "http_body": "tonic::codegen",
     "tower_service": "tonic::codegen",
     "prost::encoding": "prost::encoding",
+    "rustix::backend::fs": "rustix::fs",
+    "rustix::fs": "rustix::fs",
     "tonic::body": "tonic::body",
     "tonic::client": "tonic::client",
     "tonic::codec::compression": "tonic::codec",

@@ -13,9 +13,19 @@ use crate::recordings::{listed, run};
 
 #[test]
 fn stores_of_format_3_open_with_their_kept_versions_and_archive_records() {
+    assert_opens_whole("fixtures/stores-3-af2807b.tar.xz");
+}
+
+/// These stores also have an ancestry, so a node that misread it would report a conflict or be resynced.
+#[test]
+fn stores_of_release_0_3_0_open_with_their_ancestry() {
+    assert_opens_whole("fixtures/stores-3-d0b53d7.tar.xz");
+}
+
+fn assert_opens_whole(fixture: &str) {
     let directory = folder();
     let root = directory.path().to_str().unwrap();
-    command(&["tar", "-xf", "fixtures/stores-3-af2807b.tar.xz", "-C", root]);
+    command(&["tar", "-xf", fixture, "-C", root]);
     let identity = |node: &str, field: &str| {
         let text = fs::read_to_string(format!("{root}/{node}/identity")).unwrap();
         text.lines()

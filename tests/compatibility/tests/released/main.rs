@@ -5,3 +5,6 @@ mod d0b5a97;
 #[rustfmt::skip]
 #[path = "5a04c3b.rs"]
 mod release_5a04c3b;
+#[rustfmt::skip]
+#[path = "d0b53d7.rs"]
+mod release_d0b53d7;
