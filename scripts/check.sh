@@ -2,6 +2,8 @@
 # Formatting, lints and type checks, the dependency rules of deny.toml, and whether the patches in tests/ apply.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# Clippy shares the output of build scripts with the quick build, so it needs the same environment.
+export HOLDFAST_PROFILE=dev
 . scripts/env.sh
 
 # Prints the scripts whose first line or file name matches, except those that scripts/lint-exempt.txt lists.
@@ -28,7 +30,6 @@ echo "check: rustfmt"
 cargo fmt --check
 cargo fmt --check --manifest-path tests/fuzz/Cargo.toml
 echo "check: clippy"
-scripts/rocksdb.sh
 cargo clippy --locked --workspace --all-targets -- -D warnings
 echo "check: the fuzz targets compile"
 RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path tests/fuzz/Cargo.toml --target-dir "$CARGO_TARGET_DIR/fuzz"

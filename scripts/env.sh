@@ -24,16 +24,21 @@ profile=${HOLDFAST_PROFILE:-release}
 programs=$CARGO_TARGET_DIR/${profile/dev/debug}
 patched_programs=$CARGO_TARGET_DIR/patched/${profile/dev/debug}
 
-# All builds link the one RocksDB library that scripts/rocksdb.sh compiles. The directory's name covers what the library
-# depends on: the version, the features, the compiler and its flags.
+# scripts/rocksdb.sh compiles one RocksDB library for the quick build, and one for the other two. The directory's name
+# covers what the library depends on: the version, the features, the compiler and its flags.
 ROCKSDB_LIB_DIR=$cache/rocksdb/$(
     {
         grep --after-context=1 --line-regexp 'name = "librocksdb-sys"' "$root/Cargo.lock"
         grep '^rocksdb = ' "$root/Cargo.toml"
+        [[ $profile != dev ]] || grep '^librocksdb-sys.opt-level = ' "$root/Cargo.toml"
         echo "${CXX:-$(g++ --version 2>&1)} ${CXXFLAGS:-} ${RUSTFLAGS:-}"
     } | sha256sum | cut --characters=-16
 )
 export PATH ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+# jemalloc's build reads this variable. It otherwise generates full debug information, whatever cargo's profile says.
+if [[ $profile == dev ]]; then
+    export EXTRA_CFLAGS=-g0
+fi
 
 # Copies the compiled dependencies, without this project's crates, into another profile directory of cargo.
 copy_dependencies() {
