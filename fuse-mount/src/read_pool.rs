@@ -95,7 +95,8 @@ impl ReadPool {
         }
     }
 
-    /// Fails a request that is not waiting for a read if it has no reply at its deadline.
+    /// Registers a request that waits for something other than a read. The request fails if it has no reply at its
+    /// deadline.
     pub(crate) fn watch(&self, deadline_ms: u64, pending: Arc<dyn Expire>) {
         self.state().watched.push(Query { deadline_ms, pending });
     }

@@ -302,8 +302,8 @@ fn a_recording_whose_writer_forks_is_not_sealed_before_its_end() {
     file.write_all(b"one").unwrap();
     // The child closes its copy of the descriptor when it calls `exec`.
     assert!(std::process::Command::new("true").status().unwrap().success());
-    // Small files are normally sealed in the order in which they are closed. Once `b` has its seal, a wrong seal for
-    // `a` should exist too.
+    // Small files are normally sealed in the order in which they are closed. If the child's close had wrongly started
+    // the sealing of `a`, then `a` would have a seal by the time `b` has one.
     fs::write(fs.path("pbx/recordings/b"), "b").unwrap();
     assert_sealed(&fs.path("pbx/recordings/b"), b"b");
     assert_eq!(seal(&path), None);

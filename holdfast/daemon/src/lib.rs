@@ -299,7 +299,8 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
 fn end(replica: Replica) -> anyhow::Result<()> {
     let (done, stopped) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        // The lineage is otherwise written only once a second, and `holdfast recover` must know if a store is obsolete.
+        // Record on disk whether this store is obsolete or another node has the data, which `holdfast recover` must
+        // know. While the daemon runs, this is done only once a second.
         if let Err(error) = replica.handle.shared().record_lineage() {
             tracing::error!(%error, "cannot record in the store which node has the data");
         }

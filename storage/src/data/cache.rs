@@ -31,7 +31,8 @@ impl<F: DiskFile> HandleCache<F> {
         self.shard(ino.0).get(&ino).cloned()
     }
 
-    /// The cache uses at most a quarter of `descriptor_limit`, since a handle has up to two descriptors.
+    /// The cache holds at most `descriptor_limit / 8` handles. Each has up to two descriptors, so the cache uses at
+    /// most a quarter of the limit.
     pub(super) fn insert(&self, ino: Ino, file: F, descriptor_limit: u64) -> Arc<Handle<F>> {
         let capacity = (descriptor_limit / 8).min(FILES_MAX) / SHARDS;
         let mut shard = self.shard(ino.0);

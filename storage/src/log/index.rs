@@ -116,7 +116,7 @@ impl Index {
         self.empty_entries.binary_search(&index).is_ok()
     }
 
-    /// Returns the last entry in a segment that has not been replaced, or `None` if the segment has no such entry.
+    /// Returns a segment's last entry, ignoring replaced entries, or `None` if it has no others.
     pub(super) fn last_in(&self, segment: u64) -> Option<LogIndex> {
         let after = self.batches.partition_point(|batch| batch.segment <= segment);
         let batch = self.batches.get(after.checked_sub(1)?)?;

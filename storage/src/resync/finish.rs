@@ -1,5 +1,5 @@
-//! Finishes a resync. The store gets an empty log that continues after the source's checkpoint from the start of the
-//! resync.
+//! Finishes a resync. The store gets an empty log, which continues after the checkpoint that the source had when the
+//! resync began.
 
 use super::mark::{self, Voted};
 use super::target::Target;
@@ -98,8 +98,8 @@ impl<D: Disk, M: Meta> Target<D, M> {
             ..identity.clone()
         };
         identity.write(&self.disk)?;
-        // After a crash here, the store is complete but still marked. The resync then runs again and has nothing to
-        // send.
+        // After a crash here, the store is complete, but its `copying` file still marks the resync as unfinished. The
+        // resync then runs again and has nothing to send.
         mark::remove(&self.disk)?;
         Ok(identity)
     }

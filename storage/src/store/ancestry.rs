@@ -247,8 +247,8 @@ impl Ancestry {
         Ok(ancestry)
     }
 
-    /// Loads the ancestry in order to extend it. If it is empty, the stored entry hashes are deleted, because an older
-    /// release may have resynced the store without updating them.
+    /// Loads the ancestry in order to extend it. If it is empty, the stored hashes of log entries (`EntryHashes`) are
+    /// deleted, because an older release may have resynced the store without updating them.
     pub(crate) fn resume(meta: &impl Meta) -> Result<Self, StoreError> {
         let ancestry = Self::load(meta)?;
         if ancestry.0.is_empty() {

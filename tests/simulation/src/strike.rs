@@ -325,7 +325,8 @@ impl World {
         machine.forget_process(false, &mut self.fate);
         machine.stored = if is_harmed { BTreeMap::new() } else { stored };
         self.note_unwritten(id);
-        // A stopped node's synced entries cannot be counted, so set this time first to suspend the check in `disks`.
+        // `committed` checks that two disks have synced each entry, but cannot count a stopped node's disk. Setting
+        // `ended_us` first suspends that check.
         self.ended_us = now_us;
         self.committed(id, &committed);
         self.ended(id);

@@ -54,7 +54,7 @@ impl Report {
     /// Returns how many times better Holdfast's result is than that of the system `than`.
     fn times_better(&self, figure: &Figure, than: &'static str) -> Option<f64> {
         let theirs = match (self.median(figure.row, than), figure.row) {
-            // A system without classes or write-behind has only one way to record.
+            // A system without classes or write-behind has only the plain row for recordings, so compare with that.
             (None, RECORD_DEFAULT_ROW | WRITE_BEHIND_ROW) => self.median(RECORD_ROW, than)?,
             (theirs, _) => theirs?,
         };

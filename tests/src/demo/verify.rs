@@ -74,7 +74,7 @@ pub fn files(lab: &Lab, active: &str) -> [Finding; 2] {
     ]
 }
 
-/// Checks every acknowledged byte of the log, as read on the active node.
+/// Checks every acknowledged byte that the demo's `logger` unit wrote, as read on the active node.
 pub fn log(lab: &Lab, active: &str) -> Finding {
     let directory = lab.node(active).mnt().join("log");
     Finding::of("log", folder(lab, &directory, "logger", "of the log"))

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use holdfast_tests::process::ProcessId;
 use rustix::fs::{Advice, fadvise, major, minor, syncfs};
 
-/// Limits a process until it is dropped. Declare it after the lab, so that it is dropped first: a daemon that waits for
-/// its disk cannot be killed.
+/// Limits a process until this value is dropped. Declare the value after the lab, so that the limit is lifted first: a
+/// daemon that waits for its disk cannot be killed.
 pub(crate) struct Limited {
     process: ProcessId,
     group: PathBuf,

@@ -167,7 +167,7 @@ fn one_file_can_be_restored_and_a_backup_whose_snapshot_ended_is_not_marked_comp
     back_up_from_all(&lab, work);
     assert_eq!(tags(&active, work), ["complete"], "only one node makes a backup");
 
-    // This wrapper deletes the snapshot just after restic has read it, the last moment at which it can end too early.
+    // This wrapper deletes the snapshot just after restic has read it, and before the job marks the backup as complete.
     let real = sh(&standby, work, "command -v restic");
     let wrapper = format!(
         "#!/bin/sh\n{} \"$@\" || exit\n[ $1 != backup ] || holdfast snapshot delete backup\n",
@@ -311,7 +311,7 @@ fn health_degrades_until_backups_start_succeed_and_are_recent() {
     assert!(run(&active, &format!("{} {}", settings(&active.dir()), script())));
     wait_gone("[backup-failed]");
 
-    // The snapshot's name is in use, so the job fails before its turn to make the backup.
+    // The snapshot's name is in use, so the job fails before it starts to make the backup.
     let blocked = format!(
         "holdfast snapshot create backup; {} {}",
         settings(&standby.dir()),

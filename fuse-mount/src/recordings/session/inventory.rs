@@ -26,8 +26,8 @@ pub struct File {
     pub place: Place,
 }
 
-/// The current paths of recordings by their birth times, which their kept versions share. This finds the versions of a
-/// file that was renamed.
+/// Maps the birth time of a recording to its current path. A kept version has the same birth time as its recording, so
+/// this finds the versions of a file that was renamed.
 pub type Births = HashMap<Time, Bytes>;
 
 pub fn version_id(version: &Version) -> String {

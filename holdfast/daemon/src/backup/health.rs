@@ -22,7 +22,8 @@ fn set_failure(register: &Register, key: &str, why: &str) {
 
 /// Records the outcome of a job. A success carries the time of its snapshot.
 ///
-/// Call this before this node gives up its turn at the job, or a waiting node would run the job again.
+/// All nodes start the job, and the one that claims it runs it. Call this before this node releases its claim, or a
+/// waiting node would run the job again.
 pub(crate) fn record_outcome(register: &Register, job: &str, outcome: Result<u64, String>) {
     match outcome {
         Ok(taken_unix_ms) => drop(register::record(

@@ -319,7 +319,8 @@ async fn fetch_copy(session: &Session, request: &FetchRequest, sender: &mpsc::Se
     {
         let object = &listed.copy.object;
         let origins = session.origins(&listed.copy)?.into_iter().map(|(_, settings)| settings);
-        // The hash shows whether the content is correct, so any archive can be used, even one that lacks its marker.
+        // The hash shows whether the content is correct, so any archive can be used, even one that lacks the marker
+        // file with its id.
         for settings in session.settings().archive.into_iter().chain(origins) {
             match async { store::open(&settings)?.read_labelled(object, &listed.hash).await }.await {
                 Ok(Some(pieces)) => return send_copy(pieces, listed, sender).await,

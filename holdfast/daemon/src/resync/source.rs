@@ -221,8 +221,8 @@ impl Copy for ResyncService {
             self.repairer
                 .integrity
                 .update_trust(|trust| trust.note_resync(receiver, joint.joined));
-            // A failure is ignored. The receiver records the resync too, so a source with a full disk can still finish
-            // it.
+            // A failure to save is ignored, so that a source with a full disk can still finish the resync. The receiver
+            // records the resync too.
             self.repairer.integrity.save_trust().await;
             tracing::info!(to, joined = %joint.joined, "the receiver has read all data of the resync");
         } else {
