@@ -58,8 +58,9 @@ impl<B: Backend> Dispatcher<B> {
 
     /// Returns the attributes, including the space that the file occupies on the disk.
     ///
-    /// The file is reported without holes if the disk cannot be queried, and also while the file has a writer. The
-    /// kernel may then hold bytes that were stored into a hole through a mapping, which `SEEK_DATA` does not see.
+    /// The file is reported without holes if the disk cannot be queried. The same is true while the file is open for
+    /// writing, because the kernel may hold bytes that were stored into a hole through a mapping. `SEEK_DATA` does not
+    /// see those bytes until writeback.
     pub(crate) fn describe(&self, ino: Ino, inode: &Inode) -> Result<FileAttr, Failure> {
         let mut attr = attr::of(ino, inode)?;
         if attr::may_have_holes(inode)

@@ -27,8 +27,9 @@ pub(crate) fn send(state: State<'static>) {
     let _ = QUEUE.try_send(state);
 }
 
-/// Feeds systemd's watchdog once a second until it is dropped. No other loop does that between serving and a resync,
-/// when syncing and opening the store may take longer than the watchdog's timeout.
+/// Feeds systemd's watchdog once a second until this value is dropped. It is used while the daemon changes from serving
+/// to a resync or back. Nothing else feeds the watchdog then, and syncing and opening the store may take longer than
+/// the watchdog's timeout.
 pub(crate) struct Alive(#[expect(dead_code, reason = "dropping it ends the thread")] std::sync::mpsc::Sender<()>);
 
 const TELL_EVERY: std::time::Duration = std::time::Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! Publishes the progress of this node's procedures, and continues each one whose command is no longer running.
+//! Publishes the progress of this node's procedures, which are administrative commands with several steps, such as a
+//! migration. It also continues each unfinished procedure whose command is no longer running.
 //!
 //! The work is done by `holdfast procedure continue` in a process of its own, because a step may restart the daemon.
 
@@ -51,7 +52,8 @@ pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>) {
             false => serde_json::json!(all).to_string(),
         };
         let key = procedures::key(&local.node().name);
-        // The peers must learn of a step before they see its effects, so this waits for them while a node is active.
+        // The peers must learn of a step before they see its effects. While any node is active, `announce` therefore
+        // waits until the reachable peers have the new progress.
         if local.active().is_some() && register.value(&key).unwrap_or_default() != value {
             register.announce(&key, value).await;
         } else {
@@ -65,7 +67,8 @@ pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>) {
 /// about the procedures that keep the PBX down. Call this once, when the daemon starts.
 pub(crate) fn note_start(config_file: &Path, monitor: &Monitor) {
     for files in Files::unfinished(config_file).unwrap_or_default() {
-        // After a reboot, the PBX may be running again. It must not be interrupted while no operator is watching.
+        // Undo the procedure instead of continuing it. After a reboot, the PBX may be running again, and must not be
+        // interrupted while no operator is watching.
         if matches!(files.lock(), Ok(Some(_))) {
             let _ = files.ask(Request::Undo);
         }

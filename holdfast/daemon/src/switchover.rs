@@ -179,8 +179,8 @@ async fn force(
     if target.findings.is_some() {
         return serving(local, peers, switch_over(local, target.name, true, events).await).await;
     }
-    // A target of an older release would pass the role on to another node, unless it knows that the switchover is
-    // forced.
+    // A target that reports no `findings` runs an older release. It would pass the active role on to another node, so
+    // tell it beforehand that the switchover is forced.
     let key = orders::force(&target.name);
     register.announce(&key, local.view().term.to_string()).await;
     let timers = &local.config.timers;

@@ -202,8 +202,8 @@ impl<D: Disk> Log<D> {
             let new = grow::grow(&self.disk, self.shared.log_id, self.geometry, to)?;
             let new = new.into_iter().map(|path| Free::open(&self.disk, path, to));
             let new: Vec<_> = new.collect::<Result<_, _>>()?;
-            // Put the new segments at the front, so that they are used last. Segments that were freed because of
-            // corruption must be reused first.
+            // Free segments are taken from the end of the list, so put the new ones at the front. Segments that were
+            // freed because of corruption must be reused first, which keeps the segment numbers free of gaps.
             self.free.splice(0..0, new);
             self.geometry = to;
         }
@@ -445,8 +445,8 @@ impl<D: Disk> Log<D> {
                 source,
             });
         }
-        // A crash before the directory is synced leaves the file with either name. With neither name can its old
-        // batches be mistaken for new ones.
+        // A crash before the directory is synced leaves the file with either name. Its old batches cannot be mistaken
+        // for new ones in either case, because their headers contain the old segment number.
         let renamed = self
             .disk
             .rename(&path, &new_path)
@@ -478,7 +478,8 @@ impl<D: Disk> Log<D> {
             return None;
         }
         held.index.forget_segment(oldest);
-        // A segment that has not been read yet may be corrupt too.
+        // A segment that may be corrupt is zeroed before it is reused. That includes the older segments that were
+        // skipped when the log was opened, until `LogReader::read_older` has read them.
         let damaged = held.unread.is_some() || oldest <= held.damaged_to;
         held.segments.pop_front().map(|segment| segment.given_up(damaged))
     }

@@ -225,7 +225,8 @@ pub fn aim(op: &Op, model: &Model) -> Op {
         }
         Op::Link { ino, parent, .. } => (*ino, *parent) = (any(*ino), directory(*parent)),
         Op::Rename { from, to, .. } => (*from, *to) = (directory(*from), directory(*to)),
-        // Reset only directories. The model does not know where a file inherits from once its first name is gone.
+        // Reset the class of directories only. The model does not know from which directory a file inherits its class
+        // once the file's first name is gone.
         Op::SetClass { ino, class: None } => *ino = directory(*ino),
         // Most seals use the file's current size and ctime, so that they can succeed.
         Op::Seal { ino, size, ctime, hash } => {

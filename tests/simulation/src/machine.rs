@@ -1,4 +1,5 @@
-//! One simulated machine: its clock, disk and kernel, its processes, and the records that the promises keep about it.
+//! One simulated machine: its clock, disk and kernel, its processes, and what the simulator records about it to check
+//! the invariants in `promises`.
 
 use super::agent::{Agent, Kernel};
 use super::clock::Clock;
@@ -74,7 +75,7 @@ pub struct Machine {
     pub timers: Timers,
     /// The configured priority. A change to or from 0 takes effect at the daemon's next start.
     pub priority: u32,
-    /// The findings whose causes are not simulated.
+    /// Findings that the simulator assigns directly, because it does not simulate their causes.
     pub findings: holdfast_placement::Findings,
     pub geometry: Geometry,
     pub kernel: Kernel,
@@ -280,8 +281,8 @@ impl Machine {
         self.forget_process(power, random);
     }
 
-    /// Freezes the daemon, but never shortens an earlier freeze. Its ticks are already postponed to the end of that
-    /// freeze, so it would otherwise run without ticks.
+    /// Freezes the daemon, but never shortens an earlier freeze. The daemon's timer ticks are already postponed to the
+    /// end of that freeze, so a daemon that resumed sooner would run without ticks.
     pub fn freeze_daemon(&mut self, until_us: u64) {
         self.daemon_frozen_us = self.daemon_frozen_us.max(until_us);
     }

@@ -1,5 +1,6 @@
-//! Runs the product's register, which replicates orders and other state outside the log. This module simulates each
-//! node's copy in memory and on disk, and the daemon's tasks that maintain it.
+//! Runs the product's register, which replicates the operator's orders, such as `holdfast pbx stop`, and other state
+//! outside the log. This module simulates each node's copy in memory and on disk, and the daemon's tasks that maintain
+//! it.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

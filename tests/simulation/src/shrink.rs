@@ -1,4 +1,5 @@
-//! Minimizes a failing run by removing faults for as long as the same promise still breaks.
+//! Minimizes a failing run by removing faults for as long as the run still breaks the same promise. A promise is an
+//! invariant that the simulator checks.
 
 use super::run::{Outcome, run};
 use super::world::Options;

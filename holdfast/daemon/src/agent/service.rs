@@ -124,7 +124,9 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
 }
 
 fn lease_facts(link: &AgentLink, view: &View) -> LeaseFacts {
-    // The confirmation is read before the orders, so that the orders are at least as new as the confirmation.
+    // The register holds the operator's orders, such as `holdfast pbx stop`. A newly active node confirms them by
+    // reading its peers' copies, and starts no unit before that. Read the confirmation first and the orders afterwards,
+    // so that the agent never gets older orders marked as confirmed.
     let orders_unconfirmed = !link.register.is_confirmed_in(view.role.term());
     let facts = LeaseFacts {
         orders_unconfirmed,

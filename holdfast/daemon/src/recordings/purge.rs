@@ -1,4 +1,5 @@
-//! Opens the archives that a purge needs, runs it step by step and describes its outcome.
+//! Runs a purge, which removes recordings together with their kept versions and archived copies. This module opens the
+//! archives that the purge needs, runs it step by step and describes its outcome.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use tokio::time::timeout;
 use super::service::send;
 use super::tally::Tally;
 
-/// A purge waits this long for a reindex.
+/// A purge must know all archived copies, so it waits this long for a reindex to finish. A reindex adds the archived
+/// recordings that the cluster does not list yet.
 pub(super) const REINDEX_WITHIN: Duration = Duration::from_secs(20);
 
 pub(super) async fn purge(

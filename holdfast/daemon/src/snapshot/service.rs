@@ -133,7 +133,8 @@ impl Owner {
         owned.map(drop)
     }
 
-    /// Creates, keeps and removes the snapshot. Returns the exit code of its command, or else why it ended.
+    /// Creates, keeps and removes the snapshot. Returns the exit code of the command that the caller ran on the
+    /// snapshot, or else the reason why the snapshot ended.
     async fn own(&self, reservation: &Reservation<'_>) -> Result<Result<u32, String>, Status> {
         let entry = &*reservation.entry;
         let preserved = Preserved::create(&self.context.local, entry.id).await?;

@@ -161,8 +161,9 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         agent,
         ..sources.local.for_exchange(&view).status(&trust, now)
     };
-    // The register is read last. A peer that no longer sees a job's snapshot in this status must see the success that
-    // the job has recorded.
+    // Read the register (the replicated state outside the log) after the list of snapshots. A backup job records its
+    // success in the register before its snapshot leaves that list. A peer that saw neither the snapshot nor the
+    // success would run the job again.
     register::publish(register::for_peers(&*sources.register), &mut status);
     status
 }

@@ -1,5 +1,5 @@
-//! After a node has been moved, all three nodes eventually have the same membership, and each listens on the address
-//! that the membership gives it.
+//! After a node's address has changed, all three nodes eventually have the same membership (the list of nodes and their
+//! addresses), and each listens on the address that the membership gives it.
 
 use crate::world::World;
 

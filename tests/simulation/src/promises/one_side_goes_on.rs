@@ -1,6 +1,7 @@
 //! If the cluster has split into two sides that both serve, one side stops within five seconds after they can reach
-//! each other. A restored backup of a node that served alone also stops that soon after it reaches any node which knows
-//! that the quorum has returned. `it_recovers` checks that the other side keeps serving.
+//! each other. The same limit applies to a node that was restored from a backup taken while it served alone, once it
+//! reaches any node that knows that the quorum has returned. The module `it_recovers` checks that the other side keeps
+//! serving.
 
 use super::one_writer::writes;
 use crate::clock::SECOND;

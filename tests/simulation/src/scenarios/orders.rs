@@ -10,8 +10,8 @@ use crate::clock::SECOND;
 use crate::world::World;
 
 impl World {
-    /// Starts a cluster with the register enabled, and waits until the PBX runs. Returns the active node and the two
-    /// others.
+    /// Starts a cluster with the register, which replicates the operator's orders, and waits until the PBX runs.
+    /// Returns the active node and the two others.
     fn serve_with_register(&mut self) -> (u64, u64, u64) {
         self.has_register = true;
         let active = self.expect_recovery();
@@ -72,8 +72,8 @@ pub fn a_pin_holds_until_the_agent_is_lost(world: &mut World) {
 }
 
 pub fn a_new_agent_knows_the_failures_and_the_due_orders(world: &mut World) {
-    // An agent of a release without gates keeps no records in the register either, and cannot take over a PBX whose
-    // lease relies on a gate.
+    // Leave out the agents of an older release. They keep no records in the register. They also have no VIP gate, so
+    // they cannot take over a PBX whose lease relies on one.
     world.vip_mix.has_older_agents = false;
     let (failed, ..) = world.serve_with_register();
     world.break_pbx(failed);

@@ -72,8 +72,8 @@ fn monitor(nodes: &[Node], stopped: &Receiver<()>) -> Writes {
             }
         }
     }
-    // Each process writes from the start of a file. Adding up their positions exposes a file that was truncated and has
-    // grown again.
+    // Each rtpengine process writes from the start of a file, so add up the positions of all processes. If a later
+    // process has truncated the file and written it again, the sum exceeds the file's length and reveals the loss.
     for ((inode, _), position) in positions {
         *writes.lengths.entry(inode).or_default() += position;
     }

@@ -164,7 +164,7 @@ fn an_upgrade_during_maintenance_is_followed(cluster: &Cluster, active: &Node, l
     assert_eq!(cluster.version(lagging), "new");
 }
 
-/// The renamed service keeps the name of its container.
+/// The edit renames the service `mediaserver` in the compose file, but leaves its `container_name` unchanged.
 fn an_edited_file_waits_for_a_restart(cluster: &Cluster, active: &Node) {
     let save = |text: &str| {
         cluster
@@ -218,7 +218,7 @@ fn two_restarts_of_docker_cause_at_most_one_move(cluster: &mut Cluster, node: &N
     active
 }
 
-/// The agent is restarted meanwhile, so it has never had an answer from Docker.
+/// The agent is restarted while Docker hangs, so the new agent has never had an answer from Docker.
 fn a_hung_docker_is_bypassed(cluster: &Cluster, node: &Node) {
     let engine = cluster.engine(node);
     let [media_server, database] = ["mediaserver", "database"].map(|name| {
