@@ -63,7 +63,8 @@ fn answers<D: Disk>(mut node: Node<D>) -> Vec<Found> {
     found.collect::<Result<_, _>>().expect("all are found")
 }
 
-/// The checks need more reads than there are buffers. The file has holes, and one part has no data at all.
+/// The checks need more reads than the store keeps in flight at once. The file has holes, and one part has no data at
+/// all.
 #[test]
 fn damage_shows_in_its_own_part_and_block() {
     const PART: u64 = 4 << 20;

@@ -118,7 +118,7 @@ pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: 
     let ms = |name: &str, value, default, range| document.millis(&format!("vip.{name}"), value, default, range);
     let vip = Vip {
         interface,
-        // The kernel's slack was measured for up to 3 s. A shorter lifetime lets a new owner start sooner.
+        // `KERNEL_SLACK` was measured for lifetimes of up to 3 s. A shorter lifetime lets a new owner start sooner.
         valid: Duration::from_secs(document.number("vip.valid_s", raw.valid_s, 1, 1..=3)),
         renew_every: ms("renew_every_ms", raw.renew_every_ms, default.renew_every, 10..=1000),
         renew_min_lease: ms(

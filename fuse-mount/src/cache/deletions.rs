@@ -28,8 +28,8 @@ impl Deletions {
         self.0.lock().expect("no panic under the lock")
     }
 
-    /// If the file may be opened, calls `count` and returns the reply. No deletion can begin during that call.
-    /// Otherwise the open fails with `ESTALE`, at once or when the running deletion ends.
+    /// If the file may be opened, calls `count`, which registers the file as open, and returns the reply. No deletion
+    /// can begin during that call. Otherwise the open fails with `ESTALE`, at once or when the running deletion ends.
     pub(crate) fn admit(&self, ino: Ino, reply: ReplyOpen, count: impl FnOnce()) -> Option<ReplyOpen> {
         match self.all().get_mut(&ino) {
             None => {

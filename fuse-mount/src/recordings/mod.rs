@@ -329,7 +329,8 @@ impl Recordings {
         let ino = version.ino;
         steps.push(Step::Release(version.clone()));
         if version.reason == Reason::Truncated {
-            // No program can have this inode open, although the kernel may use its number for the truncated file.
+            // The truncation gave the file a new inode and kept this one as the version. No program can have the
+            // version open, although the kernel may still know the truncated file by this number.
             steps.push(Step::Op(Op::Reap { ino }));
             return self.commit(steps, wait).map(|_| self.aliases.forget_stored(ino));
         }

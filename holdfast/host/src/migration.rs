@@ -41,7 +41,7 @@ fn missing_links(running: &Config, future: &Config) -> Vec<PathBuf> {
 }
 
 /// Gives this server the files and settings that the future configuration needs. Returns a sentence about each change,
-/// the images that still have to be copied, and the name of the node to copy them from.
+/// the container images that still have to be copied, and the name of the node to copy them from.
 pub fn equip(running: &Config, request: &MigrateRequest) -> Result<(Vec<String>, Vec<ImageRequest>, String)> {
     let future = holdfast_config::parse_without_keys(&running.file, &request.text)?;
     let source = future.cluster.nodes[future.this].name.clone();

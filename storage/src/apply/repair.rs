@@ -83,8 +83,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(outcomes)
     }
 
-    /// Publishes a checkpoint if one of these files has bypassed blocks. The log then no longer needs those that are
-    /// already applied.
+    /// Publishes a checkpoint if one of these files has blocks that bypassed the log. The log reads such blocks from
+    /// the data file, and after a checkpoint it no longer needs the ones that are already applied.
     fn release_bypassed(&self, mut files: impl Iterator<Item = Ino>) -> Result<(), StoreError> {
         if !self.is_redoing() && files.any(|ino| self.has_bypassed(ino)) {
             checkpoint::run(&self.store)?;

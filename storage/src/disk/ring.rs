@@ -17,7 +17,8 @@ const ENTRIES: u32 = 64;
 thread_local! {
     /// This thread's ring, while no queue uses it.
     static RING: Cell<Option<IoUring>> = const { Cell::new(None) };
-    /// The generation of the store locks that are registered with this thread's rings.
+    /// The value of `Locked::generation` when this thread last took a ring. If it has changed, another store has been
+    /// locked, whose directory the cached ring has not registered.
     static GENERATION: Cell<u64> = const { Cell::new(0) };
 }
 

@@ -95,7 +95,8 @@ pub fn was_used<D: Disk>(disk: &D) -> Result<bool, LogError> {
 /// because a batch with another log's id is ignored.
 pub(super) fn give_up<D: Disk>(disk: &D, new_id: Hash) -> Result<(), LogError> {
     let (_, geometry) = read_description(disk)?;
-    // Finish or undo an interrupted growth first, so that its new segments do not claim the names chosen below.
+    // Finish or undo an interrupted enlargement of the log first, so that its new segments do not claim the names
+    // chosen below.
     grow::finish(disk, geometry)?;
     let names = disk
         .list(FOLDER)

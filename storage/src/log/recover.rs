@@ -250,9 +250,9 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         self.follow(replay).is_ok_and(|end| end.offset > 0)
     }
 
-    /// Returns how many segments to skip before a failed scan is retried. The segment that failed may be intact and
-    /// only not match its predecessors, which an earlier start abandoned and which have not been reused yet. The next
-    /// scan therefore starts with that segment, unless it was already the first.
+    /// Returns how many segments to skip before a failed scan is retried. The segment that failed may itself be intact:
+    /// the segments before it may be stale ones that an earlier start abandoned and that have not been reused yet. The
+    /// next scan therefore starts with the failed segment, or after it if the failed scan already started there.
     fn suspects(&self) -> usize {
         self.refused.max(1)
     }

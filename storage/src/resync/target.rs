@@ -50,7 +50,8 @@ pub struct Target<D: Disk, M: Meta> {
     pub(super) data: DataFiles<D>,
     pub(super) meta: M,
     pub(super) voted: Voted,
-    /// This node's current checksums, for the groups in which blocks are being fetched.
+    /// This node's current checksums, for the groups in which blocks are being fetched. A group is a run of `GROUP`
+    /// blocks whose checksums share one metadata key.
     groups: BTreeMap<(Ino, u64), Group>,
     /// The files that lost a whole group of blocks and have no inode here. This happens if the source deletes a file
     /// after its data was transferred, but before its inode was. `finish` removes the data files of those that still
@@ -59,12 +60,13 @@ pub struct Target<D: Disk, M: Meta> {
     pub counts: Counts,
     /// The ancestry of the last source, which `finish` stores.
     pub source_ancestry: Ancestry,
-    /// The last source's pages of entry hashes, as keys and values. `finish` stores them.
+    /// The last source's hashes of its log entries (`EntryHashes`), as metadata keys and values. `finish` stores them.
     pub source_hashes: Vec<(Bytes, Bytes)>,
 }
 
 impl<D: Disk, M: Meta> Target<D, M> {
-    /// Starts a resync of a formatted store that nothing else is using, and marks the store.
+    /// Starts a resync of a formatted store that nothing else is using, and writes the `copying` file, which marks the
+    /// resync as unfinished.
     ///
     /// `sound` is true if the checksums are known to match the data files, because everything applied was checkpointed.
     /// If it is false, or if an earlier resync is unfinished, the checksums are recomputed by reading all files. `told`

@@ -1,5 +1,5 @@
 //! Simulates the programs that use the file system on the active node. Each client runs one operation at a time, and
-//! every answer is checked against the promises.
+//! every answer is checked against the invariants in `promises`.
 
 use super::choice::{Chosen, choose, created, touched, write};
 use super::clock::SECOND;
@@ -39,7 +39,8 @@ pub struct Running {
     /// The index and term of the operation's log entry, and the state that the entry must reach before it is
     /// acknowledged.
     logged: Option<(u64, u64, Wait)>,
-    /// How many processes had ended when the entry was sequenced.
+    /// How many process exits and store losses had occurred when the entry was sequenced. After a further one, the
+    /// entry need not be on two nodes when it is acknowledged as received.
     ends: u64,
     /// For an fsync, the index and term of each entry that it must make durable.
     covers: Vec<(u64, u64)>,

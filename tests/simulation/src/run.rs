@@ -174,7 +174,8 @@ impl World {
             machine.disk.mend();
             let halted = machine
                 .replica()
-                // An obsolete store halts on purpose. `operate` checks those.
+                // A node halts on purpose if a forced recovery has superseded its store. The simulated operator checks
+                // such nodes.
                 .filter(|replica| replica.shared.lineage.outlived().is_none())
                 .and_then(|replica| replica.halted().map(str::to_owned));
             let ill = machine.has_faulty_reads || machine.disk.is_harmed();

@@ -12,7 +12,8 @@ pub struct VipMix {
     /// The chances, in thousandths, that a daemon is of an older release and that an agent has no gate.
     pub older_daemons: u64,
     pub ungated_agents: u64,
-    /// Whether gates are lost at random times. That removes the VIP for a moment, so scenarios leave it out.
+    /// Whether gates are lost at random times. Such a loss removes the VIP for a moment, so the scripted scenarios set
+    /// this to false.
     pub has_flaky_gates: bool,
     /// Whether some of the agents without a gate are of an older release.
     pub has_older_agents: bool,

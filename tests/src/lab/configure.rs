@@ -14,7 +14,7 @@ use super::names::{LabId, NODES, PREFIX};
 use super::options::{LabOptions, merge};
 use crate::process::run_ok;
 
-/// Where the units of a profile expect a node's configuration directory.
+/// The configuration directory that the units written by `holdfast init --profile` refer to.
 const INSTALLED_CONF: &str = "/etc/holdfast/";
 
 /// The paths of a node's files.

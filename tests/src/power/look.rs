@@ -17,7 +17,8 @@ use crate::demo::pattern::Pattern;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Seen {
     pub files: BTreeMap<String, Found>,
-    /// The number of the setting, or `None` if the settings file is missing or not intact.
+    /// The version number in the settings file, which the workload keeps replacing. It is `None` if that file is
+    /// missing or not intact.
     pub setting: Option<u64>,
 }
 

@@ -226,7 +226,8 @@ fn a_target_moves_the_pbx_only_to_the_standby_that_reaches_it() {
     sh(&lab, "switch", "ip address add 10.79.0.2/32 dev br0");
     let [active, second, third] = settled(&lab);
     assert_eq!(active.name(), first.name());
-    // With equal logs, the third node would be the successor.
+    // Among equally good standbys with equal logs, the last one, `third`, would take over. Make its `vip.reach` command
+    // fail, so that `second` is the better standby.
     sh(&lab, third.name(), "ip link add name broken type bridge");
     filter(&lab, first.name(), "output", "ip daddr 10.79.0.2 drop");
     assert_eq!(wait_other(&lab, &first).name(), second.name());
@@ -253,7 +254,8 @@ fn a_standby_without_the_route_to_the_phones_is_named_and_passed_over() {
 const MASQUERADE: &str = "nft 'table ip nat { chain out { type nat hook postrouting priority srcnat; \
                           ip saddr 172.18.0.0/16 oifname != pbx0 masquerade; }; }'";
 
-/// Connects a namespace to the node as Docker does. The lab removes the namespace `phones` when it ends.
+/// Connects a namespace to the node as Docker does. The namespace is named `phones`, because the lab's teardown removes
+/// the one with that name.
 fn add_container(lab: &Lab, node: &Node) {
     let container = lab.id().namespace("phones");
     run_ok(Command::new("ip").args(["netns", "add", &container]), PATIENCE).unwrap();

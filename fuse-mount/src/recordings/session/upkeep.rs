@@ -39,8 +39,8 @@ const SEAL_MS: u64 = 3000;
 const RETRY_MS: u64 = 3000;
 /// The release af2807b queued its deletions under this prefix. A scan removes those keys.
 const DUE: &[u8] = b"mrec/due/";
-/// A PBX that is killed before a failover leaves sealed files with wrong headers. Files that were modified up to this
-/// many seconds before the takeover are checked for that.
+/// A PBX that is killed before a failover leaves sealed files with wrong WAV headers. Files that were modified up to
+/// this many seconds before the takeover are checked for that.
 const BEFORE_TAKEOVER_S: i64 = 300;
 /// The limit on files that wait in `Upkeep::later`. A later scan finds the others.
 const LATER_MAX: usize = 100_000;
@@ -369,8 +369,8 @@ impl Upkeep {
         self.settings.repair_after_failover && is_first_scan && inode.mtime.secs >= takeover_s - BEFORE_TAKEOVER_S
     }
 
-    /// Records that the file is closed and has no seal, so that no later failover is blamed for it. Returns true if it
-    /// was interrupted.
+    /// Records that the file is closed and has no seal, so that the missing seal is not attributed to a later failover.
+    /// Returns true if a failover interrupted the recording.
     fn note_unsealed(&self, ino: Ino, inode: &Inode) -> Result<bool> {
         let _editing = lock(&self.session.editing);
         let mut record = self.session.current_record(ino, inode)?;
@@ -429,7 +429,8 @@ impl Upkeep {
             let roots = roots.into_iter().filter(|(_, class)| *class == Class::Recordings);
             self.directories.extend(roots.map(|(ino, _)| (ino, 0, Cause::Scan)));
         }
-        // The scan reads only the applied keys, so the newest inodes are looked up one by one.
+        // `scan_inodes` reads the metadata database, which lacks the inodes whose creation is not applied yet. Those
+        // newest inodes are therefore looked up one by one.
         let mut ino = end;
         while ino > Ino::ROOT.0
             && self

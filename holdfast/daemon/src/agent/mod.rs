@@ -34,7 +34,7 @@ pub(crate) struct AgentState {
     pub(crate) accounts: Vec<proto::Account>,
     /// On a standby, the ports and accounts that differ from the active node.
     pub(crate) differences: Vec<proto::Notice>,
-    /// Why an image that this node lacks could not be copied.
+    /// Why a container image that this node lacks could not be copied.
     pub(crate) image_failure: Option<String>,
 }
 
@@ -148,7 +148,7 @@ impl AgentLink {
         term.is_some_and(|term| self.local.view().term <= term.saturating_add(1))
     }
 
-    /// Returns true if the active node is a peer whose PBX has been healthy for a whole restart window.
+    /// Returns true if the active node is a peer whose PBX has been healthy for its units' whole `restart_window_ms`.
     fn is_pbx_stable_elsewhere(&self) -> bool {
         let active = self.local.active().and_then(|name| self.peers.heard(&name));
         active

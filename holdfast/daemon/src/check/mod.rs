@@ -50,8 +50,9 @@ pub(crate) async fn run(repairer: Arc<Repairer>, request: CheckRequest, events: 
         ranges_max: request.max_ranges,
     };
     let checking = async {
-        // A peer may know of a resync that this node missed, which makes the resynced replica untrusted. The comparison
-        // of the digests below then shows whether that replica can be trusted again.
+        // A resynced replica is untrusted until it is found equal to both others, because it repeats any errors of its
+        // source. Ask the peers first, since they may know of a resync that this node has not heard of. The comparison
+        // of the digests below then shows whether the resynced replica can be trusted again.
         if scope.repair {
             repairer.peers.refresh().await;
         }

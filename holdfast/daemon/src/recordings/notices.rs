@@ -21,7 +21,7 @@ pub(super) struct Facts {
     report: Report,
     waiting_files: u64,
     upload_failure: Option<(String, u64)>,
-    /// The number of missing copies, and the path of the first.
+    /// The number of copies that are missing from the archive, and the path of the first.
     missing: Option<(u64, Bytes)>,
 }
 

@@ -1,6 +1,7 @@
 //! Lets a job that all nodes start at about the same time run on only one of them.
 //!
-//! The nodes take turns through the register until a success is recorded, so one of them takes over after a failure.
+//! The nodes take turns until a success is recorded, so one of them takes over after a failure. They claim their turns
+//! in the register, which is the replicated key-value store for state outside the log.
 
 use super::Context;
 use super::registry::Reservation;

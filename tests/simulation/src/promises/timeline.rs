@@ -4,8 +4,8 @@
 //! - An operator recovers a store by force. Only the entries that its log lacks may be lost.
 //! - A recovered machine is restored from a backup taken during its recovery, or its disk loses writes. Only the
 //!   entries that its log lacks may be lost.
-//! - Two machines are restored at once, or after all stores of their timeline are gone. Only the entries that their
-//!   logs lack may be lost.
+//! - Two machines are restored from backups, either at the same time or after all stores of their timeline are gone.
+//!   Only the entries that their logs lack may be lost.
 //! - An operator confirms an empty file system, or two stores are emptied before their nodes have recorded that a file
 //!   system exists.
 //!
@@ -22,8 +22,8 @@ pub const ONE_HISTORY: &str = "one history";
 
 #[derive(Default)]
 pub struct Timeline {
-    /// The number of the first timeline of this file system. A timeline that begins with a restored machine keeps its
-    /// parent's family.
+    /// The number of the first timeline of this file system. A timeline that begins with a restored machine has the
+    /// same value here as its parent.
     pub family: usize,
     /// The timeline from which this one was forked, and the time of the fork.
     pub parent: Option<(usize, u64)>,

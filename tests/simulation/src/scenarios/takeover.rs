@@ -1,5 +1,8 @@
 //! Scenarios about a crashed daemon, short outages and failover drills. They check the time taken as well as the
 //! outcome.
+//!
+//! The leader's lease rests on the standbys' promises not to vote for a while. When the leader's daemon exits, its
+//! vip-agent sends the standbys an exit notice, which releases them from those promises.
 
 use super::script::{FAILOVER_US, FOR_GOOD, NODES};
 use crate::clock::SECOND;

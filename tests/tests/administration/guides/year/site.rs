@@ -1,4 +1,5 @@
-//! Builds the site with the manual's commands, and carries out the steps of events on it.
+//! Builds an Asterisk cluster (the site) with the manual's commands, and runs on it the steps of the administration
+//! tasks and faults that `events.toml` lists.
 
 use std::path::PathBuf;
 use std::process::Command;
