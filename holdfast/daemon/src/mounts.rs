@@ -38,7 +38,7 @@ pub(crate) struct MountState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MountKind {
-    /// The read-write mount of this role epoch.
+    /// The read-write mount of this role epoch, which is one period as the active node.
     Active(RoleEpoch),
     Standby,
 }

@@ -69,7 +69,8 @@ pub struct Store<D: Disk, M: Meta> {
     /// The mutex for `batch_written`, which wakes the readers that wait for a block that is being applied.
     turn: Mutex<()>,
     batch_written: Condvar,
-    /// True if a reader has waited for the batch that is being applied. The applier then stops pausing.
+    /// True if a reader has waited for the batch that is being applied. The applier then skips the pauses that it
+    /// otherwise makes within a batch.
     is_batch_awaited: AtomicBool,
     /// How long a reader waits for a batch before it reads the block again. The single-threaded simulator sets it to
     /// zero.

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Compares a file's size and contents with the model. A read error is tolerated if the file is known to be corrupt or
-/// the disk `is_failing`. Wrong data is an error, unless `rot` marks the file as doubtful.
+/// the disk `is_failing`. A file that `rot` marks as doubtful is not compared, because it may have wrong data with
+/// valid checksums.
 pub fn file(store: &Store, ino: Ino, model: &[u8], rot: &Rot, is_failing: bool) -> Result<(), String> {
     if rot.is_doubtful(ino) {
         return Ok(());

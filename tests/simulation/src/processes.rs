@@ -192,7 +192,8 @@ impl World {
                 .meet(peer.id, &format!("n{}", peer.id), &theirs, now_ms)
         };
         let is_open = !frozen && !self.are_streams_blocked && self.gets_through(from, to) && self.finds(to, from);
-        // Both ends meet the peer even if one refuses, because a refusal also carries the sender's introduction.
+        // `&` makes both ends handle the handshake even if one refuses, because a node that refuses still tells its
+        // peer about its history.
         if !is_open || !(admits(other, far, one) & admits(one, near, other)) {
             self.schedule(200_000, Whom::World, What::Connect(from, to));
             return;

@@ -1,5 +1,5 @@
 //! The simulated world: three machines, the network, the clients and the global clock ("true time"). It handles one
-//! event at a time, and checks the promises after each.
+//! event at a time, and checks the invariants ("promises") after each.
 
 use super::client::Clients;
 use super::clock::{Clock, SECOND};
@@ -38,7 +38,7 @@ pub enum What {
     AgentCutOff,
     /// The daemon with this boot number has exited.
     AgentSeesExit(u64),
-    /// The agent of the first node tells the daemon of the second that its own daemon has exited.
+    /// The agent of the first node tells the daemon of the second that the first node's daemon has exited.
     ExitNotice(u64, u64, holdfast_replicator::raft::core::Leadership),
     AgentUnit(usize, u64, Verb),
     Client(u64),
@@ -123,14 +123,16 @@ pub struct World {
     pub ended_us: u64,
     /// Faults have stopped.
     pub calm: bool,
-    /// The daemons run their tasks for the register.
+    /// The daemons run their tasks for the register, which stores the operator's orders and other state outside the
+    /// log.
     pub has_register: bool,
     /// A firewall refuses new replication streams.
     pub(super) are_streams_blocked: bool,
     pub(super) operator: super::operator::Operator,
     /// The setting `recordings.write_behind`.
     pub(super) write_behind: bool,
-    /// This is set if failback is on and the PBX is idle.
+    /// How long a node with a higher priority must have been ready for a failback. `None` turns failback off. If it is
+    /// set, the simulated PBX also reports no calls.
     pub(super) failback_after_ms: Option<u64>,
 }
 

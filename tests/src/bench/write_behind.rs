@@ -37,7 +37,7 @@ pub(super) fn set(active: &Node, is_on: bool) -> Result<()> {
     run_ok(active.command("holdfast")?.args(["config", "apply"]).arg(file), LIMIT).map(drop)
 }
 
-/// Causes each fault once with and once without write-behind.
+/// Measures the lost audio when the active node dies and when it is cut off, each with and without write-behind.
 pub(super) fn lost_audio(lab: &Lab) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for (is_on, prefix) in [(false, SYNCHRONOUS_PREFIX), (true, "audio lost with write-behind")] {
@@ -98,8 +98,8 @@ fn lost_ms(lab: &Lab, dies: bool) -> Result<Vec<f64>> {
 /// Disconnects the active node until another one has taken over.
 fn fail_over(lab: &Lab, old: &Node, dies: bool) -> Result<()> {
     if dies {
-        // Freeze the daemon first. Cutting the link and killing the node take many milliseconds, during which a dead
-        // machine would acknowledge nothing.
+        // Freeze the daemon first. Cutting the link and killing the node take many milliseconds, during which the
+        // daemon would still acknowledge writes, unlike a dead machine.
         old.signal_daemon("holdfast", Signal::STOP)?;
         net::cut(lab.id(), old.name()).and(old.kill())?;
     } else {

@@ -1,8 +1,9 @@
 //! Runs the demo's load under random faults for a given time, and then verifies all acknowledged data. A seed
 //! determines the faults: crashes and pauses of nodes or single daemons, disk replacements, link cuts and switchovers.
 //!
-//! Only one node at a time loses its unsynced data, and only when all three are up to date. Even unsynced writes must
-//! therefore survive. Pauses and cuts lose no data, so two of them may happen at once.
+//! Only one node at a time loses its unsynced data, and only when all three are up to date. Another node then still has
+//! the acknowledged writes, so even the unsynced ones must survive. Pauses and cuts lose no data, so two of them may
+//! happen at once.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -166,7 +166,7 @@ fn nothing_changes_anywhere_if_one_node_refuses_or_two_are_down() {
     refuses("tick_ms = 50", "tick_ms = 1", &["error: timers.tick_ms"]);
     refuses("/bin/sh", "/bin/shh", &["warning: unit[0].start", "--force"]);
 
-    // The new grace period is valid everywhere except with the third node's own request deadline.
+    // A node's request deadline must exceed the grace period, so only the third node refuses the new grace period.
     edit(&third, "request_deadline_ms = 10000", "request_deadline_ms = 4000");
     refuses(
         "grace_ms = 3000",

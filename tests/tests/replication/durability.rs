@@ -42,8 +42,8 @@ fn write_with(dir: &Path, flags: i32) -> io::Result<()> {
         .write(true)
         .custom_flags(flags)
         .open(dir.join("old"))?;
-    // The file is not closed here, because `close` could block too. The kernel closes it when this thread exits, after
-    // the result has been sent.
+    // The file is not closed here, because `close` could block too. This thread has its own descriptor table (see
+    // `apart`), so the kernel closes the file when the thread exits, after the result has been sent.
     let written = file.write_at(b"new", 100).map(drop);
     std::mem::forget(file);
     written

@@ -75,9 +75,10 @@ impl Peers {
         known.map(|heard| heard.status.clone())
     }
 
-    /// Returns true if the peer's last status came from a release without the register.
+    /// Returns true if the peer's last status came from a release without the register, which stores the operator's
+    /// orders and other state outside the log.
     pub(crate) fn lacks_register(&self, peer: &str) -> bool {
-        // A node that is being resynced reports no orders either.
+        // Such a release omits `orders`. A node that is being resynced omits it too, but sets `copy`.
         self.state()
             .peers
             .get(peer)

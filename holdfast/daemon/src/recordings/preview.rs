@@ -16,8 +16,8 @@ use holdfast_status::words;
 use super::Sessions;
 use super::threads::Threads;
 
-/// The time limit for each of the two checks: probing the archive and counting the files. The coordinator waits 15
-/// seconds for a node.
+/// The time limit for each of the two checks: probing the archive and counting the files. The node that coordinates
+/// `config apply` waits 15 seconds for each node's answer.
 const WITHIN: Duration = Duration::from_secs(4);
 
 /// Checks the archive settings, and adds notes or a refusal to `prepared`. This function blocks.

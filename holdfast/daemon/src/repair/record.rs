@@ -77,8 +77,8 @@ impl Record {
             next: Some(String::new()),
             unverified: true,
             last: if has_ended { Some(own()) } else { self.last },
-            // The finding of an interrupted scrub is kept. The digest has been corrected since, so the new scrub would
-            // not find the mismatch again.
+            // A mismatch that an interrupted scrub found is kept. A scrub corrects the digest when it finds a mismatch,
+            // so the new scrub would not find it again.
             metadata_differ: self.next.is_some() && self.metadata_differ,
             ..Self::default()
         }

@@ -24,7 +24,7 @@ pub struct OneOrder {
 }
 
 /// Hashes an entry without the whole blocks of its writes, because redo leaves out bypassed blocks, which are already
-/// in their data files. Other promises compare the contents of the files.
+/// in their data files. Other checks of the simulator compare the contents of the files.
 fn fingerprint(entry: &Committed) -> blake3::Hash {
     let Ok(mut decoded) = effects::Entry::decode(entry.index, &entry.data) else {
         return blake3::hash(&entry.data);
@@ -68,13 +68,14 @@ impl OneOrder {
         self.proposed.insert((index, term), change);
     }
 
-    /// Forgets all proposals after the loss of the nodes that had them, because the surviving node may reuse their
-    /// terms.
+    /// Forgets all proposals after the loss of the nodes that had them, because the surviving node may propose other
+    /// changes with the same index and term.
     pub fn forget_proposals(&mut self) {
         self.proposed.clear();
     }
 
-    /// Forgets the proposals that a restored node does not have, because that node may reuse their terms.
+    /// Forgets the proposals that a restored node does not have, because that node may propose other changes with the
+    /// same index and term.
     pub fn forget_proposals_after(&mut self, last: u64) {
         self.proposed.split_off(&(last + 1, 0));
     }

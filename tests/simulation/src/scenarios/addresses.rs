@@ -38,8 +38,8 @@ pub fn standbys_move_while_nodes_fail(world: &mut World) {
     world.expect_nothing_lost();
 }
 
-/// Two moves get the same revision, so neither spreads. The conflict is reported, and repeating the command resolves
-/// it.
+/// Two moves get the same revision of the membership. Neither revision is higher, so neither move replaces the
+/// other. The conflict is reported, and repeating the command resolves it.
 pub fn two_operators_move_a_node_at_once(world: &mut World) {
     let active = settle(world);
     let (moved, other) = world.others(active);

@@ -1,5 +1,6 @@
 //! Scripted runs. Each creates one situation that random faults would rarely produce, and asserts its outcome. The
-//! promises are checked after each event as in any other run, and every scenario ends with a full recovery.
+//! invariants in `promises` are checked after each event as in any other run, and every scenario ends with a full
+//! recovery.
 
 mod addresses;
 mod crashes;

@@ -24,7 +24,8 @@ pub struct Scenario<'a> {
     pub faults: &'a [Fault],
     /// The undisturbed time before each fault.
     pub steady: Duration,
-    /// The path of `holdfast-demo`, which provides the sampler and the two extra units.
+    /// The path of `holdfast-demo`, which provides the sampler that watches for two active nodes, and the two units
+    /// that `lab_options` adds.
     pub program: &'a Path,
 }
 
@@ -32,7 +33,8 @@ pub struct Outcome {
     pub recoveries: Vec<Recovery>,
     /// The transactions that PostgreSQL acknowledged to the database client.
     pub commits: Vec<Ack>,
-    /// How many rtpengine processes carried the calls. Each of `Fault::ALL` should add exactly one.
+    /// How many rtpengine processes carried the calls. Each fault in `Fault::ALL` restarts rtpengine, so it should add
+    /// exactly one.
     pub media_servers: usize,
     pub findings: Vec<Finding>,
 }
