@@ -14,7 +14,7 @@ use holdfast_status::orders::{STOPPED_RECORD, UPGRADE_RECORD};
 use holdfast_status::{Kind, words};
 use serde::{Deserialize, Serialize};
 
-use super::track::Step;
+use super::step::Step;
 use super::unit::{Intervention, UnitPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Role};

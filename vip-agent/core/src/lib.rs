@@ -32,6 +32,7 @@ mod record;
 mod report;
 mod restarts;
 mod services;
+mod step;
 mod track;
 mod unit;
 mod vips;

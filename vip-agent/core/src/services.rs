@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use super::probes::{Probes, Remedy};
 use super::progress::Extension;
 use super::restarts::Restarts;
-use super::track::Step;
+use super::step::Step;
 use super::unit::{ServiceSeen, UnitPolicy, UnitReport, Verb};
 use crate::clock::{BootMs, UnixMs};
 

@@ -13,11 +13,12 @@ use holdfast_placement::Finding;
 
 use super::findings::Objection;
 use super::interventions::Interventions;
-use super::notices::{Key, Notices};
+use super::notices::Notices;
 use super::probes::Probes;
 use super::progress::Extension;
 use super::restarts::Restarts;
 use super::services::Services;
+use super::step::Step;
 use super::unit::{Check, Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
 use super::{Duty, Goal};
 use crate::clock::{BootMs, Now};
@@ -45,25 +46,6 @@ const STOP_AGAIN_AFTER_START: Duration = Duration::from_secs(5);
 const ANSWER_LOST: Duration = Duration::from_secs(30);
 /// Docker and systemd give no answers while they restart, so a shorter silence is not reported.
 const UNCLEAR_REPORTED_AFTER: Duration = Duration::from_secs(15);
-
-/// The time of one step of the core, and where its results go.
-pub(super) struct Step<'a> {
-    pub(super) now: Now,
-    pub(super) notices: &'a mut Notices,
-    pub(super) duties: &'a mut Vec<Duty>,
-}
-
-impl Step<'_> {
-    /// Reports an event that needs no action.
-    pub(super) fn inform(&mut self, key: Key<'_>, what: String) -> &mut super::Notice {
-        self.notices.inform(self.now, key, what)
-    }
-
-    /// Reports a state that needs an operator.
-    pub(super) fn alarm(&mut self, key: Key<'_>, what: String) -> &mut super::Notice {
-        self.notices.alarm(self.now, key, what)
-    }
-}
 
 #[derive(Debug, Clone, Copy)]
 struct Job {

@@ -7,7 +7,8 @@
 use super::{Goal, Pbx, dependencies};
 use crate::clock::Now;
 use crate::notices::Notices;
-use crate::track::{Step, Track};
+use crate::step::Step;
+use crate::track::Track;
 use crate::unit::{State, UnitPolicy};
 
 /// One unit of the new configuration.

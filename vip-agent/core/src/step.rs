@@ -1,0 +1,24 @@
+//! What the supervision of a unit gets for one step of the core.
+
+use super::Duty;
+use super::notices::{Key, Notices};
+use crate::clock::Now;
+
+/// The time of one step of the core, and where its results go.
+pub(super) struct Step<'a> {
+    pub(super) now: Now,
+    pub(super) notices: &'a mut Notices,
+    pub(super) duties: &'a mut Vec<Duty>,
+}
+
+impl Step<'_> {
+    /// Reports an event that needs no action.
+    pub(super) fn inform(&mut self, key: Key<'_>, what: String) -> &mut super::Notice {
+        self.notices.inform(self.now, key, what)
+    }
+
+    /// Reports a state that needs an operator.
+    pub(super) fn alarm(&mut self, key: Key<'_>, what: String) -> &mut super::Notice {
+        self.notices.alarm(self.now, key, what)
+    }
+}
