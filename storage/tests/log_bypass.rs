@@ -351,7 +351,8 @@ fn a_resync_removes_the_blocks_of_the_log_that_it_gives_up() {
 
 #[test]
 fn no_checkpoint_follows_the_failed_sync_of_a_bypass() {
-    // The first bypass to a file begins by syncing the file's directory, so both cases are tested.
+    // The first bypass to a file begins by syncing the file's directory. An earlier append of 100 bytes is too small
+    // for a bypass, so that sync fails. After an earlier append of a whole block, the sync of the data fails.
     for first in [100, BLOCK] {
         let mut replica = Replica::after(&[Step::Append(first), Step::Log, Step::Apply(1), Step::Append(4 * BLOCK)]);
         replica.disk.fail_sync_after(0);

@@ -101,7 +101,8 @@ fn a_checkpoint_whose_sync_failed_does_not_count_after_a_restart() {
     assert!(refused > 20, "{refused}");
 }
 
-/// In the page cache, the file already has the truncated length when redo reaches the truncation.
+/// Redo must repeat a truncation whose sync failed, although the file already has the truncated length in the page
+/// cache.
 #[test]
 fn a_cut_whose_sync_failed_is_done_again() {
     let disk = SimDisk::new();

@@ -78,10 +78,12 @@ impl<B: Backend> Dispatcher<B> {
                 now.invalidate(invalidation);
             }
             let may_be_mapped = now.open_files.may_be_mapped(ino);
-            // After `Deadline` the whole file is invalidated, and after `Lost` the kernel drops the whole mount.
+            // True if the refused bytes would stay in the page cache. They do not after `Deadline`, which invalidates
+            // the whole file, or after `Lost` (the loss of the active role), which ends the mount.
             let is_kept = linux::running() >= KEEPS_REFUSED && !matches!(failure, Failure::Deadline | Failure::Lost);
-            // A read-only mapping may show the refused bytes until the page is read again. Invalidating the page after
-            // the reply would take it away from the next write.
+            // Without a writable mapping and without cached refused bytes, the reply needs no invalidation. A read-only
+            // mapping may still show those bytes until the page is read again. That is accepted, because invalidating
+            // the page after the reply would take it away from the next write.
             if !may_be_mapped && !is_kept {
                 return reply.refuse(failure);
             }

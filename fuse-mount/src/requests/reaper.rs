@@ -81,7 +81,8 @@ fn reap_unless_held<B: Backend>(ino: Ino, kernel: &Kernel, dispatcher: &Dispatch
     }
     if kernel.holds(ino)? {
         dispatcher.orphans.add(ino);
-        // The forget request may have arrived just before the inode was added again.
+        // Ask again: `forget` ignores an inode that is not tracked, and the kernel may have forgotten this one just
+        // before it was added again.
         if kernel.holds(ino)? || !dispatcher.orphans.remove(ino) {
             return Ok(());
         }
@@ -97,8 +98,8 @@ fn reap_unless_held<B: Backend>(ino: Ino, kernel: &Kernel, dispatcher: &Dispatch
 fn scan<B: Backend>(kernel: &Kernel, dispatcher: &Dispatcher<B>) -> io::Result<()> {
     match dispatcher.backend.orphans() {
         Ok(orphans) => {
-            // One of these files may still be in the middle of its creation. If the creation has finished by now, the
-            // file counts as open.
+            // A file that is being created without a name is listed as an orphan before it counts as open, so the scan
+            // is postponed. A file whose creation has finished by now counts as open, and is skipped below.
             if dispatcher.orphans.is_creating() {
                 dispatcher.orphans.request_scans();
                 return Ok(());

@@ -119,7 +119,8 @@ async fn conduct(DrillService { local, peers, register }: DrillService, dry_run:
     };
     let ended = if dry_run { Ok(()) } else { drill.run().await };
     if !dry_run && drill.result.to.is_empty() {
-        // No node took over. The drill's record is removed, so that a later failover of this node counts as a real one.
+        // No node took over. Withdraw the announcement that `begin` made, so that a later failover of this node is not
+        // taken for a drill.
         drill.register.set_value(orders::DRILL, String::new());
     }
     let last = ended.map(|()| DrillEvent {

@@ -1,4 +1,5 @@
-//! The `Operator` service: it takes an order from a local command and stores it on a quorum.
+//! The `Operator` service: it takes an order, such as "stop the PBX" or "drain this node", from a local command and
+//! stores it on a quorum. Orders are kept in the register, which is replicated separately from the log.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Opens Holdfast's ports to the other nodes in firewalld or ufw.
 //!
-//! A file next to the configuration lists the addresses that Holdfast has admitted. It exists once the operator has
-//! agreed, and the daemon then keeps the rules up to date when a node is replaced or moved.
+//! A file next to the configuration lists the addresses that Holdfast has admitted. That file exists once the operator
+//! has agreed to open the ports, and the daemon then keeps the rules up to date when a node is replaced or moved.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -42,7 +42,7 @@ pub struct Found {
     /// For data: the offset of the first block after this part that is not a hole, or `NO_MORE`. It lets the requester
     /// skip holes.
     pub next_data: u64,
-    /// For metadata: the total size of the files whose `i` key is in this part.
+    /// For metadata: the total size of the files whose inode record is in this part.
     pub sizes: u64,
 }
 

@@ -25,7 +25,7 @@ pub(super) fn next_step(geometry: Geometry, total_bytes: u64) -> Option<Geometry
 }
 
 /// Adds segments and returns their paths. A crash before `log/format` is updated leaves the smaller log, and `finish`
-/// removes the new files. After a later crash, `finish` gives them their final names.
+/// removes the new files. If the crash follows that update, `finish` gives them their final names.
 pub(super) fn grow<D: Disk>(disk: &D, log_id: Hash, from: Geometry, to: Geometry) -> Result<Vec<String>, LogError> {
     let made = make(disk, from, to).inspect_err(|_| {
         // The usual cause is a full disk. Free the space now; if that fails, the next start frees it.

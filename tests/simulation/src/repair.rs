@@ -1,4 +1,4 @@
-//! Starts the product's repair of corrupt blocks, as reads, the daemon's rounds and scrubs do.
+//! Starts the product's repair of corrupt blocks. In the daemon, a read, a periodic task or a scrub starts it.
 
 use super::procedure::{REPAIR_US, Slot};
 use super::world::{What, Whom, World};

@@ -41,8 +41,8 @@ pub fn serve(data: &Path) -> Result<()> {
         make(&bin, data).context("creating the database")?;
     }
     // vip-agent starts this unit only on the node that holds the lease, so an existing pid file is stale. The lab's
-    // nodes share the host's process ids, unlike real servers and containers, so that id may belong to a live process
-    // of another node.
+    // nodes share the host's process ids, unlike real servers and containers, so the pid in that file may belong to a
+    // live process of another node.
     if let Err(error) = fs::remove_file(data.join("postmaster.pid"))
         && error.kind() != std::io::ErrorKind::NotFound
     {

@@ -317,7 +317,8 @@ fn a_planned_switch_leaves_no_recording_without_a_seal() {
     assert_same(&lab);
 }
 
-/// The files get their class after they were opened.
+/// Two open files change to a class whose `close` waits for the disks. The read-write descriptor then waits. The
+/// write-only one does not, because for such a descriptor that was decided at `open`.
 #[test]
 fn closing_goes_by_the_class_that_the_file_has_by_then() {
     let disks = Disks::ext4([900; 3]);

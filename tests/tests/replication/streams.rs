@@ -179,7 +179,7 @@ fn a_hole_beyond_4_tib_leaves_no_old_data() {
     let file = std::fs::File::create_new(ready(&lab).mnt().join("sparse")).unwrap();
     let mut data = bytes(5 * 4096);
     file.write_all_at(&data, FAR).unwrap();
-    // A check waits until everything is applied.
+    // `assert_same` runs a check, which waits until everything is applied.
     assert_same(&lab);
     let mode = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     fallocate(&file, mode, FAR + 100, 15_000).unwrap();

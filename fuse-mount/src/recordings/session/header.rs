@@ -34,7 +34,8 @@ impl Session {
         )?)
     }
 
-    /// Corrects the sizes and seals the file. An interrupted file whose sizes are correct is only sealed.
+    /// Corrects the sizes and seals the file. A file that has correct sizes but no seal, because its recording was
+    /// interrupted, is only sealed.
     pub fn repair(&self, ino: Ino, inode: &Inode, dry_run: bool) -> Result<Outcome> {
         if self.files.is_written(ino) {
             return Ok(Outcome::Skipped(IS_OPEN));

@@ -1,6 +1,7 @@
 //! Compares the nodes' configurations, and changes them on all nodes or on none.
 //!
-//! `access` admits only root to this service, because the files contain commands whose arguments may be secret.
+//! The `access` module admits only root to this service, because the files contain commands whose arguments may be
+//! secret.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,8 @@ use crate::peers::Peers;
 use crate::peers::within;
 use crate::sync::blocking;
 
-/// The timeout of a step that only reads or writes the file. Three such steps fit into a transaction's lifetime.
+/// The timeout of a step that only reads or writes the file. Three such steps fit into the time after which a node
+/// discards an unfinished change (`EXPIRES_AFTER` in `participant`).
 const STEP_WITHIN: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]

@@ -46,7 +46,7 @@ struct State {
     keys_total: u64,
     next_unix_ms: u64,
     trouble: Option<String>,
-    /// The commands that wait for the scrub. Each is sent the result, because the record may already belong to the next
+    /// The commands that wait for the scrub. Each is sent the result, because `record` may already describe the next
     /// scrub when the command reads it.
     waiting: Vec<oneshot::Sender<Scrub>>,
     /// Asks the scrub task to begin a new scrub and abandon any that is in progress. Only that task changes the record.
@@ -237,8 +237,8 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             Ok(false) => {
                 scrubber.state().record.unverified = false;
                 scrubber.state().record.metadata_differ = true;
-                // The finding is saved now. The digest has been corrected, so the mismatch would not be found again
-                // after a restart.
+                // The metadata did not match its digest. Save that now: `verify_at_pace` has corrected the digest, so
+                // the mismatch would not be found again after a restart.
                 save(repairer).await;
             }
             // The data blocks are scrubbed even though the metadata could not be verified.
@@ -257,7 +257,7 @@ async fn through(repairer: &Arc<Repairer>) -> Result<(), StoreError> {
             }
             state.record.next.clone().unwrap_or_default()
         };
-        // The scrub writes valid hexadecimal. With any other text, it starts from the first key.
+        // The saved position is a key in hexadecimal. If that text is invalid, the scrub starts from the first key.
         let from = bytes_of(&from).unwrap_or_default();
         let since = boottime_ms();
         let reading = store.clone();

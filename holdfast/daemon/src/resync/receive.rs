@@ -188,7 +188,8 @@ fn show(shown: &Shown, config: &Config, progress: Progress) {
     }
 }
 
-/// The connection to the source of the current pass, and its open streams.
+/// The connection to the source of the current pass, and its open streams. A pass is one attempt to transfer what still
+/// differs; after an interruption, the receiver begins another.
 #[derive(Default)]
 struct Connection {
     client: Option<CopyClient<Channel>>,

@@ -185,7 +185,8 @@ impl Notices<'_> {
             {
                 let (what, since) = (format!("no replication to {name}: {why}"), self.wall(*since_ms));
                 let notice = self.raise(Kind::ReplicationLinkDown, what);
-                // The assessment decides whether the link or the peer is down.
+                // This node cannot tell whether the link or the peer is down, so the notice is not marked as serious.
+                // `holdfast_status` decides that from the state of all nodes.
                 (notice.subject, notice.since_unix_ms, notice.serious) = (name, since, false);
             }
         }

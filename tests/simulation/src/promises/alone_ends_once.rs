@@ -27,8 +27,8 @@ impl Alone {
 }
 
 impl World {
-    /// Returns true if this entry may have been acknowledged while only one node had it. A committed entry must survive
-    /// even then.
+    /// Returns true if this entry may have been acknowledged while only one node had it. Such an entry need not have
+    /// reached a second node, but it must still survive if it was acknowledged as committed.
     pub(crate) fn was_alone_at(&self, id: u64, index: u64) -> bool {
         let alone = &self.timeline(id).alone;
         alone.allowed.is_some() || index <= alone.last_index

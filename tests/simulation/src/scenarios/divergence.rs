@@ -95,7 +95,7 @@ pub fn a_divergent_standby_serves_if_no_other_can(world: &mut World) {
 /// After a power failure, each node reads from its own store which replica is divergent, before any digests are
 /// compared again.
 pub fn the_finding_survives_a_power_failure(world: &mut World) {
-    // Redo could overwrite a changed value or block, but not this key.
+    // Redo could overwrite a changed value or block, but not a stray key, which no log entry writes.
     let (_, divergent) = diverge(world, Divergence::StrayKey, a_standby);
     world.run_for(SECOND / 10);
     NODES.into_iter().for_each(|id| world.cut_power(id));

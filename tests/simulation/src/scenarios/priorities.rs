@@ -70,8 +70,8 @@ pub fn a_winner_with_priority_zero_hands_over_at_once(world: &mut World) {
     }
 }
 
-/// The only remaining node that may serve has had a PBX failure, and cannot win an election. The winner hands over to
-/// it anyway.
+/// The only remaining node that may serve has had a PBX failure, and cannot win an election. The election's winner,
+/// which has priority 0, hands over to that node anyway.
 pub fn a_winner_with_priority_zero_accepts_the_last_resort(world: &mut World) {
     world.set_priorities([1, 1, 0]);
     world.make_active(1);

@@ -1,5 +1,5 @@
-//! Runs a vendor's scripts, which know nothing of Holdfast, on a Compose project. At each start, its services log the
-//! version of their software and of their data.
+//! Runs a vendor's scripts, which know nothing of Holdfast, on a Compose project. At each start, the project's services
+//! log the version of their software and of their data.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -270,7 +270,7 @@ fn stops_and_restarts_by_hand_are_no_faults_and_pruned_images_return() {
     cluster.wait_serving(&second, &SERVICES);
     assert_eq!(starts(&second).len(), 10);
 
-    // An edited file changes the image only with the operator's restart.
+    // A new image in the compose file takes effect only when the operator restarts the PBX.
     pull(&cluster, &second, "pbx:23", "new");
     fs::write(second.dir().join("pbx/compose.yml"), file("pbx:23", &SERVICES, SERVICE)).unwrap();
     wait_problem(&second, "version-differs", &["pbx:23"]);
