@@ -1,4 +1,5 @@
-//! Every admitted entry can be logged, read back and applied, with the smallest log on a real file system.
+//! Every entry that `log::admission::admit` accepts can be logged, read back and applied, with the smallest log on a
+//! real file system.
 
 use crate::node::identity;
 use bytes::Bytes;

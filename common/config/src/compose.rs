@@ -60,7 +60,7 @@ impl Compose {
 
 impl Unit {
     /// Returns the paths whose contents must be equal on all nodes, each with a key that is the same on all nodes. If
-    /// the compose file is compared, its override files and `.env` are included.
+    /// the unit's `compare` lists the compose file, that file's override files and `.env` are included.
     pub fn compared(&self) -> Vec<(String, PathBuf)> {
         let overrides = match &self.control {
             UnitControl::Compose(compose) if self.compare.contains(&compose.file) => {
@@ -85,7 +85,8 @@ pub struct Remarks {
     pub differences: Vec<String>,
 }
 
-/// Reviews the output of `docker compose config`. `replicated` has the units' links and binds.
+/// Reviews the output of `docker compose config`. `replicated` lists the paths outside `mount` that lead into it: the
+/// `links` and `binds` of all units.
 pub fn review(text: &str, unit: &Unit, mount: &Path, replicated: &[PathBuf]) -> Remarks {
     let documents = YamlLoader::load_from_str(text).unwrap_or_default();
     let root = documents.first().unwrap_or(&Yaml::Null);

@@ -77,7 +77,7 @@ fn timers(timers: &Timers) -> String {
         forgetful_wait,
         disk_stall,
     } = timers;
-    // Without a hold, the text must equal that of a release that does not have the key.
+    // A `hold_ms` of 0 is left out, so that the text equals that of a peer whose older release does not have this key.
     let hold = match ms(*hold) {
         0 => String::new(),
         hold_ms => format!(", hold {hold_ms} ms"),

@@ -74,7 +74,8 @@ impl<B: Backend> Dispatcher<B> {
             if is_to_be_sealed(&inode) {
                 dispatcher.seals.seal(ino, unsealed);
             }
-            // While the file had a writer, the kernel was told that it has no holes.
+            // While the file had a writer, the attributes that the kernel received showed no holes, so they may be
+            // wrong now.
             if attr::may_have_holes(&inode) {
                 dispatcher.invalidator.invalidate_attributes(ino);
             }

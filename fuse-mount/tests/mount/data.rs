@@ -285,7 +285,7 @@ fn direct_writes_and_a_mapping_can_take_turns_in_one_page() {
     assert!(fs::read(&path).unwrap() == expected);
 }
 
-/// `dd` clears `O_DIRECT` in this way before it writes a partial block.
+/// `dd` clears `O_DIRECT` with `fcntl`, as this test does, before it writes a partial block.
 #[test]
 fn a_refused_write_is_never_read_even_if_o_direct_was_cleared() {
     let fs = Fixture::new();
@@ -501,7 +501,8 @@ fn a_hole_that_is_there_is_not_called_undone() {
     let punches =
         thread::spawn(move || fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, 4096));
     eventually("the hole is made, and waits for its answer", || fs.backend.held() == 1);
-    // A punch runs twice. Its second pass fails because the node is no longer active.
+    // The mount punches each hole twice, in case a write-back has overwritten the first hole. Here the second pass
+    // fails because the node is no longer active.
     fs.backend.fail_next(Failure::NotActive);
     fs.backend.resume();
     assert_eq!(punches.join().unwrap(), Err(Errno::IO));

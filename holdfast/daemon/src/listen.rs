@@ -25,8 +25,8 @@ use tonic::transport::Server;
 
 /// The maximum number of concurrent TLS handshakes from the nodes' addresses. Further connections are closed at once.
 const GREETING_MAX: usize = 32;
-/// The maximum number of concurrent TLS handshakes from all other addresses. A node that has just moved may be such a
-/// caller. The separate limit keeps these callers from locking out the nodes at the configured addresses.
+/// The maximum number of concurrent TLS handshakes from all other addresses. A node whose address has just changed may
+/// be such a caller. The separate limit keeps these callers from locking out the nodes at the configured addresses.
 const STRANGERS_MAX: usize = 4;
 /// The timeout of a TLS handshake.
 const GREETING_LONGEST: Duration = Duration::from_secs(2);

@@ -89,8 +89,8 @@ impl Register {
         }
     }
 
-    /// Sets one of the agent's records. A record that a failover depends on is sent to the peers at once, without
-    /// waiting for their next poll.
+    /// Sets a record: a value that vip-agent needs to remember across nodes. A record that a failover depends on is
+    /// sent to the peers at once, without waiting for their next poll.
     pub(crate) fn set_record(self: &Arc<Self>, key: &str, value: String) {
         if self.value(key).unwrap_or_default() != value {
             let (this, change) = (self.clone(), register::record(&**self, key, !value.is_empty(), value));

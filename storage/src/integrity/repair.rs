@@ -1,5 +1,5 @@
-//! The types and reads that a repair uses. A peer supplies data only if it has exactly the requested checksum. The node
-//! under repair stores it (`Applier::mend_blocks`, `mend_keys`) only if it is certain to be still current.
+//! The types and reads that a repair uses. A peer supplies only data that has exactly the requested checksum. The node
+//! under repair stores only data that is certain to be still current (`Applier::mend_blocks`, `mend_keys`).
 
 use crate::data::sums::{self, Sum};
 use crate::disk::Disk;

@@ -94,7 +94,8 @@ pub fn tail_number(key: &[u8]) -> Option<u64> {
 
 /// Names the `m` key with a random number (u64, little-endian) that exists after a forced recovery.
 pub const EPOCH: &str = "epoch";
-/// Names the `m` key with the histories (u64 each, little-endian) that forced recoveries have replaced with this one.
+/// Names the `m` key with the histories (u64 each, little-endian) that forced recoveries have replaced with the store's
+/// current history.
 pub const SUCCEEDS: &str = "succeeds";
 /// Names the `m` key with the Raft id (u64, little-endian) of the node that may serve alone. The log entry that
 /// restores the quorum deletes the key.

@@ -187,8 +187,8 @@ fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreErr
     // After a crash here, redo starts at the previous checkpoint and repeats changes that are already synced.
     publish(store.data.disk(), index)?;
     if store.placements.is_enabled() {
-        // Write the other slot too. Bypasses rely on redo never starting at an earlier checkpoint, even if one
-        // slot becomes unreadable.
+        // Write the other slot too. The log has no copy of bypassed blocks, and they may be changed after this
+        // checkpoint. Redo must therefore never start at an earlier one, even if one slot becomes unreadable.
         publish(store.data.disk(), index)?;
     }
     store.set_checkpointed(index);

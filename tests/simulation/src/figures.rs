@@ -21,7 +21,7 @@ pub struct Figures {
     pub copies: u64,
     /// Corrupt blocks that were repaired with data from a peer.
     pub mended: u64,
-    /// How often the digest watch has raised or changed its alarm.
+    /// How often the periodic comparison of the replicas' digests has reported a new or changed difference.
     pub alarms: u64,
     /// Divergent replicas that `holdfast check --repair` has repaired at the end of a run.
     pub divergences_repaired: u64,

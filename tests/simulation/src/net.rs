@@ -60,7 +60,8 @@ pub struct Net {
     busy_us: [[[u64; 2]; 4]; 4],
     /// When each link with limited bandwidth will have sent all its queued messages.
     sends_us: [[u64; 4]; 4],
-    /// `links[from][to]` holds the start counters of the receiver and of the sender while the connection is up.
+    /// While the connection is up, `links[from][to]` identifies the receiving and the sending daemon process, each by
+    /// the value of its machine's counter `Machine::start`.
     links: [[Option<(u64, u64)>; 4]; 4],
 }
 

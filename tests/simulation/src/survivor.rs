@@ -1,5 +1,6 @@
 //! Simulates the loss of two machines and `holdfast recover --alone` on the third. The command may also be run by
-//! mistake, while the other stores still exist.
+//! mistake, while the other stores still exist. The recovered node is called the survivor. It begins a new timeline,
+//! which is the model's term for one sequence of committed entries.
 
 use super::clock::SECOND;
 use super::plan::Kind;
@@ -45,7 +46,7 @@ impl World {
             self.replace_disk(peer);
             self.start_later(peer, dice.between(SECOND, 10 * SECOND));
         }
-        // No other store exists, so the survivor needs no further help.
+        // No other store exists, so the cluster must return to service without another forced recovery.
         self.operator.may_recover = false;
         if dice.chance(500) {
             self.schedule(
@@ -86,7 +87,8 @@ impl World {
 
     /// Empties two stores while the third machine is away.
     pub(super) fn empty_two(&mut self, preferred: u64, dice: &mut Random) {
-        // A node records that a file system exists within a second of getting it.
+        // Skip the fault until every node has recorded, outside its store, that a file system exists. That takes up to
+        // a second. Without the record, two empty nodes may create a file system of their own.
         let are_members = self.machines.iter().all(|machine| machine.was_member);
         let Some(id) = self.find_survivor(preferred).filter(|_| are_members) else {
             return;
@@ -136,7 +138,8 @@ impl World {
             self.committed(id, &[Committed { index, term, data }]);
         }
         let last = recover::force(opened, self.fate.next() | 1, u128::from(self.fate.next()).to_le_bytes())?;
-        // The survivor may use the terms of entries that only other nodes had.
+        // The model forgets the proposed entries, because the survivor may reuse the terms of entries that only other
+        // nodes had.
         self.timeline_mut(id).order.forget_proposals();
         let machine = &mut self.machines[id as usize - 1];
         (machine.store_ids, machine.may_have_forgotten) = Default::default();

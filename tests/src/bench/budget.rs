@@ -46,7 +46,8 @@ pub(super) fn of_cluster(lab: &Lab, active: &Node, dir: &Path, length: Duration)
         set_class(&dir, class)?;
         let file = operation.create(&dir.join("file"))?;
         figures.extend(operation.measure(name, &file, &processes, length, settle)?);
-        // The file is removed while it is open, so that it is not sealed during the next measurement.
+        // The file is removed while it is open, because closing a recording would make the daemon hash (seal) it during
+        // the next measurement.
         fs::remove_dir_all(&dir)?;
     }
     Ok(figures)

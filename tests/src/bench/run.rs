@@ -15,7 +15,8 @@ use crate::lab::{Lab, LabOptions, Node, delay};
 
 const LOG_MIB: u64 = 1024;
 const LIMIT: Duration = Duration::from_secs(60);
-/// The one-way delay between nodes. With the relay's own latency, this gives a round trip of about 1 ms.
+/// The one-way delay between nodes. With the latency of the thread that forwards the delayed frames, this gives a round
+/// trip of about 1 ms.
 const LINK_DELAY: Duration = Duration::from_micros(450);
 const IDLE_FOR: Duration = Duration::from_secs(20);
 pub(super) const AMPLIFICATION_ROW: &str = "stream: disk bytes per byte, three nodes";

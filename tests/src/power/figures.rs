@@ -7,7 +7,7 @@ use super::cut::Cut;
 use super::ledger::Totals;
 use crate::lab::disk::Cache;
 
-/// The times to the first commit for each kind of cut, and how often each outcome for a disk cache was used.
+/// The times to the first commit for each kind of cut, and how often a disk's write cache was kept, lost or torn.
 #[derive(Debug, Default)]
 pub struct Figures {
     kinds: BTreeMap<&'static str, Vec<Duration>>,

@@ -131,7 +131,8 @@ impl ParticipantService {
         if let Some(config) = review.config() {
             let before = Review::of_text(file, &present);
             if let Some(draft) = before.draft() {
-                // This lets `in_effect` recognize the agent's units before the file that has them is replaced.
+                // vip-agent reports only a fingerprint of its units. This call makes `in_effect` remember the current
+                // file's units if they match it, before that file is replaced.
                 self.in_effect.config(draft);
                 let after = settings::of(config, review.monitoring());
                 prepared.edits = changes(&settings::of(draft, before.monitoring()), &after);
@@ -148,7 +149,8 @@ impl ParticipantService {
         }
         if prepared.refusal.is_empty() {
             if text != present {
-                // The cluster's decision is never rolled back, so an immutable file must be detected now.
+                // A change that all nodes have accepted and the coordinator has recorded is never rolled back,
+                // so an immutable file must be detected now.
                 std::fs::OpenOptions::new()
                     .write(true)
                     .open(file)

@@ -1,6 +1,6 @@
-//! The `Software` service, which handles the software versions that are recorded for the data, the Docker images, and
-//! the files that are compared between nodes. vip-agent reports the versions and images. The daemon transfers the
-//! images and files between the nodes.
+//! The `Software` service, which handles three things: the record of which software version each unit's data belongs
+//! to, the Docker images, and the files that must be equal on all nodes. vip-agent reports the versions and images. The
+//! daemon transfers the images and files between the nodes.
 
 mod images;
 

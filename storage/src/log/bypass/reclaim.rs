@@ -1,4 +1,5 @@
-//! Removes bypassed blocks that no log entry refers to. They are always at the end of their data file.
+//! Removes bypassed blocks (those that the log bypass wrote straight to a data file) that no log entry refers to. They
+//! are always at the end of their data file.
 //!
 //! The state file `placed` lists every file that may have such blocks. A file is listed before bypassed blocks are
 //! written to it, so that the start after a crash knows where to look.
@@ -33,7 +34,8 @@ pub(crate) fn after_start<D: Disk>(
     };
     let listed = listed.map_or_else(|| files.list(), Ok)?;
     for ino in listed {
-        // Other bytes beyond the last checksum belong to entries above the checkpoint, and redo writes them again.
+        // The truncation may also remove bytes that did not bypass the log. They have no checksum yet, so they belong
+        // to entries above the checkpoint, and redo writes them again.
         let end = (sums::end(meta, ino)? * BLOCK).max(bypasses.range_of(ino).map_or(0, |bypassed| bypassed.end));
         truncate(files.disk(), ino, end)?;
     }

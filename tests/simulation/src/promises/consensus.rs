@@ -54,7 +54,8 @@ impl Consensus {
     }
 
     /// Checks a message that a node sends. `is_transfer` is true if the sender's term began with a leadership transfer
-    /// in any timeline. That matters for a node with an empty store, which votes in the timeline of its peers.
+    /// in any timeline (a sequence of committed entries; a forced recovery or a restore can begin another). That
+    /// matters for a node with an empty store, which votes in the timeline of its peers.
     pub fn sent(&mut self, sender: &Machine, message: &PeerMessage, is_transfer: bool) -> Result<(), String> {
         let (PeerMessage::Raft(raft), Some(replica)) = (message, sender.replica()) else {
             return Ok(());

@@ -38,8 +38,8 @@ impl ReceivedStays {
         }
     }
 
-    /// Checks that two nodes have an entry when it is acknowledged, unless a process has ended since it was sequenced.
-    /// `ends` is the value that `self.ends` had when the entry was sequenced.
+    /// Checks that two nodes have an entry when it is acknowledged. The check is skipped if a process has ended since
+    /// the entry was sequenced. `ends` is the value that `self.ends` had when the entry was sequenced.
     pub fn acknowledged(&mut self, index: u64, term: u64, machines: &[Machine], ends: u64) -> Result<(), String> {
         self.acknowledged.insert(index, term);
         let holders = on(self.timeline, machines)

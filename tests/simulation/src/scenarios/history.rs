@@ -1,4 +1,5 @@
-//! Scenarios in which two sides have different data, or stores are lost.
+//! Scenarios in which two sides have different data, or stores are lost. The "survivor" is a node that was recovered by
+//! force to serve alone. A node is "obsolete" once it knows that another history has superseded its own.
 
 use super::register::give_and_wait;
 use super::script::{FAILOVER_US, FOR_GOOD, NODES, UNCLEAN_WAIT_US};
@@ -94,7 +95,8 @@ impl World {
             (active, choose(world, active))
         });
         assert_eq!((same, original.now_us), ((active, current), self.now_us));
-        // Shift the wall clock, because a real machine would not repeat a change with the same timestamp either.
+        // Shift the second world's wall clock, so that the two worlds give their changes different timestamps, as a
+        // real machine would before and after a revert.
         original.machines[active as usize - 1].clock.jump(1);
         let snapshot = original.replica(active).core().last();
         let has_change = |world: &Self, id: u64| {
@@ -162,7 +164,8 @@ impl World {
 }
 
 /// A backup of a node that served alone is restored after the quorum has returned, and must become obsolete. In half of
-/// the runs it first serves while cut off, and gets an order that must not spread.
+/// the runs it first serves while cut off, and gets an operator's order (maintenance) that must not spread to the other
+/// nodes.
 pub fn a_restored_survivor_is_obsolete(world: &mut World) {
     world.has_register = true;
     let (survivor, lost) = world.serve_alone();

@@ -17,7 +17,8 @@ pub(crate) fn findings(sources: &Sources, view: &View, offer: Option<&str>) -> F
         .with_if(view.forgetful || view.lag.is_far(), Finding::CatchingUp)
         .with_if(offer.is_some(), Finding::NeedsResync);
     match sources.local.config.never_serves() {
-        // A node with priority 0 never holds the VIP or runs the PBX, so only its replica and its probes matter.
+        // A node with priority 0 never holds the VIP or runs the PBX, so the findings that vip-agent reports do not
+        // matter, and neither do `Drained` and `OtherSoftware`.
         true => {
             let reported = sources.agent.state().agent.as_ref().and_then(|agent| agent.findings);
             findings

@@ -24,7 +24,8 @@ pub(super) struct Observer<'a> {
     site: &'a Site,
     network: Network,
     timeline: Mutex<Timeline>,
-    /// The phone that is called after each round, and the time at which it must register again.
+    /// The phone that is called after each round (one administration task or fault, or two overlapping ones), and the
+    /// time at which it must register again.
     callee: Mutex<(Arc<Phone>, Deadline)>,
 }
 
