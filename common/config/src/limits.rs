@@ -6,5 +6,5 @@ pub const FILE_BYTES_MAX: usize = 1 << 20;
 pub const UNITS_MAX: usize = 1000;
 /// The maximum depth of nested lists and tables. The TOML parser enforces it.
 pub const NESTING_MAX: usize = 80;
-/// The maximum number of findings that one check of a file reports.
+/// The maximum number of problems that one check of a configuration file reports.
 pub const FINDINGS_MAX: usize = 200;

@@ -236,8 +236,9 @@ fn timers(out: &mut String, timers: &Timers) {
         out,
         "# How long an active node without a quorum keeps the PBX frozen after the grace period instead of killing it."
     );
-    // Without a hold, the key is commented out. An older release refuses a file that has the key. Also, `settings::of`
-    // reads this text, so the key would show as a difference from a node with an older release.
+    // Without a hold, the key is commented out, because an older release refuses a file that has it. Also, nodes
+    // compare their settings by this text (`settings::of`), so the key would show as a difference from a node with an
+    // older release.
     if timers.hold.is_zero() {
         line!(out, "# hold_ms = {}", to_ms(INIT_HOLD));
     } else {

@@ -1,4 +1,4 @@
-//! The version of the running program. Only its `main` knows the commit, and passes it to [`init`].
+//! The version of the running program. Only its `main` knows the Git commit, and passes it to [`init`].
 
 use std::env::current_exe;
 use std::io;
@@ -39,8 +39,8 @@ pub fn installed_path() -> io::Result<PathBuf> {
     Ok(replaced.map(PathBuf::from).unwrap_or(running))
 }
 
-/// Returns true if the program's file was replaced after the start. The kernel then gives the running file another
-/// name, so no disk is read.
+/// Returns true if the program's file was replaced after the start. The kernel then appends " (deleted)" to the path in
+/// `/proc/self/exe`, so comparing paths is enough and no disk is read.
 pub fn is_replaced() -> bool {
     PROGRAM.get().is_some_and(|program| program.file != current_exe().ok())
 }

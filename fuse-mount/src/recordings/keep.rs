@@ -41,8 +41,8 @@ enum How {
     Replace(Place),
     /// This content is written to a new inode.
     Inline(Bytes),
-    /// The file has several names, or the table of aliases is full, so this many bytes are copied to a new inode before
-    /// the truncation.
+    /// This many bytes are copied to a new inode before the truncation. It is used when `Replace` is impossible: the
+    /// file has several names, or the table that maps the kernel's inode numbers to new ones (`aliases`) is full.
     Copy(u64),
 }
 
@@ -108,8 +108,8 @@ impl Recordings {
         if !inode.is_file() || inode.nlink == 0 || inode.size == 0 || (name.is_some() && inode.nlink > 1) {
             return None;
         }
-        // After `link`, the name that makes the file a recording may be in another directory than the inode's recorded
-        // parent.
+        // A file is a recording if it has a name in a directory for recordings. After `link`, that directory may differ
+        // from the inode's recorded parent.
         let linked = self.names.remembered(&*self.backend, ino).map(|(parent, _)| parent);
         let directories = name.map_or([Some(inode.parent), linked], |(parent, _)| [Some(parent), None]);
         let holds = |directory| self.holds_recordings(directory).unwrap_or(is_recording(&inode));

@@ -34,7 +34,7 @@ impl LocalNode {
         self.for_exchange(&self.view()).is_foreign(NodeId(status.id), status)
     }
 
-    /// Clears the membership, the configuration id and the orders in the status of a peer for which
+    /// Clears the membership, the configuration id and the operator's orders in the status of a peer for which
     /// `is_of_another_history` is true, so that this node does not adopt them. See `Local::screen`.
     pub(crate) fn screen(&self, from: NodeId, status: &mut NodeStatus) {
         self.for_exchange(&self.view()).screen(from, status);

@@ -1,4 +1,5 @@
-//! Reads and replaces the files that the units compare between the nodes, for `holdfast pbx sync`.
+//! Reads and replaces a unit's local files that should be equal on all nodes (`Unit::compared`), for
+//! `holdfast pbx sync`.
 
 use std::ffi::OsStr;
 use std::io::{self, Read as _, Write as _};
@@ -14,7 +15,7 @@ use rustix::fs::{FileType, OFlags, RenameFlags};
 
 use crate::{escape, run};
 
-/// All trees of a node must fit into one gRPC message.
+/// The limit on the total size of the files that are read from one node, which must fit into one gRPC message.
 const BYTES_MAX: usize = 3 << 20;
 /// The files below these directories belong to packages.
 const PACKAGED: [&str; 4] = ["/bin", "/lib", "/sbin", "/usr"];

@@ -1,4 +1,4 @@
-//! Creates a local directory at each of the units' `binds`, which the node uses while it is a standby.
+//! Creates a local directory at each of the units' `binds`. The node uses these directories while it is a standby.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,8 +19,8 @@ use crate::{escape, files, run};
 /// scripts expect to find them.
 const COPIED: [&str; 2] = ["/etc", "/usr"];
 
-/// Returns true if a migration must set the directory aside. A plain directory is set aside only on the node that has
-/// the PBX's data.
+/// Returns true if a migration must set the directory aside, that is, move it to `DIRECTORY.before-holdfast`. A plain
+/// directory is set aside only on the node that has the PBX's data.
 pub(crate) fn must_move(directory: &Path, mount: &Path, has_data: bool) -> bool {
     match occupant(directory) {
         Some(occupant) => matches!(occupant, Occupant::Other { .. }),

@@ -107,9 +107,9 @@ impl<D: Disk> LogReader<D> {
         })
     }
 
-    /// Works like `read`, but returns zeros for the bypassed blocks that applying would skip. Redo therefore
-    /// does not read these blocks, and does not fail if one is corrupt. Such a block is repaired like any other. The
-    /// entries must never be sent to a peer.
+    /// Works like `read`, but returns zeros for bypassed blocks that are already in their data file, which applying
+    /// skips. Redo therefore does not read these blocks, and does not fail if one is corrupt. Such a block is repaired
+    /// like any other. The entries must never be sent to a peer.
     pub fn read_to_apply(&self, low: LogIndex, high: LogIndex, max_bytes: usize) -> Result<Vec<LogEntry>, LogError> {
         self.read_with(low..high, max_bytes, |index, record| {
             let bypass = self.bypasses.get(index).filter(|bypassed| **bypassed == record.bypass);
@@ -126,8 +126,8 @@ impl<D: Disk> LogReader<D> {
     ) -> Result<Vec<LogEntry>, LogError> {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        // Look up all batches in one step. If a conflict replaces entries during the read, the old batches stay on
-        // disk, so the result is still consistent.
+        // Look up all batches in one step. If a new leader's entries replace these during the read, the old batches
+        // stay on disk, so the result is still consistent.
         let found = self.find(low, high, max_bytes)?;
         let mut ahead = Ahead::default();
         for (at, (batch, _)) in found.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! The keys and records about recordings. They are `m` keys, which every release replicates without interpreting them.
+//! The keys and records about recordings. The keys start with `m`. Every release replicates such keys, even those that
+//! it does not know.
 //!
 //! | key | value |
 //! |---|---|

@@ -56,7 +56,7 @@ impl<D: Disk, M: Meta> Source<D, M> {
         Self::with_pieces_of(store, PIECE_KEYS)
     }
 
-    /// Works like `new`, but limits each piece to `piece_keys` keys.
+    /// Works like `new`, but limits each piece (see `piece`) to `piece_keys` keys.
     pub fn with_pieces_of(store: Arc<Store<D, M>>, piece_keys: usize) -> Self {
         Self {
             store,
@@ -87,7 +87,8 @@ impl<D: Disk, M: Meta> Source<D, M> {
         Ok(next.map_or(0, u64::from_le_bytes))
     }
 
-    /// Hashes the current keys of the piece that starts at `from`.
+    /// Hashes the current keys and values of the piece that starts at `from`. A piece is a range of metadata keys that
+    /// is compared as a whole.
     pub fn piece(&self, from: &[u8]) -> Result<Piece, StoreError> {
         let mut hash = blake3::Hasher::new();
         let (mut keys, mut bytes) = (0, 0);

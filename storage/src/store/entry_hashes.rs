@@ -21,7 +21,8 @@ const VERSION: u8 = 1;
 const PAGE_ENTRIES: u64 = 256;
 const READ_BYTES: usize = 1 << 20;
 
-/// A running checksum of the metadata changes since the first put of a section.
+/// A running checksum of the metadata changes since the first put of a key in a section. An empty entry begins each
+/// section.
 ///
 /// The checksum restarts at that put, so that a node that has not seen the earlier entries computes the same value. The
 /// upper 31 bits are zero while the value is unknown.

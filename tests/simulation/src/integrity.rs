@@ -1,4 +1,5 @@
-//! Drives the product's digest watch and `holdfast check`, and keeps each daemon's record of which replicas it trusts.
+//! Drives the product's periodic comparison of digests (the digest watch) and `holdfast check`, and keeps each daemon's
+//! record of which replicas it trusts.
 
 use super::Store;
 use super::clock::SECOND;
@@ -51,7 +52,8 @@ async fn watch_digests(port: Port) {
 }
 
 impl World {
-    /// Starts the digest watch and the watch over unverified blocks on a daemon that has just opened its store.
+    /// Starts two tasks on a daemon that has just opened its store: the digest watch, and the repair of blocks that
+    /// redo could not verify.
     pub(super) fn watch_integrity(&mut self, id: u64) {
         let machine = &self.machines[id as usize - 1];
         let Some(replica) = machine.replica() else { return };

@@ -87,7 +87,8 @@ pub enum Kind {
     MistakenRecovery,
     /// A disk hangs permanently. It is replaced once the other two nodes have shown that they serve without it.
     DiskHangs,
-    /// An operator gives a test order, which must not spread to another history.
+    /// An operator gives a dummy order, which the nodes pass on to each other. It must not reach a node with another
+    /// history.
     Order,
     /// An operator gives or cancels an order that affects where the PBX runs.
     PlacementOrder,

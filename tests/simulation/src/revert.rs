@@ -106,8 +106,9 @@ impl World {
         self.tell(&format!("n{id} is reverted to its snapshot"));
     }
 
-    /// Call this when a replica has started. If two nodes run from backups of a lost timeline, they begin a new
-    /// timeline from the newer of their logs.
+    /// Call this when a replica has started. A timeline is one sequence of committed entries (see
+    /// `promises::timeline`). If all its stores were lost and two nodes run from backups, they begin a new timeline
+    /// from the newer of their logs.
     pub(super) fn fork_if_only_backups_remain(&mut self, id: u64) {
         let running = on(self.machines[id as usize - 1].timeline, &self.machines);
         let running = running.filter(|machine| !machine.is_blank && machine.replica().is_some());

@@ -7,7 +7,7 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 const BAR: RGBColor = RGBColor(0x2f, 0x6f, 0xb5);
 const ROW_HEIGHT: u32 = 26;
 
-/// One workload: its name, how many times faster Holdfast was, and the target for that, which is not drawn.
+/// One workload: its name, how many times faster Holdfast was, and the target for that factor. The target is not drawn.
 pub struct Bar {
     pub name: &'static str,
     pub speedup: f64,

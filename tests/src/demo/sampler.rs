@@ -244,7 +244,8 @@ fn watch_address(watched: &Watched, stop: &AtomicBool, netns: &Netns, vip: Ipv4A
             entered = netns.enter_thread().ok().and(there);
         }
         let began = now();
-        // The address is checked twice, in case both the address and its gate were removed after the first check.
+        // The address is checked twice. If the address and its gate were both removed after the first check, the VIP
+        // would otherwise count as held and not silenced.
         let held = there.is_some() && there == entered && has_address(vip) && !is_silenced(vip) && has_address(vip);
         lock(&watched.address).note(began, held);
         pause(next.left());

@@ -122,8 +122,8 @@ fn fill_until_refused(lab: &Lab, active: &Node) {
         let file = active.mnt().join(format!("file-{number}"));
         let outcome = write_synced(file, vec![number; 2_500_000]).within(PATIENCE);
         let refused = outcome.expect("a write ends").err()?;
-        // Bytes that are being applied count twice, so on a busy machine the first refusal can come while there is
-        // space.
+        // Bytes that are being applied count twice against the free space: as still to be written, and as used on the
+        // disk. On a busy machine, the first refusal can therefore come while there is space.
         pause(seconds(1));
         let is_full = said_of(lab, active).unwrap().1.contains("below the reserve");
         (is_full || refused.raw_os_error() != Some(libc::ENOSPC)).then_some(refused)

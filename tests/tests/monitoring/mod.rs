@@ -21,7 +21,8 @@ use serde_json::Value;
 
 use crate::common::{PATIENCE, seconds};
 
-/// `holdfast init` writes this address, and each node of a lab has its own loopback interface.
+/// The web server's address, as `holdfast init` configures it. All nodes of a lab can use it, because each has its own
+/// loopback interface.
 const LOCAL: &str = "127.0.0.1:7402";
 const TOKEN: &str = "token-0123456789";
 

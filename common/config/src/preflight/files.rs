@@ -80,7 +80,7 @@ fn leads_to(link: &Path, contents: &Path) -> PathBuf {
     path
 }
 
-/// Checks that `link` is a symbolic link to the same path below the mount.
+/// Checks that `link` is a symbolic link to its own path below the mount, such as `/var/x` to `MOUNT/var/x`.
 pub fn is_linked(link: &Path, mount: &Path) -> Result<(), String> {
     let target = crate::link_target(mount, link);
     let found = match (fs::read_link(link), fs::symlink_metadata(link)) {
@@ -95,8 +95,8 @@ pub fn is_linked(link: &Path, mount: &Path) -> Result<(), String> {
     ))
 }
 
-/// Checks that the path is a directory or can be created as one. A symbolic link to its data in the mount is accepted
-/// too, until it is converted to a bind.
+/// Checks that the path is a directory or can be created as one. A symbolic link for which `is_linked` succeeds is
+/// accepted too, because such a link can be converted to a bind later.
 pub fn can_be_bound(directory: &Path, mount: &Path) -> Result<(), String> {
     // The mount table is checked first, because an access to an existing bind would block while the node is suspended.
     if Mounts::read().is_ok_and(|mounts| mounts.has_one_at(directory)) || is_linked(directory, mount).is_ok() {

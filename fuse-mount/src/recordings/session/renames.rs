@@ -1,5 +1,5 @@
-//! Lists the kept versions of a renamed recording under its new path, so that a purge of that path finds them even
-//! after the file has been deleted.
+//! Lists the kept versions of a renamed recording under its new path, so that an operator's purge (permanent deletion)
+//! of that path finds them even after the file has been deleted.
 
 use std::collections::HashMap;
 
@@ -18,8 +18,8 @@ use holdfast_storage::types::{Ino, Time};
 use super::Session;
 use super::records::unchanged;
 
-/// The limit on renamed files that wait for the next pass. The versions of further files are still found by their birth
-/// time, as long as those files exist.
+/// The limit on renamed files that wait for the next pass. Further files keep their versions under the old path. A
+/// purge still finds those by the birth time that they share with the file, as long as the file exists.
 const FILES_MAX: usize = 100_000;
 /// The minimum time from the start of one pass over the versions to the start of the next, as a multiple of the first
 /// pass's duration.

@@ -84,7 +84,8 @@ impl Sessions {
 
     /// Begins a session when the node has become active, and ends it with the role.
     ///
-    /// `files` returns the recordings of the mount for the view's role epoch, and `failover` the view's failover.
+    /// `files` returns the recordings of the mount that belongs to this period as the active node (`view.reign`).
+    /// `failover` returns the failover that began the period, if any.
     pub(crate) fn follow(
         &self,
         view: &View,

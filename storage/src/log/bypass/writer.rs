@@ -45,7 +45,8 @@ pub(in crate::log) struct BypassWriter<D> {
     disk: D,
     bypasses: Arc<Bypasses>,
     fresh: Fresh,
-    /// The files that this process has listed for `reclaim`.
+    /// The files that this process has recorded on disk as possibly having bypassed blocks. After a crash, `reclaim`
+    /// searches them for blocks without a log record.
     listed: BTreeSet<Ino>,
     /// True after an I/O error other than a failed sync. All data then goes through the log until the next start.
     has_failed: bool,
@@ -62,15 +63,15 @@ impl<D: Disk> BypassWriter<D> {
         }
     }
 
-    /// Disables bypasses until the checkpoint has reached `index`, because the entries up to that index were not
-    /// observed.
+    /// Disables bypasses until the checkpoint has reached `index`. A write may bypass the log only if no entry above
+    /// the checkpoint has changed its offsets, and this writer has not seen the entries up to `index`.
     pub(in crate::log) fn restart_after(&mut self, index: LogIndex) {
         self.fresh.restart_after(index);
     }
 
-    /// Observes entries that are about to be logged, and writes the blocks of those that qualify directly to their data
-    /// files. The blocks are durable on return. An error means that a sync has failed or that blocks without a log
-    /// record may remain, so nothing more may be logged.
+    /// Takes note of the entries that are about to be logged. For those that qualify for the log bypass, it writes the
+    /// blocks straight to the data files. The blocks are durable on return. An error means that a sync has failed or
+    /// that blocks without a log record may remain, so nothing more may be logged.
     pub(in crate::log) fn write_blocks(
         &mut self,
         entries: &[LogEntry],

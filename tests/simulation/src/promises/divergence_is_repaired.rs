@@ -34,8 +34,8 @@ impl Machine {
 }
 
 impl World {
-    /// Checks that a difference between these groups of nodes, reported by the digest watch or a check, is no false
-    /// alarm.
+    /// Checks that a difference between these groups of nodes, reported by the periodic comparison of digests or by a
+    /// check, is no false alarm.
     pub(crate) fn difference_is_reported(&mut self, groups: &[Vec<NodeId>], divergent: Option<NodeId>) {
         self.tell(&format!("the replicas differ: {groups:?}, divergent {divergent:?}"));
         let was_damaged = |node: &NodeId| self.machines[node.0 as usize - 1].was_damaged;
@@ -72,8 +72,8 @@ impl World {
         let suspects = self.machines.iter().filter(|machine| machine.may_be_divergent());
         let suspects: Vec<u64> = suspects.map(|machine| machine.id).collect();
         let resynced = self.machines[self.active_or(1) as usize - 1].memory.trust.resynced.node;
-        // The difference may be gone: a write may have overwritten it, or a node may have repaired its unverified
-        // blocks.
+        // The difference may be gone: a write may have overwritten it, or a node may have repaired the blocks that its
+        // redo could not verify.
         if self.replicas_differ()? {
             if !has_alarm(self) {
                 return Err((DETECTED, format!("one of {suspects:?} differs, and there is no alarm")));

@@ -7,7 +7,8 @@
 //! corruption from a write that a crash has torn, so it gives a partly overwritten corrupt block a valid checksum. An
 //! inode is therefore doubtful if it was corrupt when the daemon ended and redo then writes to it, or if it is
 //! corrupted before redo has finished. It is also doubtful if `Divergence::Block` has falsified it, if it holds writes
-//! of a timeline that its node has left, or if it was doubtful on the source of a resync.
+//! from a sequence of committed entries that its node has abandoned (see `timeline`), or if it was doubtful on the
+//! source of a resync.
 
 use holdfast_storage::types::Ino;
 use std::collections::{BTreeMap, BTreeSet};

@@ -208,14 +208,15 @@ fn kill_agent_as_the_lease_expires(world: &mut World, id: u64) {
     world.kill_agent(id);
 }
 
-/// Keeps the deposed node isolated until its VIP has expired, so that no probe finds it.
+/// Keeps the deposed node isolated until its VIP has expired, so that the successor's probe for a duplicate address
+/// cannot find it.
 fn keep_isolated(world: &mut World) {
     world.run_for(2 * SECOND);
 }
 
 /// The active node loses its gate and is then cut off, while `unaware` hears none of its heartbeats.
 fn lose_gate_unnoticed(world: &mut World, old: u64, unaware: u64) {
-    // The logs become equal, so the standby that hears nothing can still win.
+    // The clients pause, so that the logs become equal and the standby that hears nothing can still win an election.
     world.clients.rest_until_us = world.now_us + 3 * SECOND;
     world.run_for(SECOND);
     world.net.cut(old, unaware, FOR_GOOD);
@@ -261,8 +262,9 @@ pub fn one_standby_knows_that_the_gate_is_lost(world: &mut World) {
     );
 }
 
-/// The successor does not wait, so the old VIP must be silent when its lease ends. Either the gate closes, or the agent
-/// has lost the gate too late to tell anybody and has removed the VIP.
+/// The successor believes that the old node has a gate and adds the VIP without waiting, so the old VIP must be silent
+/// when its lease ends. Either the gate closes, or the agent has lost the gate too late to tell anybody and has removed
+/// the VIP.
 pub fn a_gated_lease_leaves_no_vip_behind(world: &mut World) {
     restart_agents(world, 0, 0);
     for _ in 0..3 {

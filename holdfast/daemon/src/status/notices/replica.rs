@@ -134,7 +134,7 @@ impl Notices<'_> {
         let alone = view
             .durable_alone_ms
             .map(|at| (at, "two logs decided the election, without the third node", "Writes"));
-        // A node that has crashed does not know which node was active.
+        // The advice starts with "If", because a node that has crashed does not know which node was active.
         let together = view.crashed_together_ms.map(|at| {
             let writes = "If the active node was one of them, writes";
             (at, "the longest of the three logs decided the election", writes)

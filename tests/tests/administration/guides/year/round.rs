@@ -70,8 +70,8 @@ pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], bro
             });
             broken.extend(outcome.err().map(|error| format!("rule 3: {error:#}")));
         }
-        // Keep the faults until calls work despite them. If calls do not, keep them longer than the allowed outage. If
-        // no service is possible during the faults, keep them until status must have reported the outage.
+        // Keep the faults in place until a call succeeds, or until the allowed outage has been exceeded. If no service
+        // is possible during the faults, keep them until status must have reported the outage.
         let patience = if allowed.lasts {
             VERDICT_DUE.saturating_sub(Duration::from_secs_f64(
                 observer.timeline().downtime(began, site.time()),
