@@ -144,7 +144,7 @@ fn recording(node: &Node<SimDisk>) -> BTreeMap<String, Vec<u8>> {
     }
     let mut each = |key: &[u8], value: &[u8]| {
         let digits: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        // The recorded releases neither write nor read these keys.
+        // The releases that wrote the recorded stores neither write nor read these keys.
         if !key.starts_with(b"z ancestry") {
             all.insert(format!("meta:{digits}"), value.to_vec());
         }

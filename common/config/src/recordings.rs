@@ -117,9 +117,9 @@ pub struct Archive {
     /// How long after its first upload a recording is deleted from both the cluster and the archive. `None` means
     /// never.
     pub keep_for: Option<Duration>,
-    /// The patterns for the files in mixed directories that may be deleted.
+    /// In a mixed directory (see `mixed`), only the files that match one of these patterns may be deleted.
     pub delete_include: Vec<Pattern>,
-    /// The directories that hold other files as well as recordings, in addition to those of the built-in profiles.
+    /// The directories that hold other files as well as recordings, in addition to `defaults::MIXED_DIRECTORIES`.
     pub mixed: Vec<String>,
     pub virtual_hosted: bool,
     pub credentials_profile: Option<String>,

@@ -89,7 +89,7 @@ impl Backend for Handle {
     fn space(&self) -> Result<Space, Failure> {
         let space = self.store().space().map_err(|error| unreadable(self, &error))?;
         let free = self.view().latest().room.min(space.total);
-        // If there is no room for bytes, there is none for files either, and vice versa.
+        // Without room for bytes, report no free inodes either. `room` is already 0 if only reserved inodes are left.
         let free_files = if free == 0 { 0 } else { space.free_files };
         Ok(Space {
             free,

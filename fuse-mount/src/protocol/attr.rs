@@ -12,9 +12,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// by an invalidation.
 pub(crate) const TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Returns how long the kernel may cache attributes that it queried. The kernel drops what a change makes stale, but a
-/// reply that was already in flight may bring the old values back. The kernel does not detect such a stale reply if the
-/// change was made in a directory, to an ACL or through a mapping.
+/// Returns how long the kernel may cache attributes that it queried. The time is limited because cached attributes can
+/// be stale: the kernel drops them after a change, but a reply that was already in flight may bring the old values
+/// back. The kernel does not detect such a stale reply if the change was made in a directory, to an ACL or through a
+/// mapping.
 ///
 /// The attributes of a sparse file are not cached, because it must appear without holes as soon as it has a writer
 /// (`Dispatcher::describe`). Otherwise a program that skips holes while copying could miss bytes that were written
@@ -28,8 +29,8 @@ pub(crate) fn queried_ttl(attr: &FileAttr) -> Duration {
     })
 }
 
-/// Returns how long the kernel may cache the attributes in the reply to a change. Those attributes do not account for
-/// holes.
+/// Returns how long the kernel may cache the attributes in the reply to a change. Their block count assumes that the
+/// file has no holes, so they are not cached for a file larger than `HOLES_FROM`.
 pub(crate) fn changed_ttl(attr: &FileAttr) -> Duration {
     if attr.kind == FileType::RegularFile && attr.size > HOLES_FROM {
         Duration::ZERO

@@ -1,5 +1,6 @@
 //! Wraps the backend for the rest of the mount. The wrapper translates between the kernel's and the store's inode
-//! numbers, and keeps the previous versions of recordings.
+//! numbers, and keeps the previous versions of recordings. The numbers differ after a large recording is truncated: its
+//! inode becomes the kept version and a new inode takes its name, while the kernel still uses the old number.
 //!
 //! Every method that takes or returns an inode number of a file must translate it.
 
@@ -54,7 +55,8 @@ impl<B: Backend> Keeping<B> {
         request
     }
 
-    /// Reports new names and classes once they exist, because the daemon looks them up.
+    /// Makes the request report a new name or class to the daemon. The report waits until the request is done, because
+    /// the daemon then looks up that name or class.
     fn report_when_done(&self, mut request: Request) -> Request {
         let named = |parent: &Ino, name: &Bytes| Some(Changed::Name(*parent, name.clone()));
         let changes = match &request.op {

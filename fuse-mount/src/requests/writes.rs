@@ -39,8 +39,9 @@ impl<B: Backend> Dispatcher<B> {
         );
     }
 
-    /// Appends to a file for which the kernel may have the wrong size. The kernel uses the last size that it saw, and
-    /// it missed the outcome of a change. `kernel_offset` is the offset that it asked for.
+    /// Appends to a file for which the kernel may have the wrong size. The kernel appends at the last size that it saw,
+    /// which is stale if it has missed the outcome of a change. `kernel_offset` is the offset that the kernel asked
+    /// for; the data goes to the file's real end.
     pub(crate) fn append(
         self: &Arc<Self>,
         reply: TimedWrite,

@@ -21,7 +21,8 @@ const PAGE: usize = 4096;
 /// Changes the first byte of a file through a shared mapping, and reads a byte of every page, until its standard input
 /// is readable. It then stores 255 in the first byte.
 ///
-/// This is a separate process because a page fault locks the process's memory, which the mount needs to answer.
+/// The script runs in a separate process, because the mount runs in the test's process. A page fault there would hold
+/// that process's memory lock, which the mount needs in order to answer the fault.
 const MAPPER: &str = "
 import mmap, os, select, sys
 mapping = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0)
@@ -108,7 +109,8 @@ fn writes_to_a_page_that_a_mapping_changes_are_all_stored() {
     write_while_mapped(0, 8, PAGE);
 }
 
-/// No Linux file system orders a direct write with a concurrent store into the same page, so these use other pages.
+/// No Linux file system orders a direct write with a concurrent store into the same page, so the direct writes avoid
+/// the page that the mapping changes.
 #[test]
 fn direct_writes_to_a_file_that_a_mapping_changes_are_all_stored() {
     write_while_mapped(libc::O_DIRECT, PAGE, 32 * PAGE);

@@ -68,8 +68,8 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
     Ok(named)
 }
 
-/// Describes what is wrong with this machine's account of the same name, if anything. A missing account is accepted
-/// unless a critical unit runs outside a container, in which case `holdfast status` would report it.
+/// Describes what is wrong with this machine's account of the same name, if anything. A missing account counts as wrong
+/// only if a critical unit runs outside a container, because a container has its own users.
 pub(crate) fn compare_account(account: &Account, units: &[Unit], source: &str) -> Option<String> {
     let is_needed = |unit: &Unit| unit.critical && !matches!(unit.control, UnitControl::Compose(_));
     let here = match account.group {

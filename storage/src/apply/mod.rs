@@ -55,7 +55,8 @@ pub struct Applier<D: Disk, M: Meta> {
     sums: Working,
     /// The deletions of whole ranges of checksums that belong to this batch.
     ranges: Vec<Change>,
-    /// The writes of this batch that have not reached their data files yet.
+    /// The writes of this batch that have not reached their data files yet. Adjacent and overlapping writes to a file
+    /// are merged into one *run*.
     runs: Runs,
     /// The changes of this batch. They are written to the metadata database, and then reported to the overlay.
     settled: Settled,
@@ -64,7 +65,7 @@ pub struct Applier<D: Disk, M: Meta> {
     /// waits for those answers any more.
     pub answers: bool,
     digest: Digest,
-    /// The next batch must store the ancestry's spans.
+    /// True if the next batch must store the ancestry (the record of each entry's term).
     has_new_ancestry: bool,
     block: Vec<u8>,
     scratch: Vec<u8>,
@@ -89,7 +90,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             redo,
             answers: true,
             digest,
-            // The stored spans may be outdated, so the first batch stores them again.
+            // The stored ancestry may be outdated, so the first batch stores it again.
             has_new_ancestry: true,
             block: vec![0; BLOCK as usize],
             scratch: Vec::new(),
@@ -215,8 +216,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// Writes the queued file data, stores the collected metadata in one atomic batch, and advances the applied index.
     fn commit(&mut self, index: LogIndex, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
         self.write_runs(pause)?;
-        // Save the list of unverified blocks first. Once the new checksums are stored, a second redo no longer sees the
-        // mismatches.
+        // First save the list of unverified blocks, whose checksums did not match during redo (see `load`). Once the
+        // new checksums are stored, a second redo no longer sees the mismatches.
         self.store.unverified.save(self.store.data.disk())?;
         let mut changes = std::mem::take(&mut self.ranges);
         self.sums.flush(&mut changes, &mut self.digest);
@@ -366,8 +367,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         }
     }
 
-    /// Writes a run under the index of its first entry. That index decides whether the old blocks may be torn, as in
-    /// redo.
+    /// Writes a run under the index of its first entry. If that index is part of redo, a checksum mismatch in a partly
+    /// overwritten block is tolerated, because a crash may have torn the block.
     fn write_run(&mut self, ino: Ino, run: &Run) -> Result<(), StoreError> {
         let mut scratch = std::mem::take(&mut self.scratch);
         let written = self.write(run.index, ino, run.offset, run.assemble(&mut scratch));

@@ -125,7 +125,7 @@ impl<D: Disk> DataFiles<D> {
             },
         ) {
             Ok(file) => {
-                // A failed bypass of the log leaves an empty file whose name may not be durable.
+                // A failed log bypass leaves an empty file whose name may not be durable.
                 if file.len().map_err(StoreError::disk("reading the length of", &path))? == 0 {
                     self.dirty().folders.insert(folder(ino));
                 }
@@ -374,8 +374,9 @@ impl<D: Disk> DataFiles<D> {
         Ok(())
     }
 
-    /// Writes a repaired block with direct I/O, through a separate descriptor. A failure is therefore reported by this
-    /// call, and does not hide an error from a later sync of earlier writes. The block is durable after `sync_through`.
+    /// Writes a repaired block with direct I/O, through a separate descriptor. This call therefore reports its own
+    /// failure, and a later sync still sees any error of the earlier writes to the file. The block is durable after
+    /// `sync_through`.
     pub(crate) fn write_through(&self, ino: Ino, block: &AlignedBuf, offset: u64) -> Result<(), StoreError> {
         let (path, is_new) = (path(ino), self.file(ino, false)?.is_none());
         let how = OpenHow {

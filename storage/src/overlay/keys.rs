@@ -53,8 +53,8 @@ impl Keys {
             None => false,
         };
         let remembered = self.old.remove(key).is_some() | self.young.contains_key(key);
-        // Child records are only read by scans, so they are not cached. Nor is a key that was neither pending nor
-        // cached.
+        // Keys that start with `c` (directory entries for `readdir`) are only read by scans, so they are not cached.
+        // Nor is a key that was neither pending nor cached.
         if (was_pending && key.first() != Some(&b'c')) || remembered {
             match self.young.get_mut(key) {
                 Some(known) => *known = value.map(own),

@@ -211,7 +211,8 @@ pub enum SetTime {
     To(Time),
 }
 
-/// The result of a successful operation. The application receives it once the change has reached the required state.
+/// The result of a successful operation. The application receives it once the change has reached the state that the
+/// request waits for, such as received or committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The inode as it is after the operation (create, link, setattr).

@@ -94,7 +94,8 @@ fn walk(
     mut each: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
 ) -> Result<Option<Bytes>, StoreError> {
     let mut stopped = None;
-    // The entry hashes belong to no piece. They are visited only by a walk that begins at one of their keys.
+    // The keys that hold the hashes of log entries belong to no piece. Only a walk that begins at one of those keys
+    // visits them, and it visits nothing else.
     let is_hashes = |key: &[u8]| key.starts_with(crate::store::entry_hashes::PREFIX);
     meta.scan(b"", from, &mut |key, value| {
         let is_wanted = if is_hashes(from) {

@@ -85,7 +85,8 @@ impl World {
             let is_obsolete = machine
                 .replica()
                 .is_some_and(|it| it.shared.lineage.outlived().is_some());
-            // A node also reports `history-conflict` for entries of a reused term that it does not know to be
+            // `has_entries_of` below is not enough to find a conflict. A node also reports `history-conflict` if it and
+            // the active node have used one term for different entries, even if it does not know those entries to be
             // committed.
             let view = machine.replica().map(|it| it.node.view());
             let active_as_seen = view.as_ref().and_then(|view| view.peers.get(&active));
@@ -98,8 +99,8 @@ impl World {
                         .blame(self.now_us, ONE_HISTORY, format!("n{id} is obsolete without a reason"));
                 }
             } else if machine.is_blank {
-                // The empty node has recorded the store ids of another timeline than the active node's, and reports
-                // `store-changed`.
+                // The empty node has recorded its peers' store ids in another timeline (see `promises::timeline`) than
+                // the active node's. It therefore reports `store-changed` about the active node.
                 if active_as_seen.is_some_and(|peer| peer.strange) {
                     self.empty_store(id);
                 }

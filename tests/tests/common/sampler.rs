@@ -23,8 +23,8 @@ impl Sampler {
         Self(command.spawn().unwrap())
     }
 
-    /// Ends the sampling. Panics if the sampler saw a violation, or if one of its three kinds of probe never succeeded
-    /// on any node.
+    /// Ends the sampling. Panics if the sampler saw a violation, or if one of its three kinds of probe (for the VIP, a
+    /// write and a read) never succeeded on any node.
     pub(crate) fn finish(mut self) {
         drop(self.0.stdin.take());
         let output = self.0.stdout.take().expect("a pipe");

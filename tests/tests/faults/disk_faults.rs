@@ -223,7 +223,8 @@ fn an_active_node_whose_disk_answers_no_reader_gives_the_role_away() {
         .unwrap()
         .unwrap();
     let second = active_without_memory(&lab, &first, |_| {});
-    // The node's disk still accepts writes, so it and one other node are a quorum for the handover.
+    // Only reads from the disk of `second` will hang. It still accepts writes, so `second` and the third node are a
+    // quorum for the switchover even without `first`.
     first.kill().unwrap();
     let point = disks.of(second.name()).point();
     limits::forget(&point.join("store"));

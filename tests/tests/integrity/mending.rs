@@ -273,7 +273,7 @@ fn overwrite_in_part(active: &Node) -> Vec<u8> {
 }
 
 /// Partly overwrites the sixth block, which is corrupt on `node`, and waits for its repair. Only the peers know the
-/// block's correct content then, and it is valid only for one log index.
+/// block's correct content then, and the repair must take that content as of one specific log index.
 fn overwritten_in_part_it_is_mended(active: &Node, node: &Node, ino: Ino) {
     let expected = overwrite_in_part(active);
     wait_logged(node, "holdfast", &["partly overwritten", "checksum mismatch"]);

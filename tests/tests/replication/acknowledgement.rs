@@ -10,8 +10,8 @@ use crate::common::disks::Disks;
 use crate::common::{Held, PATIENCE, SLACK, assert_same, lab, ready, seconds, write, write_synced};
 use holdfast_tests::lab::LabOptions;
 
-/// Makes these tests run one at a time. `apart` may close copies of another test's open files, which blocks while that
-/// test's mount is stalled.
+/// Makes these tests run one at a time. The helper `common::apart` gives a thread its own descriptor table, and closes
+/// the inherited descriptors there. Closing another test's file blocks while that test's mount is stalled.
 fn turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -137,8 +137,8 @@ fn no_fsync_says_yes_after_one_that_failed_until_two_disks_have_it() {
         .set("timers.hold_ms", 0));
     let active = ready(&lab);
     let file = Held::new(File::create(active.mnt().join("open")).unwrap());
-    // After several writes that are each synced, the fsync predictor makes the next write wait for the disks. That
-    // write must still return if the disks do not respond.
+    // After several writes that are each synced, Holdfast expects another fsync and makes the next write wait for the
+    // disks. That write must still return if the disks do not respond.
     for at in 0..6 {
         file.write_at(b"x", at).within(PATIENCE).unwrap().unwrap();
         file.sync().within(PATIENCE).unwrap().unwrap();

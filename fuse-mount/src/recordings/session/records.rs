@@ -50,7 +50,8 @@ pub(super) fn attributes(inode: &Inode) -> Attributes {
     }
 }
 
-/// True if the record's interruption and repair are about the file's current content.
+/// True if the record describes the file's current content. Only then are its fields about an interrupted recording and
+/// a repaired WAV header valid.
 pub(super) fn applies(record: &FileRecord, inode: &Inode) -> bool {
     match (&inode.seal, &record.found) {
         (Some(seal), _) => record.sealed_as == seal[..],
@@ -153,8 +154,9 @@ impl Session {
             return Ok(record);
         }
         let is_unscanned = ino.0 < self.unscanned_below.load(std::sync::atomic::Ordering::Relaxed);
-        // Only a file of the class `recordings` is sealed at its close. For other files, a missing seal does not
-        // indicate an interruption.
+        // A closed recording without a seal counts as interrupted by the takeover, until the first scan after that
+        // takeover reaches it. Files of other classes are not sealed at their close, so for them a missing seal means
+        // nothing.
         let is_interrupted = is_unscanned && is_recording(inode) && inode.seal.is_none() && !self.files.is_written(ino);
         Ok(FileRecord {
             copies: record.copies,

@@ -47,8 +47,8 @@ pub struct Broken {
 pub struct Judge {
     pub timelines: Vec<Timeline>,
     meetings: one_side_goes_on::Meetings,
-    /// The expected membership after the last move. It is cleared when a disk is replaced, because a move that has not
-    /// spread yet may be lost with that store.
+    /// The expected membership after the last change of a node's address. It is cleared when a disk is replaced,
+    /// because a change that has not reached the other nodes yet may be lost with that store.
     pub addresses: Option<Members>,
     pub broken: Option<Broken>,
 }

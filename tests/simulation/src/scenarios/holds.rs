@@ -161,8 +161,8 @@ pub fn a_held_pbx_is_killed_when_another_node_has_served_or_the_hold_ends(world:
     world.expect_within(5 * SECOND, "the hold ends", has_ended);
 }
 
-/// The held node can send but not receive. It therefore cannot win the election, although the standbys give it the
-/// first chance.
+/// The held node can send but not receive. It therefore cannot win the election, even if the standbys delay their own
+/// election to give it a head start.
 pub fn a_deaf_held_node_does_not_block_the_failover(world: &mut World) {
     let old = world.serve_with_hold();
     NODES.into_iter().for_each(|id| world.net.cut(id, old, FOR_GOOD));

@@ -11,7 +11,7 @@ fn bad_tokens_are_refused_and_a_bad_package_reaches_one_node() {
     refused(n1, &format!("{QUICK_SETUP} --vip {VIP}/24"), "is in use");
     refused(n1, &format!("{QUICK_SETUP} --mount /usr/share"), "is not empty");
 
-    // With these timers, a restarted node needs eight seconds before it can take over.
+    // With the timers of `--virtual-machines`, a restarted node needs eight seconds before it can take over.
     let setup = Terminal::start(n1, &format!("{QUICK_SETUP} --virtual-machines --expires 1s"), "");
     let expired = setup.joins();
     setup.finish(1);

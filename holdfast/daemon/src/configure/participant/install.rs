@@ -1,4 +1,4 @@
-//! Installs the configuration on which the cluster has decided, with or without the coordinator.
+//! Installs the configuration on which the cluster has decided, even if the node that coordinated the change is gone.
 
 use std::sync::Mutex;
 use std::time::Duration;
