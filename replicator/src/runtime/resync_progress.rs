@@ -20,8 +20,9 @@ pub struct Progress {
     pub source: String,
     pub keys: u64,
     pub keys_total: u64,
-    /// How far it is in the key space, of `ALL`, after the first piece; and what all numbers of inodes are below (0: a source of an earlier version doesn't say that).
+    /// The position in the key space, between 0 and `ALL`. It is unknown until the first piece has arrived.
     position: Option<u64>,
+    /// All inode numbers are below this. It is 0 if the source's release does not report it.
     inodes: u64,
     /// Of the pass, from 0 to 1.
     passed: f64,
@@ -98,13 +99,13 @@ impl Shown {
     }
 }
 
-/// A whole pass.
+/// The length of a whole pass over the key space.
 const ALL: u64 = 1_000_000;
-/// Of it the data, which come first, with their checksums.
+/// The share of `ALL` for the file data and its checksums, which come first.
 const DATA: u64 = 900_000;
 
-/// How far `key` is in the key space, of `ALL`. By the inodes' numbers, for the keys say nothing of how much data there is: one file has a key for half
-/// a MiB, another one for a few bytes.
+/// Estimates the position of `key` between 0 and `ALL` from its inode number. Counting keys would not show the amount
+/// of data, because one key may stand for half a MiB or for a few bytes.
 fn position(key: &[u8], inodes: u64) -> u64 {
     let Some(prefix) = key.first() else { return ALL };
     let kinds = key::KINDS.len() as u64 - 1;
