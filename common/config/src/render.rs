@@ -1,7 +1,8 @@
 //! Writes a node's configuration as a commented file, for `holdfast init` and for the test lab.
 //!
-//! Keys are written even if they have their default values, so that the operator need not guess them. The exceptions
-//! are unused optional features. Loading the result gives the same configuration again.
+//! Most keys are written even if they have their default values, so that the operator need not guess them. Some
+//! optional keys and tables, such as `vip.gate` and `[recordings]`, are left out while they have their defaults, so
+//! that an older release can read the file. Loading the result gives the same configuration again.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -281,7 +282,8 @@ fn vip(out: &mut String, vip: Option<&Vip>) {
     vip_options(out, vip);
 }
 
-/// Writes the optional keys of `[vip]` only if they are used, because an older release refuses a file that has them.
+/// Leaves out the optional keys of `[vip]` while they have their defaults, because an older release refuses a file that
+/// has them.
 fn vip_options(out: &mut String, vip: &Vip) {
     let list = |words: &[String]| words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(", ");
     let additional = vip.additional.iter().map(|address| match &address.interface {

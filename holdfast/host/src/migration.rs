@@ -149,8 +149,9 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     if let Some(equipment) = &request.equipment {
         crate::equipment::install(running, &crate::equipment::split(equipment).1, true)?;
     }
+    // On the node with the PBX's data, the migration can no longer be undone once the first old directory has been set
+    // aside, here or in the loop below.
     set_aside(directory).with_context(|| format!("setting {} aside", escape::path(directory)))?;
-    // The first directory that is set aside marks the point of no return.
     for path in BTreeSet::from_iter(missing_links(running, &future).iter().chain(&bound)) {
         let replaced = match bound.contains(path) {
             true => local_directories::prepare(path, directory, has_data),

@@ -44,7 +44,8 @@ pub enum Planned {
     Do {
         effects: Vec<Effect>,
         reply: Reply,
-        /// The strictest class among the changed inodes, or `None` if no inode changes.
+        /// The strictest class among the inodes that are created or updated, or `None` if there are none. An inode that
+        /// is only deleted, as by `Op::Reap`, does not count.
         class: Option<Class>,
     },
     Refused(Refusal),

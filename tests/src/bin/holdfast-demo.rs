@@ -42,7 +42,7 @@ enum Part {
     /// Runs the load of `storage` under random crashes, link cuts, pauses and switchovers.
     #[command(after_help = "Example:\n  holdfast-demo soak --minutes 10")]
     Soak {
-        /// The duration of the faults.
+        /// How long to keep injecting faults.
         #[arg(long, default_value_t = 60)]
         minutes: u64,
         /// The duration in seconds instead.
@@ -56,7 +56,7 @@ enum Part {
     /// causes an election.
     #[command(after_help = "Example:\n  holdfast-demo stalls --minutes 10")]
     Stalls {
-        /// The duration of the stalls.
+        /// How long to keep injecting stalls.
         #[arg(long, default_value_t = 10)]
         minutes: u64,
         /// The duration in seconds instead.

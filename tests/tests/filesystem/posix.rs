@@ -122,7 +122,8 @@ fn run_and_fail_over(cases: &[Case]) {
 /// Enough time to handle a hundred thousand names on a busy machine.
 const LONG: Duration = Duration::from_secs(300);
 
-/// Lists every name below `root` with its `stat` fields, extended attributes, ACLs and content hash.
+/// Lists the `case-*` directories in `root` and every name below them, with `stat` fields, extended attributes, ACLs
+/// and content hashes.
 fn tree(root: PathBuf) -> String {
     let script = r#"cd "$0" && find . -mindepth 1 -path './.lab-probe*' -prune -o -path './case*' -printf '%p %y %m %U %G %n %s %T@ %l\n' | sort
         find . -path './case*' -print0 | sort -z | xargs -0 getfattr --no-dereference --dump --match=- --encoding=hex

@@ -4,7 +4,8 @@ use holdfast_proto::copy::{Begun, BlocksAnswer, Ended, KeysAnswer, Piece};
 use holdfast_replicator::resync::Missing;
 use prost::Message as _;
 
-/// Checks that the receiver accepts only blocks that it has requested. The other kinds of answers are only decoded.
+/// Checks that the receiver accepts only blocks that it has requested, and that a `KeysAnswer` is unchanged when it is
+/// encoded and decoded again. The other kinds of answers are only decoded.
 pub(in super::super) fn blocks(data: &[u8]) {
     if let Ok(answer) = BlocksAnswer::decode(data) {
         let mut missing = Missing([(2, 0..300), (2, 700..701), (9, 5..6)].into());
