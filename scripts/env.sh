@@ -38,6 +38,8 @@ export PATH ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
 # jemalloc's build reads this variable. It otherwise generates full debug information, whatever cargo's profile says.
 if [[ $profile == dev ]]; then
     export EXTRA_CFLAGS=-g0
+else
+    unset EXTRA_CFLAGS
 fi
 
 # Copies the compiled dependencies, without this project's crates, into another profile directory of cargo.

@@ -175,7 +175,8 @@ pub(crate) fn workspace_sources() -> Vec<PathBuf> {
     let manifest: toml::Table = std::fs::read_to_string("../Cargo.toml").unwrap().parse().unwrap();
     let members = manifest["workspace"]["members"].as_array().unwrap().iter();
     let mut files = Vec::from_iter(members.flat_map(|it| sources(&Path::new("..").join(it.as_str().unwrap()))));
-    files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !file.starts_with("../tests/compatibility"));
+    let is_excluded = |file: &Path| file.starts_with("../tests/compatibility") || file.starts_with("../tests/fuzz");
+    files.retain(|file| file.extension().is_some_and(|it| it == "rs") && !is_excluded(file));
     files
 }
 
