@@ -9,12 +9,15 @@ use proc_macro::TokenStream;
 /// Expands to the abbreviated commit of the workspace, or to `"unknown"` outside a Git checkout.
 #[proc_macro]
 pub fn commit(_: TokenStream) -> TokenStream {
-    let root = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default()).join("../..");
-    let commit = rev_parse(&root, &["--short=7", "HEAD"]).unwrap_or_else(|| "unknown".to_owned());
+    // This is the caller's package. The two programs lie at different depths below the workspace.
+    let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
+    let is_workspace = |directory: &&Path| directory.join("Cargo.lock").exists();
+    let root = package.ancestors().find(is_workspace).unwrap_or(&package);
+    let commit = rev_parse(root, &["--short=7", "HEAD"]).unwrap_or_else(|| "unknown".to_owned());
     // Cargo compiles the caller again when an included file changes.
     let mut inputs = String::new();
     for name in ["HEAD", "logs/HEAD"] {
-        let file = rev_parse(&root, &["--git-path", name]).map(|path| root.join(path));
+        let file = rev_parse(root, &["--git-path", name]).map(|path| root.join(path));
         inputs.extend(
             file.filter(|file| file.exists())
                 .map(|file| format!("const _: &[u8] = include_bytes!({file:?});")),
