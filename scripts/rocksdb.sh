@@ -13,7 +13,7 @@ flock --nonblock "$lock" || { echo "rocksdb: waiting for another build to compil
 [[ ! -f $directory/librocksdb.a ]] || exit 0
 
 if [[ $profile == dev ]]; then
-    echo "rocksdb: compiling RocksDB for the quick build, once for this machine; this takes about five minutes on two cores"
+    echo "rocksdb: compiling RocksDB for the quick build, once for this machine; this takes about six minutes on two cores"
 else
     echo "rocksdb: compiling the optimised RocksDB, once for this machine; this takes about twelve minutes on two cores"
     profile=release
