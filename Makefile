@@ -1,4 +1,4 @@
-.PHONY: help setup build demo evening failover-report stalls year soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim mutations fuzz properties catch-up digest archive-bench backup-bench package docs
+.PHONY: help setup build demo evening failover-report stalls year soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim histories mutations fuzz properties catch-up digest archive-bench backup-bench package docs
 
 # The scripts use the optimised build unless a recipe says otherwise.
 export HOLDFAST_PROFILE := release
@@ -22,6 +22,7 @@ help:
 	@echo "make evening     Crash a node under 1,000 recorded calls (root)"
 	@echo "make stalls      Check that saturated cores and stalls cause no failover (root)"
 	@echo "make sim         Simulate 1,000 clusters with faults"
+	@echo "make histories   Simulate 3,000 sequences of restores and recoveries"
 	@echo "make mutations   Check that the simulation finds each mutation"
 	@echo "make fuzz        Fuzz every decoder for a minute"
 	@echo "make properties  Run the property tests with 5,000 cases each"
@@ -71,6 +72,9 @@ soak: setup
 
 sim: setup
 	@$(quick) SEEDS=$(or $(SEEDS),1000) FROM=$(FROM) SEED=$(SEED) scripts/sim.sh
+
+histories: setup
+	@$(quick) SEEDS=$(or $(SEEDS),3000) FROM=$(or $(FROM),0) SEED=$(SEED) scripts/sim.sh --histories
 
 mutations: setup
 	@$(quick) SEEDS=$(or $(SEEDS),3000) scripts/mutations.sh

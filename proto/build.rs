@@ -58,12 +58,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Prost derives neither trait for a message with a map or a list of messages, and callers rely on them.
         .btree_map(".holdfast.history")
         .message_attribute(".holdfast.history.Standing", EQ_AND_HASH)
+        .message_attribute(".holdfast.relation.Summary", EQ_AND_HASH)
+        .message_attribute(".holdfast.relation.Service", EQ_AND_HASH)
         .message_attribute(".holdfast.stream.Hello", EQ_AND_HASH)
         .message_attribute(".holdfast.stream.Refused", EQ_AND_HASH)
         .message_attribute(".holdfast.copy.Begun", EQ_AND_HASH)
         // See src/secrets.rs.
         .skip_debug([
             ".holdfast.control.JoinToken",
+            ".holdfast.joining.Credentials",
+            ".holdfast.joining.RedeemRequest",
             ".holdfast.setup.BackupSettings",
             ".holdfast.control.SharedFile",
             ".holdfast.software.Entry",

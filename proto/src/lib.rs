@@ -3,6 +3,9 @@
 pub mod route;
 mod secrets;
 
+// The generated code of the public packages names this one as a sibling module.
+use internal::relation;
+
 /// A module for each .proto file that has no public one. The compatibility promise excludes these Rust items, so a
 /// service here can gain methods. Its calls and fields are promised like all others.
 #[doc(hidden)]

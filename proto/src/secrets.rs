@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::configure::{ApplyRequest, PrepareRequest};
 use crate::control::{Configuration, JoinToken, SharedFile};
+use crate::internal::joining::{Credentials, RedeemRequest};
 use crate::setup::{BackupSettings, EnrolRequest, MigrateRequest};
 use crate::software::Entry;
 
@@ -21,10 +22,12 @@ opaque_debug!(
     ApplyRequest,
     BackupSettings,
     Configuration,
+    Credentials,
     EnrolRequest,
     Entry,
     JoinToken,
     MigrateRequest,
     PrepareRequest,
+    RedeemRequest,
     SharedFile
 );

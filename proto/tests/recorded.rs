@@ -300,6 +300,7 @@ fn kinds() -> Vec<Kind> {
                 members: None,
                 took: vec!["n1".into()],
                 not_yet: vec!["n2: why".into()],
+                knows_old_key: None,
             },
         ),
         kind("list-classes-request", control::ListClassesRequest {}),

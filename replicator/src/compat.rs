@@ -2,17 +2,23 @@
 
 mod standby;
 
+use crate::exchange::Local;
 use crate::integrity::Write;
 use crate::node::lineage::{Introduction, Lineage};
+use crate::node::store_ids::StoreIds;
 use crate::raft::core::Core;
 use crate::raft::memory_log::OldEntries;
 use crate::raft::wire::PeerMessage;
 use crate::runtime::handle::Handle;
 use crate::{NodeId, node::Recipient};
+use holdfast_proto::control::NodeStatus;
+use holdfast_proto::history::Stage;
+use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::check::Part;
 use holdfast_storage::integrity::repair::{Block, Key, Mended};
 use holdfast_storage::log::effects::CheckPart;
+use holdfast_storage::meta::Meta;
 use holdfast_storage::open::recover;
 use holdfast_storage::types::{LogIndex, Term};
 use tokio::sync::mpsc;
@@ -33,6 +39,25 @@ impl Lineage {
             ..Introduction::default()
         };
         self.meet(0, peer, &theirs, now_ms)
+    }
+
+    /// Returns true if a node with this history, which may serve alone, is on another side than this one.
+    pub fn is_foreign(&self, history: u64, is_alone: bool) -> bool {
+        self.is_other(history) || (is_alone && self.history() != 0 && self.stage() == Stage::Quorum)
+    }
+}
+
+impl StoreIds {
+    /// Ignores a peer until its next handshake, whatever its store id.
+    pub fn set_apart(&mut self, peer: u64) {
+        self.distrust_shown(peer);
+    }
+}
+
+impl<D: Disk, M: Meta> Local<'_, D, M> {
+    /// Returns true if this node must take nothing from the peer with this status.
+    pub fn is_foreign(&self, from: NodeId, status: &NodeStatus) -> bool {
+        !self.may_adopt(from, status)
     }
 }
 

@@ -7,6 +7,7 @@ use crate::NodeId;
 use crate::integrity::{Distrust, Finding, Trust};
 use crate::membership::{Peer, Snapshot};
 use crate::node::Shared;
+use crate::node::relation::Report;
 use crate::node::view::View;
 use holdfast_proto::control::{CopyProgress, Members, NodeStatus, Role, TrustIndexes};
 use holdfast_storage::disk::Disk;
@@ -78,22 +79,29 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
             recovering: self.shared.awaits_first_peer(),
             alone: view.alone,
             history: self.shared.lineage.history(),
+            summary: Some(self.shared.lineage.summary()),
             members: Some(self.members),
             ..NodeStatus::default()
         }
     }
 
-    /// Returns true if the peer with this status has another history than this node, has a log that has forked from
-    /// this node's, or serves alone while this node belongs to a quorum.
-    pub fn is_foreign(&self, from: NodeId, status: &NodeStatus) -> bool {
-        let has_forked = self.view.peers.get(&from.0).is_some_and(|peer| peer.has_forked);
-        has_forked || self.shared.lineage.is_foreign(status.history, status.alone)
+    /// Updates the relation with the peer that has this status, and returns true if this node may adopt anything from it.
+    pub(crate) fn may_adopt(&self, from: NodeId, status: &NodeStatus) -> bool {
+        let (lineage, leader) = (&self.shared.lineage, self.id_of(&status.leader).map_or(0, |id| id.0));
+        match &status.summary {
+            Some(summary) => lineage.may_adopt(from.0, summary),
+            // A node that is being resynced reports nothing about its store.
+            None if status.copy.is_some() => !lineage.relation(from.0).is_conflict(),
+            None => !lineage
+                .hear_report(&Report::of_status(from.0, status, leader))
+                .is_conflict(),
+        }
     }
 
-    /// Removes from a peer's status all that this node would otherwise adopt, if the peer is foreign. A driver calls
-    /// this before it passes the status on.
+    /// Updates the relation with a peer from its status. If they conflict, removes all that this node would otherwise
+    /// adopt. A driver calls this before it passes the status on.
     pub fn screen(&self, from: NodeId, status: &mut NodeStatus) {
-        if self.is_foreign(from, status) {
+        if !self.may_adopt(from, status) {
             status.members = None;
             status.configuration_id = status.configuration_id.map(|_| 0);
             status.orders.iter_mut().for_each(|orders| *orders = Default::default());
@@ -102,7 +110,7 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
 
     /// Takes in what a peer's status reports about divergent and resynced replicas.
     pub fn hear_trust(&self, trust: &mut Trust, from: NodeId, status: &NodeStatus) {
-        if self.is_foreign(from, status) {
+        if !self.may_adopt(from, status) {
             return;
         }
         let (divergent, resynced) = (self.id_of(&status.odd_one_out), self.id_of(&status.unheard));
@@ -135,6 +143,7 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
                 status,
                 is_silent,
                 is_connected: view.peers.get(&node.0).is_some_and(|peer| peer.up),
+                is_foreign: lineage.relation(node.0).is_conflict(),
             }
         };
         Snapshot {

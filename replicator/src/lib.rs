@@ -7,6 +7,7 @@
 //! - [`node`]: the state machine of one node and its disk workers, which the daemon and the simulator both run;
 //! - [`membership`], [`integrity`] and [`resync`]: the decisions of membership changes, checks, repairs and resyncs;
 //! - [`exchange`]: what nodes learn from each other's status for those decisions;
+//! - `conflicts`: what status reports about stores that disagree;
 //! - [`register`]: the state that the nodes share outside the log;
 //! - [`runtime`]: the clock, the sockets and the threads that drive a node in the daemon.
 //!
@@ -14,6 +15,7 @@
 
 #[doc(hidden)]
 pub mod compat;
+mod conflicts;
 pub mod error;
 pub mod exchange;
 #[cfg(any(test, fuzzing))]
@@ -36,3 +38,18 @@ pub use node::AgentFacts;
 pub use runtime::handle::{Handle, Rotten};
 pub use runtime::start::{Options, Replica};
 pub use write::gate::Gate;
+
+/// The items that only other Holdfast crates use. The compatibility promise excludes them.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::conflicts::Conflict;
+    pub use crate::node::lineage_files::{never_rejoins, record_confirmation};
+    pub use crate::node::relation::Relation;
+    pub use crate::node::service::Period;
+    pub use crate::runtime::net::retired::{RetiredKeys, key_fingerprint, retirement};
+
+    /// The rules by which the key of a replaced machine is retired.
+    pub mod keys {
+        pub use crate::register::keys::*;
+    }
+}

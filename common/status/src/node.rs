@@ -27,6 +27,7 @@ const DERIVED: &[Kind] = &[
 const ABOUT_A_PEER: &[Kind] = &[
     Kind::ResyncNeeded,
     Kind::StoreChanged,
+    Kind::StrandedWrites,
     Kind::DiskLostWrites,
     Kind::ConfigDiffers,
     Kind::MembershipDiffers,

@@ -35,7 +35,7 @@ impl Authority {
             source,
         };
         let key = KeyPair::generate().map_err(failed)?;
-        let mut params = params(&name, Vec::new(), now_unix_ms).map_err(failed)?;
+        let mut params = params(&name, Vec::new(), now_unix_ms, Duration::days(VALID_DAYS)).map_err(failed)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let fingerprint = params.key_identifier(&key);
@@ -91,13 +91,25 @@ impl Authority {
 
     /// Like `certify`. HTTPS clients can also verify the certificate by these addresses.
     pub fn certify_at(&self, node: &str, addresses: &[IpAddr]) -> Result<Pair> {
+        self.certify_for(node, addresses, Duration::days(VALID_DAYS))
+    }
+
+    /// Returns the credentials of a join token, which are valid for a day longer than the token. Until then, a node can
+    /// tell the caller that the token has expired.
+    #[doc(hidden)]
+    pub fn certify_token(&self, name: &str, lifetime: std::time::Duration) -> Result<Pair> {
+        let lifetime = Duration::try_from(lifetime).unwrap_or(Duration::MAX);
+        self.certify_for(name, &[], lifetime.min(Duration::days(VALID_DAYS)) + Duration::DAY)
+    }
+
+    fn certify_for(&self, name: &str, addresses: &[IpAddr], lifetime: Duration) -> Result<Pair> {
         let failed = |source| Error::Certificate {
-            name: node.to_owned(),
+            name: name.to_owned(),
             source,
         };
         let key = KeyPair::generate().map_err(failed)?;
         Ok(Pair {
-            certificate: self.sign(node, addresses, &key).map_err(failed)?,
+            certificate: self.sign_for(name, addresses, &key, lifetime).map_err(failed)?,
             key: key.serialize_pem(),
         })
     }
@@ -108,7 +120,17 @@ impl Authority {
         addresses: &[IpAddr],
         key: &impl PublicKeyData,
     ) -> std::result::Result<String, rcgen::Error> {
-        let mut params = params(node, vec![node.to_owned()], self.now_unix_ms)?;
+        self.sign_for(node, addresses, key, Duration::days(VALID_DAYS))
+    }
+
+    fn sign_for(
+        &self,
+        node: &str,
+        addresses: &[IpAddr],
+        key: &impl PublicKeyData,
+        lifetime: Duration,
+    ) -> std::result::Result<String, rcgen::Error> {
+        let mut params = params(node, vec![node.to_owned()], self.now_unix_ms, lifetime)?;
         params
             .subject_alt_names
             .extend(addresses.iter().copied().map(SanType::IpAddress));
@@ -131,12 +153,17 @@ pub fn addresses_of(config: &holdfast_config::Config, node: &str) -> Vec<IpAddr>
         .collect()
 }
 
-fn params(name: &str, dns: Vec<String>, now_unix_ms: u64) -> std::result::Result<CertificateParams, rcgen::Error> {
+fn params(
+    name: &str,
+    dns: Vec<String>,
+    now_unix_ms: u64,
+    lifetime: Duration,
+) -> std::result::Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(dns)?;
     params.distinguished_name.push(DnType::CommonName, name);
     let seconds = i64::try_from(now_unix_ms / 1000).unwrap_or(0);
     let now = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     params.not_before = OffsetDateTime::UNIX_EPOCH;
-    params.not_after = now + Duration::days(VALID_DAYS);
+    params.not_after = now + lifetime;
     Ok(params)
 }

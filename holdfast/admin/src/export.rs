@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use holdfast_beneath::RootedPath;
+use holdfast_replicator::internal::never_rejoins;
 use holdfast_storage::RealStore;
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::lock::StoreLock;
@@ -196,10 +197,7 @@ pub(crate) fn redo(
         redo,
         ..
     } = opened;
-    // A lone node needs no other disk to commit, and an obsolete store never rejoins.
-    let disk = store.data.disk();
-    let is_final = open::recover::is_recovering(disk)? || open::recover::outlived(disk)?.is_some();
-    let committed = if is_final {
+    let committed = if never_rejoins(store.data.disk(), &opened.identity)? {
         recovered.last
     } else {
         recovered.hard_state.commit

@@ -12,6 +12,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use holdfast_admin::export::lock;
 use holdfast_config::Config;
+use holdfast_replicator::internal::record_confirmation;
 use holdfast_replicator::node::last_changed::last_changed;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
@@ -111,7 +112,9 @@ impl Recover {
         });
         record(&config, begun)?;
         open::unmark(&opened)?;
-        let last = recover::force(opened, epoch, rand::rng().random())?;
+        let store_id = rand::rng().random();
+        record_confirmation(&opened, store_id, Clock::read().now_unix_ms)?;
+        let last = recover::force(opened, epoch, store_id)?;
         if self.alone {
             let disk = RealDisk::open(store).with_context(|| format!("opening {}", escape::path(store)))?;
             recover::allow_alone(&disk, Rocks::open(&store.join("meta"))?, last, config.this as u64 + 1)?;

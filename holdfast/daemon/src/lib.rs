@@ -22,6 +22,7 @@ mod exits;
 pub mod fuzzing;
 pub mod host;
 mod integrity;
+mod invitation;
 pub mod last_heard;
 mod listen;
 mod live;
@@ -38,6 +39,7 @@ mod readiness;
 mod recordings;
 mod recovery;
 mod repair;
+mod replacement;
 mod resync;
 pub mod snapshot;
 mod software;
@@ -53,6 +55,12 @@ pub use holdfast_host::{paths, preflight};
 pub use holdfast_logging::escape;
 pub use holdfast_monitoring::clock;
 pub use holdfast_status::{self as report, words};
+
+/// The items that only other Holdfast crates use. The compatibility promise excludes them.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::invitation::{Invitation, token_name};
+}
 
 use anyhow::Context as _;
 use holdfast_config::Config;
@@ -198,14 +206,14 @@ fn listened(stop: &mut Option<Stop>) -> anyhow::Result<Stop> {
 
 async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica, stop: &Stop) -> anyhow::Result<Ended> {
     let (parts, repairer) = wiring::create(local.clone(), monitor)?;
-    let (socket, port) = wiring::routes(&parts, &repairer);
+    let replacements = wiring::replacements(&parts);
+    let (socket, port) = wiring::routes(&parts, &repairer, &replacements);
     snapshot::remove_leftovers(local).await;
     let servers = listen::start(&local.live, &parts.monitor, &parts.peers.client, socket, port).await?;
-    let tasks = wiring::Tasks::start(&parts, &repairer, &replica.reach);
+    let tasks = wiring::Tasks::start(&parts, &repairer, &replacements, &replica.reach);
     notify::send(notify::State::Ready);
     let mut watchdog = tokio::time::interval(std::time::Duration::from_secs(1));
     let mut offers = OfferWatch::default();
-    let mut recorder = recovery::Recorder::default();
     let ended = loop {
         tokio::select! {
             () = stop.said() => break Ended::Stopped,
@@ -216,7 +224,6 @@ async fn serve(local: &Arc<LocalNode>, monitor: Arc<Monitor>, replica: &Replica,
                     local.handle.end_recovery()?;
                     tracing::info!("the forced recovery is complete: two nodes have all the data again");
                 }
-                recorder.record(local);
                 if parts.offers.is_agreed(&mut offers).await {
                     break Ended::NeedsResync;
                 }
@@ -299,9 +306,8 @@ async fn give_away(local: &LocalNode, units_stop: std::time::Duration) {
 fn end(replica: Replica) -> anyhow::Result<()> {
     let (done, stopped) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        // Record on disk whether this store is obsolete or another node has the data, which `holdfast recover` must
-        // know. While the daemon runs, this is done only once a second.
-        if let Err(error) = replica.handle.shared().record_lineage() {
+        // While the daemon runs, this is done only once a second.
+        if let Err(error) = replica.handle.shared().record_lineage_at_stop() {
             tracing::error!(%error, "cannot record in the store which node has the data");
         }
         done.send(replica.stop())

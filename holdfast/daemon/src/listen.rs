@@ -3,7 +3,7 @@
 use crate::access;
 use crate::events;
 use crate::live::Live;
-use crate::peers::Client;
+use crate::peers::{self, Client};
 use crate::sync::blocking;
 use anyhow::Context as _;
 use holdfast_config::{Config, defaults};
@@ -113,7 +113,7 @@ pub(crate) async fn start(
     let remote_server = Server::builder()
         .http2_keepalive_interval(Some(ECHO_EVERY))
         .http2_keepalive_timeout(Some(ECHO_WITHIN))
-        .add_routes(remote_doors)
+        .add_routes(peers::guard(remote_doors, live.clone()))
         .serve_with_incoming(ReceiverStream::new(connections));
     let run = |what: &'static str, ended: Result<(), tonic::transport::Error>| {
         if let Err(error) = ended {

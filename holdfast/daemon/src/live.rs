@@ -7,10 +7,13 @@ use holdfast_config::tls_files::{End, first_end};
 use holdfast_config::{Cluster, Config, Node, edit, settings, text};
 use holdfast_proto::control::{Member, Members};
 use holdfast_replicator::NodeId;
+use holdfast_replicator::internal::RetiredKeys;
 use holdfast_replicator::membership::{self, Adoption, MembershipError};
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::net::reach::Reach;
 use holdfast_replicator::runtime::net::tls::Tls;
+use holdfast_replicator::runtime::register_file;
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,6 +34,8 @@ pub(crate) struct Live {
     /// Why a peer's membership could not be adopted, and since when.
     deaf: Mutex<Option<(String, u64)>>,
     adopting: AtomicBool,
+    /// The fingerprint of the key with which each peer has called from its configured address, by its name.
+    callers: Mutex<BTreeMap<String, String>>,
 }
 
 /// The configuration and the certificates that the daemon currently uses.
@@ -78,10 +83,10 @@ fn stamp(config: &Config) -> Stamp {
 }
 
 impl Current {
-    fn load(config: Config, cluster: Cluster) -> anyhow::Result<Self> {
+    fn load(config: Config, cluster: Cluster, retired: RetiredKeys) -> anyhow::Result<Self> {
         let files = &config.tls;
         Ok(Self {
-            tls: Tls::load(&files.ca, &files.cert, &files.key)?,
+            tls: Tls::load_with_retired(&files.ca, &files.cert, &files.key, retired)?,
             certificate_end: first_end(files),
             edited: None,
             fingerprints: fingerprints(&config),
@@ -149,13 +154,16 @@ impl Live {
     pub(crate) fn new(config: Config) -> anyhow::Result<Self> {
         let seen = Mutex::new(stamp(&config));
         let cluster = config.cluster.clone();
-        let (now, _) = watch::channel(Arc::new(Current::load(config, cluster)?));
+        let retired = RetiredKeys::default();
+        retired.set(register_file::retired_keys(&config.store.path));
+        let (now, _) = watch::channel(Arc::new(Current::load(config, cluster, retired)?));
         Ok(Self {
             now,
             seen,
             fault: Mutex::default(),
             deaf: Mutex::default(),
             adopting: AtomicBool::new(false),
+            callers: Mutex::default(),
         })
     }
 
@@ -175,6 +183,15 @@ impl Live {
     /// Returns why a peer's membership could not be adopted, and since when.
     pub(crate) fn deaf(&self) -> Option<(String, u64)> {
         lock(&self.deaf).clone()
+    }
+
+    pub(crate) fn note_caller(&self, node: String, key: String) {
+        lock(&self.callers).insert(node, key);
+    }
+
+    /// Returns the peers that have called since the last call of this function, each with the key that it used last.
+    pub(crate) fn take_callers(&self) -> BTreeMap<String, String> {
+        std::mem::take(&mut lock(&self.callers))
     }
 
     fn seen(&self) -> MutexGuard<'_, Stamp> {
@@ -389,7 +406,7 @@ fn load(before: &Current) -> anyhow::Result<Current> {
     if found.never_serves() == known.never_serves() {
         config.priorities = found.priorities;
     }
-    let mut current = Current::load(config, found.cluster.clone())?;
+    let mut current = Current::load(config, found.cluster.clone(), before.tls.retired.clone())?;
     current.edited = Some(found);
     Ok(current)
 }

@@ -28,14 +28,8 @@ impl LocalNode {
         self.config.vip.is_some() || !self.config.units.is_empty()
     }
 
-    /// Returns true if the peer with this status has another history, has a log that has forked from this node's, or
-    /// serves alone while this node belongs to a quorum. See `Local::is_foreign`.
-    pub(crate) fn is_of_another_history(&self, status: &NodeStatus) -> bool {
-        self.for_exchange(&self.view()).is_foreign(NodeId(status.id), status)
-    }
-
-    /// Clears the membership, the configuration id and the operator's orders in the status of a peer for which
-    /// `is_of_another_history` is true, so that this node does not adopt them. See `Local::screen`.
+    /// Updates the relation with a peer from its status. If the two conflict, clears the membership, the configuration id
+    /// and the operator's orders in that status, so that this node does not adopt them.
     pub(crate) fn screen(&self, from: NodeId, status: &mut NodeStatus) {
         self.for_exchange(&self.view()).screen(from, status);
     }

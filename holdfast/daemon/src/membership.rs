@@ -2,6 +2,7 @@
 //! allowed, writes it to this node's configuration file, and waits until the peers have adopted it.
 
 use crate::local::LocalNode;
+use crate::orders::Register;
 use crate::peers::Peers;
 use crate::peers::within;
 use crate::sync::blocking;
@@ -12,7 +13,9 @@ use holdfast_proto::control::{
     ChangeAnswer, ChangeRequest, ClusterStatusRequest, Members, NodeStatus, NodeStatusRequest, PeerView,
 };
 use holdfast_replicator::NodeId;
+use holdfast_replicator::internal::keys;
 use holdfast_replicator::membership::{self, ChangeRefusal, Spread};
+use holdfast_replicator::register::Environment as _;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +41,7 @@ pub(crate) fn hear(local: &LocalNode, peers: &Peers, from: NodeId, status: &Node
 pub(crate) struct MembershipService {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) register: Arc<Register>,
 }
 
 #[tonic::async_trait]
@@ -58,6 +62,7 @@ impl Places for MembershipService {
         );
         peers.retain(|(name, _)| *name != member.name || change == Change::Move);
         let (live, newest) = (self.local.live.clone(), self.peers.membership().newest_revision());
+        let name = member.name.clone();
         let changing = move || live.change(|ours| membership::changed(ours, &member, change, newest));
         let changed = blocking(changing).await?;
         changed.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
@@ -67,6 +72,13 @@ impl Places for MembershipService {
             ?change,
             "an operator changed the membership"
         );
+        let copy = self.register.copy();
+        if change == Change::Replace {
+            for (key, value) in keys::replace(&copy, &name, members.revision) {
+                self.register.set_value(&key, value);
+            }
+        }
+        let knows_old_key = (change == Change::Replace).then(|| keys::current_key(&copy, &name).is_some());
         let (mut took, mut not_yet) = (vec![self.local.node().name.clone()], Vec::new());
         let until_ms = boottime_ms() + SPREADS_WITHIN_MS;
         for (name, client) in peers {
@@ -79,6 +91,7 @@ impl Places for MembershipService {
             members: Some(members),
             took,
             not_yet,
+            knows_old_key,
         }))
     }
 }

@@ -68,10 +68,7 @@ impl Operator for OperatorService {
 
     async fn merge(&self, request: Request<Orders>) -> Result<Response<Orders>, Status> {
         let from = self.local.name_of(asking(&self.local, &request, None)?);
-        self.register
-            .check_history(&from)
-            .map_err(Status::failed_precondition)?;
-        let copy = register::accept(&*self.register, request.get_ref()).await;
+        let copy = register::accept_from(&*self.register, &from, request.get_ref()).await;
         copy.map(Response::new).map_err(Status::unavailable)
     }
 }

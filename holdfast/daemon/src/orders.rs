@@ -130,15 +130,6 @@ impl Register {
         }
     }
 
-    /// Refuses a peer whose last status showed a different history of the file system. The status is needed because an
-    /// older release does not send the history with its orders.
-    pub(crate) fn check_history(&self, peer: &str) -> Result<(), String> {
-        match self.peers.heard(peer) {
-            Some(status) if self.local.is_of_another_history(&status) => Err("it has a different file system".into()),
-            _ => Ok(()),
-        }
-    }
-
     pub(crate) fn value(&self, key: &str) -> Option<String> {
         in_force(&self.current.borrow(), key).map(|order| order.value.clone())
     }
@@ -216,7 +207,6 @@ impl Environment for Register {
     }
 
     async fn send(&self, peer: &str, orders: Orders) -> Result<Orders, String> {
-        self.check_history(peer)?;
         match self
             .peers
             .client
@@ -236,6 +226,11 @@ impl Environment for Register {
 
     fn lineage(&self) -> Option<Arc<Lineage>> {
         Some(self.local.handle.shared().lineage.clone())
+    }
+
+    fn is_foreign(&self, peer: &str) -> bool {
+        let lineage = self.local.handle.lineage();
+        (self.local.id_of(peer)).is_some_and(|id| lineage.relation(id.0).is_conflict())
     }
 
     fn assign_history(&self, history: u64, keeps_orders: bool) {

@@ -11,6 +11,8 @@ use holdfast_proto::recovery::moves_client::MovesClient;
 use holdfast_proto::recovery::moves_server::Moves;
 use holdfast_proto::recovery::{ConfirmRequest, Done};
 use holdfast_replicator::integrity::Trust;
+use holdfast_replicator::internal::{key_fingerprint, keys};
+use holdfast_replicator::register::Environment as _;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::runtime::member_file;
 use holdfast_replicator::runtime::net::tls::node_name;
@@ -20,22 +22,43 @@ use tonic::{Request, Response, Status};
 use crate::local::LocalNode;
 use crate::membership;
 use crate::options::directory_of;
+use crate::orders::Register;
 use crate::peers::Peers;
+use crate::sync::blocking;
 
+const RECORD_EVERY: Duration = Duration::from_secs(1);
 const ANNOUNCE_WITHIN: Duration = Duration::from_millis(900);
 
-/// Writes the facts that the daemon needs at its next start even if no peer is reachable.
+/// Writes, once a second, the facts that the daemon needs at its next start even if no peer is reachable.
+pub(crate) async fn record(local: Arc<LocalNode>) {
+    let mut recorder = Recorder::default();
+    loop {
+        let local = local.clone();
+        let written = blocking(move || {
+            recorder.record(&local);
+            recorder
+        });
+        recorder = written.await.unwrap_or_default();
+        tokio::time::sleep(RECORD_EVERY).await;
+    }
+}
+
 #[derive(Default)]
-pub(crate) struct Recorder {
+struct Recorder {
+    /// True if the last write to the store has failed. The error is logged only when that begins.
+    is_failing: bool,
     is_member: bool,
     /// The last error from writing the file `member` next to the configuration.
     failure: Option<std::io::ErrorKind>,
 }
 
 impl Recorder {
-    /// Writes the records that are still missing, which also retries failed writes. Call this once a second.
-    pub(crate) fn record(&mut self, local: &LocalNode) {
-        if let Err(error) = local.handle.shared().record_lineage() {
+    /// Writes the records that have changed, which also retries failed writes.
+    fn record(&mut self, local: &LocalNode) {
+        let recorded = local.handle.shared().record_lineage();
+        if !std::mem::replace(&mut self.is_failing, recorded.is_err())
+            && let Err(error) = recorded
+        {
             tracing::error!(
                 error = chain(&error),
                 "cannot record in the store which node has the data; retrying"
@@ -70,6 +93,7 @@ impl Founding for FoundingService {
 pub(crate) struct MovesService {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) register: Arc<Register>,
 }
 
 #[tonic::async_trait]
@@ -79,6 +103,16 @@ impl Moves for MovesService {
         let caller = name.and_then(|name| self.local.id_of(&name)).zip(request.remote_addr());
         let (from, source) =
             caller.ok_or_else(|| Status::permission_denied("this request needs the certificate of a peer"))?;
+        let key = request.peer_certs().and_then(|all| key_fingerprint(all.first()?));
+        if !keys::may_announce(
+            &self.register.copy(),
+            &self.local.name_of(from.0),
+            &key.unwrap_or_default(),
+        ) {
+            return Err(Status::permission_denied(
+                "this is not the key that the node has used last",
+            ));
+        }
         let mut status = request.into_inner();
         self.local.screen(from, &mut status);
         let source = source.ip().to_canonical().to_string();

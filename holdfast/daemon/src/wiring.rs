@@ -19,6 +19,7 @@ use holdfast_proto::copy::copy_server::CopyServer;
 use holdfast_proto::diagnostics::diagnostics_server::DiagnosticsServer;
 use holdfast_proto::failover::drill_server::DrillServer;
 use holdfast_proto::failover::exits_server::ExitsServer;
+use holdfast_proto::internal::joining::joining_server::JoiningServer;
 use holdfast_proto::recordings::recordings_server::RecordingsServer;
 use holdfast_proto::recordings::retention_server::RetentionServer;
 use holdfast_proto::recovery::founding_server::FoundingServer;
@@ -56,6 +57,7 @@ use crate::recordings::Sessions;
 use crate::recordings::{RecordingsService, RetentionService, Surroundings};
 use crate::recovery::{self, FoundingService, MovesService};
 use crate::repair::{RepairService, Repairer};
+use crate::replacement::Replacements;
 use crate::resync::Offers;
 use crate::resync::ResyncService;
 use crate::status::Sources;
@@ -124,7 +126,7 @@ pub(crate) fn create(
 }
 
 /// Returns the services of the Unix socket and those of the control port.
-pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>) -> (Routes, Routes) {
+pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacements: &Replacements) -> (Routes, Routes) {
     let (local, peers, register) = (
         || parts.local.clone(),
         || parts.peers.clone(),
@@ -181,6 +183,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>) -> (Routes,
         .add_service(PlacesServer::new(MembershipService {
             local: local(),
             peers: peers(),
+            register: register(),
         }))
         .add_service(WaitingOrdersServer::new(WaitingService::new(register())))
         .add_service(FoundingServer::new(FoundingService(local())))
@@ -192,7 +195,9 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>) -> (Routes,
         .add_service(MovesServer::new(MovesService {
             local: local(),
             peers: peers(),
+            register: register(),
         }))
+        .add_service(JoiningServer::new(replacements.clone()))
         .add_service(ParticipantServer::new(parts.installer.clone()))
         .add_service(snapshot::barrier_server(&parts.local))
         .add_service(CopyServer::new(ResyncService::new(repairer.clone())))
@@ -200,11 +205,24 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>) -> (Routes,
     (socket, port)
 }
 
+pub(crate) fn replacements(parts: &Sources) -> Replacements {
+    Replacements {
+        local: parts.local.clone(),
+        register: parts.register.clone(),
+        files: Arc::default(),
+    }
+}
+
 /// The background tasks. Dropping this ends them.
 pub(crate) struct Tasks(JoinSet<()>);
 
 impl Tasks {
-    pub(crate) fn start(parts: &Arc<Sources>, repairer: &Arc<Repairer>, reach: &watch::Sender<Arc<Reach>>) -> Self {
+    pub(crate) fn start(
+        parts: &Arc<Sources>,
+        repairer: &Arc<Repairer>,
+        replacements: &Replacements,
+        reach: &watch::Sender<Arc<Reach>>,
+    ) -> Self {
         let mut tasks = Self(JoinSet::new());
         tasks.0.spawn(essential(mounts::follow(parts.mounts.clone())));
         tasks
@@ -215,6 +233,8 @@ impl Tasks {
         tasks.keep(repairer, repair::watch_digests);
         tasks.keep(&parts.integrity, integrity::keep_trust);
         tasks.keep(&parts.local, last_heard::follow);
+        tasks.keep(&parts.local, recovery::record);
+        tasks.keep(replacements, Replacements::follow);
         tasks.keep(&parts.register, orders::persist);
         tasks.keep(&parts.register, Register::confirm_at_promotion);
         tasks.keep(&parts.agent, AgentLink::obey_orders);

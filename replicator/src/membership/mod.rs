@@ -42,10 +42,13 @@ pub struct Peer {
     pub is_silent: bool,
     /// The replication stream reaches it, whatever its control port does.
     pub is_connected: bool,
+    /// Its data conflicts with this node's. A node that was left out or given up says nothing about this cluster.
+    #[doc(hidden)]
+    pub is_foreign: bool,
 }
 
-/// True if a peer has another file system. A node that was recovered by mistake or given up says nothing about this
-/// cluster.
+/// True if a peer has another file system. `Peer::is_foreign` covers more cases.
+#[doc(hidden)]
 pub fn is_of_another_history(own: u64, status: &NodeStatus) -> bool {
     own != 0 && status.history != 0 && status.history != own
 }
@@ -118,6 +121,7 @@ mod tests {
             status: Some(status(members(5, "10.0.0.3"))),
             is_silent: false,
             is_connected: true,
+            is_foreign: false,
         };
         Snapshot {
             id: NodeId(1),

@@ -1,6 +1,6 @@
 //! How a membership spreads: each change gets a higher revision, and nodes adopt the highest that they hear.
 
-use super::{Snapshot, is_empty, is_of_another_history};
+use super::{Snapshot, is_empty};
 use crate::NodeId;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{Member, Members, NodeStatus};
@@ -126,8 +126,9 @@ impl Snapshot {
 
     /// A peer that was never heard and is unreachable adopts the membership before it counts for anything.
     fn agrees(&self, node: NodeId) -> bool {
-        match self.peers.get(&node).and_then(|peer| peer.status.as_ref()) {
-            Some(status) if is_of_another_history(self.history, status) => true,
+        let peer = self.peers.get(&node);
+        match peer.and_then(|peer| peer.status.as_ref()) {
+            _ if peer.is_some_and(|peer| peer.is_foreign) => true,
             Some(status) => (status.members.as_ref()).is_some_and(|theirs| theirs.nodes == self.members.nodes),
             None => !self.is_connected(node),
         }

@@ -1,30 +1,36 @@
-//! Decides which side goes on when a node that serves alone meets a node with other data. It does no I/O.
+//! Decides which side goes on when a recovered node meets a node with other data. It does no I/O.
 //!
-//! Only a lone node decides, and of two lone nodes only the one with the lower id. It either stands down, or announces
-//! that it supersedes the other history, whose nodes then stand down. Both sides therefore never yield to each other.
+//! Where a lone node is involved, only it decides, and of two lone nodes only the one with the lower id. It either stands
+//! down, or announces that it supersedes the other history, whose nodes then stand down. Both sides therefore never yield
+//! to each other, whatever their clocks say. The first rule that applies decides:
 //!
 //! 1. A lone node yields to any node that has recorded the end of its time alone. Its store is a restored copy.
-//! 2. It yields to the quorum that its recovery replaced, if that quorum has existed without a break since the lone node
-//!    was its member, or knows the node by a later store. Otherwise the recovery wins.
-//!    Nodes that were restored from backups use old terms again, so the quorum's first entry must also fit the lone node's.
-//! 3. It yields to a quorum that its recovery did not replace, unless it already serves and meets that quorum in a break.
-//! 4. Of two lone nodes, the one that has served longer without a break wins.
+//! 2. Of two lone nodes, the one that has served longer without a break wins.
+//! 3. A quorum wins if it was serving when the recovery was confirmed, and for most of the time since.
+//! 4. The side that has served longer since that confirmation wins.
+//! 5. If neither has served, the quorum wins if its log contains the lone node's and more. Otherwise the lone node wins.
 //!
-//! Rules 2 to 4 stop nobody in favour of a side that does not serve. The decision then stays open, and a lone node does
-//! not begin to serve while it is.
+//! Rules 3 to 5 need the service records of both sides. `Recovered::judge_without_records` has the rules for older releases.
+//!
+//! Rules 2 to 5 stop nobody in favour of a side that does not serve. The decision then stays open.
 
+use super::service::Service;
 use super::span;
 use holdfast_proto::history::{Stage, Standing};
+use holdfast_proto::internal::relation::Summary;
 use holdfast_storage::open::recover::Replaced;
-use holdfast_storage::store::ancestry::Ancestry;
+use holdfast_storage::store::ancestry::{Ancestry, Containment};
 use holdfast_storage::types::LogIndex;
+
+/// Less service than this may be an error of measurement, and counts as none.
+const SERVED_MIN_MS: u64 = 1_000;
 
 /// Where a recovered store comes from.
 #[derive(Debug, Default)]
 pub(super) struct Origin {
     pub(super) replaced: Replaced,
     /// The `joined` index of the recovered store.
-    joined: u64,
+    pub(super) joined: u64,
     /// Its entries from before the recovery.
     ancestry: Ancestry,
 }
@@ -40,15 +46,19 @@ impl Origin {
     }
 }
 
-/// The node that decides.
-pub(super) struct Lone<'a> {
+/// The node that decides. Its history began with a forced recovery.
+pub(super) struct Recovered<'a> {
     pub(super) id: u64,
     pub(super) history: u64,
     /// All histories from which its own descends.
     pub(super) ancestors: &'a [u64],
     pub(super) origin: &'a Origin,
-    /// Zero while it does not serve.
+    /// How long it has had the active role without a break. It is zero while it does not serve.
     pub(super) served_ms: u64,
+    pub(super) service: &'a Service,
+    pub(super) committed: &'a Ancestry,
+    /// Its wall clock.
+    pub(super) now_ms: u64,
 }
 
 /// A peer, as its last handshake showed it.
@@ -56,6 +66,10 @@ pub(super) struct Other<'a> {
     pub(super) id: u64,
     pub(super) history: u64,
     pub(super) standing: &'a Standing,
+    /// An older release sends none.
+    pub(super) summary: Option<&'a Summary>,
+    /// The age of that handshake.
+    pub(super) heard_ago_ms: u64,
 }
 
 /// If two peers of one history give different verdicts, the greater one counts.
@@ -63,11 +77,38 @@ pub(super) struct Other<'a> {
 pub(super) enum Verdict {
     NoConflict,
     Supersede,
+    /// The other side would win if it served. The lone node may serve until it does.
+    Defer,
+    /// The decision is open, and the lone node does not begin to serve.
     Open,
     Yield,
 }
 
-impl Lone<'_> {
+/// The outcome of rules 3 to 5.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Winner {
+    Recovered,
+    /// `is_unused` is true if the other side has served since the confirmation, and the recovered one has not.
+    Other {
+        is_unused: bool,
+    },
+}
+
+/// Returns how long ago the recovery that began a history was confirmed. A clock that is behind cannot make that less than
+/// the service since.
+fn age_ms(service: &Service, now_ms: u64) -> Option<u64> {
+    (service.confirmed_ms != 0).then(|| now_ms.saturating_sub(service.confirmed_ms).max(service.total_ms()))
+}
+
+/// Returns the service in the last `window_ms`. A history that began in that time needs no wall clock for this.
+fn served_within_ms(service: &Service, now_ms: u64, window_ms: u64) -> u64 {
+    match age_ms(service, now_ms) {
+        Some(age_ms) if age_ms <= window_ms => service.total_ms(),
+        _ => service.served_ms(now_ms.saturating_sub(window_ms), now_ms),
+    }
+}
+
+impl Recovered<'_> {
     /// Returns the ancestors whose time alone had ended, or that never had one, when they were replaced.
     pub(super) fn supersedes(&self) -> impl Iterator<Item = u64> {
         let contested = self
@@ -79,6 +120,7 @@ impl Lone<'_> {
         ancestors.filter(move |history| Some(*history) != contested)
     }
 
+    /// Returns the verdict of a node that serves alone.
     pub(super) fn judge(&self, other: &Other<'_>) -> Verdict {
         let (standing, is_ancestor) = (other.standing, self.ancestors.contains(&other.history));
         let is_superseded = self.supersedes().any(|history| history == other.history);
@@ -89,19 +131,83 @@ impl Lone<'_> {
             Stage::Alone if !is_superseded => self.judge_lone_node(other),
             // It cannot serve, and shares the fate of its own lone node.
             Stage::Joining if !is_superseded => Verdict::NoConflict,
-            Stage::Quorum if !is_ancestor && self.served_ms > 0 && standing.quorum_since_term == 0 => {
-                Verdict::Supersede
-            }
-            Stage::Quorum if !is_ancestor || self.was_mistaken(other) => match standing.quorum_serves {
-                true => Verdict::Yield,
-                false => Verdict::Open,
+            Stage::Quorum => match self.winner(other) {
+                Some(Winner::Recovered) => Verdict::Supersede,
+                Some(Winner::Other { .. }) if standing.quorum_serves => Verdict::Yield,
+                // The operator's confirmation is stale: it did not cover what the other side has written since.
+                Some(Winner::Other { is_unused: true }) => Verdict::Open,
+                Some(Winner::Other { is_unused: false }) => Verdict::Defer,
+                None => self.judge_without_records(other),
             },
             _ if is_ancestor => Verdict::Supersede,
             _ => Verdict::Open,
         }
     }
 
-    /// Applies rule 2.
+    /// Returns true if a node whose quorum has returned tells this peer to stand down. `serves` is about that quorum.
+    ///
+    /// Two quorums cannot serve among three nodes, so neither has to yield to the other.
+    pub(super) fn replaces(&self, other: &Other<'_>, serves: bool) -> bool {
+        let decides_itself = other.standing.stage() == Stage::Alone && other.summary.is_some();
+        self.ancestors.contains(&other.history)
+            && !decides_itself
+            && (serves || !other.standing.quorum_serves)
+            && self.winner(other).is_none_or(|winner| winner == Winner::Recovered)
+    }
+
+    /// Applies rules 3 to 5. Returns `None` without the records of both sides.
+    ///
+    /// Each side's times are taken relative to its own clock, so a constant difference between the clocks has no effect.
+    fn winner(&self, other: &Other<'_>) -> Option<Winner> {
+        let summary = other.summary?;
+        let record = summary.service.as_ref()?;
+        let (theirs, their_now_ms) = (Service::decode(other.history, record), record.now_ms);
+        let mut window_ms = age_ms(self.service, self.now_ms)?;
+        // If both sides were recovered, the later confirmation counts.
+        if summary.recovered && !self.ancestors.contains(&other.history) {
+            window_ms = window_ms.min(age_ms(&theirs, their_now_ms)?.saturating_add(other.heard_ago_ms));
+        }
+        let own_ms = served_within_ms(self.service, self.now_ms, window_ms);
+        let window_ms = window_ms.saturating_sub(other.heard_ago_ms);
+        let theirs_ms = served_within_ms(&theirs, their_now_ms, window_ms);
+        let has_kept_serving =
+            theirs.was_serving_at(their_now_ms.saturating_sub(window_ms)) && theirs_ms > window_ms / 2;
+        let other_wins = match own_ms.max(theirs_ms) < SERVED_MIN_MS {
+            true => self.is_contained_in(summary),
+            false => has_kept_serving || theirs_ms > own_ms,
+        };
+        let is_unused = own_ms < SERVED_MIN_MS && theirs_ms >= SERVED_MIN_MS;
+        Some(if other_wins {
+            Winner::Other { is_unused }
+        } else {
+            Winner::Recovered
+        })
+    }
+
+    /// Returns true if the other log is longer, and is not known to lack an entry of this one.
+    fn is_contained_in(&self, summary: &Summary) -> bool {
+        let theirs = Ancestry(summary.ancestry.iter().map(span::decode).collect());
+        let last = |ancestry: &Ancestry| ancestry.tip().map(|tip| tip.last);
+        last(&theirs) > last(self.committed) && theirs.contains(self.committed) != Containment::LacksSome
+    }
+
+    /// Judges a quorum if a release without service records has recovered this node, or runs on the other side.
+    ///
+    /// The quorum that the recovery replaced wins if it has existed without a break since the lone node was its member, or
+    /// knows the node by a later store. Any other quorum wins, unless the lone node serves and meets it in a break.
+    fn judge_without_records(&self, other: &Other<'_>) -> Verdict {
+        let other_wins = match self.ancestors.contains(&other.history) {
+            true => self.was_mistaken(other),
+            false => self.served_ms == 0 || other.standing.quorum_since_term != 0,
+        };
+        match (other_wins, other.standing.quorum_serves) {
+            (false, _) => Verdict::Supersede,
+            (true, false) => Verdict::Open,
+            (true, true) => Verdict::Yield,
+        }
+    }
+
+    /// Nodes that were restored from backups use old terms again, so the quorum's first entry must fit this node's.
     fn was_mistaken(&self, other: &Other<'_>) -> bool {
         let (standing, origin) = (other.standing, self.origin);
         let start = standing.quorum_start.as_ref().map(span::decode);
@@ -113,7 +219,7 @@ impl Lone<'_> {
         other.history == origin.replaced.history && (is_unbroken || has_rejoined)
     }
 
-    /// Applies rule 4.
+    /// Applies rule 2.
     fn judge_lone_node(&self, other: &Other<'_>) -> Verdict {
         let theirs_ms = other.standing.served_ms;
         if self.id > other.id || self.served_ms.max(theirs_ms) == 0 {
@@ -129,6 +235,7 @@ impl Lone<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::service::Period;
     use holdfast_storage::types::Term;
     use proptest::prelude::*;
 
@@ -162,14 +269,173 @@ mod tests {
         }
     }
 
-    fn lone(id: u64, history: u64, served_ms: u64) -> Lone<'static> {
-        Lone {
+    /// The store was recovered by a release that keeps no service record.
+    fn lone(id: u64, history: u64, served_ms: u64) -> Recovered<'static> {
+        static UNKNOWN: std::sync::LazyLock<Service> = std::sync::LazyLock::new(Service::default);
+        Recovered {
             id,
             history,
             ancestors: &[OLD],
             origin: &ORIGIN,
             served_ms,
+            service: &UNKNOWN,
+            committed: &ORIGIN.ancestry,
+            now_ms: 0,
         }
+    }
+
+    fn other(id: u64, history: u64, standing: &Standing) -> Other<'_> {
+        Other {
+            id,
+            history,
+            standing,
+            summary: None,
+            heard_ago_ms: 0,
+        }
+    }
+
+    /// A meeting at second 1,000. The recovery was confirmed at second 500, and all periods are in seconds.
+    #[derive(Default)]
+    struct Meeting {
+        own: &'static [(u64, u64)],
+        theirs: &'static [(u64, u64)],
+        /// How far the other side's clock is ahead.
+        skew_s: u64,
+        /// When a recovery of the other side was confirmed. Without one, that side is the ancestor.
+        their_recovery_s: Option<u64>,
+        their_log: Vec<holdfast_proto::history::Span>,
+        they_are_down: bool,
+    }
+
+    impl Meeting {
+        fn decide<T>(&self, decide: impl Fn(&Recovered<'_>, &Other<'_>) -> T) -> T {
+            let service = |confirmed_s: u64, periods: &[(u64, u64)], skew_s: u64| Service {
+                confirmed_ms: confirmed_s * 1000,
+                periods: Vec::from_iter(periods.iter().map(|(from, until)| Period {
+                    from_ms: (from + skew_s) * 1000,
+                    until_ms: (until + skew_s) * 1000,
+                })),
+                ..Service::default()
+            };
+            let theirs = service(self.their_recovery_s.unwrap_or(0), self.theirs, self.skew_s);
+            let summary = Summary {
+                recovered: self.their_recovery_s.is_some(),
+                ancestry: self.their_log.clone(),
+                service: Some(theirs.encode((1000 + self.skew_s) * 1000)),
+                ..Summary::default()
+            };
+            let history = if summary.recovered { SIBLING } else { OLD };
+            let (own, standing) = (service(500, self.own, 0), quorum(90, !self.they_are_down));
+            let recovered = Recovered {
+                service: &own,
+                now_ms: 1_000_000,
+                ..lone(1, OWN, 0)
+            };
+            let other = Other {
+                summary: Some(&summary),
+                ..other(2, history, &standing)
+            };
+            decide(&recovered, &other)
+        }
+
+        fn verdict(&self) -> Verdict {
+            self.decide(|recovered, other| recovered.judge(other))
+        }
+    }
+
+    fn served(own: &'static [(u64, u64)], theirs: &'static [(u64, u64)]) -> Meeting {
+        Meeting {
+            own,
+            theirs,
+            ..Meeting::default()
+        }
+    }
+
+    #[test]
+    fn a_quorum_that_has_kept_serving_wins_although_the_lone_node_has_served_longer() {
+        for skew_s in [0, 86_400] {
+            let verdict = |theirs| {
+                Meeting {
+                    skew_s,
+                    ..served(&[(501, 1000)], theirs)
+                }
+                .verdict()
+            };
+            assert_eq!(verdict(&[(1, 600), (800, 1000)]), Verdict::Yield);
+            assert_eq!(verdict(&[(1, 600), (900, 1000)]), Verdict::Supersede, "mostly down");
+            assert_eq!(
+                verdict(&[(1, 490), (510, 1000)]),
+                Verdict::Supersede,
+                "down at the confirmation"
+            );
+        }
+    }
+
+    #[test]
+    fn only_service_since_the_confirmation_counts() {
+        assert_eq!(served(&[], &[(1, 400), (998, 1000)]).verdict(), Verdict::Yield);
+        assert_eq!(
+            served(&[(510, 520)], &[(1, 400), (998, 1000)]).verdict(),
+            Verdict::Supersede
+        );
+    }
+
+    #[test]
+    fn of_two_recoveries_the_later_confirmation_counts() {
+        let verdict = |own| {
+            Meeting {
+                their_recovery_s: Some(900),
+                ..served(own, &[(950, 1000)])
+            }
+            .verdict()
+        };
+        assert_eq!(verdict(&[(501, 890)]), Verdict::Yield);
+        assert_eq!(verdict(&[(501, 1000)]), Verdict::Supersede);
+    }
+
+    #[test]
+    fn if_neither_has_served_only_a_log_that_contains_the_other_wins_against_the_lone_node() {
+        let verdict = |their_log| {
+            Meeting {
+                their_log,
+                ..served(&[], &[(1, 400)])
+            }
+            .verdict()
+        };
+        assert_eq!(verdict(vec![span(4, 1, 50), span(5, 51, 80)]), Verdict::Yield);
+        assert_eq!(verdict(vec![span(4, 1, 50), span(5, 51, 70)]), Verdict::Supersede);
+        assert_eq!(
+            verdict(vec![span(4, 1, 50), span(5, 51, 60), span(6, 61, 99)]),
+            Verdict::Supersede
+        );
+    }
+
+    #[test]
+    fn only_an_unused_recovery_waits_for_a_side_that_does_not_serve() {
+        let verdict = |own| {
+            Meeting {
+                they_are_down: true,
+                ..served(own, &[(1, 900)])
+            }
+            .verdict()
+        };
+        assert_eq!(verdict(&[]), Verdict::Open);
+        assert_eq!(verdict(&[(510, 520)]), Verdict::Defer);
+    }
+
+    #[test]
+    fn a_returned_quorum_replaces_only_a_side_that_has_served_less_and_stops_none_while_it_is_down() {
+        let replaces = |meeting: Meeting, serves| meeting.decide(|recovered, other| recovered.replaces(other, serves));
+        let given_up = || served(&[(501, 900)], &[(1, 400), (990, 1000)]);
+        assert!(replaces(given_up(), true) && !replaces(given_up(), false));
+        assert!(replaces(
+            Meeting {
+                they_are_down: true,
+                ..given_up()
+            },
+            false
+        ));
+        assert!(!replaces(served(&[(501, 900)], &[(1, 1000)]), true), "a rehearsal");
     }
 
     fn quorum(since_term: u64, serves: bool) -> Standing {
@@ -182,8 +448,7 @@ mod tests {
     }
 
     fn verdict(history: u64, standing: &Standing) -> Verdict {
-        let id = 2;
-        lone(1, OWN, 9000).judge(&Other { id, history, standing })
+        lone(1, OWN, 9000).judge(&other(2, history, standing))
     }
 
     #[test]
@@ -192,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn the_replaced_quorum_wins_only_without_a_break() {
+    fn without_records_the_replaced_quorum_wins_only_without_a_break() {
         assert_eq!(verdict(OLD, &quorum(5, true)), Verdict::Yield);
         assert_eq!(verdict(OLD, &quorum(5, false)), Verdict::Open, "it is electing");
         assert_eq!(verdict(OLD, &quorum(6, true)), Verdict::Supersede);
@@ -234,8 +499,7 @@ mod tests {
         assert_eq!(verdict(SIBLING, &quorum(9, true)), Verdict::Yield);
         let standing = &quorum(0, false);
         assert_eq!(verdict(SIBLING, standing), Verdict::Supersede);
-        let (id, history) = (2, SIBLING);
-        assert_eq!(lone(1, OWN, 0).judge(&Other { id, history, standing }), Verdict::Open);
+        assert_eq!(lone(1, OWN, 0).judge(&other(2, SIBLING, standing)), Verdict::Open);
     }
 
     proptest! {
@@ -250,7 +514,7 @@ mod tests {
                     ..Standing::default()
                 };
                 let (id, history) = [(2, SIBLING), (1, OWN)][own];
-                lone(own as u64 + 1, [OWN, SIBLING][own], served[own]).judge(&Other { id, history, standing })
+                lone(own as u64 + 1, [OWN, SIBLING][own], served[own]).judge(&other(id, history, standing))
             };
             prop_assert_eq!(judge(1), Verdict::Open);
             prop_assert_eq!(judge(0) == Verdict::Open, served[0] == 0 && heard[0] == 0);

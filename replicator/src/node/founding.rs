@@ -4,9 +4,12 @@
 //! 2. Otherwise an operator must confirm it on one of them. The confirmation is only in that daemon's memory, so it is
 //!    used once, and no copy of a disk repeats it.
 //! 3. No confirmation counts while a peer that has the data is connected.
+//! 4. An empty store has nothing that its peers' store ids could protect. It accepts a peer's new store if that peer leads,
+//!    or if both are empty and the confirmation is in force.
 
 use super::Node;
 use crate::id::NodeId;
+use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 
@@ -36,6 +39,21 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.founding_obstacle().map_or(Ok(()), Err)?;
         self.core.founding_confirmed |= !dry_run;
         Ok(())
+    }
+
+    /// Applies rule 4 to the peer that has sent this state.
+    pub(super) fn accept_store_while_empty(&mut self, from: NodeId, state: &NodeState) {
+        if self.core.last() > 0 || self.core.history != 0 {
+            return;
+        }
+        let is_confirmed = state.founding_confirmed || self.core.is_founding_confirmed();
+        let may_found = state.last_index == 0 && self.core.may_found && is_confirmed;
+        if (may_found || state.leader == from.0) && self.store_ids.accept_shown(from.0, state.store) {
+            tracing::info!(
+                peer = self.name(from),
+                "this node's store is empty, so it accepts this peer's new store"
+            );
+        }
     }
 
     /// The node calls this at each tick, and when a peer connects.

@@ -2,16 +2,19 @@
 //! have other data.
 
 use super::Node;
+use super::lineage::Update;
+use super::relation::{Own, Relation, Report};
 use super::role::Role;
-use super::span;
+use super::service::Moment;
+use super::{span, stranded};
 use crate::id::NodeId;
 use crate::raft::fingerprints;
 use crate::raft::wire::PeerMessage;
-use holdfast_proto::history::{Span, Stage, Standing};
+use holdfast_proto::history::{EntryHash, Span, Stage, Standing};
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
-use holdfast_storage::store::ancestry;
+use holdfast_storage::store::ancestry::{self, Ancestry};
 use holdfast_storage::types::{LogIndex, Term};
 use std::sync::atomic::Ordering;
 
@@ -52,7 +55,28 @@ impl<D: Disk, M: Meta> Node<D, M> {
             known_joined: self.store_ids.joined().collect(),
             ..Standing::default()
         };
-        lineage.update(self.config.id.0, standing, now_ms);
+        let serves = !self.withdrawn && core.has_live_leader(now_ms);
+        let logged = &core.fingerprints.ancestry;
+        let own = Own {
+            id: self.config.id.0,
+            history: core.history,
+            stage,
+            is_alone: core.reports_alone(),
+            leader: core.leader().filter(|_| serves).unwrap_or(0),
+            logged: logged.clone(),
+            committed: committed(logged, core.committed(), self.shared.store.awaited_spans()),
+            ..Own::default()
+        };
+        let heard_ms = if core.is_leader() { now_ms } else { core.leader_heard_ms };
+        lineage.update(Update {
+            own,
+            standing,
+            now: Moment {
+                boot_ms: now_ms,
+                unix_ms: stranded::unix_ms(self.now.wall),
+            },
+            served_ago_ms: serves.then(|| now_ms.saturating_sub(heard_ms)),
+        });
         core.has_rival = lineage.has_rival(now_ms) || now_ms < self.started_ms + GREETING_MS;
     }
 
@@ -72,48 +96,64 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Returns true if the peer that sent this state has other data. Its messages do not count then.
+    /// Updates the relation with the peer that sent this state. Returns true if the state proves a fork.
     pub(super) fn hear_history(&mut self, from: NodeId, state: &NodeState) -> bool {
-        let (own, stage) = (self.core.history, self.core.stage);
+        let (lineage, own) = (&self.shared.lineage, self.core.history);
         let is_same = own != 0 && state.history == own;
         // An older release reports no stage, but it elects another leader only after the quorum has returned.
         let has_quorum = state.stage() == Stage::Quorum || ![0, self.config.id.0].contains(&state.leader);
         if is_same && has_quorum && self.core.is_alone() && self.shared.is_recovering() {
-            self.shared.lineage.is_outlived_by(&self.name(from));
+            lineage.is_outlived_by(&self.name(from));
         }
-        self.peer_view(from).is_obsolete_survivor = is_same && state.alone && stage == Stage::Quorum;
-        if is_same {
-            self.compare_ancestry(from, state.tip);
-        }
+        lineage.hear_report(&Report::of_state(from.0, state));
         // A store without a checkpoint knows no history until redo.
         let hash = state.hash.filter(|_| is_same || own == 0 || state.history == 0);
-        if let Some(theirs) = hash.filter(|theirs| self.core.fingerprints.differ_at(theirs)) {
-            self.peer_view(from).fork_proof = self.core.fingerprints.hash_at(theirs.index);
-            self.note_fork(from);
-        }
-        self.has_other_file_system(from, state) || self.peer_view(from).has_forked
+        let differing = hash.filter(|theirs| self.core.fingerprints.differ_at(theirs));
+        differing.inspect(|theirs| self.note_fork(from, self.core.fingerprints.hash_at(theirs.index)));
+        differing.is_some()
     }
 
-    /// Ignores a peer with this node's history if the two have committed different entries, or used one term differently.
-    pub(super) fn compare_ancestry(&mut self, from: NodeId, tip: Option<Span>) {
-        let Some(tip) = tip.as_ref().map(span::decode) else {
-            return;
+    /// Ignores the peer from now on. `proof` is this node's hash of an entry for which the peer has another.
+    pub(super) fn note_fork(&self, from: NodeId, proof: Option<EntryHash>) {
+        self.shared.lineage.prove_fork(from.0, proof);
+    }
+
+    /// Acts on the relations, which the handshakes and the status exchange change too, and copies them into the view.
+    pub(super) fn follow_relations(&mut self) {
+        let stores = self.store_ids.prints();
+        for peer in Vec::from_iter(self.peers.keys().copied()) {
+            let record = self.shared.lineage.record(peer);
+            let is_apart = record.relation.is_lasting_conflict();
+            if is_apart && stores.get(&peer) == Some(&record.store) {
+                self.store_ids.discount(peer);
+            }
+            if is_apart && !self.peers[&peer].other_history {
+                tracing::error!(
+                    peer = self.name(NodeId(peer)),
+                    relation = ?record.relation,
+                    "this peer has different data, and is ignored; see troubleshooting.md#two-sides-have-different-data"
+                );
+            }
+            let has_new_store = self.store_ids.is_strange(peer);
+            self.peer_view(NodeId(peer)).show(&record, has_new_store);
+        }
+    }
+
+    /// Returns false for a message that this peer must not get.
+    ///
+    /// A peer that is ignored still gets this node's state, unless its store is an older one of the same file system. The
+    /// state proves a fork, tells a lone node that the quorum is back, and lets an empty node accept this node's store.
+    pub(super) fn may_send(&self, to: u64, message: &mut PeerMessage) -> bool {
+        let (record, is_strange) = (self.shared.lineage.record(to), self.store_ids.is_strange(to));
+        let PeerMessage::State(state) = message else {
+            return !is_strange && !record.relation.is_lasting_conflict();
         };
-        if self.shared.store.ancestry_contradicts(&tip) || self.core.fingerprints.ancestry.has_other_use_of_term(&tip) {
-            self.note_fork(from);
-        }
-    }
-
-    /// Ignores the peer from now on, and reports that.
-    pub(super) fn note_fork(&mut self, from: NodeId) {
-        if !std::mem::replace(&mut self.peer_view(from).has_forked, true) {
-            self.set_apart(from);
-            tracing::error!(
-                peer = self.name(from),
-                "this peer and this node each have changes that the other lacks, so it is ignored; see \
-                 troubleshooting.md#two-sides-have-different-data"
-            );
-        }
+        (state.store, state.receiver_store) = (self.shared.lineage.store(), record.store);
+        state.third_store = self.store_ids.vouches(to);
+        state.has_forked = record.relation == Relation::Forked;
+        // A peer with a shorter log cannot compare this node's last entry.
+        state.hash = record.proof.or(state.hash);
+        !is_strange || record.relation.is_conflict() || record.relation == Relation::Empty
     }
 
     /// Returns true if the message has other entries than those whose changes a resync has brought. Such a message can
@@ -130,34 +170,21 @@ impl<D: Disk, M: Meta> Node<D, M> {
                     .any(|span| span.term == awaited.term && awaited.contradicts(span))
         })
     }
+}
 
-    /// Detects that two clusters were created from one configuration. The handshake does that too, but it may have
-    /// come before either side had a file system.
-    fn has_other_file_system(&mut self, from: NodeId, state: &NodeState) -> bool {
-        if state.last_index == 0 {
-            self.seen_empty.insert(from);
-        }
-        // After a forced recovery, a peer with a log of unknown history is one of the nodes that were given up.
-        let was_given_up = state.history == 0 && self.shared.is_recovering() && !self.seen_empty.contains(&from);
-        let own = self.core.history;
-        let is_other = own != 0 && (was_given_up || (state.history != 0 && state.history != own));
-        if is_other && !self.peer_view(from).other_history {
-            self.set_apart(from);
-            tracing::error!(
-                peer = self.name(from),
-                "this peer has a different file system, created at another time, and is ignored; see \
-                 troubleshooting.md#two-sides-have-different-data"
-            );
-        }
-        is_other
-    }
-
-    fn set_apart(&mut self, peer: NodeId) {
-        if !self.store_ids.is_strange(peer.0) {
-            self.store_ids.discount(peer.0);
-        }
-        self.store_ids.set_apart(peer.0);
-        let view = self.peer_view(peer);
-        (view.other_history, view.strange) = (true, true);
-    }
+/// Returns the entries up to `committed`, followed by the `awaited` ones whose changes a resync has brought.
+fn committed(logged: &Ancestry, committed: u64, awaited: &[ancestry::Span]) -> Ancestry {
+    let awaited = if awaited.last().is_some_and(|span| span.last.0 > committed) {
+        awaited
+    } else {
+        &[]
+    };
+    let before_awaited = awaited.first().map_or(u64::MAX, |span| span.first.0.saturating_sub(1));
+    let last = LogIndex(committed.min(before_awaited));
+    let spans = logged.0.iter().filter(|span| span.first <= last);
+    let spans = spans.map(|span| ancestry::Span {
+        last: span.last.min(last),
+        ..*span
+    });
+    Ancestry(spans.chain(awaited.iter().copied()).collect())
 }

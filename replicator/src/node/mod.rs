@@ -28,21 +28,26 @@ mod hold;
 pub mod lag;
 pub mod last_changed;
 pub mod lineage;
+pub(crate) mod lineage_files;
 mod log_bypass;
 mod peers;
 mod promotion;
 mod publish;
 mod recipient;
+pub(crate) mod relation;
+pub(crate) mod relations;
 mod requests;
 pub mod retention;
 pub mod role;
 mod room;
 mod round;
+pub(crate) mod service;
 mod shared;
 pub(crate) mod span;
 mod start;
 mod stop;
 pub mod store_ids;
+mod stranded;
 mod survivor;
 pub mod switchover;
 mod switchover_driver;
@@ -140,8 +145,6 @@ pub struct Node<D: Disk, M: Meta> {
     peers: BTreeMap<u64, PeerView>,
     /// The peers whose release reads logs with bypass entries.
     upgraded: BTreeSet<NodeId>,
-    /// The peers that had an empty log at some time since this node started.
-    seen_empty: BTreeSet<NodeId>,
     parked: requests::Parked,
     checks: checks::Checks,
 
@@ -216,20 +219,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.shared.gate.may_answer(self.now.boot_ms)
     }
 
-    /// Sends messages, except to a peer whose store is not the known one.
-    ///
-    /// A peer with forked data still gets this node's state. If it serves alone, that tells it when the quorum is back.
+    /// Sends messages, except to a peer that is ignored.
     fn send(&mut self, messages: impl IntoIterator<Item = (u64, PeerMessage)>) {
         for (to, mut message) in messages {
-            let mut is_wanted = !self.store_ids.is_strange(to);
-            if let PeerMessage::State(state) = &mut message {
-                state.third_store = self.store_ids.vouches(to);
-                if let Some(peer) = self.peers.get(&to).filter(|peer| peer.has_forked) {
-                    // A peer with a shorter log cannot compare this node's last entry.
-                    (is_wanted, state.hash) = (true, peer.fork_proof.or(state.hash));
-                }
-            }
-            if is_wanted
+            if self.may_send(to, &mut message)
                 && !self.is_isolated()
                 && let Some(message) = self.fanout.push(NodeId(to), message)
             {

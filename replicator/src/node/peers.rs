@@ -1,12 +1,14 @@
 //! Handles what comes from the peers, and ignores a peer whose store is not the known one.
 
+use super::relation::Report;
 use super::view::PeerView;
-use super::{Handshake, Node, PeerEvent};
+use super::{Handshake, Node, PeerEvent, span, store_ids};
 use crate::id::NodeId;
 use crate::raft::wire::PeerMessage;
 use holdfast_proto::stream::NodeState;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
+use holdfast_storage::store::ancestry::Ancestry;
 
 impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn on_peer(&mut self, peer: NodeId, event: PeerEvent) {
@@ -50,15 +52,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
             );
         }
         let view = self.peer_view(peer);
-        // The peer may have been emptied since it showed another history. Its next state tells.
-        (view.other_history, view.has_forked, view.is_obsolete_survivor) = (false, false, false);
-        view.fork_proof = None;
         view.succeeds = handshake.succeeds.into();
         view.has_data = handshake.history != 0 || handshake.tip.is_some();
-        view.strange = !is_known;
-        if handshake.history != 0 && handshake.history == self.shared.lineage.history() {
-            self.compare_ancestry(peer, handshake.tip);
-        }
+        // An older release names its store only here.
+        self.shared.lineage.hear_store(&Report {
+            id: peer.0,
+            store: store_ids::print(store_id),
+            history: handshake.history,
+            ancestry: Ancestry(handshake.tip.iter().map(span::decode).collect()),
+            ..Report::default()
+        });
     }
 
     fn on_disconnected(&mut self, peer: NodeId, why: String) {
@@ -83,10 +86,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if self.withdrawn
             || self.drill_drops(from.0, &message)
             || state.is_some_and(|state| self.hear_history(from, state))
-            || self.peers.get(&from.0).is_some_and(|peer| peer.is_obsolete_survivor)
+            || self.shared.lineage.relation(from.0).is_conflict()
             || self.contradicts_resync(&message)
-            || !self.store_ids.is_heard(from.0)
         {
+            return;
+        }
+        if let Some(state) = state {
+            self.accept_store_while_empty(from, state);
+        }
+        if !self.store_ids.is_heard(from.0) {
             return;
         }
         if let Some(state) = state {
@@ -94,7 +102,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         match message {
             PeerMessage::CheckPart(part) => self.checks.on_peer_result(from, part),
-            PeerMessage::Raft(raft) if self.core.fingerprints.contradict(&raft) => self.note_fork(from),
+            PeerMessage::Raft(raft) if self.core.proves_fork(&raft) => self.note_fork(from, None),
             message => {
                 self.is_sync_requested |= matches!(message, PeerMessage::SyncNow(_));
                 self.core.message(from.0, message, self.now.boot_ms);
@@ -113,7 +121,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 self.store_ids.told(third, fingerprint);
             }
             if let Some(peer) = self.store_ids.disputed(from.0, fingerprint).map(NodeId) {
-                self.peer_view(peer).strange = true;
                 tracing::error!(
                     peer = self.name(peer),
                     by = self.name(from),
@@ -122,7 +129,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
             }
         }
         if let Some(peer) = self.store_ids.vouched(from.0, fingerprint).map(NodeId) {
-            self.peer_view(peer).strange = false;
             tracing::warn!(
                 peer = self.name(peer),
                 by = self.name(from),

@@ -76,6 +76,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     fn update_peers(&mut self) {
+        self.follow_relations();
         for (id, view) in &mut self.peers {
             let Some(peer) = self.core.peer(*id) else { continue };
             (view.heard_ms, view.forgot) = (peer.heard_ms, peer.forgot);

@@ -4,6 +4,7 @@ use super::disk_health::DiskHealth;
 use super::dropped::Drops;
 use super::last_changed::BeforeCrash;
 use super::lineage::Lineage;
+use super::lineage_files::LineageFiles;
 use super::retention::Kept;
 use super::view::View;
 use crate::write::epoch::RoleEpoch;
@@ -17,8 +18,8 @@ use holdfast_storage::meta::Meta;
 use holdfast_storage::open::recover;
 use holdfast_storage::store::Store;
 use holdfast_storage::types::LogIndex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 pub struct Shared<D: Disk, M: Meta> {
     pub store: Arc<Store<D, M>>,
@@ -40,8 +41,7 @@ pub struct Shared<D: Disk, M: Meta> {
     pub(crate) recovering: AtomicBool,
     /// True while the metadata has the record of `holdfast recover --alone`.
     pub(super) names_survivor: AtomicBool,
-    /// True once `record_lineage` has written that the store is obsolete, and where the data is.
-    pub(super) is_lineage_recorded: [AtomicBool; 2],
+    pub(super) lineage_files: Mutex<LineageFiles>,
     pub(crate) drops: Drops,
     pub(crate) before_crash: BeforeCrash<D>,
     pub(super) fsync_cache: Arc<FsyncCache>,
@@ -77,23 +77,21 @@ impl<D: Disk, M: Meta> Shared<D, M> {
         Ok(())
     }
 
-    /// Writes what the next start must know without a peer: that this store is obsolete, or that another node has the
-    /// data. The driver calls this once a second.
+    /// Writes what the next start must know without a peer: that this store is obsolete, that another node has the data,
+    /// the relations and the service. The driver calls this once a second, on a thread that may wait for the disk.
     pub fn record_lineage(&self) -> Result<(), StoreError> {
-        let (disk, [is_obsolete, is_elsewhere]) = (self.store.data.disk(), &self.is_lineage_recorded);
-        if let Some(by) = self.lineage.outlived().filter(|_| !is_obsolete.load(Ordering::Relaxed)) {
-            recover::outlive(disk, by)?;
-            is_obsolete.store(true, Ordering::Relaxed);
-        }
-        if let Some(at) = self
-            .lineage
-            .elsewhere()
-            .filter(|_| !is_elsewhere.load(Ordering::Relaxed))
-        {
-            recover::note_elsewhere(disk, at)?;
-            is_elsewhere.store(true, Ordering::Relaxed);
-        }
-        Ok(())
+        self.save_lineage(false)
+    }
+
+    /// Does what `record_lineage` does, and postpones nothing. The driver calls this before the node stops.
+    #[doc(hidden)]
+    pub fn record_lineage_at_stop(&self) -> Result<(), StoreError> {
+        self.save_lineage(true)
+    }
+
+    fn save_lineage(&self, is_final: bool) -> Result<(), StoreError> {
+        let mut files = self.lineage_files.lock().unwrap_or_else(PoisonError::into_inner);
+        files.save(self.store.data.disk(), &self.log, &self.lineage, is_final)
     }
 
     /// Returns true if everything up to `last_before` has been applied since this start.

@@ -1,10 +1,9 @@
 //! Builds a node and its workers from an open store.
 
-use super::contest::Origin;
 use super::disk_health::DiskHealth;
 use super::dropped::Drops;
 use super::last_changed::BeforeCrash;
-use super::lineage::Lineage;
+use super::lineage_files::LineageFiles;
 use super::retention::Kept;
 use super::role::Role;
 use super::store_ids::StoreIds;
@@ -25,13 +24,11 @@ use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::open::recover;
 use holdfast_storage::open::{self, Opened};
-use holdfast_storage::resync;
-use holdfast_storage::store::Store;
 use holdfast_storage::store::identity::hex;
 use holdfast_storage::types::LogIndex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 
 /// The parts of a running replica. The driver runs each worker concurrently with the node.
 pub struct Started<D: Disk, M: Meta> {
@@ -141,7 +138,6 @@ impl<D: Disk, M: Meta> Node<D, M> {
             halted: None,
             withdrawn: false,
             peers: BTreeMap::new(),
-            seen_empty: BTreeSet::new(),
             parked: Default::default(),
             checks: Default::default(),
             has_more_output: false,
@@ -169,20 +165,21 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Resul
     let last = opened.recovered.last;
     let interrupted_until = if opened.clean { LogIndex::ZERO } else { last };
     let is_recovering = recover::is_recovering(opened.store.data.disk())?;
+    let (files, lineage) = LineageFiles::load(opened)?;
     Ok(Shared {
         store: opened.store.clone(),
         store_id: hex(&opened.identity.store),
         log: opened.log.reader(),
         log_bytes: opened.log.geometry().total_bytes(),
         gate: Arc::default(),
-        lineage: Arc::new(lineage(&opened.store, opened.identity.joined)?),
+        lineage: Arc::new(lineage),
         health: DiskHealth::default(),
         kept: Kept::default(),
         last_before: last.max(opened.identity.joined),
         interrupted_until,
         recovering: AtomicBool::new(is_recovering),
         names_survivor: AtomicBool::new(names_survivor),
-        is_lineage_recorded: Default::default(),
+        lineage_files: Mutex::new(files),
         drops: Drops::default(),
         before_crash: BeforeCrash::new(&opened.log, interrupted_until),
         fsync_cache: Arc::default(),
@@ -191,20 +188,6 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Resul
         apply_awaited: AtomicBool::new(false),
         may_bypass_log: AtomicBool::new(false),
     })
-}
-
-/// Reads what the peers are told about this store, and what was known about it before the last stop.
-fn lineage<D: Disk, M: Meta>(store: &Store<D, M>, joined: LogIndex) -> Result<Lineage, StoreError> {
-    let (meta, disk) = (&store.meta, store.data.disk());
-    let mut lineage = Lineage::new(resync::history(meta)?, resync::succeeds(meta)?);
-    lineage.origin = Origin::new(recover::replaced(disk)?, joined, store.ancestry());
-    if let Some(by) = recover::outlived(disk)? {
-        lineage.is_outlived_by(&by);
-    }
-    if let Some(at) = recover::elsewhere(disk)? {
-        lineage.is_at(&at);
-    }
-    Ok(lineage)
 }
 
 fn core_config<D: Disk, M: Meta>(

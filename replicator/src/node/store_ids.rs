@@ -2,7 +2,7 @@
 //! not count as the same member. It is ignored until its store comes from a later resync than the known one, or the
 //! third node confirms it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Makes the store ids durable without making the caller wait.
 pub trait Saver: Send {
@@ -22,8 +22,6 @@ pub struct StoreIds {
     known: BTreeMap<u64, Known>,
     /// The store that each peer reported last.
     shown: BTreeMap<u64, Known>,
-    /// The peers that hold another file system, whatever their store's id.
-    apart: BTreeSet<u64>,
     /// The revision that first had each peer's known store.
     since: BTreeMap<u64, u64>,
     revision: u64,
@@ -47,6 +45,8 @@ pub fn print(store: &str) -> u64 {
 
 /// Replaces a store id that the leader knows and this node does not.
 const DISPUTED: &str = "?";
+/// Replaces a store id that a peer has shown. No store has it.
+const NONE: &str = "-";
 /// Marks a fingerprint that stands in for a store id. A leader reported it, but this node has not seen the store.
 const TOLD: char = '#';
 
@@ -108,7 +108,6 @@ impl StoreIds {
             *known = shown.clone();
         }
         self.shown.insert(peer, shown);
-        self.apart.remove(&peer);
         self.write_down(peer);
         !self.is_strange(peer)
     }
@@ -201,9 +200,31 @@ impl StoreIds {
         !self.is_strange(peer) && self.is_written(peer)
     }
 
-    /// Ignores a peer that has a different file system, whatever its store id.
-    pub fn set_apart(&mut self, peer: u64) {
-        self.apart.insert(peer);
+    /// Forgets which store the peer has shown, and ignores it until its next handshake.
+    pub(crate) fn distrust_shown(&mut self, peer: u64) {
+        let (store, joined) = (NONE.to_owned(), 0);
+        self.shown.insert(peer, Known { store, joined });
+    }
+
+    /// Makes the store that a peer has shown the known one, if it has this fingerprint. An older release reports 0. Returns
+    /// true if that is a change.
+    ///
+    /// The known store belonged to data that is gone, so the log index of the third node's resync means nothing either.
+    pub(super) fn accept_shown(&mut self, peer: u64, print: u64) -> bool {
+        let is_sender = |shown: &&Known| self.is_strange(peer) && (print == 0 || shown.print() == print);
+        let Some(shown) = self.shown.get(&peer).filter(is_sender).cloned() else {
+            return false;
+        };
+        self.discount_both();
+        self.known.insert(peer, shown);
+        self.write_down(peer);
+        true
+    }
+
+    pub(super) fn discount_both(&mut self) {
+        for peer in Vec::from_iter(self.known.keys().copied()) {
+            self.discount(peer);
+        }
     }
 
     /// Lets any later resync replace the known store, whose log indexes mean nothing in this node's log.
@@ -217,9 +238,7 @@ impl StoreIds {
     /// Does what `discount` does for both peers, and waits for the disk. Returns false if the result was not saved.
     #[must_use]
     pub(crate) fn discount_all(mut self) -> bool {
-        for peer in Vec::from_iter(self.known.keys().copied()) {
-            self.discount(peer);
-        }
+        self.discount_both();
         self.saver.is_none_or(|mut saver| {
             saver.close();
             saver.saved() >= self.revision
@@ -227,8 +246,8 @@ impl StoreIds {
     }
 
     pub fn is_strange(&self, peer: u64) -> bool {
-        let shown = self.shown.get(&peer).zip(self.known.get(&peer));
-        self.apart.contains(&peer) || shown.is_some_and(|(shown, known)| shown.store != known.store)
+        let is_other = |shown: &Known| self.known.get(&peer).is_none_or(|known| shown.store != known.store);
+        self.shown.get(&peer).is_some_and(is_other)
     }
 }
 
@@ -269,6 +288,16 @@ mod tests {
         let mut ids = StoreIds::load(directory.path()).unwrap();
         assert!(!ids.accepts(2, "new", 0) && !ids.accepts(3, "new", 0));
         assert!(ids.accepts(2, "cc", 9) && ids.accepts(3, "dd", 9));
+    }
+
+    #[test]
+    fn an_accepted_store_lets_the_leader_vouch_for_any_store_of_the_third_node() {
+        let mut ids = StoreIds::default();
+        assert!(ids.accepts(2, "aa", 70) && ids.accepts(3, "bb", 80));
+        assert!(!ids.accepts(2, "cc", 0) && !ids.accepts(3, "dd", 0));
+        assert!(!ids.accept_shown(2, print("aa")), "a delayed message");
+        assert!(ids.accept_shown(2, print("cc")) && ids.is_heard(2));
+        assert_eq!(ids.vouched(2, print("dd")), Some(3));
     }
 
     #[test]

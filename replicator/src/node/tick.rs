@@ -92,6 +92,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if let Some(history) = probe.history {
             self.shared.lineage.begins(history);
             self.core.history = history;
+            // The peers' stores may have been met in another file system, whose log indexes mean nothing in this one.
+            self.store_ids.discount_both();
             // The peers' handshakes came before this node could tell whether they concern its file system.
             for (peer, view) in &self.peers {
                 self.shared.lineage.hear(&self.name(NodeId(*peer)), &view.succeeds);

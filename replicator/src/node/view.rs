@@ -3,6 +3,8 @@
 use crate::id::NodeId;
 use crate::node::disk_health::DiskTrouble;
 use crate::node::lag::Lag;
+use crate::node::relation::Relation;
+use crate::node::relations::PeerRecord;
 use crate::node::role::Role;
 use crate::write::epoch::RoleEpoch;
 use crate::write::space::{Growth, Shortage};
@@ -138,7 +140,8 @@ pub struct PeerView {
     /// How many entries the peer had confirmed as durable but lacked after a restart, and the CLOCK_BOOTTIME at which
     /// that was detected.
     pub forgot: Option<(u64, u64)>,
-    /// True if the peer has a different store than before.
+    /// True if the peer has a different store than before, or `other_history` is set. This field and the next four only
+    /// repeat `Lineage::relation` and the peer's store id.
     pub strange: bool,
     /// True if the peer has a different file system than this node, or `has_forked` is set.
     pub other_history: bool,
@@ -152,6 +155,16 @@ pub struct PeerView {
     pub has_data: bool,
     /// The histories from which the peer's own descends through forced recoveries.
     pub succeeds: Arc<[u64]>,
+}
+
+impl PeerView {
+    pub(super) fn show(&mut self, record: &PeerRecord, has_new_store: bool) {
+        self.other_history = record.relation.is_lasting_conflict();
+        self.strange = has_new_store || self.other_history;
+        self.has_forked = record.relation == Relation::Forked;
+        self.fork_proof = record.proof;
+        self.is_obsolete_survivor = record.relation == Relation::Outdated;
+    }
 }
 
 /// The times of the steps of this node's last promotion, in milliseconds of CLOCK_BOOTTIME. Zero means that a step has

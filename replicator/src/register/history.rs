@@ -7,6 +7,7 @@
 //! 4. A node with an empty store takes the orders of the first history that it hears. It drops them if it then gets the
 //!    data of another.
 //! 5. An obsolete node neither sends nor takes orders.
+//! 6. A node takes orders only from a peer that `Lineage::may_adopt` allows.
 
 use super::Environment;
 use holdfast_proto::control::Orders;
@@ -31,6 +32,7 @@ pub(super) fn stamp(node: &impl Environment, orders: Orders) -> Option<Orders> {
     lineage.outlived().is_none().then(|| Orders {
         history: node.copy().history,
         alone: lineage.stage() == Stage::Alone,
+        summary: Some(lineage.summary()),
         ..orders
     })
 }
@@ -41,7 +43,11 @@ pub(super) fn take(node: &impl Environment, theirs: &Orders) -> bool {
     if let Some(lineage) = node.lineage() {
         let own = node.copy().history;
         let is_other = own != 0 && theirs.history != 0 && theirs.history != own;
-        if is_other || lineage.is_foreign(theirs.history, theirs.alone) || lineage.outlived().is_some() {
+        let is_refused = match &theirs.summary {
+            Some(summary) => summary.store != lineage.store() && !lineage.may_adopt(summary.id, summary),
+            None => lineage.is_other(theirs.history) || (theirs.alone && own != 0 && lineage.stage() == Stage::Quorum),
+        };
+        if is_other || is_refused || lineage.outlived().is_some() {
             return false;
         }
         if own == 0 && theirs.history != 0 {

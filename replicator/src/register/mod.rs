@@ -14,6 +14,7 @@
 
 pub mod configuration;
 pub mod history;
+pub(crate) mod keys;
 pub mod turns;
 
 use crate::node::AgentFacts;
@@ -30,7 +31,7 @@ const RESERVED: &str = "register/reserved";
 /// A firewall that blocks only the control port must not keep the PBX down for longer than this.
 const READ_BEFORE_START_MS: u64 = 3000;
 const RETRY_MS: u64 = 50;
-const OTHER_HISTORY: &str = "it has a different file system";
+const OTHER_HISTORY: &str = "it has different data";
 
 /// One node's copy, disk, clock and connections. The daemon and the simulator implement it.
 pub trait Environment {
@@ -58,6 +59,11 @@ pub trait Environment {
     fn lineage(&self) -> Option<Arc<Lineage>> {
         None
     }
+    /// Returns true if the relation with this peer is a conflict. The messages of an older release do not show that.
+    #[doc(hidden)]
+    fn is_foreign(&self, _peer: &str) -> bool {
+        false
+    }
     /// Runs [`history::assign`] on the copy, which is then written to the disk in the background.
     fn assign_history(&self, _history: u64, _keeps_orders: bool) {}
 }
@@ -82,11 +88,21 @@ pub async fn accept(node: &impl Environment, sent: &Orders) -> Result<Orders, St
     history::stamp(node, node.copy()).ok_or_else(|| OTHER_HISTORY.into())
 }
 
+/// Does what [`accept`] does, for the peer with this name.
+#[doc(hidden)]
+pub async fn accept_from(node: &impl Environment, peer: &str, sent: &Orders) -> Result<Orders, String> {
+    match sent.summary.is_none() && node.is_foreign(peer) {
+        true => Err(OTHER_HISTORY.into()),
+        false => accept(node, sent).await,
+    }
+}
+
 /// Runs [`accept`] on a node, which may be this one, and merges the copy that it returns.
 async fn send_to(node: &impl Environment, name: &str, sent: &Orders) -> Result<Orders, String> {
     let sent = history::stamp(node, sent.clone()).ok_or("this node's store is obsolete")?;
     let theirs = match name == node.own_name() {
         true => accept(node, &sent).await?,
+        false if node.is_foreign(name) => return Err(OTHER_HISTORY.into()),
         false => node.send(name, sent).await?,
     };
     history::take(node, &theirs)
@@ -267,6 +283,7 @@ pub fn publish(copy: Orders, status: &mut NodeStatus) {
     status.configuration_id = Some(configuration::id(&copy));
     status.orders = Some(Orders {
         configuration: None,
+        summary: None,
         ..copy
     });
 }
@@ -285,6 +302,7 @@ pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
                 &Orders {
                     history,
                     alone,
+                    summary: status.summary.clone(),
                     ..theirs.clone()
                 },
             )

@@ -1,6 +1,7 @@
 //! Keeps a resync from overwriting committed entries that its source lacks.
 
 use super::ResyncError;
+use crate::node::relation::Relation;
 use crate::node::span::decode;
 use crate::raft::fingerprints::Fingerprints;
 use holdfast_proto::copy::Begun;
@@ -17,9 +18,16 @@ pub(super) fn of_source(begun: &Begun) -> Ancestry {
 
 /// Checks that a replica with this history and ancestry loses no committed entry by a resync from that source.
 ///
-/// If the ancestry cannot tell, only a leader with a quorum of three voters is trusted. An older release does not say
-/// whether it is one, so `is_trusted` decides then.
-pub(super) fn check(history: u64, own: &Ancestry, begun: &Begun, is_trusted: bool) -> Result<(), ResyncError> {
+/// If the ancestry cannot tell, only a leader with a quorum of three voters is trusted, and never after a proven fork. An
+/// older release does not say whether it is such a leader, so `is_trusted` decides then. Such a source is not trusted if its
+/// store has shown an ancestry before: it was restored from a backup, together with that release.
+pub(super) fn check(
+    history: u64,
+    own: &Ancestry,
+    begun: &Begun,
+    relation: Relation,
+    is_trusted: bool,
+) -> Result<(), ResyncError> {
     if history != begun.history {
         // The store is empty, or an operator has replaced its history.
         return Ok(());
@@ -27,7 +35,14 @@ pub(super) fn check(history: u64, own: &Ancestry, begun: &Begun, is_trusted: boo
     match of_source(begun).contains(own) {
         Containment::All => Ok(()),
         Containment::LacksSome => Err(ResyncError::SourceLacksEntries),
-        Containment::Unknown if begun.has_quorum.unwrap_or(is_trusted) => Ok(()),
+        Containment::Unknown if relation == Relation::Forked => Err(ResyncError::SourceLacksEntries),
+        Containment::Unknown
+            if begun
+                .has_quorum
+                .unwrap_or(is_trusted && relation != Relation::Compatible) =>
+        {
+            Ok(())
+        }
         Containment::Unknown => Err(ResyncError::UnknownAncestry),
     }
 }
@@ -96,6 +111,20 @@ mod tests {
             ancestry: spans.to_vec(),
             has_quorum,
             ..Begun::default()
+        };
+        for (relation, source, error) in [
+            (Relation::Compatible, from(&[], None), ResyncError::UnknownAncestry),
+            (Relation::Forked, from(&[], None), ResyncError::SourceLacksEntries),
+            (
+                Relation::Forked,
+                from(&[span(3, 60, 90)], Some(true)),
+                ResyncError::SourceLacksEntries,
+            ),
+        ] {
+            assert_eq!(check(7, &own, &source, relation, true), Err(error));
+        }
+        let check = |history, own: &Ancestry, begun: &Begun, is_trusted| {
+            check(history, own, begun, Relation::Unknown, is_trusted)
         };
         let (covers, later, forked) = ([span(2, 40, 90)], [span(3, 60, 90)], [span(3, 50, 90)]);
         assert_eq!(check(7, &own, &from(&covers, Some(false)), false), Ok(()));

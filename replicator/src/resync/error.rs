@@ -50,9 +50,7 @@ pub enum ResyncError {
         "it lacks changes that this node has, and that may have been acknowledged. This node's data is not overwritten"
     )]
     SourceLacksEntries,
-    #[error(
-        "it leads no quorum, and cannot show that it has all changes that this node has committed. This node's data is not overwritten"
-    )]
+    #[error("it cannot show that it has all changes that this node has committed. This node's data is not overwritten")]
     UnknownAncestry,
 }
 

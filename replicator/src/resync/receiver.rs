@@ -4,6 +4,7 @@
 use super::{Failure, ResyncError, ancestry, begin_request};
 use crate::NodeId;
 use crate::integrity::Trust;
+use crate::node::lineage_files::stored_relations;
 use crate::node::span;
 use crate::raft::fingerprints::Fingerprints;
 use bytes::Bytes;
@@ -181,7 +182,7 @@ impl<D: Disk> Receiver<D> {
         match std::mem::replace(&mut self.state, State::Idle) {
             State::Idle => self.ask_next(target, None, Vec::new()),
             State::WaitingForRoom { left_ms } => self.look_for_room(target, left_ms),
-            State::Asking { peer, mut refusals } => match Self::begin(target, event) {
+            State::Asking { peer, mut refusals } => match self.begin(target, peer, event) {
                 Ok(begun) => Ok(self.begin_pass(peer, &begun)),
                 Err(Stop::Fatal(error)) => Err(error),
                 // A peer from which nothing may be taken does not keep the other from being asked.
@@ -224,7 +225,7 @@ impl<D: Disk> Receiver<D> {
     }
 
     /// From here on, data of that source may be on the disk.
-    fn begin(target: &mut Target<D, impl Meta>, event: Event) -> Result<Begun, Stop> {
+    fn begin(&self, target: &mut Target<D, impl Meta>, source: NodeId, event: Event) -> Result<Begun, Stop> {
         let begun = match event {
             Event::Begun(begun) if begun.checkpoint < NUMBER_MAX => begun,
             Event::Failed(error) => return Err(Stop::Retry(error)),
@@ -237,7 +238,8 @@ impl<D: Disk> Receiver<D> {
         };
         // The offer was checked too, but the source may have changed since.
         let (history, ancestry, hashes) = (target.history()?, target.ancestry()?, target.hashes()?);
-        ancestry::check(history, &ancestry, &begun, true).map_err(Stop::Retry)?;
+        let record = stored_relations(&self.disk, &target.given_up().store)?.remove(&source.0);
+        ancestry::check(history, &ancestry, &begun, record.unwrap_or_default().relation, true).map_err(Stop::Retry)?;
         ancestry::check_log(history, &Fingerprints { ancestry, hashes }, &begun).map_err(Stop::Retry)?;
         if !target.begin_from(origin)? {
             return Err(Stop::Retry(ResyncError::OtherHistory));

@@ -1,12 +1,14 @@
 //! The file `orders.json` in the store's directory, which holds this node's copy of the register.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fs, io};
 
 use holdfast_config::atomic_file;
 use holdfast_proto::control::{Order, Orders};
 use serde::{Deserialize, Serialize};
+
+use crate::register::keys;
 
 const NAME: &str = "orders.json";
 const VERSION: u32 = 1;
@@ -66,8 +68,14 @@ pub fn read(store: &Path) -> io::Result<Orders> {
         by_key: stored.orders.into_iter().map(|(key, order)| (key, order.0)).collect(),
         configuration: stored.configuration.map(|order| order.0),
         history: stored.history,
-        alone: false,
+        ..Orders::default()
     })
+}
+
+/// Returns the retired keys in the stored copy. If that cannot be read, the peers' copies bring them back.
+#[doc(hidden)]
+pub fn retired_keys(store: &Path) -> BTreeSet<String> {
+    read(store).map(|copy| keys::retired_keys(&copy)).unwrap_or_default()
 }
 
 /// Replaces the file atomically and durably. Only root may read it, because the configuration may hold secrets.

@@ -6,6 +6,7 @@ use super::handle::Handle;
 use super::net::reach::{Reach, Reachable};
 use super::net::tls::Tls;
 use super::net::{self, Local};
+use super::register_file;
 use super::threads::{self, Threads};
 use super::watch::Watch;
 use super::{RealShared, member_file, own_store, watchdog};
@@ -171,6 +172,7 @@ impl Replica {
         )?;
         let shared = node.shared().clone();
 
+        tls.retired.set(register_file::retired_keys(&options.store));
         let members = options.peers().filter(|(id, ..)| !options.removed.contains(id));
         let places = members.map(|(id, _, address)| (*id, *address)).collect();
         let (reach, reachable) = watch::channel(Arc::new(Reach { places, tls }));

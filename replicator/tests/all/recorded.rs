@@ -75,6 +75,9 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         tip: None,
         founding_confirmed: false,
         hash: None,
+        store: 0,
+        receiver_store: 0,
+        has_forked: false,
     };
     let part = stream::CheckPart {
         index: 44,
@@ -146,12 +149,14 @@ fn greetings() -> Vec<(&'static str, stream::Frame)> {
         after_lease_ms: 0,
         succeeds: Vec::new(),
         standing: None,
+        summary: None,
     };
     let refused = stream::Refused {
         history: 0,
         why: "a reason".into(),
         succeeds: Vec::new(),
         standing: None,
+        summary: None,
     };
     let frame = |body| stream::Frame { body: Some(body) };
     vec![

@@ -38,7 +38,7 @@ impl Voted {
     ///
     /// Once data has arrived, the old replica is partly overwritten. The resync may then also continue from a source
     /// whose forced recovery has replaced `had`. That source must be at least as recent as the data already received,
-    /// because this node must not decide by itself to discard that data.
+    /// because this node must not discard that data without an operator.
     pub(super) fn accepts(&self, had: u64, from: Origin<'_>) -> bool {
         let has_come = self.reached != LogIndex::ZERO;
         let goes_on = from.history != 0 && has_come && from.succeeds.contains(&had) && from.checkpoint >= self.reached;

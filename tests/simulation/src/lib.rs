@@ -6,6 +6,8 @@
 //! A run has two phases. The first injects faults, which are chosen in advance (`plan`). In the second, the faults stop
 //! and the cluster must recover fully within a time limit. The invariants (`promises`) are checked during the run,
 //! several of them after each event, and at its end.
+//!
+//! A second driver (`histories`) plays an operator's actions on the same machines, and has a judge of its own.
 
 #![allow(unreachable_pub, reason = "these modules are private, and so is what they share")]
 
@@ -20,12 +22,14 @@ mod exchange;
 mod exits;
 mod figures;
 mod harm;
+mod histories;
 mod integrity;
 mod look;
 mod machine;
 mod membership;
 mod model;
 mod net;
+mod older;
 mod operator;
 mod plan;
 mod procedure;
@@ -55,6 +59,13 @@ pub use run::{Outcome, run, run_scenario};
 pub use scenarios::{SCENARIOS, Scenario};
 pub use shrink::shrink;
 pub use world::Options;
+
+/// The items that only other Holdfast crates use. The compatibility promise excludes them.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::histories::{ENUMERATED, run as run_history, run_text as run_actions};
+    pub use crate::shrink::shrink_with;
+}
 
 fn promises_late_ms() -> u64 {
     promises::LATE_MS

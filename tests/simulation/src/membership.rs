@@ -36,6 +36,14 @@ impl World {
 
     /// Gives node `moved` an address that was never used, with a command on node `on`, whose replica must be running.
     pub(super) fn move_node(&mut self, on: u64, moved: u64) -> Result<Members, ChangeRefusal> {
+        let changed = self.change_node(on, moved, Change::Move)?;
+        self.judge.addresses = Some(changed.clone());
+        self.schedule(SECOND / 2, Whom::World, What::FinishMove);
+        Ok(changed)
+    }
+
+    /// Changes the membership on node `on`, so that `moved`, or the machine that replaces it, has a new address.
+    pub(super) fn change_node(&mut self, on: u64, moved: u64, change: Change) -> Result<Members, ChangeRefusal> {
         let address = format!("10.0.{}.{moved}", self.figures.moves + 1);
         let known = self.machines[on as usize - 1].membership().expect("it runs");
         let wanted = Member {
@@ -43,13 +51,11 @@ impl World {
             address,
             ..Member::default()
         };
-        known.permits(&wanted.name, Change::Move, false)?;
-        let changed = membership::changed(&known.members, &wanted, Change::Move, known.newest_revision());
+        known.permits(&wanted.name, change, false)?;
+        let changed = membership::changed(&known.members, &wanted, change, known.newest_revision());
         let changed = changed.expect("the node exists");
-        self.judge.addresses = Some(changed.clone());
         self.write_members(on, changed.clone());
         self.figures.moves += 1;
-        self.schedule(SECOND / 2, Whom::World, What::FinishMove);
         Ok(changed)
     }
 

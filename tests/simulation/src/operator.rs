@@ -88,8 +88,6 @@ impl World {
             // `has_entries_of` below is not enough to find a conflict. A node also reports `history-conflict` if it and
             // the active node have used one term for different entries, even if it does not know those entries to be
             // committed.
-            let view = machine.replica().map(|it| it.node.view());
-            let active_as_seen = view.as_ref().and_then(|view| view.peers.get(&active));
             let reports_conflict = self.reports_conflict(id);
             let awaited = machine.replica().and_then(|it| it.store.awaited_entries());
             let newest = machine.committed.max(awaited.map_or(0, |span| span.last.0));
@@ -98,13 +96,8 @@ impl World {
                     self.judge
                         .blame(self.now_us, ONE_HISTORY, format!("n{id} is obsolete without a reason"));
                 }
-            } else if machine.is_blank {
-                // The empty node has recorded its peers' store ids in another timeline (see `promises::timeline`) than
-                // the active node's. It therefore reports `store-changed` about the active node.
-                if active_as_seen.is_some_and(|peer| peer.strange) {
-                    self.empty_store(id);
-                }
-            } else if is_obsolete || reports_conflict || !self.has_entries_of(active, id, newest) {
+            } else if !machine.is_blank && (is_obsolete || reports_conflict || !self.has_entries_of(active, id, newest))
+            {
                 self.empty_store(id);
             }
         }
@@ -129,8 +122,14 @@ impl World {
         stores.sort_by_key(|machine: &&Machine| (!machine.was_damaged, machine.timeline, machine.committed));
         let stores = Vec::from_iter(stores.into_iter().rev().map(|machine| machine.id));
         let survivor = stores.into_iter().find(|id| self.try_to_recover(*id).is_ok());
-        (1..=3)
-            .filter(|id| Some(*id) != survivor)
+        let is_empty =
+            |machine: &Machine| machine.is_blank && machine.replica().is_some_and(|it| it.core().last() == 0);
+        let others = self
+            .machines
+            .iter()
+            .filter(|it| Some(it.id) != survivor && !is_empty(it));
+        Vec::from_iter(others.map(|machine| machine.id))
+            .into_iter()
             .for_each(|id| self.empty_store(id));
         self.operator = Operator::default();
         match survivor {

@@ -1,8 +1,8 @@
 //! Starts and ends the simulated daemons, and manages the connections between them.
 
 use super::clock::SECOND;
-use super::machine::Machine;
-use super::replica::{Event, Replica, Workers};
+use super::older;
+use super::replica::{Event, Workers};
 use super::world::{What, Whom, World};
 use holdfast_replicator::node::PeerEvent;
 use holdfast_replicator::raft::wire::PeerMessage;
@@ -134,13 +134,9 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: u64, to: u64, message: &PeerMessage) {
-        let sender = &self.machines[from as usize - 1];
-        let term = sender.replica().map_or(0, |replica| replica.core().term());
-        let is_transfer = self.judge.timelines.iter().any(|it| it.consensus.was_transferred(term));
-        let verdict = self.judge.timelines[sender.timeline]
-            .consensus
-            .sent(sender, message, is_transfer);
-        self.judge.judge(self.now_us, "consensus", verdict);
+        if self.has_model {
+            self.check_sent(from, message);
+        }
         let starts = (
             self.machines[to as usize - 1].start,
             self.machines[from as usize - 1].start,
@@ -153,10 +149,20 @@ impl World {
             self.schedule(at - self.now_us, Whom::Daemon(to, starts.0), What::Daemon(event));
             // The receiver closes the connection after a state message that names another history.
             let lineage = &self.replica(to).shared.lineage;
-            if matches!(message, PeerMessage::State(state) if lineage.is_foreign(state.history, false)) {
+            if matches!(message, PeerMessage::State(state) if lineage.is_other(state.history)) {
                 self.schedule(at - self.now_us + 1, Whom::World, What::Broken(from, to, starts));
             }
         }
+    }
+
+    fn check_sent(&mut self, from: u64, message: &PeerMessage) {
+        let sender = &self.machines[from as usize - 1];
+        let term = sender.replica().map_or(0, |replica| replica.core().term());
+        let is_transfer = self.judge.timelines.iter().any(|it| it.consensus.was_transferred(term));
+        let verdict = self.judge.timelines[sender.timeline]
+            .consensus
+            .sent(sender, message, is_transfer);
+        self.judge.judge(self.now_us, "consensus", verdict);
     }
 
     /// Returns true if a request from `id` arrives at the peer's process and its answer returns.
@@ -183,18 +189,12 @@ impl World {
             }
             return;
         };
-        let (hello, answer) = (one.handshake(), other.handshake());
-        let admits = |replica: &Replica, machine: &Machine, peer: &Replica| {
-            let (theirs, now_ms) = (peer.shared.lineage.introduction(), machine.clock.at_ms(self.now_us));
-            replica
-                .shared
-                .lineage
-                .meet(peer.id, &format!("n{}", peer.id), &theirs, now_ms)
-        };
-        let is_open = !frozen && !self.are_streams_blocked && self.gets_through(from, to) && self.finds(to, from);
-        // `&` makes both ends handle the handshake even if one refuses, because a node that refuses still tells its
-        // peer about its history.
-        if !is_open || !(admits(other, far, one) & admits(one, near, other)) {
+        let (mut hello, mut answer) = (one.handshake(), other.handshake());
+        if self.lack_ancestry(from, to) {
+            (hello.tip, answer.tip) = (None, None);
+        }
+        let is_open = !frozen && !self.are_streams_blocked && self.gets_through(from, to);
+        if !is_open || !self.introduce(from, to) {
             self.schedule(200_000, Whom::World, What::Connect(from, to));
             return;
         }
@@ -202,6 +202,26 @@ impl World {
         self.daemon(to, Event::peer(from, PeerEvent::Handshake(hello)));
         self.daemon(from, Event::peer(to, PeerEvent::Handshake(answer)));
         self.daemon(from, Event::peer(to, PeerEvent::Connected));
+    }
+
+    /// Exchanges the parts of a handshake that concern histories, and returns true if both ends accept the other. A node
+    /// that refuses a caller still answers it, also if the caller is at another address than the configured one.
+    fn introduce(&self, from: u64, to: u64) -> bool {
+        let lineage = |id: u64| &self.replica(id).shared.lineage;
+        let as_received = |mut theirs| {
+            if self.lack_ancestry(from, to) {
+                older::strip_introduction(&mut theirs);
+            }
+            theirs
+        };
+        let meets = |id: u64, peer: u64, theirs| {
+            let now_ms = self.machines[id as usize - 1].clock.at_ms(self.now_us);
+            lineage(id).meet(peer, &format!("n{peer}"), theirs, now_ms)
+        };
+        let hello = as_received(lineage(from).introduction());
+        let is_accepted = self.finds(to, from) && meets(to, from, &hello);
+        let answer = as_received(lineage(to).answer(&hello));
+        meets(from, to, &answer) && is_accepted
     }
 
     pub(super) fn link_broke(&mut self, from: u64, to: u64, link: (u64, u64)) {

@@ -231,13 +231,16 @@ impl Environment for Node {
         true
     }
 
-    async fn send(&self, peer: &str, sent: Orders) -> Result<Orders, String> {
-        let accept = |port| async move {
-            register::accept(&Self::on(port).await, &sent)
-                .await
-                .map_err(IntegrityError::Reported)
+    async fn send(&self, peer: &str, mut sent: Orders) -> Result<Orders, String> {
+        let (own, name, peer) = (self.port.id().0, self.own_name(), id_of(peer));
+        let lack_ancestry = self.port.in_world(move |world| world.lack_ancestry(own, peer)).await;
+        sent.summary.take_if(|_| lack_ancestry);
+        let accept = move |port| async move {
+            let answer = register::accept_from(&Self::on(port).await, &name, &sent).await;
+            let mut answer = answer.map_err(IntegrityError::Reported)?;
+            answer.summary.take_if(|_| lack_ancestry);
+            Ok(answer)
         };
-        let peer = id_of(peer);
         if self.travel(peer).await
             && let Ok(theirs) = self.port.on_peer(NodeId(peer), accept).await
             && self.travel(peer).await
@@ -253,6 +256,10 @@ impl Environment for Node {
 
     fn lineage(&self) -> Option<Arc<Lineage>> {
         self.lineage.clone()
+    }
+
+    fn is_foreign(&self, peer: &str) -> bool {
+        (self.lineage.as_ref()).is_some_and(|lineage| lineage.relation(id_of(peer)).is_conflict())
     }
 
     fn assign_history(&self, history: u64, keeps_orders: bool) {

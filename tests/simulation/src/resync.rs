@@ -139,7 +139,10 @@ impl World {
         let session = source.begin(NodeId(id), request, is_divergent)?;
         // Each piece has only a few keys, so that even a small store takes many requests.
         let reader = store_resync::Source::with_pieces_of(replica.store.clone(), 1 + self.now_us as usize % 60);
-        let begun = resync::begun(&reader, &session).map_err(reported)?;
+        let mut begun = resync::begun(&reader, &session).map_err(reported)?;
+        if self.lack_ancestry(id, peer) {
+            super::older::strip_begun(&mut begun);
+        }
         let connection = Connection {
             source: peer,
             start: self.machines[peer as usize - 1].start,
@@ -303,7 +306,8 @@ impl World {
         let mut store = [0; 16];
         store[..8].copy_from_slice(&self.fate.next().to_le_bytes());
         let given_up = self.machines[id as usize - 1].given_up;
-        if self.timeline(id).family == self.timeline(source).family && !self.has_entries_of(source, id, given_up) {
+        let is_same_family = self.has_model && self.timeline(id).family == self.timeline(source).family;
+        if is_same_family && !self.has_entries_of(source, id, given_up) {
             let facts = format!("n{id} is resynced from n{source}, which lacks some of its entries up to {given_up}");
             self.judge.blame(self.now_us, ONE_HISTORY, facts);
         }

@@ -44,6 +44,7 @@ pub fn run(options: &Options) -> Outcome {
     }
     judge(options, world, |world| {
         world.run_until(world.plan.ends_us, |_| false);
+        recover(world);
     })
 }
 
@@ -51,7 +52,10 @@ pub fn run(options: &Options) -> Outcome {
 pub fn run_scenario(options: &Options, scenario: &Scenario) -> Outcome {
     let mut world = world_without_faults(options);
     world.tell(scenario.name);
-    judge(options, world, scenario.play)
+    judge(options, world, |world| {
+        (scenario.play)(world);
+        recover(world);
+    })
 }
 
 pub(super) fn world_without_faults(options: &Options) -> World {
@@ -66,12 +70,9 @@ pub(super) fn world_without_faults(options: &Options) -> World {
     world
 }
 
-/// Runs the faults, and then requires a full recovery.
-fn judge(options: &Options, mut world: World, faults: fn(&mut World)) -> Outcome {
-    let ended = catch_unwind(AssertUnwindSafe(|| {
-        faults(&mut world);
-        recover(&mut world);
-    }));
+/// Plays a run, and counts a panic as a broken promise.
+pub(super) fn judge(options: &Options, mut world: World, play: impl FnOnce(&mut World)) -> Outcome {
+    let ended = catch_unwind(AssertUnwindSafe(|| play(&mut world)));
     if let Err(why) = ended {
         let text = why
             .downcast_ref::<String>()
@@ -93,6 +94,7 @@ fn judge(options: &Options, mut world: World, faults: fn(&mut World)) -> Outcome
     }
 }
 
+/// Ends the faults, and requires a full recovery.
 fn recover(world: &mut World) {
     if world.judge.broken.is_some() {
         return;

@@ -11,6 +11,11 @@ const PATIENCE: u32 = 300;
 /// Returns the smallest failing run that was found, and the numbers of the faults that it skips. `failed` is the
 /// outcome of the run with `options`.
 pub fn shrink(options: &Options, failed: Outcome) -> (Outcome, BTreeSet<u32>) {
+    shrink_with(run, options, failed)
+}
+
+/// Does what `shrink` does, for any driver that obeys `Options::skip`.
+pub fn shrink_with(run: fn(&Options) -> Outcome, options: &Options, failed: Outcome) -> (Outcome, BTreeSet<u32>) {
     let Some(promise) = failed.broken.as_ref().map(|broken| broken.promise) else {
         return (failed, options.skip.clone());
     };

@@ -3,13 +3,16 @@
 //! which is the model's term for one sequence of committed entries.
 
 use super::clock::SECOND;
+use super::disk::FaultyDisk;
 use super::plan::Kind;
 use super::random::Random;
 use super::revert::Step;
 use super::world::{What, Whom, World};
+use holdfast_replicator::internal::record_confirmation;
 use holdfast_storage::apply::Committed;
 use holdfast_storage::error::StoreError;
-use holdfast_storage::open::{self, recover};
+use holdfast_storage::meta::sim::SimMeta;
+use holdfast_storage::open::{self, Opened, recover};
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{LogIndex, Term};
 
@@ -125,7 +128,7 @@ impl World {
         let machine = &self.machines[id as usize - 1];
         let (disk, meta) = (machine.disk.clone(), machine.meta.clone());
         let identity = Identity::read(&disk)?.expect("it is formatted");
-        let opened = open::open_with_log(disk.clone(), meta.clone(), identity, 0)?;
+        let opened = open::open_with_log(disk, meta.clone(), identity, 0)?;
         recover::check(&opened)?;
         self.tell(&format!("n{id} is recovered to serve alone"));
         let (log, last) = (opened.log.reader(), opened.recovered.last.0);
@@ -137,12 +140,33 @@ impl World {
             let (term, data) = (entry.term, entry.data);
             self.committed(id, &[Committed { index, term, data }]);
         }
-        let last = recover::force(opened, self.fate.next() | 1, u128::from(self.fate.next()).to_le_bytes())?;
+        self.force_recovery(id, opened, meta)?;
         // The model forgets the proposed entries, because the survivor may reuse the terms of entries that only other
         // nodes had.
         self.timeline_mut(id).order.forget_proposals();
         let machine = &mut self.machines[id as usize - 1];
         (machine.store_ids, machine.may_have_forgotten) = Default::default();
+        Ok(())
+    }
+
+    /// Does to a store of this node what `holdfast recover --alone` does after its questions.
+    pub(super) fn force_recovery(
+        &mut self,
+        id: u64,
+        opened: Opened<FaultyDisk, SimMeta>,
+        meta: SimMeta,
+    ) -> Result<(), StoreError> {
+        let (disk, now) = (
+            opened.store.data.disk().clone(),
+            self.machines[id as usize - 1].clock.wall(self.now_us),
+        );
+        let (epoch, store_id) = (self.fate.next() | 1, u128::from(self.fate.next()).to_le_bytes());
+        record_confirmation(
+            &opened,
+            store_id,
+            now.secs as u64 * 1000 + u64::from(now.nanos / 1_000_000),
+        )?;
+        let last = recover::force(opened, epoch, store_id)?;
         recover::allow_alone(&disk, meta, last, id)
     }
 

@@ -68,6 +68,9 @@ impl World {
         if let PeerMessage::Raft(raft) = &mut message {
             raft.vip_gated &= !self.has_older_daemon(from) && !self.has_older_daemon(to);
         }
+        if self.lack_ancestry(from, to) {
+            super::older::strip_message(&mut message);
+        }
         message
     }
 }

@@ -126,6 +126,8 @@ pub struct World {
     /// The daemons run their tasks for the register, which stores the operator's orders and other state outside the
     /// log.
     pub has_register: bool,
+    /// The models in `promises` follow the run. The driver in `histories` has its own judge instead.
+    pub(super) has_model: bool,
     /// A firewall refuses new replication streams.
     pub(super) are_streams_blocked: bool,
     pub(super) operator: super::operator::Operator,
@@ -170,6 +172,7 @@ impl World {
             ended_us: 0,
             calm: false,
             has_register: false,
+            has_model: true,
             are_streams_blocked: false,
             operator: Default::default(),
             failback_after_ms: None,
@@ -240,7 +243,9 @@ impl World {
             Whom::Daemon(id, start) => self.daemon_event(id, start, what),
             Whom::Agent(id, start) => self.agent_event(id, start, what),
         }
-        self.suspect();
+        if self.has_model {
+            self.suspect();
+        }
     }
 
     fn world_event(&mut self, what: What) {
@@ -313,7 +318,7 @@ impl World {
             What::Daemon(event) => {
                 let applies = matches!(event, Event::Work(Work::Apply));
                 self.daemon(id, event);
-                if applies && self.random.chance(60) {
+                if applies && self.has_model && self.random.chance(60) {
                     self.compare_with_history(id);
                 }
             }
@@ -414,7 +419,7 @@ impl World {
         self.committed(id, &committed);
         self.role_changed(id, was, role);
         self.logged(id, sequenced);
-        for part in parts {
+        for part in parts.into_iter().filter(|_| self.has_model) {
             let machine = &self.machines[id as usize - 1];
             let verdict = self.judge.timelines[machine.timeline].agree.found(machine, part);
             self.judge.judge(now_us, "replicas agree", verdict);
@@ -430,7 +435,7 @@ impl World {
     }
 
     pub(super) fn committed(&mut self, id: u64, entries: &[holdfast_storage::apply::Committed]) {
-        for entry in entries {
+        for entry in if self.has_model { entries } else { &[] } {
             let now_us = self.now_us;
             self.follow_timeline(id, entry);
             let machine = &mut self.machines[id as usize - 1];
@@ -471,7 +476,9 @@ impl World {
         let start = self.machines[id as usize - 1].start;
         match role {
             Role::Promoting { term } => {
-                self.promoted(id);
+                if self.has_model {
+                    self.promoted(id);
+                }
                 if self.write_behind {
                     self.schedule(
                         0,

@@ -1,6 +1,7 @@
 //! Runs the simulator on a sample of seeds, on seeds that once found a bug, and on all scenarios. `make sim` runs more
 //! seeds, or repeats one.
 
+use holdfast_simulation::internal::{ENUMERATED, run_actions, run_history};
 use holdfast_simulation::{Options, Outcome, SCENARIOS, run, run_scenario, shrink};
 
 const SAMPLE: u64 = 220;
@@ -96,6 +97,60 @@ fn every_scenario_comes_out_as_it_must() {
             outcome.story.join("\n"),
             scenario.name
         );
+    });
+}
+
+/// Sequences of an operator's actions that once ended wrongly, or that each need one rule to end well.
+const HISTORIES: [&str; 12] = [
+    "rehearse 3, restart-all, revert 3",
+    "off 3, recover 3!, off 3, off 2, wait, on 2, on 3",
+    "cut 3, recover 3, off 2, on 2, wait, wait, heal",
+    "others-off 3, recover 3, wait, off 3, others-on 3, on 3",
+    "off 3, others-off 3, recover 3!, others-on 3",
+    "hot-snapshot 3, cut 3, recover 3, wait, swap 3, heal, restart-all, swap 3",
+    "stop 3, revert-others 3, on 3",
+    "restart-all, stop 3, revert-others 3, restart-all, restart-all, on 3",
+    "stop 3, revert-others 3, others-off 3, revert 2, on 3, on 1",
+    "restore-old-others 3, turn-over, on 3",
+    "off 3, empty 1, empty 2, confirm 1",
+    "others-off 1, empty 1, empty 2, empty 3, empty 1, empty 2, empty 3",
+];
+
+#[track_caller]
+fn assert_history_holds(outcome: &Outcome) {
+    assert_eq!(
+        outcome.broken,
+        None,
+        "seed {}:\n{}",
+        outcome.seed,
+        outcome.story.join("\n")
+    );
+}
+
+#[test]
+fn known_sequences_of_an_operator_s_actions_end_well() {
+    on_all_cores(0..HISTORIES.len() as u64, |seed| {
+        let options = Options {
+            seed,
+            ..Options::default()
+        };
+        assert_history_holds(&run_actions(&options, HISTORIES[seed as usize]).unwrap());
+    });
+}
+
+/// `make histories` plays all enumerated sequences.
+#[test]
+fn a_sample_of_an_operator_s_actions_ends_well() {
+    on_all_cores(0..60, |number| {
+        let seed = if number < 30 {
+            number * 73 % ENUMERATED
+        } else {
+            ENUMERATED + number
+        };
+        assert_history_holds(&run_history(&Options {
+            seed,
+            ..Options::default()
+        }));
     });
 }
 

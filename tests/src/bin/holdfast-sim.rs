@@ -1,9 +1,11 @@
 //! `holdfast-sim` simulates a whole cluster in one thread with a virtual clock, once per seed, and checks the
 //! invariants (called promises) during each run.
 
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory as _, Parser};
 use holdfast_tests::clock::now;
-use holdfast_tests::simulation::{Figures, Options, Outcome, SCENARIOS, run, run_scenario, shrink};
+use holdfast_tests::simulation::internal::{run_actions, run_history, shrink_with};
+use holdfast_tests::simulation::{Figures, Options, Outcome, SCENARIOS, run, run_scenario};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -32,6 +34,12 @@ struct Cli {
     /// Play the scripted scenarios in turn, one per seed, instead of random faults.
     #[arg(long)]
     scenarios: bool,
+    /// Play an operator's actions on a calm network instead of random faults. The first seeds enumerate all short sequences.
+    #[arg(long, conflicts_with = "scenarios")]
+    histories: bool,
+    /// Play these actions with --seed, such as "rehearse 3, restart-all, revert 3". A failure report shows them.
+    #[arg(long, requires = "seed", conflicts_with = "scenarios")]
+    actions: Option<String>,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -58,8 +66,12 @@ impl Cli {
         if self.scenarios {
             run_scenario(options, &SCENARIOS[options.seed as usize % SCENARIOS.len()])
         } else {
-            run(options)
+            self.driver()(options)
         }
+    }
+
+    fn driver(&self) -> fn(&Options) -> Outcome {
+        if self.histories { run_history } else { run }
     }
 }
 
@@ -70,7 +82,11 @@ fn one(seed: u64, cli: &Cli) -> ExitCode {
         shown: cli.trace,
         ..Options::default()
     };
-    let outcome = cli.run(&options);
+    let outcome = match cli.actions.as_ref().map(|actions| run_actions(&options, actions)) {
+        Some(Err(why)) => Cli::command().error(ErrorKind::InvalidValue, why).exit(),
+        Some(Ok(outcome)) => outcome,
+        None => cli.run(&options),
+    };
     println!("seed {seed}: trace {}; {}", outcome.trace, outcome.figures);
     if outcome.broken.is_none() {
         return ExitCode::SUCCESS;
@@ -96,7 +112,12 @@ fn tell(outcome: &Outcome, skip: &BTreeSet<u32>, cli: &Cli) {
     } else {
         format!(" --skip {}", skip.join(","))
     };
-    let mode = if cli.scenarios { " --scenarios" } else { "" };
+    let mode = match &cli.actions {
+        Some(actions) => format!(" --actions {actions:?}"),
+        None if cli.scenarios => " --scenarios".into(),
+        None if cli.histories => " --histories".into(),
+        None => String::new(),
+    };
     println!("repeat it with: holdfast-sim{mode} --seed {}{skip}", outcome.seed);
 }
 
@@ -171,7 +192,7 @@ fn many(cli: &Cli) -> ExitCode {
         let (outcome, skip) = if cli.scenarios {
             (outcome, BTreeSet::new())
         } else {
-            shrink(&options, outcome)
+            shrink_with(cli.driver(), &options, outcome)
         };
         tell(&outcome, &skip, cli);
         return ExitCode::FAILURE;

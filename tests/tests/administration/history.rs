@@ -11,7 +11,7 @@ use holdfast_tests::process::run_ok;
 use rustix::process::Signal;
 
 use super::recover::{confirm_empty, put_aside, recover};
-use super::survivor::{serve_alone, wait_quorum};
+use super::survivor::{CONFIRMED, serve_alone, wait_quorum};
 use crate::common::{
     PATIENCE, assert_same, content, holds_vip, lab, pbx, ready, seconds, status, wait_logged, wait_other, wait_problem,
     write_synced,
@@ -107,24 +107,66 @@ fn a_copy_from_the_time_alone_never_serves_and_overwrites_nothing() {
 }
 
 #[test]
-fn a_recovery_from_a_replaced_store_is_a_conflict_until_the_quorum_serves_again() {
+fn a_recovery_from_an_old_store_goes_on_and_status_names_what_it_lacks() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);
-    let [mistaken, third] = [0, 1].map(|at| lab.others(active.name())[at]);
+    let [survivor, third] = [0, 1].map(|at| lab.others(active.name())[at]);
     record(&active, "before");
     assert_same(&lab);
-    let replaced = put_aside(&lab, mistaken);
+    let old = put_aside(&lab, survivor);
     record(&active, "after");
-    mistaken.start().unwrap();
-    wait_logged(mistaken, "holdfast", &["the resync is complete"]);
+    survivor.start().unwrap();
+    wait_logged(survivor, "holdfast", &["the resync is complete"]);
     assert_same(&lab);
     kill_all(&lab);
-    restore(mistaken, &replaced);
-    serve_alone(mistaken);
+    restore(survivor, &old);
+    serve_alone(survivor);
+    // One old node cannot serve, so the survivor does not wait for it.
     active.start().unwrap();
-    wait_problem(mistaken, "recovery-conflict", &["!", mistaken.name()]);
+    lab.wait_writable(survivor.name(), PATIENCE).unwrap();
+    wait_problem(&active, "store-obsolete", &[active.name()]);
     third.start().unwrap();
-    wait_problem(mistaken, "store-obsolete", &[mistaken.name()]);
+    wait_problem(third, "store-obsolete", &[third.name()]);
+    let stranded = format!("{} has acknowledged writes from ", active.name());
+    wait_problem(survivor, "stranded-writes", &["!", &stranded]);
+    // The winner remembers that, also while the loser is off.
+    pause(seconds(2));
+    assert_exports(&active, "after");
+    wait_problem(survivor, "node-unreachable", &[active.name()]);
+    wait_problem(survivor, "stranded-writes", &[&stranded]);
+    assert!(status(survivor).contains("holdfast export"));
+}
+
+#[test]
+fn an_unused_recovery_does_not_replace_a_cluster_that_has_served_since() {
+    let lab = lab(with_pbx());
+    let active = ready(&lab);
+    let [unused, third] = [0, 1].map(|at| lab.others(active.name())[at]);
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    unused.kill().unwrap();
+    for other in lab.others(unused.name()) {
+        lab.cut_between(unused.name(), other.name()).unwrap();
+    }
+    assert!(recover(unused, &["--alone"], CONFIRMED).0);
+    lab.heal().unwrap();
+    record(&active, "later");
+    pause(seconds(4));
+    // Both nodes of the quorum restart, and the recovered one boots while only one of them is back.
+    for node in [third, &active] {
+        crate::common::stop(node);
+        node.kill().unwrap();
+    }
+    active.start().unwrap();
+    unused.start().unwrap();
+    wait_problem(unused, "recovery-conflict", &["!", unused.name()]);
+    third.start().unwrap();
+    wait_problem(unused, "store-obsolete", &[unused.name()]);
+    let active = lab.node(&lab.wait_active(PATIENCE).unwrap());
+    lab.wait_writable(active.name(), PATIENCE).unwrap();
+    assert_eq!(content(&active.mnt().join("later")), b"later");
+    pause(seconds(2));
+    assert!(!unused.dir().join("starts").exists());
+    assert!(!status(active).contains("[stranded-writes]"), "{}", status(active));
 }
 
 #[test]
@@ -142,6 +184,7 @@ fn a_recovery_yields_to_a_quorum_that_never_stopped() {
     holdfast(mistaken, "pbx stop").unwrap();
     lab.heal().unwrap();
     wait_problem(mistaken, "store-obsolete", &[mistaken.name()]);
+    wait_problem(&active, "stranded-writes", &[mistaken.name()]);
     pause(seconds(3));
     record(&active, "later");
     assert!(pbx.alive() && !holds_vip(&lab, mistaken.name()));
@@ -172,7 +215,14 @@ fn a_node_keeps_what_two_restored_peers_lack() {
     record(active, "other");
     current.start().unwrap();
     wait_problem(&current, "history-conflict", &[]);
+    wait_problem(active, "stranded-writes", &[current.name()]);
+    assert!(
+        holdfast(&current, "pbx stop")
+            .unwrap_err()
+            .contains("it has different data")
+    );
     record(active, "later");
+    assert!(!status(active).contains("[pbx-stopped]"), "{}", status(active));
     assert_exports(&current, "late");
 }
 
@@ -209,6 +259,33 @@ fn former_members_create_a_file_system_only_when_it_is_confirmed() {
     confirm_empty(emptied[0]);
     last.start().unwrap();
     record(&ready(&lab), "new");
+}
+
+#[test]
+fn stores_that_are_emptied_one_after_another_create_a_file_system() {
+    let lab = lab(LabOptions::default());
+    record(&ready(&lab), "old");
+    let are_members = || {
+        Ok(lab
+            .nodes()
+            .iter()
+            .all(|node| node.dir().join("member").exists())
+            .then_some(()))
+    };
+    wait_for("the records of membership", PATIENCE, are_members).unwrap();
+    let [first, second, dead] = [0, 1, 2].map(|at| &lab.nodes()[at]);
+    dead.kill().unwrap();
+    // The first empty store meets the second node's old store, and then its new one.
+    for node in [first, second] {
+        put_aside(&lab, node);
+        node.start().unwrap();
+        wait_problem(node, "store-empty", &[]);
+        pause(seconds(2));
+    }
+    confirm_empty(first);
+    let active = lab.node(&lab.wait_active(PATIENCE).unwrap());
+    lab.wait_writable(active.name(), PATIENCE).unwrap();
+    record(active, "new");
 }
 
 #[test]

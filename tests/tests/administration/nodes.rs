@@ -117,8 +117,9 @@ impl Old {
         Self { folder, configuration }
     }
 
-    /// Runs the old machine's daemon until a few seconds after its peers have refused it. Returns its log output.
-    fn run(&self, node: &Node) -> String {
+    /// Runs the old machine's daemon until a few seconds after its peers have refused it for this reason, and asserts that
+    /// it gets no resync.
+    fn assert_refused(&self, node: &Node, reason: &str) {
         let log = self.folder.join("log");
         fs::write(self.folder.join("holdfast.toml"), &self.configuration).unwrap();
         let mut command = node.command("holdfast").unwrap();
@@ -131,22 +132,20 @@ impl Old {
         // The start may be slow, because all nodes share one disk. A timeout is ignored here, because the caller checks
         // the log and reports what is missing.
         let _ = wait_for("its peers to refuse it", PATIENCE, || {
-            Ok(fs::read_to_string(&log)?.contains(NOT_HEARD).then_some(()))
+            Ok(fs::read_to_string(&log)?.contains(reason).then_some(()))
         });
         pause(seconds(4));
         let pid = rustix::process::Pid::from_child(&daemon);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
         daemon.wait().unwrap();
-        fs::read_to_string(log).unwrap()
+        let logged = fs::read_to_string(log).unwrap();
+        assert!(logged.contains(reason), "{logged}");
+        assert!(!logged.contains("this node is being resynced"), "{logged}");
     }
 }
 
 const NOT_HEARD: &str = "in this node's configuration, but the connection comes from";
-
-fn not_heard(logged: &str) {
-    assert!(logged.contains(NOT_HEARD), "{logged}");
-    assert!(!logged.contains("this node is being resynced"), "{logged}");
-}
+const RETIRED: &str = "was retired when another machine replaced it";
 
 #[test]
 fn a_new_machine_takes_the_place_of_a_dead_one() {
@@ -192,7 +191,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
         "three different addresses",
     );
 
-    let old = Old::keep(&dead);
+    let mut old = Old::keep(&dead);
     // The command works on any node, not only on the active one.
     let third = lab.others(active.name())[1].clone();
     let said = done(call(&third, &replace));
@@ -202,7 +201,7 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     );
     let token = token_of(&said);
     // The old machine returns before the new one has joined. Its peers refuse it, and it gets no resync.
-    not_heard(&old.run(&dead));
+    old.assert_refused(&dead, NOT_HEARD);
     refused(join(&dead, &token[..token.len() - 4]), "Copy the whole token");
     refused(join(&dead, &token), &format!("does not have the address {address}"));
     give_address(&dead, &address);
@@ -220,14 +219,84 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
     dead.start().unwrap();
     lab.wait_all_up_to_date(PATIENCE).unwrap();
 
-    // The old machine returns again. Its peers refuse it, and the new machine is not disturbed.
-    not_heard(&old.run(&dead));
+    // The old machine returns again, and claims to have moved back. Its key no longer works, not even to read the status,
+    // from which it would learn the new addresses.
+    old.configuration = old.configuration.replace("[cluster]\n", "[cluster]\nrevision = 100\n");
+    old.assert_refused(&dead, RETIRED);
+    assert_eq!(
+        fs::read_to_string(old.folder.join("holdfast.toml")).unwrap(),
+        old.configuration
+    );
+    assert!(fs::read_to_string(active.files().config()).unwrap().contains(&address));
+    assert!(!third.dir().join(format!("invitation-{name}")).exists());
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     let (written, error) = load.finish();
     assert!(error.is_none(), "{error:?}");
     switch(&active, &dead);
     assert_records(&dead.mnt().join("records"), written);
     assert_same(&lab);
+}
+
+#[test]
+fn a_token_admits_one_machine_until_it_expires_and_the_old_key_stops_at_the_same_address() {
+    let lab = lab(LabOptions {
+        agent: false,
+        ..LabOptions::default()
+    });
+    let active = ready(&lab);
+    let [dead, third] = [0, 1].map(|at| lab.others(active.name())[at].clone());
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    let has_key = || {
+        fs::read_to_string(active.dir().join("store/orders.json"))
+            .is_ok_and(|text| text.contains(&format!("keys/current/{}", dead.name())))
+    };
+    wait_for("the record of the old key", PATIENCE, || Ok(has_key().then_some(()))).unwrap();
+    dead.kill().unwrap();
+    let (old, ca) = (Old::keep(&dead), ca(&lab));
+    let replace = |on: &Node, expires: &str| {
+        let words = ["replace", dead.name(), "--ca", &ca, "--expires", expires];
+        // Retry, because the dead node's connections end a moment after the kill.
+        let said = wait_for("the replacement", PATIENCE, || {
+            Ok(Some(call(on, &words)).filter(|(done, _)| *done))
+        });
+        let said = done(said.unwrap());
+        assert!(said.contains("key stops working"), "{said}");
+        token_of(&said)
+    };
+    let expired = replace(&active, "1s");
+    pause(seconds(1));
+    refused(join(&dead, &expired), "the token has expired");
+    let earlier = replace(&third, "1h");
+    let token = replace(&active, "1h");
+    pause(seconds(2));
+    refused(join(&dead, &earlier), "replaced again");
+    assert!(!dead.dir().join("join.key").exists());
+
+    // The first attempt fails after it has fetched the key. Only the same machine may repeat it.
+    fs::create_dir_all(dead.dir().join("store/in-the-way")).unwrap();
+    refused(join(&dead, &token), "is not empty");
+    let elsewhere = dead.dir().join("elsewhere").display().to_string();
+    let other = called(&dead, &["holdfast", "join", &token, "--into", &elsewhere]);
+    refused(other, "another machine has used this token");
+    fs::remove_dir_all(dead.dir().join("store")).unwrap();
+    let secret = fs::read(dead.dir().join("join.key")).unwrap();
+    done(join(&dead, &token));
+    // An attempt that was interrupted after it had written its files has left this one too.
+    fs::write(dead.dir().join("join.key"), secret).unwrap();
+    done(join(&dead, &token));
+    dead.start().unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+
+    // The peers remember the retirement, and neither accept nor call the old machine.
+    dead.kill().unwrap();
+    for node in [&third, &active] {
+        crate::common::stop(node);
+        node.kill().unwrap();
+        node.start().unwrap();
+    }
+    old.assert_refused(&dead, RETIRED);
+    dead.start().unwrap();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
 }
 
 /// Makes a file immutable, even for root, until this value is dropped.
@@ -289,7 +358,7 @@ fn a_new_machine_counts_only_when_all_go_by_its_place() {
     );
     refused(call(&third, &["remove", &name]), "has not adopted the newest addresses");
     // The old machine cannot take part either, because the node that knows the new address refuses it.
-    not_heard(&old.run(&dead));
+    old.assert_refused(&dead, "the peer refused the connection");
     drop(fixed);
     lab.wait_all_up_to_date(PATIENCE).unwrap();
     assert_same(&lab);

@@ -15,7 +15,7 @@ use crate::common::{
 };
 use crate::supervision::holdfast;
 
-const CONFIRMED: &str = "yes\nlab\n";
+pub(super) const CONFIRMED: &str = "yes\nlab\n";
 
 #[track_caller]
 fn assert_refused(node: &Node, typed: &str, because: &str) {

@@ -199,9 +199,14 @@ kinds! {
     }
     StoreObsolete, STORE_OBSOLETE = "store-obsolete", Data, Alarm {
         text: "Another side has continued without this node's data, after a forced recovery.",
-        advice: "This store can never rejoin. Stop the node and save anything you need with `holdfast export`. Empty \
-            the store only if another node is active and has the right data. See [Two sides have different \
-            data](#two-sides-have-different-data).",
+        advice: "This store can never rejoin, and emptying it destroys the writes that only it has. Stop the node and \
+            save them with `holdfast export`. Empty the store only then, and only if another node is active and has the \
+            right data. See [Two sides have different data](#two-sides-have-different-data).",
+    }
+    StrandedWrites, STRANDED_WRITES = "stranded-writes", Data, Alarm {
+        text: "A node on the side that has lost has acknowledged writes that the serving side lacks.",
+        advice: "Emptying or replacing its store destroys them. Stop the node and save them with `holdfast export --out \
+            DIR` first. See [Two sides have different data](#two-sides-have-different-data).",
     }
     SnapshotEnded, SNAPSHOT_ENDED = "snapshot-ended", Data, Info {
         text: "A [snapshot](backup.md#snapshots) ended early, usually for lack of space. The live file system is \

@@ -1,9 +1,8 @@
-//! `holdfast join`: from a token to a running node. Nothing is written before all is known to be right.
+//! `holdfast join`: from a token to a running node. Only `join.key` is written before all is known to be right.
 
 use std::io::{BufRead, ErrorKind, Read as _};
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
@@ -15,19 +14,14 @@ use holdfast_config::limits::FILE_BYTES_MAX;
 use holdfast_config::text::read_pem;
 use holdfast_daemon::host::{files, migration};
 use holdfast_daemon::preflight::network::is_local;
-use holdfast_proto::control::control_client::ControlClient;
-use holdfast_proto::control::{Configuration, ConfigurationRequest, JoinToken, Member, SharedFile};
-use holdfast_proto::route::Route;
-use holdfast_replicator::runtime::clock::boottime;
+use holdfast_proto::control::{Configuration, JoinToken, SharedFile};
 use holdfast_replicator::runtime::member_file;
 
-use super::{pem, token};
+use super::redeem::{self, Identity};
+use super::token;
 use crate::local::{self, block_on};
 use crate::output::say;
-use crate::{escape, question, words};
-
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-const ADMITTED_WITHIN: Duration = Duration::from_secs(60);
+use crate::{escape, question};
 
 #[derive(Args)]
 pub struct Join {
@@ -106,48 +100,77 @@ impl Join {
         )?)
     }
 
-    /// Takes the place of a failed node.
+    /// Takes the place of a failed node. A secret waits in `join.key` until the node has started, so that this machine
+    /// can repeat the command.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it is in the configuration or the installation"
+    )]
     fn replace(&self, token: &JoinToken, into: &Path) -> anyhow::Result<()> {
-        let _lock = install::lock(into)?;
-        install::refuse_existing(into)?;
+        let (_lock, key_file) = (install::lock(into)?, into.join("join.key"));
+        let [ca, ..] = redeem::identity(token);
+        let is_repeated = key_file.exists() && read_pem(&into.join("ca.pem")).is_ok_and(|known| known == ca);
+        if !is_repeated {
+            install::refuse_existing(into)?;
+        }
         let own: IpAddr = token
             .address
             .parse()
             .context("the token has no valid address for this machine")?;
         is_here(&token.node, own)?;
-        let mut theirs = configuration(token, own);
-        // The other nodes need some seconds to learn a new address, and to admit it in their firewalls.
-        let began = boottime();
-        while theirs.is_err() && boottime() < began + ADMITTED_WITHIN {
-            block_on(async {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                Ok(())
-            })?;
-            theirs = configuration(token, own);
+        let was_begun = key_file.exists();
+        files::install(into, &[file("join.key", 0o600, enrolment::new_key()?)], &mut Vec::new())?;
+        let secret = read_pem(&key_file).context("reading join.key")?;
+        let identity = match into.join(install::CONFIG).exists() {
+            true => Ok(installed_identity(into)?),
+            false => block_on(async { Ok(redeem::redeem(token, own, &secret).await) })?,
+        };
+        if !was_begun && identity.as_ref().is_err_and(|error| error.is::<redeem::Refused>()) {
+            std::fs::remove_file(&key_file).context("removing join.key")?;
         }
-        let theirs = theirs?;
+        let identity = identity?;
+        let theirs = block_on(async { Ok(redeem::configuration(token, own, &identity).await) })??;
         let with_backups = theirs.backup_timer;
-        let (mut all, config) = self.files(into, &token.node, identity(token), theirs)?;
-        let found = config.cluster.nodes[config.this].address;
-        ensure!(
-            found == own,
-            "{} was moved to {found} after this token for {own} was created. Use the token from the latest `holdfast node replace {}`",
-            token.node,
-            token.node
-        );
-        // The cluster has data, so this node must not help to create an empty file system.
-        all.insert(
-            0,
-            file(member_file::NAME, 0o644, member_file::contents(&config.cluster.id)),
-        );
-        let config = install::write(into, &all, migration::adopt)?;
+        let all = match into.join(install::CONFIG).exists() {
+            true => Vec::new(),
+            false => self.replacement_files(into, token, identity, theirs)?,
+        };
+        let config = install::write(into, &all, |config| {
+            let found = &config.cluster.nodes[config.this].name;
+            ensure!(
+                *found == token.node,
+                "{} has the files of {found}. Move them away first",
+                into.display()
+            );
+            migration::adopt(config)
+        })?;
         for note in install::equip(&config, true) {
             say(&escape::printable(&note))?;
         }
         self.start(&config, with_backups)?;
+        std::fs::remove_file(key_file).context("removing join.key")?;
         Ok(say(
             "The resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.",
         )?)
+    }
+
+    fn replacement_files(
+        &self,
+        into: &Path,
+        token: &JoinToken,
+        identity: Identity,
+        theirs: Configuration,
+    ) -> anyhow::Result<Vec<SharedFile>> {
+        let (mut all, config) = self.files(into, &token.node, identity, theirs)?;
+        let (node, own, found) = (&token.node, &token.address, config.cluster.nodes[config.this].address);
+        ensure!(
+            own.parse() == Ok(found),
+            "{node} was moved to {found} after this token for {own} was created. Use the token from the latest `holdfast node replace {node}`"
+        );
+        // The cluster has data, so this node must not help to create an empty file system.
+        let member = file(member_file::NAME, 0o644, member_file::contents(&config.cluster.id));
+        all.insert(0, member);
+        Ok(all)
     }
 
     /// Turns another node's files into this node's. The configuration comes last, so it exists only with all others.
@@ -155,7 +178,7 @@ impl Join {
         &self,
         into: &Path,
         node: &str,
-        [ca, certificate, key]: [String; 3],
+        [ca, certificate, key]: Identity,
         theirs: Configuration,
     ) -> anyhow::Result<(Vec<SharedFile>, Config)> {
         let (text, config) = edit::for_node(&theirs.text, node, &into.join(install::CONFIG), &self.elsewhere())?;
@@ -201,59 +224,10 @@ impl Join {
     }
 }
 
-/// From the first of the nodes that answers, as its own.
-fn configuration(token: &JoinToken, own: IpAddr) -> anyhow::Result<Configuration> {
-    let mut why = Vec::new();
-    for door in &token.doors {
-        match block_on(async { Ok(ask(token, door, own).await) })? {
-            Ok(answer) => return Ok(answer),
-            Err(error) => why.push(format!("{} ({}): {error:#}", door.name, door.address)),
-        }
-    }
-    bail!(
-        "cannot fetch the configuration from any node of cluster {}:\n  {}",
-        token.cluster,
-        why.join("\n  ")
-    )
-}
-
-/// Returns the CA's certificates, the node's certificate and its key, as PEM.
-fn identity(token: &JoinToken) -> [String; 3] {
-    [
-        token.ca.iter().map(|der| pem::of_certificate(der)).collect(),
-        pem::of_certificate(&token.certificate),
-        pem::of_key(&token.key),
-    ]
-}
-
-async fn ask(token: &JoinToken, door: &Member, own: IpAddr) -> anyhow::Result<Configuration> {
-    let [ca, certificate, key] = identity(token);
-    let tls = holdfast_config::tls::client(&ca, Some((&certificate, &key)))?;
-    let address: IpAddr = door
-        .address
-        .parse()
-        .context("the token has no valid address for this node")?;
-    let port = u16::try_from(door.control_port).context("the token has no valid port for this node")?;
-    let route = Route {
-        tls,
-        from: own,
-        to: SocketAddr::new(address, port),
-        name: door.name.clone(),
-    };
-    let asked = async {
-        let mut client = ControlClient::new(route.connect().await?);
-        let answer = client.get_configuration(ConfigurationRequest {}).await;
-        let answer = answer.map_err(|status| anyhow::anyhow!(words::refusal(&status)))?;
-        let answer = answer.into_inner();
-        ensure!(
-            answer.revision >= token.revision,
-            "it does not know the new node's address yet; try again in a few seconds"
-        );
-        anyhow::Ok(answer)
-    };
-    tokio::time::timeout(ANSWER_WITHIN, asked)
-        .await
-        .map_err(|_| anyhow::anyhow!("no answer within {} s", ANSWER_WITHIN.as_secs()))?
+/// Reads the identity that an interrupted `join` has written.
+fn installed_identity(into: &Path) -> anyhow::Result<Identity> {
+    let read = |name| read_pem(&into.join(name)).with_context(|| format!("reading {name} in {}", into.display()));
+    Ok([read("ca.pem")?, read("node.pem")?, read("node.key")?])
 }
 
 /// The daemon binds it.

@@ -5,6 +5,7 @@ mod change;
 mod join;
 mod pem;
 mod prepare;
+mod redeem;
 mod replace;
 pub(crate) mod token;
 

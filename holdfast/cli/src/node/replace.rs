@@ -1,18 +1,22 @@
 //! `holdfast node replace`: makes the new machine's identity, tells the cluster where it will be, prints the token.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
 use holdfast_config::tls_files;
+use holdfast_daemon::internal::{Invitation, token_name};
 use holdfast_proto::control::JoinToken;
 use holdfast_proto::control::change_request::Change;
+use holdfast_replicator::internal::key_fingerprint;
 
 use super::change::{Here, change, find, member_at, who};
 use super::{pem, token};
-use crate::authority::{Authority, addresses_of};
+use crate::authority::{Authority, Pair, addresses_of};
 use crate::clock::Clock;
 use crate::init::folders;
+use crate::outcome::parse_timeout;
 use crate::output::print;
 
 #[derive(Args)]
@@ -29,6 +33,9 @@ pub struct Replace {
     /// Write the token into this file instead of showing it
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    /// How long the token is valid
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_timeout)]
+    expires: Duration,
     #[command(flatten)]
     here: Here,
 }
@@ -73,16 +80,33 @@ impl Replace {
         let there = find(&answer, &self.node)?.clone();
         let members = answer.members.iter().flat_map(|members| &members.nodes);
         let doors = members.filter(|member| member.name != self.node && !member.removed);
-        let token = token::encode(&JoinToken {
+        let mut token = JoinToken {
             cluster: config.cluster.name.clone(),
             node: self.node.clone(),
             ca: pem::certificates(&trusted)?,
-            certificate: pem::certificate(&pair.certificate)?,
-            key: pem::key(&pair.key)?,
             doors: doors.cloned().collect(),
             address: there.address.clone(),
             revision: answer.members.as_ref().map_or(0, |members| members.revision),
-        });
+            ..JoinToken::default()
+        };
+        let own = &config.cluster.nodes[config.this].name;
+        let (pair, validity) = match answer.knows_old_key {
+            Some(knows_old_key) => {
+                let lifetime_ms = u64::try_from(self.expires.as_millis()).unwrap_or(u64::MAX);
+                (token.issuer, token.expires_unix_ms) = (own.clone(), now.saturating_add(lifetime_ms));
+                let invited = authority.certify_token(&token_name(&self.node), self.expires)?;
+                invite(&config.file, &token, &invited, pair)?;
+                (invited, validity(&token, knows_old_key))
+            }
+            None => (
+                pair,
+                format!(
+                    "The daemon on {own} is an older release, so the token contains the node's private key and does not expire."
+                ),
+            ),
+        };
+        (token.certificate, token.key) = (pem::certificate(&pair.certificate)?, pem::key(&pair.key)?);
+        let token = token::encode(&token);
         let (node, address) = (&self.node, &there.address);
         print(&format!(
             "{node} will be a new machine at {address}.\n{}\n\n",
@@ -99,9 +123,40 @@ impl Replace {
         print(&format!(
             "Prepare the new machine: give it the address {address}, install holdfast, and Docker or the same PBX packages\n\
              as on the other nodes, and leave {} empty. Then run as root:\n\n{how}\n\n\
-             Keep the token secret, because it contains the private key of {node}. `holdfast status` shows the resync.\n",
+             Keep the token secret. {validity}\n`holdfast status` shows the resync.\n",
             config.mount.path.display()
         ))?;
         Ok(())
     }
+}
+
+/// Leaves the node's key next to this node's configuration, where the daemon hands it to the holder of the token.
+fn invite(config_file: &Path, token: &JoinToken, invited: &Pair, node: Pair) -> anyhow::Result<()> {
+    let fingerprint = |pair: &Pair| {
+        key_fingerprint(&pem::certificate(&pair.certificate)?.into()).context("reading a new certificate")
+    };
+    let invitation = Invitation {
+        token: fingerprint(invited)?,
+        expires_unix_ms: token.expires_unix_ms,
+        revision: token.revision,
+        fingerprint: fingerprint(&node)?,
+        certificate: node.certificate,
+        key: node.key,
+        machine: None,
+    };
+    let directory = config_file.parent().unwrap_or(Path::new("."));
+    let written = invitation.write(directory, &token.node);
+    written.with_context(|| format!("saving the new key in {}; repeat the command", directory.display()))
+}
+
+fn validity(token: &JoinToken, knows_old_key: bool) -> String {
+    let old_key = match knows_old_key {
+        true => "The old machine's key stops working once the new one runs.",
+        false => "No node has recorded the old machine's key, so it cannot be retired: wipe that machine.",
+    };
+    format!(
+        "It admits one machine until {}, while {} runs.\n{old_key}",
+        Clock::read().at(token.expires_unix_ms),
+        token.issuer
+    )
 }

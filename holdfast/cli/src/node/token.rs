@@ -1,4 +1,4 @@
-//! The one line that makes a new machine a node: its identity, and where the others are.
+//! The one line that makes a new machine a node: its credentials, and where the others are.
 
 use anyhow::{Context as _, bail};
 use base64::Engine as _;

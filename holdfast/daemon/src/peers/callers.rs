@@ -8,7 +8,7 @@ use crate::local::LocalNode;
 
 /// Checks that the caller may make a request. A caller on the Unix socket passes, because the module `access` has
 /// already checked its credentials. A peer passes only if it connects from its configured address, because a machine
-/// that was replaced or removed still has a certificate with the node's name.
+/// that was removed or has moved still has a certificate with the node's name.
 ///
 /// Status requests skip this check, or a node would never learn of a change of the membership.
 pub(crate) fn admit<T>(live: &Live, request: &Request<T>) -> Result<(), Status> {

@@ -3,8 +3,10 @@
 
 mod callers;
 mod client;
+mod keys;
 mod poll;
 
 pub(crate) use callers::{admit, asking};
 pub(crate) use client::{Client, PeerError, forward, within};
+pub(crate) use keys::guard;
 pub(crate) use poll::{Heard, Peers};

@@ -145,6 +145,8 @@ impl Peers {
         if let Some(id) = self.local.id_of(peer) {
             self.local.screen(id, &mut status);
             hear(id, &status);
+            // It has updated the relation, and would only enlarge the status of the cluster.
+            status.summary = None;
         }
         let mut state = self.state();
         state.peers.insert(

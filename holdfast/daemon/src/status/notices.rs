@@ -1,6 +1,7 @@
 //! What this node reports about itself and its peers. `report` turns the notices of all nodes into problems.
 
 mod configuration;
+mod conflicts;
 mod readiness;
 mod recorders;
 mod replica;

@@ -184,6 +184,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         | "copy.Copy/Pieces"
         | "failover.Drill/TakeMarker"
         | "failover.Exits/Report"
+        | "joining.Joining/Redeem"
         | "recovery.Moves/Announce"
         | "repair.Repair/Mend"
         | "snapshot.Barrier/Place"

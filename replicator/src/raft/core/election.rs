@@ -167,8 +167,13 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if a node with an empty log may lead, and so create a file system. `node::founding` has the rules.
     fn permits_founding(&self) -> bool {
+        !self.data_elsewhere || (self.may_found && self.is_founding_confirmed())
+    }
+
+    /// Returns true if an operator has confirmed an empty file system on this node, or on a peer that is present.
+    pub(crate) fn is_founding_confirmed(&self) -> bool {
         let is_confirmed = |peer: &Peer| peer.state.is_some_and(|state| state.founding_confirmed);
-        !self.data_elsewhere || (self.may_found && (self.founding_confirmed || self.peers_here().any(is_confirmed)))
+        self.founding_confirmed || self.peers_here().any(is_confirmed)
     }
 
     pub(super) fn permits(&self, candidate: Position) -> Permission {

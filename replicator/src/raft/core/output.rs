@@ -220,6 +220,10 @@ impl<O: OldEntries> Core<O> {
             tip: self.tip,
             hash: self.fingerprints.hash_at(self.last()),
             founding_confirmed: self.founding_confirmed,
+            // The node fills these in for each receiver.
+            store: 0,
+            receiver_store: 0,
+            has_forked: false,
         };
         let (sent, at) = &self.state_sent;
         // A change that affects elections is sent at once, and so is a change between full and not full. Everything

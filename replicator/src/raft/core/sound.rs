@@ -2,6 +2,7 @@
 
 use super::{Core, TERM_MAX};
 use crate::raft::memory_log::OldEntries;
+use crate::raft::wire::RaftMessage;
 use holdfast_storage::types::NUMBER_MAX;
 use raft::eraftpb::{Message, MessageType};
 
@@ -37,6 +38,20 @@ impl<O: OldEntries> Core<O> {
             MessageType::MsgTimeoutNow => !current || message.from == self.node.raft.leader_id,
             _ => true,
         }
+    }
+
+    /// Returns true if the sender's log has forked from this one.
+    ///
+    /// An older release sends no fingerprints. But a current leader has every committed entry, so an append that gives one
+    /// of them another term is proof too.
+    pub(crate) fn proves_fork(&self, raft: &RaftMessage) -> bool {
+        let (log, message) = (&self.node.raft.raft_log, &raft.message);
+        let previous = std::iter::once((message.index, message.log_term));
+        let entries = previous.chain(message.entries.iter().map(|entry| (entry.index, entry.term)));
+        let differs = |(index, term): (u64, u64)| term != 0 && self.term_at(index).is_some_and(|own| own != term);
+        let is_current_append = message.msg_type == MessageType::MsgAppend && message.term >= self.term();
+        self.fingerprints.contradict(raft)
+            || (is_current_append && entries.take_while(|(index, _)| *index <= log.committed).any(differs))
     }
 
     /// Returns true if the entries are consecutive and none of them contradicts a committed entry.

@@ -57,7 +57,12 @@ fn local() -> Local {
 pub fn greeting(data: &[u8]) {
     let local = local();
     let mut stream = tokio::io::join(data, Vec::new());
-    let answered = done(rules::accept(&mut stream, &local, Some("n2"), HERE));
+    let caller = rules::Caller {
+        name: "n2",
+        is_retired: false,
+        address: HERE,
+    };
+    let answered = done(rules::accept(&mut stream, &local, caller));
     if let Ok(hello) = &answered {
         assert_eq!((hello.node.as_str(), hello.id), ("n2", 2));
         assert_eq!(hello.cluster_id, local.cluster_id);

@@ -1,6 +1,7 @@
 //! The handshake, which identifies the peer and checks that it belongs to this cluster.
 
 use super::frames::{self, Batch, invalid};
+use super::retired::retirement;
 use super::{Local, PROTOCOL};
 use crate::node::lineage::Introduction;
 use crate::runtime::clock::boottime_ms;
@@ -15,8 +16,7 @@ const HELLO_MAX: usize = 16 << 10;
 /// The time limit for a handshake.
 pub(super) const LONGEST: Duration = Duration::from_secs(2);
 
-fn hello(local: &Local) -> Frame {
-    let own = local.lineage.introduction();
+fn hello(local: &Local, own: Introduction) -> Frame {
     let hello = Hello {
         protocol: local.protocol,
         cluster_id: local.cluster_id.clone(),
@@ -27,6 +27,7 @@ fn hello(local: &Local) -> Frame {
         history: own.history,
         succeeds: own.succeeds,
         standing: Some(own.standing),
+        summary: own.summary,
         lease_ms: local.timing.lease_ms,
         after_lease_ms: local.timing.after_lease_ms,
         version: env!("CARGO_PKG_VERSION").into(),
@@ -34,6 +35,15 @@ fn hello(local: &Local) -> Frame {
     };
     Frame {
         body: Some(Body::Hello(hello)),
+    }
+}
+
+fn introduction(hello: &Hello) -> Introduction {
+    Introduction {
+        history: hello.history,
+        succeeds: hello.succeeds.clone(),
+        standing: hello.standing.clone().unwrap_or_default(),
+        summary: hello.summary.clone(),
     }
 }
 
@@ -119,12 +129,9 @@ fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String
 /// Returns the reason to refuse a different file system. Call it only for a member at its configured address: a retired
 /// machine, or a clone of one, must neither stop nor delay this node.
 fn another_history(local: &Local, hello: &Hello) -> Option<String> {
-    let theirs = Introduction {
-        history: hello.history,
-        succeeds: hello.succeeds.clone(),
-        standing: hello.standing.clone().unwrap_or_default(),
-    };
-    let is_admitted = local.lineage.meet(hello.id, &hello.node, &theirs, boottime_ms());
+    let is_admitted = local
+        .lineage
+        .meet(hello.id, &hello.node, &introduction(hello), boottime_ms());
     (!is_admitted).then(|| {
         "it has a different file system than this node, created at another time or restored from one; see \
          troubleshooting.md#two-sides-have-different-data"
@@ -162,31 +169,41 @@ fn elsewhere(local: &Local, hello: &Hello, from: IpAddr) -> Option<String> {
     })
 }
 
+/// What TCP and TLS have shown about the other end of an incoming connection.
+#[derive(Clone, Copy)]
+pub(super) struct Caller<'a> {
+    /// The name in its certificate.
+    pub(super) name: &'a str,
+    pub(super) is_retired: bool,
+    pub(super) address: IpAddr,
+}
+
 /// Runs the accepting side. It answers a valid handshake, and refuses an invalid one with a reason.
 pub(super) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     local: &Local,
-    certified: Option<&str>,
-    from: IpAddr,
+    caller: Caller<'_>,
 ) -> io::Result<Hello> {
     let theirs = hello_of(stream, |_| {}).await?;
-    let why = fault(local, &theirs, certified)
-        .or_else(|| elsewhere(local, &theirs, from))
+    let why = fault(local, &theirs, Some(caller.name))
+        .or_else(|| caller.is_retired.then(|| retirement(caller.name)))
+        .or_else(|| elsewhere(local, &theirs, caller.address))
         .or_else(|| another_history(local, &theirs));
+    let own = local.lineage.answer(&introduction(&theirs));
     if let Some(why) = why {
-        let own = local.lineage.introduction();
         let refused = Frame {
             body: Some(Body::Refused(Refused {
                 why: why.clone(),
                 history: own.history,
                 succeeds: own.succeeds,
                 standing: Some(own.standing),
+                summary: own.summary,
             })),
         };
         let _ = send(stream, &refused).await;
         return Err(invalid(why));
     }
-    send(stream, &hello(local)).await?;
+    send(stream, &hello(local, own)).await?;
     Ok(theirs)
 }
 
@@ -196,13 +213,14 @@ pub(super) async fn open(
     local: &Local,
     expected: &str,
 ) -> io::Result<Hello> {
-    send(stream, &hello(local)).await?;
+    send(stream, &hello(local, local.lineage.introduction())).await?;
     // TLS has already verified the peer's certificate.
     let theirs = hello_of(stream, |refused| {
         let theirs = Introduction {
             history: refused.history,
             succeeds: refused.succeeds.clone(),
             standing: refused.standing.clone().unwrap_or_default(),
+            summary: refused.summary.clone(),
         };
         if let Some(peer) = local.peers.iter().find(|peer| peer.name == expected) {
             local.lineage.meet(peer.id, expected, &theirs, boottime_ms());

@@ -103,15 +103,13 @@ async fn serve(
     let peer_address = stream.peer_addr()?.ip().to_canonical();
     let greet = async {
         let mut stream = acceptor.accept(BufReader::with_capacity(READ_BYTES, stream)).await?;
-        let certificates = stream.get_ref().1.peer_certificates();
-        let name = certificates.and_then(|all| all.first()).and_then(node_name);
-        let hello = greeting::accept(
-            &mut stream,
-            local,
-            Some(name.as_deref().unwrap_or("nobody")),
-            peer_address,
-        )
-        .await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(|all| all.first());
+        let caller = greeting::Caller {
+            name: &certificate.and_then(node_name).unwrap_or_else(|| "nobody".into()),
+            is_retired: certificate.is_some_and(|it| local.reach.now().tls.retired.contains(it)),
+            address: peer_address,
+        };
+        let hello = greeting::accept(&mut stream, local, caller).await?;
         io::Result::Ok((stream, hello))
     };
     let (stream, hello) = tokio::time::timeout(greeting::LONGEST, greet).await??;
@@ -148,8 +146,8 @@ async fn read_all(mut stream: impl AsyncRead + Unpin, from: u64, lineage: &Linea
         let message = wire::decode(frame, payload).map_err(frames::invalid)?;
         // A node learns its history only when it applies its log, which may be after the handshake. The next
         // handshake decides which side goes on.
-        let is_foreign = matches!(&message, PeerMessage::State(state) if lineage.is_foreign(state.history, false));
-        if to_loop.send((NodeId(from), PeerEvent::Message(message))).await.is_err() || is_foreign {
+        let is_other = matches!(&message, PeerMessage::State(state) if lineage.is_other(state.history));
+        if to_loop.send((NodeId(from), PeerEvent::Message(message))).await.is_err() || is_other {
             return Ok(());
         }
     }

@@ -11,6 +11,7 @@ mod incoming;
 mod neighbours;
 mod outgoing;
 pub mod reach;
+pub(crate) mod retired;
 pub mod tls;
 
 pub use greeting::{Speaker, agreed};

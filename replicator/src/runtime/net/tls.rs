@@ -1,8 +1,10 @@
 //! Mutual TLS 1.3 with the cluster's own CA. A client without a certificate from that CA cannot send a frame.
 
+use super::retired::{RetiredKeys, ServerVerifier};
 use crate::error::ReplicaError;
 use holdfast_config::text::read_pem;
 use holdfast_config::tls::{Verifier, certificates};
+use rustls::client::Resumption;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ServerConfig};
@@ -13,11 +15,19 @@ use std::sync::Arc;
 pub struct Tls {
     pub server: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
+    /// The client refuses these keys. Whoever accepts a connection must check them.
+    #[doc(hidden)]
+    pub retired: RetiredKeys,
 }
 
 impl Tls {
     /// Loads the CA's certificate and this node's certificate and key from PEM files.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, ReplicaError> {
+        Self::load_with_retired(ca, cert, key, RetiredKeys::default())
+    }
+
+    #[doc(hidden)]
+    pub fn load_with_retired(ca: &Path, cert: &Path, key: &Path, retired: RetiredKeys) -> Result<Self, ReplicaError> {
         let failed =
             |what: &Path, error: &dyn std::fmt::Display| ReplicaError::Tls(format!("{}: {error}", what.display()));
         let read = |path: &Path| read_pem(path).map_err(|error| failed(path, &error));
@@ -36,18 +46,21 @@ impl Tls {
                     .with_single_cert(chain.clone(), private.clone_key())
             })
             .map_err(|error| failed(cert, &error))?;
-        let client = ClientConfig::builder_with_provider(provider)
+        let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .and_then(|builder| {
                 builder
                     .dangerous()
-                    .with_custom_certificate_verifier(verifier)
+                    .with_custom_certificate_verifier(Arc::new(ServerVerifier(verifier, retired.clone())))
                     .with_client_auth_cert(chain, private)
             })
             .map_err(|error| failed(cert, &error))?;
+        // A resumed session would skip the verifier.
+        client.resumption = Resumption::disabled();
         Ok(Self {
             server: Arc::new(server),
             client: Arc::new(client),
+            retired,
         })
     }
 }
@@ -75,6 +88,7 @@ impl Tls {
                     .with_root_certificates(roots)
                     .with_no_client_auth(),
             ),
+            retired: RetiredKeys::default(),
         }
     }
 }

@@ -211,6 +211,8 @@ impl Replica {
 
     /// Stops gracefully, and returns whether the store's checksums are sure to match its files.
     pub fn stop(mut self, turn: &mut Turn<'_>) -> Result<bool, String> {
+        // The daemon only logs an error here.
+        drop(self.shared.record_lineage_at_stop());
         let (actions, stopped) = self.node.stop(turn.now);
         self.carry_out(actions, turn);
         let Stopped::Draining(shutdown) = stopped else {

@@ -104,15 +104,15 @@ impl World {
         }
     }
 
-    pub(super) fn cut_off(&mut self, id: u64) {
+    pub(crate) fn cut_off(&mut self, id: u64) {
         self.isolate(id, FOR_GOOD);
     }
 
-    pub(super) fn cut_power(&mut self, id: u64) {
+    pub(crate) fn cut_power(&mut self, id: u64) {
         self.end(id, true);
     }
 
-    pub(super) fn boot(&mut self, id: u64) {
+    pub(crate) fn boot(&mut self, id: u64) {
         self.start_agent(id);
         self.start(id);
     }

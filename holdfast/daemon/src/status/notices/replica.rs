@@ -10,20 +10,23 @@ use crate::words;
 
 impl Notices<'_> {
     pub(super) fn replica(&mut self) {
+        self.conflicts();
         self.store();
         self.disk();
         self.unclean_shutdown();
         self.corruption();
         self.resync();
-        self.peer_stores();
+        self.lost_writes();
     }
 
     fn store(&mut self) {
         let handle = &self.sources.local.handle;
-        if let Some(peer) = handle.lineage().outlived() {
-            let what = format!("its store is obsolete, because {peer} has continued without that data");
-            self.raise(Kind::StoreObsolete, what);
-        } else if let Some(why) = &self.view.halted {
+        if let Some(why) = self
+            .view
+            .halted
+            .as_ref()
+            .filter(|_| handle.lineage().outlived().is_none())
+        {
             self.raise(Kind::NodeHalted, format!("halted to protect its data: {why}"));
         }
         if self.view.awaits_founding && self.view.leader.is_none() {
@@ -48,12 +51,6 @@ impl Notices<'_> {
                 self.advise(Kind::RecoveryWaiting, what, advice);
             }
             _ => {}
-        }
-        if self.view.alone && handle.lineage().has_rival(self.now_ms) {
-            self.raise(
-                Kind::RecoveryConflict,
-                "another running node has different data, from a recovery or a new cluster of its own",
-            );
         }
         if handle.shared().awaits_first_peer() {
             let what = "waiting for its first new peer after `holdfast recover`";
@@ -194,7 +191,11 @@ impl Notices<'_> {
             self.raise(Kind::ResyncNeeded, what).subject = name;
         }
         for id in sources.offers.sources() {
-            if view.peers.get(&id).is_some_and(|peer| peer.strange) {
+            if view
+                .peers
+                .get(&id)
+                .is_some_and(|peer| peer.strange && !peer.other_history)
+            {
                 let name = sources.local.name_of(id);
                 let what = format!("a resync from {name} is refused, because {name} has a different store than before");
                 let advice = "This node's store is not overwritten. Find out which of the two has the right data, then \
@@ -218,25 +219,10 @@ impl Notices<'_> {
         }
     }
 
-    fn peer_stores(&mut self) {
+    fn lost_writes(&mut self) {
         let (sources, view) = (self.sources, self.view);
         for (id, peer) in &view.peers {
             let name = sources.local.name_of(*id);
-            if peer.has_forked {
-                let what = format!("it and {name} each have changes that the other lacks, so it ignores {name}");
-                self.raise(Kind::HistoryConflict, what).subject = name.clone();
-            } else if peer.strange {
-                let what = format!(
-                    "{name} returned with a different store, so {} ignores it",
-                    sources.local.node().name
-                );
-                let advice = format!(
-                    "An empty or new disk is resynced automatically from an active node. If `store.path` is wrong on \
-                     {name} or its volume is not mounted, stop holdfast there and fix that. Never restore an old store."
-                );
-                let notice = self.advise(Kind::StoreChanged, what, advice);
-                (notice.subject, notice.serious) = (name.clone(), view.leader.is_none());
-            }
             if let Some((entries, at_ms)) = peer.forgot.filter(|_| !sources.local.live.now().is_removed(&name))
                 && let Some(at) = self.recent(at_ms)
             {

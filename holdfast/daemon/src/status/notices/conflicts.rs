@@ -1,0 +1,73 @@
+//! Notices about stores that disagree.
+
+use holdfast_replicator::NodeId;
+use holdfast_replicator::internal::{Conflict, Period};
+
+use super::Notices;
+use crate::clock::Clock;
+use crate::report::Kind;
+
+impl Notices<'_> {
+    pub(super) fn conflicts(&mut self) {
+        let (local, peers) = (&self.sources.local, &self.sources.peers);
+        let name = |id: NodeId| local.name_of(id.0);
+        let (own, has_leader) = (name(local.id()), self.view.leader.is_some());
+        let answers = |peer| peers.heard(&name(peer)).is_some();
+        for conflict in local.for_exchange(self.view).conflicts(self.now_ms, answers) {
+            match conflict {
+                Conflict::Obsolete(by) => {
+                    let what = format!("its store is obsolete, because {by} has continued without that data");
+                    self.raise(Kind::StoreObsolete, what);
+                }
+                Conflict::Undecided => {
+                    let what = "another running node has different data, from a recovery or a new cluster of its own";
+                    self.raise(Kind::RecoveryConflict, what);
+                }
+                Conflict::Forked(peer) => {
+                    let peer = name(peer);
+                    let what = format!("it and {peer} each have changes that the other lacks, so it ignores {peer}");
+                    self.raise(Kind::HistoryConflict, what).subject = peer;
+                }
+                Conflict::Unrelated(peer) => {
+                    let peer = name(peer);
+                    let what = format!("{peer} has a different file system, so {own} ignores it");
+                    let advice = "Nothing is overwritten. Save the data of the side that does not serve with `holdfast \
+                                  export` before you empty its store. See \"Two sides have different data\" in \
+                                  docs/troubleshooting.md.";
+                    let notice = self.advise(Kind::StoreChanged, what, advice);
+                    (notice.subject, notice.serious) = (peer, !has_leader);
+                }
+                Conflict::StoreChanged(peer) => {
+                    let peer = name(peer);
+                    let what = format!("{peer} returned with a different store, so {own} ignores it");
+                    let advice = format!(
+                        "An empty or new disk is resynced automatically from an active node. If `store.path` is wrong on \
+                         {peer} or its volume is not mounted, stop holdfast there and fix that. Never restore an old store."
+                    );
+                    let notice = self.advise(Kind::StoreChanged, what, advice);
+                    (notice.subject, notice.serious) = (peer, !has_leader);
+                }
+                Conflict::Stranded { holder, winner, period } => {
+                    let (holder, when) = (name(holder), when(period, &Clock::read()));
+                    let what = format!("{holder} has acknowledged writes{when} that {} lacks", name(winner));
+                    let advice = format!(
+                        "Emptying or replacing the store of {holder} destroys them. Save them first: on {holder}, run \
+                         `systemctl stop holdfast` and `holdfast export --out DIR`. If they are the data that you need, \
+                         see \"Two sides have different data\" in docs/troubleshooting.md."
+                    );
+                    self.advise(Kind::StrandedWrites, what, advice).subject = holder;
+                }
+            }
+        }
+    }
+}
+
+fn when(period: Period, clock: &Clock) -> String {
+    let known = |unix_ms: u64| (unix_ms != 0).then(|| clock.at(unix_ms));
+    match (known(period.from_ms), known(period.until_ms)) {
+        (Some(from), Some(until)) => format!(" from {from} until {until}"),
+        (Some(from), None) => format!(" since {from}"),
+        (None, Some(until)) => format!(" until {until}"),
+        (None, None) => String::new(),
+    }
+}

@@ -1,0 +1,69 @@
+//! Lists what status must report about stores that disagree. The daemon turns each into a problem, and the simulated operator
+//! acts on them.
+
+use crate::NodeId;
+use crate::exchange::Local;
+use crate::node::relation::Relation;
+use crate::node::service::Period;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::meta::Meta;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    /// This store has lost against the side of the named node, for good.
+    Obsolete(String),
+    /// This node was recovered to serve alone, and it is still open which side goes on.
+    Undecided,
+    Forked(NodeId),
+    Unrelated(NodeId),
+    /// The peer has another store than the one that this node knows.
+    StoreChanged(NodeId),
+    /// `holder` is on the losing side, and has writes that `winner` lacks. A zero in the period means unknown.
+    Stranded {
+        holder: NodeId,
+        winner: NodeId,
+        period: Period,
+    },
+}
+
+impl<D: Disk, M: Meta> Local<'_, D, M> {
+    /// `answers` tells whether a peer's status is available. If not, this node reports that peer's stranded writes.
+    #[doc(hidden)]
+    pub fn conflicts(&self, now_ms: u64, answers: impl Fn(NodeId) -> bool) -> Vec<Conflict> {
+        let lineage = &self.shared.lineage;
+        let mut found = Vec::from_iter(lineage.outlived().map(|by| Conflict::Obsolete(by.to_owned())));
+        found.extend((self.view.alone && lineage.has_rival(now_ms)).then_some(Conflict::Undecided));
+        let mut own_stranded = None;
+        for (peer, member) in (1..)
+            .map(NodeId)
+            .zip(&self.members.nodes)
+            .filter(|(id, _)| *id != self.id)
+        {
+            let record = lineage.record(peer.0);
+            let stranded = |holder, winner| move |period| Conflict::Stranded { holder, winner, period };
+            own_stranded = own_stranded.or(record.own_stranded.map(stranded(self.id, peer)));
+            if member.removed {
+                continue;
+            }
+            found.extend(
+                record
+                    .their_stranded
+                    .filter(|_| !answers(peer))
+                    .map(stranded(peer, self.id)),
+            );
+            found.extend(match record.relation {
+                _ if lineage.outlived().is_some() => None,
+                Relation::Forked => Some(Conflict::Forked(peer)),
+                Relation::Unrelated => Some(Conflict::Unrelated(peer)),
+                _ => (self
+                    .view
+                    .peers
+                    .get(&peer.0)
+                    .filter(|view| view.strange && !view.other_history))
+                .map(|_| Conflict::StoreChanged(peer)),
+            });
+        }
+        found.extend(own_stranded);
+        found
+    }
+}

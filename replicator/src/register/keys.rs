@@ -1,0 +1,138 @@
+//! Retires the key of a machine that was replaced. These functions only read a copy of the register, and return the values
+//! to record in it.
+//!
+//! 1. Each node records the key with which a peer last called from its configured address. A renewed certificate therefore
+//!    needs no announcement, whatever its key.
+//! 2. `holdfast node replace` marks that key as replaced. It still works, because the replacement may be abandoned.
+//! 3. Once the node replicates with another key, each of its replaced keys is retired, for good.
+//! 4. A node that was ever replaced can announce a new address only with the key of rule 1. That keeps out an old machine
+//!    whose key no node has recorded.
+//!
+//! The records are orders of one history, so a replacement that was rehearsed on a recovered copy retires nothing here.
+
+use holdfast_proto::control::Orders;
+use holdfast_status::orders::{below, in_force};
+use std::collections::BTreeSet;
+
+const RETIRED: &str = "keys/retired/";
+
+/// A key of the register and its new value.
+pub type Record = (String, String);
+
+fn current(node: &str) -> String {
+    format!("keys/current/{node}")
+}
+
+fn replaced(node: &str) -> String {
+    format!("keys/replaced/{node}/")
+}
+
+fn replacement(node: &str) -> String {
+    format!("keys/replacement/{node}")
+}
+
+/// Returns the fingerprint of the key with which this node has called last.
+pub fn current_key<'a>(copy: &'a Orders, node: &str) -> Option<&'a str> {
+    in_force(copy, &current(node)).map(|order| order.value.as_str())
+}
+
+/// Returns the fingerprints of all retired keys.
+pub fn retired_keys(copy: &Orders) -> BTreeSet<String> {
+    below(copy, RETIRED).map(|(key, _)| key).collect()
+}
+
+/// Returns the revision of the membership with which this node was replaced last.
+pub fn last_replacement(copy: &Orders, node: &str) -> Option<u64> {
+    in_force(copy, &replacement(node))?.value.parse().ok()
+}
+
+/// Applies rule 2. `revision` is that of the changed membership.
+pub fn replace(copy: &Orders, node: &str, revision: u64) -> Vec<Record> {
+    let old = current_key(copy, node).map(|key| (replaced(node) + key, node.to_owned()));
+    old.into_iter()
+        .chain([(replacement(node), revision.to_string())])
+        .collect()
+}
+
+/// Applies rules 1 and 3 to a call from the node's configured address.
+pub fn observe(copy: &Orders, node: &str, key: &str, replicates: bool) -> Vec<Record> {
+    let (prefix, retired) = (replaced(node), retired_keys(copy));
+    if retired.contains(key) {
+        return Vec::new();
+    }
+    let old = below(copy, &prefix).filter(|(old, _)| replicates && old != key && !retired.contains(old));
+    let retirements = old.map(|(old, _)| (format!("{RETIRED}{old}"), node.to_owned()));
+    let change = (current_key(copy, node) != Some(key)).then(|| (current(node), key.to_owned()));
+    retirements.chain(change).collect()
+}
+
+/// Applies rule 4.
+pub fn may_announce(copy: &Orders, node: &str, key: &str) -> bool {
+    last_replacement(copy, node).is_none() || current_key(copy, node) == Some(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::control::Order;
+    use proptest::prelude::*;
+
+    #[derive(Clone, Copy, Debug)]
+    enum Step {
+        Replace,
+        /// A call with this key, from a machine that replicates or only joins.
+        Call(u8, bool),
+    }
+
+    fn store(copy: &mut Orders, records: Vec<Record>) {
+        for (key, value) in records {
+            let (on, revision) = (true, 1);
+            copy.by_key.insert(
+                key,
+                Order {
+                    revision,
+                    on,
+                    value,
+                    ..Order::default()
+                },
+            );
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_key_is_retired_exactly_when_it_was_replaced_and_another_replicates(
+            steps in prop::collection::vec(
+                prop_oneof![1 => Just(Step::Replace), 3 => (0_u8..5, any::<bool>()).prop_map(|(key, runs)| Step::Call(key, runs))],
+                0..20,
+            ),
+        ) {
+            let (mut copy, mut last, mut was_replaced) = (Orders::default(), None, false);
+            let (mut replaced, mut retired) = (BTreeSet::<String>::new(), BTreeSet::new());
+            let other = observe(&copy, "n22", "other", true);
+            store(&mut copy, other);
+            for step in steps {
+                let records = match step {
+                    Step::Replace => {
+                        was_replaced = true;
+                        replaced.extend(last.clone());
+                        replace(&copy, "n2", 7)
+                    }
+                    Step::Call(key, replicates) => {
+                        let key = key.to_string();
+                        if !retired.contains(&key) {
+                            retired.extend(replaced.iter().filter(|old| replicates && **old != key).cloned());
+                            last = Some(key.clone());
+                        }
+                        observe(&copy, "n2", &key, replicates)
+                    }
+                };
+                store(&mut copy, records);
+                prop_assert_eq!(&retired_keys(&copy), &retired);
+                prop_assert!(last.as_ref().is_none_or(|key| !retired.contains(key) && may_announce(&copy, "n2", key)));
+                prop_assert_eq!(may_announce(&copy, "n2", "unknown"), !was_replaced);
+                prop_assert!(may_announce(&copy, "n22", "renewed"));
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The keys of replaced machines, which no connection accepts. `register::keys` decides which they are.
+
+use holdfast_config::tls::Verifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use std::collections::BTreeSet;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// Returns the fingerprint of a certificate's public key. A renewal with the same key does not change it.
+pub fn key_fingerprint(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    Some(blake3::hash(parsed.public_key().raw).to_hex()[..32].to_owned())
+}
+
+/// Returns the reason that is given to a machine with a retired key.
+pub fn retirement(node: &str) -> String {
+    format!(
+        "this key of {node} was retired when another machine replaced it. To use the old machine again, empty it and run \
+         `holdfast node replace {node}` on a member"
+    )
+}
+
+/// A set of fingerprints. All clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct RetiredKeys(Arc<RwLock<BTreeSet<String>>>);
+
+impl RetiredKeys {
+    pub fn set(&self, fingerprints: BTreeSet<String>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = fingerprints;
+    }
+
+    pub fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
+        let retired = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        !retired.is_empty() && key_fingerprint(certificate).is_some_and(|key| retired.contains(&key))
+    }
+}
+
+/// Verifies a server as the cluster's verifier does, and also refuses a retired key.
+///
+/// A client with a retired key is refused only after TLS, so that it learns the reason and whether it must stand down.
+#[derive(Debug)]
+pub(super) struct ServerVerifier(pub(super) Arc<Verifier>, pub(super) RetiredKeys);
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.1.contains(own) {
+            return Err(Error::General(
+                "the machine at this address was replaced, and its key is retired".into(),
+            ));
+        }
+        self.0.verify_server_cert(own, chain, name, ocsp, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
