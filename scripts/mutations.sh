@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks that the simulation finds each mutation. The patches in tests/mutations/ put all of them into one build, each
-# behind a switch. The run in tests/mutations/seeds.txt is tried first, then the scenarios and up to SEEDS random seeds.
+# behind a switch. The run in tests/mutations/seeds.txt is tried first, then the scenarios, the histories and up to
+# SEEDS random seeds.
 # Usage: mutations.sh [--record] [NAME...]
 #   --record    writes the run that found each mutation to tests/mutations/seeds.txt
 #   SIMULATOR   names a holdfast-sim that already has the mutations, so that nothing is built
@@ -13,6 +14,8 @@ seeds=${SEEDS:-3000}
 few=$((seeds < 60 ? seeds : 60))
 # Each seed plays the next scenario, so this plays each at least twice.
 scenarios=200
+# The histories from this seed on are drawn, and so are longer than the enumerated ones.
+drawn=2184
 patches=(tests/mutations/*.patch)
 known=tests/mutations/seeds.txt
 record=false
@@ -33,11 +36,14 @@ if [[ -z ${SIMULATOR:-} ]]; then
 fi
 
 # Runs COUNT seeds from FIRST with a mutation. If one breaks a promise, this succeeds and sets `kind`, `seed` and `found`.
-# Usage: search NAME random|scenario FIRST COUNT
+# Usage: search NAME random|scenario|history FIRST COUNT
 search() {
     kind=$2
-    mode=()
-    [[ $kind == random ]] || mode=(--scenarios)
+    case $kind in
+    random) mode=() ;;
+    scenario) mode=(--scenarios) ;;
+    history) mode=(--histories) ;;
+    esac
     found=$(HOLDFAST_BUG=$1 "$SIMULATOR" --mutant-friendly "${mode[@]}" --from "$3" --seeds "$4" | grep --max-count=1 '^found: seed') || true
     [[ $found =~ ^found:\ seed\ ([0-9]+) ]] && seed=${BASH_REMATCH[1]}
 }
@@ -58,7 +64,8 @@ searched=0
 for name in "${names[@]}"; do
     if ! search_known "$name"; then
         searched=$((searched + 1))
-        search "$name" random 1 "$few" || search "$name" scenario 0 "$scenarios" || search "$name" random $((few + 1)) $((seeds - few)) || true
+        search "$name" random 1 "$few" || search "$name" scenario 0 "$scenarios" ||
+            search "$name" history "$drawn" "$seeds" || search "$name" random $((few + 1)) $((seeds - few)) || true
     fi
     if [[ -z $found ]]; then
         missed=$((missed + 1))
