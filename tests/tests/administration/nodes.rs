@@ -290,7 +290,7 @@ fn a_token_admits_one_machine_until_it_expires_and_the_old_key_stops_at_the_same
     // The peers remember the retirement, and neither accept nor call the old machine.
     dead.kill().unwrap();
     for node in [&third, &active] {
-        crate::common::stop(node);
+        stop(node);
         node.kill().unwrap();
         node.start().unwrap();
     }

@@ -1,5 +1,8 @@
 //! Each cause gives one problem, with the right severity and advice.
 
+mod recorded;
+
+use holdfast_placement::{Facts, History, Node, NodeFacts, Vetoes};
 use holdfast_proto::control::{
     AgentReport, ClusterStatus, Connection, CopyProgress, Link, NodeStatus, Notice, Order, Orders, PeerView, Role,
     UnitStatus,
@@ -24,6 +27,24 @@ impl Scene {
             nodes: NAMES.map(healthy_node).to_vec(),
             ..ClusterStatus::default()
         })
+    }
+
+    /// Gives the active node the facts of a healthy cluster, with this change.
+    fn place(&mut self, change: impl FnOnce(&mut Facts)) {
+        let mut facts = Facts {
+            nodes: [(); 3].map(|()| NodeFacts {
+                priority: 1,
+                ..NodeFacts::default()
+            }),
+            role: holdfast_placement::Role::Active(Node::ALL[0]),
+            orders: holdfast_placement::Orders::default(),
+            calls: None,
+            history: History::default(),
+            vetoes: Vetoes::default(),
+            is_alone: false,
+        };
+        change(&mut facts);
+        self.node("n1").placement = serde_json::json!(facts).to_string();
     }
 
     fn peer(&mut self, name: &str) -> &mut PeerView {
