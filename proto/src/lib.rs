@@ -2,6 +2,7 @@
 
 pub mod route;
 mod secrets;
+mod unit_state;
 
 // The generated code of the public packages names this one as a sibling module.
 use internal::relation;
@@ -13,6 +14,7 @@ pub mod internal {
     #![allow(clippy::all, missing_docs, unreachable_pub, unused_imports, unused_qualifications)]
     // Generated code names another package as a sibling module.
     use super::*;
+    pub use crate::unit_state::UnitState;
     include!(concat!(env!("OUT_DIR"), "/internal.rs"));
 }
 

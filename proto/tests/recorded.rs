@@ -24,6 +24,7 @@ fn report() -> control::AgentReport {
         released_term: 6,
         units: vec![control::UnitStatus {
             services: Vec::new(),
+            has_sip_probe: false,
             name: "db".into(),
             state: "healthy".into(),
             detail: "detail".into(),

@@ -25,13 +25,13 @@ fn test_code(file: &Path) -> String {
 #[test]
 fn every_problem_id_is_named_by_a_test() {
     let mut files = workspace_sources();
-    files.retain(|file| !file.ends_with("problem_ids.rs") && !file.starts_with("../common/status/src/catalog"));
+    files.retain(|file| !file.ends_with("problem_ids.rs") && !file.starts_with("../common/status/catalog"));
     let code: String = files.iter().map(|file| test_code(file)).collect();
     let words: BTreeSet<&str> = code
         .split(|c: char| !c.is_alphanumeric() && c != '_' && c != '-')
         .collect();
 
-    let catalog = fs::read_to_string("../common/status/src/catalog/kinds.rs").unwrap();
+    let catalog = fs::read_to_string("../common/status/catalog/src/rows.rs").unwrap();
     let headings = catalog.lines().filter(|line| line.ends_with(" {"));
     let mut ids: Vec<&str> = headings.filter_map(|line| line.split('"').nth(1)).collect();
     assert_eq!(ids.len(), catalog.matches(" advice: ").count());

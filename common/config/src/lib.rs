@@ -375,6 +375,18 @@ impl Config {
 }
 
 impl Unit {
+    /// Only a change in what is started needs a restart. How a unit is watched and stopped can change while it runs.
+    #[doc(hidden)]
+    pub fn needs_restart_for(&self, new: &Self) -> bool {
+        match (&self.control, &new.control) {
+            (UnitControl::Command { start: old, .. }, UnitControl::Command { start: new, .. }) => old != new,
+            (UnitControl::Compose(old), UnitControl::Compose(new)) => {
+                (&old.file, &old.project, &old.docker_socket) != (&new.file, &new.project, &new.docker_socket)
+            }
+            (old, new) => old != new,
+        }
+    }
+
     /// Returns every command of the unit, including its probes, with the name of its key.
     pub fn commands(&self) -> Vec<(&'static str, &[String])> {
         let mut commands: Vec<(_, &[String])> = match &self.control {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::finding::{Finding, Findings, Grade};
+use crate::{Finding, Findings, Grade};
 
 /// One of the three nodes, by its position in the configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -16,6 +16,12 @@ impl Node {
 
     pub fn index(self) -> usize {
         self.0.into()
+    }
+
+    #[doc(hidden)]
+    pub fn others(self) -> [Self; 2] {
+        let [one, other] = [1, 2].map(|step| Self((self.0 + step) % 3));
+        [one.min(other), one.max(other)]
     }
 
     /// Returns the Raft id, which counts from 1.
@@ -50,6 +56,9 @@ pub struct Facts {
     pub vetoes: Vetoes,
     /// True while one node is its own quorum, after `holdfast recover --alone`.
     pub is_alone: bool,
+    /// The pairs of nodes between which replication is known not to work in both directions.
+    #[serde(default)]
+    pub cut_links: Vec<[Node; 2]>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +72,9 @@ pub struct NodeFacts {
     pub is_suspect: bool,
     /// The end of its log. Of two equal standbys, the more up-to-date one takes over.
     pub last_index: u64,
+    /// What an unreachable node reports about itself, if the third node still has contact with it.
+    #[serde(default)]
+    pub relayed: Option<Findings>,
 }
 
 /// Who has the active role.
@@ -102,6 +114,10 @@ pub struct Orders {
     pub stop: Option<u64>,
     pub maintenance: Option<u64>,
     pub is_restoring: bool,
+    /// Somebody has stopped a critical unit or service through systemd or Docker, or its upgrade is unfinished. That
+    /// outlasts a failover.
+    #[serde(default)]
+    pub is_stopped_by_hand: bool,
     /// True while a command with `--when-idle` waits. That command acts when the calls have ended.
     pub is_waiting: bool,
     /// How long a node with a higher priority must have been ready for a failback. `None` means that failback is off.
@@ -155,6 +171,19 @@ impl Facts {
             Role::Active(node) | Role::Suspended(node) => Some(node),
             Role::Vacant { .. } | Role::NoLeader => None,
         }
+    }
+
+    #[doc(hidden)]
+    pub fn leader(&self) -> Option<Node> {
+        match self.role {
+            Role::Vacant { leader, .. } => Some(leader),
+            _ => self.holder(),
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn are_linked(&self, one: Node, other: Node) -> bool {
+        !self.cut_links.contains(&[one, other]) && !self.cut_links.contains(&[other, one])
     }
 
     pub fn pin(&self) -> Option<Pin> {

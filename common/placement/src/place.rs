@@ -11,10 +11,11 @@
 
 use std::cmp::Reverse;
 
+use holdfast_catalog::Rule;
 use serde::Serialize;
 
 use crate::facts::{Claim, Facts, Node, Pin, Role, Switchover};
-use crate::finding::{Finding, Findings, Grade};
+use crate::{Finding, Grade, Intent};
 
 /// A node that has failed waits this long for a better one. A restarted daemon or agent is ready again by then.
 pub(crate) const LAST_RESORT_AFTER_MS: u64 = 5000;
@@ -36,7 +37,8 @@ pub struct Decision {
     pub reason: Reason,
     pub pbx: Intent,
     pub grades: [Grade; 3],
-    /// The nodes that would take over from the active one. If there are two, they are equal and an election decides.
+    /// The nodes to which the role would go. If there are two, the timing decides. For the successors of an active node
+    /// that dies, decide on `Facts::without` it.
     pub successors: Vec<Node>,
 }
 
@@ -73,6 +75,9 @@ pub enum Reason {
     Switchover,
     /// This target is worse than the active node, but `--force` would accept it.
     NeedsForce(Node),
+    /// A switchover or a drain waits for the package update on this node, whose scripts would stop a PBX that has just
+    /// moved there.
+    AwaitsUpdate(Node),
     /// No order moves the role to this target.
     Refused(Node),
     Drained,
@@ -90,15 +95,6 @@ pub enum Reason {
     Healthy,
 }
 
-/// What Holdfast does with the PBX on the node that has the role.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Intent {
-    Run,
-    Stopped,
-    Untouched,
-}
-
 type Outcome = (Action, Reason);
 
 pub fn place(facts: &Facts) -> Decision {
@@ -108,7 +104,7 @@ pub fn place(facts: &Facts) -> Decision {
     };
     let (action, reason) = match facts.role {
         Role::Vacant { leader, claim, for_ms } => rules.start(leader, claim, for_ms),
-        Role::NoLeader if rules.has_quorum() => rules.elect(),
+        Role::NoLeader if rules.can_elect() => rules.elect(),
         Role::NoLeader => (Action::Nowhere, Reason::NoQuorum),
         Role::Suspended(holder) => rules.hold(holder),
         Role::Active(holder) => rules.keep_or_move(holder),
@@ -116,10 +112,9 @@ pub fn place(facts: &Facts) -> Decision {
     Decision {
         action,
         reason,
-        pbx: match facts.pin() {
-            Some(Pin::Restore | Pin::Stop) => Intent::Stopped,
-            Some(Pin::Maintenance | Pin::Intervention) => Intent::Untouched,
-            None => Intent::Run,
+        pbx: match facts.orders.intent() {
+            Intent::Run if facts.pin() == Some(Pin::Intervention) => Intent::LeftAlone,
+            intent => intent,
         },
         grades: rules.grades,
         successors: rules.successors(),
@@ -171,8 +166,30 @@ impl Rules<'_> {
 
     fn successors(&self) -> Vec<Node> {
         let best = self.candidates().next().map(|node| self.rank(node));
-        let is_best = |node: &Node| Some(*node) != self.facts.holder() && Some(self.rank(*node)) == best;
-        Node::ALL.into_iter().filter(is_best).collect()
+        let is_best = |node: Node| Some(node) != self.facts.holder() && Some(self.rank(node)) == best;
+        match self.facts.role {
+            Role::NoLeader if !self.can_elect() => Vec::new(),
+            // Another node may or may not have caught up by the time that the winner decides.
+            Role::NoLeader => Vec::from_iter(
+                Node::ALL
+                    .into_iter()
+                    .filter(|it| is_best(*it) || self.is_best_on_arrival(*it)),
+            ),
+            _ => Vec::from_iter(Node::ALL.into_iter().filter(|it| is_best(*it))),
+        }
+    }
+
+    fn is_best_on_arrival(&self, node: Node) -> bool {
+        let rank = |node: Node| (self.grade_on_arrival(node), Reverse(self.facts.node(node).priority));
+        rank(node).0 < Grade::Unable && Node::ALL.into_iter().all(|other| rank(node) <= rank(other))
+    }
+
+    /// Returns true if two nodes can store entries and reach each other.
+    fn can_elect(&self) -> bool {
+        let can_store = |node: Node| !self.facts.findings(node).any(Rule::NoQuorum);
+        let is_quorum =
+            |[one, other]: [Node; 2]| can_store(one) && can_store(other) && self.facts.are_linked(one, other);
+        self.facts.is_alone || Node::ALL.map(Node::others).into_iter().any(is_quorum)
     }
 
     fn has_quorum(&self) -> bool {
@@ -182,9 +199,11 @@ impl Rules<'_> {
 
     /// Rule 1 before an election: whoever wins it will decide for this node, or for an equal one.
     fn elect(&self) -> Outcome {
-        match self.candidates().next() {
-            Some(best) => self.start(best, Claim::Elected, 0),
-            None => (Action::Nowhere, Reason::NoNodeIsAble),
+        let arriving = || Node::ALL.into_iter().find(|node| self.is_best_on_arrival(*node));
+        match (self.candidates().next(), arriving()) {
+            (Some(best), _) => self.start(best, Claim::Elected, 0),
+            (None, Some(on)) => (Action::Start { on }, Reason::BestNode),
+            (None, None) => (Action::Nowhere, Reason::NoNodeIsAble),
         }
     }
 
@@ -221,11 +240,7 @@ impl Rules<'_> {
 
     /// Returns the grade that a node will have once it has started and caught up.
     fn grade_on_arrival(&self, node: Node) -> Grade {
-        let findings = self.facts.findings(node);
-        let lasting = findings
-            .iter()
-            .filter(|it| !matches!(it, Finding::Starting | Finding::CatchingUp));
-        Findings::from_iter(lasting).grade()
+        self.facts.findings(node).except(Rule::Arriving).grade()
     }
 
     /// Rule 1 for a suspended node. If it keeps the leadership but not the lease, no election would ever replace it.
@@ -263,7 +278,10 @@ impl Rules<'_> {
         let is_veto = |finding: &Finding| self.facts.vetoes.incurable.contains(*finding);
         let has_better = |finding: &Finding| self.candidates().any(|to| self.grade(to) < finding.grade());
         let reason = match (pin, findings.iter().filter(is_veto).find(has_better), findings.worst()) {
-            _ if is_drained => Reason::DrainWaits,
+            _ if is_drained => {
+                let updating = self.candidates().find(|to| self.is_only_updating(*to, holder));
+                updating.map_or(Reason::DrainWaits, Reason::AwaitsUpdate)
+            }
             (Some(pin), ..) => Reason::Pinned(pin),
             (None, Some(finding), _) => Reason::Incurable(finding),
             (None, None, Some(finding)) => Reason::NoBetterNode(finding),
@@ -282,9 +300,18 @@ impl Rules<'_> {
             (Action::Stay, Reason::Refused(to))
         } else if force || self.grade(to) <= self.lasting_grade(holder) {
             (Action::Move { to }, Reason::Switchover)
+        } else if self.is_only_updating(to, holder) {
+            (Action::Stay, Reason::AwaitsUpdate(to))
         } else {
             (Action::Stay, Reason::NeedsForce(to))
         }
+    }
+
+    /// Returns true if an order would accept this standby once its package update has ended. Meanwhile, the update may
+    /// also make its software seem different or missing.
+    fn is_only_updating(&self, to: Node, holder: Node) -> bool {
+        let findings = self.facts.findings(to);
+        findings.contains(Finding::Updating) && findings.except(Rule::OfUpdate).grade() <= self.lasting_grade(holder)
     }
 
     /// Rule 4. Returns the earliest move that would cure one of the findings for which `counts` is true.

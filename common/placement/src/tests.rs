@@ -36,6 +36,7 @@ fn facts(role: Role, findings: [Option<Finding>; 3]) -> Facts {
         history: History::default(),
         vetoes: Vetoes::default(),
         is_alone: false,
+        cut_links: Vec::new(),
     }
 }
 
@@ -62,6 +63,7 @@ fn standing_orders() -> Vec<Orders> {
                 stop,
                 maintenance,
                 is_restoring,
+                is_stopped_by_hand: false,
                 is_waiting,
                 failback_after_ms: Some(1000),
             });
@@ -361,4 +363,65 @@ fn a_divergent_leader_waits_a_moment_for_a_peer_that_has_just_started() {
         assert_eq!(action(ARRIVAL_MS, peer), Action::Start { on: A });
     }
     assert_eq!(action(0, Unreachable), Action::Start { on: A });
+}
+
+#[test]
+fn a_takeover_needs_the_link_between_the_standbys_and_not_those_to_the_lost_node() {
+    let mut facts = facts(Role::Active(A), [None; 3]);
+    facts.cut_links = vec![[C, B]];
+    assert_eq!(place(&facts).successors, [B, C], "a switchover still works");
+    let decision = place(&facts.without(A));
+    assert_eq!((decision.reason, decision.successors), (Reason::NoQuorum, vec![]));
+
+    facts.cut_links = vec![[A, C]];
+    facts.nodes[2].findings.insert(Unreachable, LONG_MS);
+    assert_eq!(
+        place(&facts.without(A)).reason,
+        Reason::NoQuorum,
+        "nothing is known of C"
+    );
+    facts.nodes[2].relayed = Some(Findings::NONE.with(OtherSoftware));
+    assert_eq!(place(&facts.without(A)).successors, [B]);
+    assert_eq!(place(&facts.without(B)).action, Action::Hold);
+    assert_eq!(place(&facts.without(B).without(A)).action, Action::Nowhere);
+    facts.nodes[1].findings.insert(Drained, LONG_MS);
+    assert_eq!(place(&facts.without(A)).action, Action::Start { on: C });
+    facts.nodes[1].findings.insert(DiskStalled, LONG_MS);
+    assert_eq!(place(&facts.without(A)).reason, Reason::NoQuorum);
+}
+
+#[test]
+fn a_stop_by_hand_outlasts_its_node_but_a_restart_by_hand_does_not() {
+    let mut facts = facts(Role::Active(A), [Some(LeftAlone), None, None]);
+    let intents = |facts: &Facts| [place(facts).pbx, place(&facts.without(A)).pbx];
+    assert_eq!(intents(&facts), [Intent::LeftAlone, Intent::Run]);
+    facts.orders.is_stopped_by_hand = true;
+    assert_eq!(intents(&facts), [Intent::StoppedByHand; 2]);
+}
+
+#[test]
+fn the_agent_reads_the_intent_of_every_order_from_its_flags() {
+    for orders in standing_orders() {
+        let intent = orders.intent();
+        let flags = (intent.forbids_starts(), intent.suspends_supervision());
+        assert_eq!(Intent::from_flags(flags.0, flags.1), intent);
+        assert_eq!(flags.0, orders.is_restoring || orders.stop.is_some());
+        assert_eq!(flags.1, !orders.is_restoring && orders.maintenance.is_some());
+    }
+}
+
+#[test]
+fn an_order_waits_for_an_update_only_if_nothing_else_is_in_its_way() {
+    let mut facts = facts(Role::Active(A), [None, Some(Updating), Some(Drained)]);
+    facts.orders.drain = Some(1);
+    for switchover in [None, Some(Switchover::default())] {
+        facts.orders.switchover = switchover;
+        facts.nodes[1].findings.remove(&FailedBefore);
+        assert_eq!(place(&facts).reason, Reason::AwaitsUpdate(B));
+        facts.nodes[1].findings.insert(FailedBefore, 0);
+        assert!(matches!(
+            place(&facts).reason,
+            Reason::DrainWaits | Reason::NeedsForce(B)
+        ));
+    }
 }

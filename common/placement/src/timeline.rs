@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::facts::NodeFacts;
-use crate::finding::{Finding, Findings, Grade};
+use crate::{Finding, Findings, Grade};
 
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {

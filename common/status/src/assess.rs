@@ -5,42 +5,8 @@ use std::collections::HashSet;
 use holdfast_proto::control::{ClusterStatus, Role};
 
 use super::view::Cluster;
-use super::{Assessment, Health, Kind, Problem, Severity, intended, network, node, procedures, quorum, service};
-use crate::words;
+use super::{Assessment, Kind, Problem, Severity, intended, network, node, planned, procedures, quorum, service};
 use holdfast_logging::escape::printable;
-
-/// Each cause, with the problems of the same node that follow from it and are not reported next to it.
-const CONSEQUENCES: &[(Kind, &[Kind])] = {
-    use Kind::*;
-    const OUT_OF_SERVICE: &[Kind] = &[
-        NoLeader,
-        RoleLost,
-        ReplicationLag,
-        ReplicationStalled,
-        UncleanShutdown,
-        ResyncNeeded,
-        StoreChanged,
-        DiskSlow,
-        DiskError,
-    ];
-    const RECEIVES_NOTHING: &[Kind] = &[NoLeader, ReplicationLag, ReplicationStalled, UncleanShutdown];
-    &[
-        (NoQuorum, &[NoLeader, LeaseExpired, RoleLost, UncleanShutdown]),
-        // A pulled cable takes the VIP's network away too.
-        (NoQuorum, &[VipLinkDown, VipNoRoute, VipUnreachable, VipNetworkSilent]),
-        (StoreObsolete, &[NodeHalted, NoLeader, StoreChanged]),
-        (NodeHalted, OUT_OF_SERVICE),
-        (ResyncRunning, OUT_OF_SERVICE),
-        (ResyncBlocked, OUT_OF_SERVICE),
-        (ResyncNeeded, RECEIVES_NOTHING),
-        (StoreChanged, RECEIVES_NOTHING),
-        (ReplicationStalled, &[NoLeader, ReplicationLag, UncleanShutdown]),
-        (DiskSlow, &[ReplicationStalled]),
-        (DiskFull, &[ReplicationLag, ReplicationStalled]),
-        (UnitEngineDown, &[UnitUnavailable]),
-        (VipDuplicate, &[VipStray]),
-    ]
-};
 
 /// Returns the verdict on the cluster and its problems.
 pub fn assess(status: &ClusterStatus) -> Assessment {
@@ -57,7 +23,8 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
     node::merge_shared_causes(&cluster, &mut problems);
     drop_consequences(&mut problems);
     add_unexplained(&cluster, &links, &mut problems);
-    procedures::review(&cluster, &mut problems);
+    problems.extend(procedures::problems(&cluster));
+    planned::review(&cluster, &mut problems);
 
     let mut keys = HashSet::new();
     problems.retain(|problem| keys.insert(problem.key()));
@@ -73,20 +40,17 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
     Assessment::of(problems)
 }
 
+/// Removes the problems that follow from another one of the same node, or of the whole cluster.
 fn drop_consequences(problems: &mut Vec<Problem>) {
-    for (cause, consequences) in CONSEQUENCES {
-        let causes = problems.iter().filter(|problem| problem.id == *cause);
-        let nodes: Vec<_> = causes.map(|problem| problem.node.clone()).collect();
-        let follows = |problem: &Problem| {
-            problem.is_any(consequences) && nodes.iter().any(|node| node.is_none() || *node == problem.node)
-        };
-        // A critical problem gives way only to another one, so the verdict stays true.
-        let is_critical = |problem: &Problem| problem.severity == Severity::Critical;
-        let cause_is_critical = problems
-            .iter()
-            .any(|problem| problem.id == *cause && is_critical(problem));
-        problems.retain(|problem| !follows(problem) || (is_critical(problem) && !cause_is_critical));
-    }
+    let causes = problems.clone();
+    let is_critical = |problem: &Problem| problem.severity == Severity::Critical;
+    let explains = |cause: &Problem, problem: &Problem| {
+        cause.kind().is_some_and(|kind| problem.is_any(kind.consequences()))
+            && (cause.node.is_none() || cause.node == problem.node)
+            // A critical problem gives way only to another one, so the verdict stays true.
+            && (is_critical(cause) || !is_critical(problem))
+    };
+    problems.retain(|problem| !causes.iter().any(|cause| explains(cause, problem)));
 }
 
 /// Reports each standby that could not take over for a reason that no other problem names.
@@ -111,46 +75,6 @@ fn add_unexplained(cluster: &Cluster<'_>, links: &network::Links<'_>, problems: 
                 .passing(),
         );
     }
-}
-
-/// Returns the verdict in a few words, such as `OK: n1 is serving; n2 and n3 could take over`.
-pub fn headline(status: &ClusterStatus, assessment: &Assessment) -> String {
-    let cluster = Cluster::of(status);
-    let ready = cluster.nodes.iter().filter(|node| node.could_take_over());
-    let ready: Vec<&str> = ready.map(|node| node.name).collect();
-    let no_pbx = if cluster.has_no_pbx() {
-        " files, but no PBX is configured"
-    } else {
-        ""
-    };
-    let critical = Vec::from_iter(
-        assessment
-            .problems
-            .iter()
-            .filter(|it| it.severity == Severity::Critical),
-    );
-    let is_overloaded = !critical.is_empty() && critical.iter().all(|it| it.id == Kind::UnitOverloaded);
-    let state = match (assessment.health, cluster.active()) {
-        (Health::Critical, _) if is_overloaded => "the PBX still has calls, but may accept no new ones".to_owned(),
-        (Health::Critical, _) => "no service".to_owned(),
-        (_, None) => "the active node does not answer status queries".to_owned(),
-        (_, Some(active)) if active.status.alone => {
-            let rest = if cluster.has_no_pbx() {
-                "; no PBX is configured"
-            } else {
-                ""
-            };
-            format!("{} is serving alone; its disk has the only copy{rest}", active.name)
-        }
-        (_, Some(active)) if ready.is_empty() => {
-            format!("{} is serving{no_pbx}; no standby could take over", active.name)
-        }
-        (_, Some(active)) => {
-            let ready = words::list(&ready);
-            format!("{} is serving{no_pbx}; {ready} could take over", active.name)
-        }
-    };
-    printable(&format!("{}: {state}", assessment.health.as_str().to_uppercase()))
 }
 
 /// Returns the assessment for a local daemon that does not answer, with the error as its only problem.

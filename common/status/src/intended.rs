@@ -1,15 +1,22 @@
 //! The states that an operator has set. They count for the verdict, and each is shown with the command that ends it.
 
+use holdfast_catalog::Mark;
 use holdfast_proto::control::Order;
 use serde_json::{Value, json};
 
 use super::view::Cluster;
 use super::{Kind, Problem};
+use crate::keys::Key;
 use crate::orders;
 
 impl Cluster<'_> {
     pub fn order(&self, key: &str) -> Option<&Order> {
         orders::in_force(&self.orders, key)
+    }
+
+    #[doc(hidden)]
+    pub fn in_force(&self, key: Key<'_>) -> Option<&Order> {
+        key.in_force(&self.orders)
     }
 
     /// Returns the command that waits for an idle PBX. It cannot outlive the node on which it runs.
@@ -20,13 +27,13 @@ impl Cluster<'_> {
 
     fn drained(&self) -> impl Iterator<Item = (&str, &Order)> {
         let nodes = self.nodes.iter();
-        nodes.filter_map(|node| Some((node.name, self.order(&orders::drain(node.name))?)))
+        nodes.filter_map(|node| Some((node.name, self.in_force(Key::Drain(node.name))?)))
     }
 }
 
 /// True if the problem is a state that an operator has set.
 pub fn is_intended(problem: &Problem) -> bool {
-    problem.is_any(&[Kind::PbxStopped, Kind::MaintenanceOn, Kind::NodeDrained])
+    problem.has(Mark::Intended)
 }
 
 pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
@@ -37,19 +44,19 @@ pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     // A procedure's own problem stands for the orders that it has given.
     if let Some(order) = cluster
-        .order(orders::STOP)
-        .filter(|_| !cluster.is_held_by_procedure(orders::STOP))
+        .in_force(Key::Stop)
+        .filter(|_| !cluster.is_held_by_procedure(Key::Stop))
     {
         let what = "the PBX is kept stopped";
         problems.push(problem(Kind::PbxStopped, order, what, "pbx start"));
     }
-    if let Some(order) = cluster.order(orders::MAINTENANCE) {
+    if let Some(order) = cluster.in_force(Key::Maintenance) {
         let what = "maintenance is on: a PBX that fails is neither restarted nor moved";
         problems.push(problem(Kind::MaintenanceOn, order, what, "maintenance off"));
     }
     for (node, order) in cluster
         .drained()
-        .filter(|(node, _)| !cluster.is_held_by_procedure(&orders::drain(node)))
+        .filter(|(node, _)| !cluster.is_held_by_procedure(Key::Drain(node)))
     {
         let (what, command) = (format!("{node} is drained"), format!("node undrain {node}"));
         problems.push(problem(Kind::NodeDrained, order, &what, &command).on(node));
@@ -59,8 +66,8 @@ pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
 
 pub fn json(cluster: &Cluster<'_>) -> Value {
     json!({
-        "pbx_stopped": cluster.order(orders::STOP).is_some(),
-        "maintenance": cluster.order(orders::MAINTENANCE).is_some(),
+        "pbx_stopped": cluster.in_force(Key::Stop).is_some(),
+        "maintenance": cluster.in_force(Key::Maintenance).is_some(),
         "waiting": cluster.waiting().map(|order| json!({
             "command": order.value,
             "node": order.node,

@@ -4,30 +4,17 @@ use std::collections::BTreeMap;
 
 use holdfast_proto::control::{Notice, Order, Orders};
 
-use crate::orders::{self, SNAPSHOT_PREFIX};
-use crate::{Kind, words};
+pub use crate::compat::jobs::*;
+use crate::keys::{Key, Pair};
+use crate::{Kind, orders, words};
 
 /// The name of the shipped backup job.
 pub const BACKUP: &str = "backup";
-pub const SET_UP: &str = "backup/set-up";
-pub const MAX_AGE: &str = "backup/max-age-s";
 /// A nightly backup may take twelve hours longer than the one before.
 const DEFAULT_MAX_AGE_S: u64 = 36 * 3600;
 
-pub fn success_key(job: &str) -> String {
-    format!("{SNAPSHOT_PREFIX}{job}")
-}
-
-pub fn failure_key(node: &str, job: &str) -> String {
-    format!("snapshot-failed/{node}/{job}")
-}
-
-pub fn cannot_start_key(node: &str) -> String {
-    format!("backup/cannot-start/{node}")
-}
-
 pub fn last_success<'a>(given: &'a Orders, job: &str) -> Option<&'a Order> {
-    given.by_key.get(&success_key(job))
+    Key::JobSuccess(job).get(given)
 }
 
 /// Returns the time of a successful job's snapshot. An older release records only when the job has ended.
@@ -37,24 +24,26 @@ pub fn taken_unix_ms(success: &Order) -> u64 {
 
 /// Rises with each success of the job.
 pub fn revision(given: &Orders, job: &str) -> u64 {
-    orders::revision(given, &success_key(job))
+    Key::JobSuccess(job).revision(given)
 }
 
 /// Returns why and when each job failed on a node, unless it has since succeeded on any node or was cleared.
 pub fn unresolved_failures(given: &Orders, node: &str) -> BTreeMap<String, (String, u64)> {
-    let unresolved = |(job, order): (String, &Order)| {
+    let unresolved = |(key, order): (Key<'_>, &Order)| {
+        let Key::JobFailure(Pair(failed, job)) = key else {
+            return None;
+        };
         let (after, why) = orders::unless_cleared(given, &order.value)?.split_once(' ')?;
-        (after.parse() == Ok(revision(given, &job))).then(|| (job, (why.to_owned(), order.unix_ms)))
+        let is_open = failed == node && after.parse() == Ok(revision(given, job));
+        is_open.then(|| (job.to_owned(), (why.to_owned(), order.unix_ms)))
     };
-    orders::below(given, &failure_key(node, ""))
-        .filter_map(unresolved)
-        .collect()
+    Key::all(given).filter_map(unresolved).collect()
 }
 
 /// Reports the failures on a node. If the backup cannot start there, another node's success does not resolve that.
 pub fn failure_notices(given: &Orders, node: &str) -> Vec<Notice> {
     let mut failures = unresolved_failures(given, node);
-    if let Some(order) = given.by_key.get(&cannot_start_key(node))
+    if let Some(order) = Key::BackupCannotStart(node).get(given)
         && let Some(why) = orders::unless_cleared(given, &order.value)
     {
         failures.insert(BACKUP.into(), (format!("it cannot start: {why}"), order.unix_ms));
@@ -69,10 +58,14 @@ pub fn failure_notices(given: &Orders, node: &str) -> Vec<Notice> {
 
 /// Describes the problem if backups are set up and none is recent enough.
 pub fn overdue(given: &Orders, now_unix_ms: u64) -> Option<String> {
-    let max_age_s = orders::in_force(given, MAX_AGE).and_then(|order| order.value.parse().ok());
+    let max_age_s = Key::BackupMaxAge
+        .in_force(given)
+        .and_then(|order| order.value.parse().ok());
     let max_age_s = Some(max_age_s.unwrap_or(DEFAULT_MAX_AGE_S)).filter(|limit| *limit > 0)?;
     let Some(success) = last_success(given, BACKUP) else {
-        return orders::in_force(given, SET_UP).map(|_| "backups are set up, but none has ever succeeded".into());
+        return Key::BackupsSetUp
+            .in_force(given)
+            .map(|_| "backups are set up, but none has ever succeeded".into());
     };
     // A time far in the future comes from a wrong clock and proves nothing.
     let age_s = now_unix_ms.abs_diff(success.unix_ms) / 1000;

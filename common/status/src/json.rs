@@ -66,6 +66,7 @@ pub fn problem(problem: &Problem) -> Value {
         "summary": problem.summary,
         "advice": problem.advice,
         "needs_action": problem.needs_action,
+        "planned": problem.is_planned,
     })
 }
 

@@ -2,15 +2,21 @@
 //!
 //! Everything here is a pure function of a `ClusterStatus`, so all views of the cluster agree.
 
+mod agent_report;
 mod assess;
 pub mod catalog;
+#[doc(hidden)]
+pub mod compat;
+mod headline;
 pub mod intended;
 pub mod jobs;
 mod json;
+mod keys;
 pub mod leadership;
 mod network;
 mod node;
 pub mod orders;
+mod planned;
 mod problem;
 pub mod procedures;
 mod quorum;
@@ -25,9 +31,20 @@ pub mod view;
 pub mod why;
 pub mod words;
 
-pub use assess::{assess, daemon_unreachable, headline};
+pub use assess::{assess, daemon_unreachable};
 pub use catalog::{Kind, Severity};
+pub use headline::headline;
 pub use json::failover as failover_json;
 pub use json::{json, json_without_daemon, problem as problem_json, snapshot as snapshot_json};
 pub use problem::{Assessment, Health, Problem};
 pub use readiness::correct_readiness;
+
+/// The items that only other Holdfast crates use. The compatibility promise excludes them.
+#[doc(hidden)]
+pub mod internal {
+    pub use holdfast_catalog::{Alarm, Fault, Mark};
+    pub use holdfast_proto::internal::UnitState;
+
+    pub use crate::agent_report::{findings_of, report_of, sentences_of};
+    pub use crate::keys::{Key, Pair, Record};
+}

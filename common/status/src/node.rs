@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use holdfast_catalog::Mark;
 use holdfast_proto::control::{Notice, Role};
 
 use super::network::Links;
@@ -12,40 +13,11 @@ use crate::words;
 /// A standby at which nothing has arrived for this long is an alarm.
 const STALLED_MS: u64 = 5_000;
 
-/// Notices that are derived here from the state of all nodes, and that a node keeps for its journal and older commands.
-const DERIVED: &[Kind] = &[
-    Kind::ReplicationLinkDown,
-    Kind::ReplicationStalled,
-    Kind::ReplicationLag,
-    Kind::AgentDisconnected,
-    Kind::LeaseExpired,
-    Kind::PbxHeld,
-    Kind::SwitchoverInProgress,
-];
-
-/// Notices in which a node reports the problem of the peer that the subject names.
-const ABOUT_A_PEER: &[Kind] = &[
-    Kind::ResyncNeeded,
-    Kind::StoreChanged,
-    Kind::StrandedWrites,
-    Kind::DiskLostWrites,
-    Kind::ConfigDiffers,
-    Kind::MembershipDiffers,
-];
-
-/// These reduce redundancy even while they need no action.
-const DEGRADING: &[Kind] = &[Kind::StoreChanged, Kind::DiskSlow, Kind::UnitRestarting];
-/// A node with one of these gets no entries on purpose, so advice about its network would mislead.
-const LEFT_OUT: &[Kind] = &[Kind::StoreObsolete, Kind::HistoryConflict];
-
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Vec<Problem> {
     let mut problems: Vec<Problem> = node.notices().filter_map(|notice| of_notice(node, notice)).collect();
     if links.is_cut_from_leader(node.name) {
         problems.retain(|problem| problem.id != Kind::UncleanShutdown);
-    } else if !problems
-        .iter()
-        .any(|problem| LEFT_OUT.iter().any(|kind| problem.id == *kind))
-    {
+    } else if !problems.iter().any(|problem| problem.has(Mark::LeftOut)) {
         problems.extend(of_replication(cluster, links, node).map(|problem| problem.on(node.name)));
     }
     problems.extend(of_role(cluster, node).map(|problem| problem.on(node.name)));
@@ -56,11 +28,11 @@ fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
     // A release without problem ids reports its links only in this form.
     let is_old_link = notice.id.is_empty() && notice.what.starts_with("no replication to ");
     let kind = Kind::from_id(&notice.id).unwrap_or(Kind::Unclassified);
-    if is_old_link || DERIVED.contains(&kind) {
+    if is_old_link || kind.has(Mark::Derived) {
         return None;
     }
     let what = notice.what.trim_end_matches('.');
-    let is_about_peer = ABOUT_A_PEER.contains(&kind) && !notice.subject.is_empty();
+    let is_about_peer = kind.has(Mark::AboutPeer) && !notice.subject.is_empty();
     let (owner, summary, subject) = if is_about_peer {
         (notice.subject.as_str(), what.to_owned(), "")
     } else if notice.id.is_empty() {
@@ -71,7 +43,7 @@ fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
         (node.name, format!("{}: {what}", node.name), notice.subject.as_str())
     };
     let is_passing = !kind.needs_action() && kind.severity() > Severity::Info;
-    let is_warning = notice.serious || is_passing || DEGRADING.contains(&kind);
+    let is_warning = notice.serious || is_passing || kind.has(Mark::Degrading);
     let mut problem = Problem::new(kind, summary).advice(&notice.advice);
     if !notice.id.is_empty() {
         // The id may be one of a newer release.

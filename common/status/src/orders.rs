@@ -1,140 +1,51 @@
-//! The operator's standing orders: their keys, and how two nodes' copies are merged.
+//! The operator's standing orders: which of them count, and how two nodes' copies are merged.
 
 use holdfast_proto::control::{Order, Orders};
 
-pub const STOP: &str = "stop";
-pub const MAINTENANCE: &str = "maintenance";
-pub const RESTART: &str = "restart";
-pub const CLEAR: &str = "clear";
-const LOCAL_STOP_PREFIX: &str = "stop-on/";
-pub const DRAIN_PREFIX: &str = "drain/";
-
-/// These keys are no orders. They record when `holdfast snapshot run --once-per-cluster` last succeeded, and where.
-pub const SNAPSHOT_PREFIX: &str = "snapshot/";
-
-/// The rest of such a key is a unit, or `UNIT/SERVICE`.
-pub const RESTART_PREFIX: &str = "restart/";
-/// These keys are no orders. They hold what vip-agent needs to remember across nodes.
-pub const RECORD_PREFIX: &str = "record/";
-
-/// The rest of such a record's key is a unit, or `UNIT/SERVICE`, that somebody has stopped through systemd or Docker.
-pub const STOPPED_RECORD: &str = "stopped/";
-/// The rest of such a record's key is a unit whose data may have either of two versions. The value says why.
-pub const UPGRADE_RECORD: &str = "upgrade/";
-/// These records have the images and the version that belong to the data of a unit.
-pub const IMAGES_RECORD: &str = "images/";
-pub const VERSION_RECORD: &str = "version/";
-/// This record lists the VIPs that the cluster has held.
-pub const VIPS_RECORD: &str = "vips";
-/// This order is not stored. It makes `VIPS_RECORD` cover every address.
-pub const TAKE_VIP: &str = "take-vip";
-
-/// Returns true for a record that the next active node must know, so that it is sent to the peers at once.
-pub fn is_urgent(key: &str) -> bool {
-    key.strip_prefix(RECORD_PREFIX).is_some_and(|key| {
-        [
-            STOPPED_RECORD,
-            UPGRADE_RECORD,
-            IMAGES_RECORD,
-            VERSION_RECORD,
-            VIPS_RECORD,
-        ]
-        .iter()
-        .any(|it| key.starts_with(it))
-    })
-}
-
-/// The value is the term whose active node `holdfast drill` has isolated.
-pub const DRILL: &str = "drill/term";
-
-/// The value is a command that waits for an idle PBX. There is one such command at a time.
-pub const WAITING: &str = "waiting/idle";
-
-/// The key, below `RECORD_PREFIX`, under which a node's agent keeps its failures and the orders that it has completed.
-pub fn agent_record(node: &str) -> String {
-    format!("agent/{node}")
-}
+pub use crate::compat::orders::*;
+use crate::keys::Key;
 
 /// Returns the command that waits for an idle PBX, unless a later order has cancelled it.
 pub fn waiting(orders: &Orders) -> Option<&Order> {
-    in_force(orders, WAITING).filter(|order| cancelled_by(orders, order.revision).is_none())
+    Key::Waiting
+        .in_force(orders)
+        .filter(|order| cancelled_by(orders, order.revision).is_none())
 }
 
 /// Returns a later order that conflicts with the waiting command of this revision, with its key.
 pub fn cancelled_by(orders: &Orders, revision: u64) -> Option<(&str, &Order)> {
-    let conflicts = |key: &str| {
-        [STOP, MAINTENANCE, RESTART, WAITING].contains(&key)
-            || key.starts_with(DRAIN_PREFIX)
-            || key.starts_with(RESTART_PREFIX)
+    let conflicts = |(key, order): &(&String, &Order)| match Key::parse(key) {
+        // An order that was taken back has still come in between.
+        Some(Key::Stop | Key::Maintenance | Key::Restart | Key::Waiting | Key::Drain(_) | Key::RestartPart(_)) => true,
+        Some(Key::LocalStop(_)) => order.on,
+        _ => false,
     };
     let later = orders.by_key.iter().filter(|(_, order)| order.revision > revision);
-    // An order that was taken back has still come in between.
-    let conflicting = later.filter(|(key, order)| conflicts(key) || (order.on && key.starts_with(LOCAL_STOP_PREFIX)));
+    let conflicting = later.filter(conflicts);
     conflicting
         .max_by_key(|(_, order)| (order.revision, order.on))
         .map(|(key, order)| (key.as_str(), order))
 }
 
-/// Lets a node whose software differs take over from, or as, an older release. The value is the term in which the switchover was requested.
-pub fn force(node: &str) -> String {
-    format!("force/{node}")
-}
-
-/// Returns the orders with this prefix, each with the rest of its key.
-pub fn below<'a>(orders: &'a Orders, prefix: &'a str) -> impl Iterator<Item = (String, &'a Order)> {
-    orders
-        .by_key
-        .iter()
-        .filter_map(move |(key, order)| Some((key.strip_prefix(prefix)?.to_owned(), order)))
-}
-
-/// Returns true for an operator's command, as opposed to something that a node has recorded.
-pub fn is_command(key: &str) -> bool {
-    !key.contains('/')
-        || [DRAIN_PREFIX, RESTART_PREFIX, LOCAL_STOP_PREFIX]
-            .iter()
-            .any(|prefix| key.starts_with(prefix))
-}
-
-/// The time of this key is when the PBX last ran healthily on the node, and its value the fingerprint of that software.
-pub fn proven(node: &str) -> String {
-    format!("proven/{node}")
-}
-
-pub fn drain(node: &str) -> String {
-    format!("{DRAIN_PREFIX}{node}")
-}
-
-/// The key of a stop that only this node obeys, and that ends when another leads. Its value is the revision that `STOP` had then.
-pub fn local_stop(node: &str) -> String {
-    format!("{LOCAL_STOP_PREFIX}{node}")
-}
-
 /// Returns the order that keeps the PBX stopped on this node, if there is one.
 pub fn stop_on<'a>(orders: &'a Orders, node: &str) -> Option<&'a Order> {
-    let is_current = |local: &&Order| local.value == revision(orders, STOP).to_string();
-    in_force(orders, STOP).or_else(|| in_force(orders, &local_stop(node)).filter(is_current))
-}
-
-/// The order with this key, if it is switched on.
-pub fn in_force<'a>(orders: &'a Orders, key: &str) -> Option<&'a Order> {
-    orders.by_key.get(key).filter(|order| order.on)
-}
-
-/// Returns 0 if the order was never given.
-pub fn revision(orders: &Orders, key: &str) -> u64 {
-    orders.by_key.get(key).map_or(0, |order| order.revision)
+    let is_current = |local: &&Order| local.value == Key::Stop.revision(orders).to_string();
+    Key::Stop
+        .in_force(orders)
+        .or_else(|| Key::LocalStop(node).in_force(orders).filter(is_current))
 }
 
 /// Returns true if the last `holdfast clear`, of which this node learned at `heard_unix_ms`, covers an event. The clock
 /// of the node that gave the command may have been ahead, so nothing counts that happened after this node learned of it.
 pub fn is_cleared(orders: &Orders, heard_unix_ms: u64, event_unix_ms: u64) -> bool {
-    in_force(orders, CLEAR).is_some_and(|clear| event_unix_ms <= clear.unix_ms.min(heard_unix_ms))
+    Key::Clear
+        .in_force(orders)
+        .is_some_and(|clear| event_unix_ms <= clear.unix_ms.min(heard_unix_ms))
 }
 
 /// Marks a failure that is about to be stored with the revision of the last `holdfast clear`.
 pub fn until_cleared(orders: &Orders, text: &str) -> String {
-    format!("{} {text}", revision(orders, CLEAR))
+    format!("{} {text}", Key::Clear.revision(orders))
 }
 
 /// Returns the text that was given to `until_cleared`, unless there has been a `holdfast clear` since.

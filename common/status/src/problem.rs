@@ -1,8 +1,7 @@
 //! The model that `status`, `health`, events, metrics and the web page share: one verdict and a list of problems.
 
+use holdfast_catalog::{Kind, Mark, Severity, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::catalog::{Kind, Severity, Topic};
 
 /// The verdict on the whole cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -12,7 +11,7 @@ pub enum Health {
     Ok,
     /// The PBX is served, but redundancy is reduced or an operator should act.
     Degraded,
-    /// There is no service.
+    /// There is no service, or a part that calls need is down.
     Critical,
 }
 
@@ -27,13 +26,11 @@ impl Health {
     }
 }
 
-impl Severity {
-    fn health(self) -> Health {
-        match self {
-            Self::Info => Health::Ok,
-            Self::Warning => Health::Degraded,
-            Self::Critical => Health::Critical,
-        }
+fn health(severity: Severity) -> Health {
+    match severity {
+        Severity::Info => Health::Ok,
+        Severity::Warning => Health::Degraded,
+        Severity::Critical => Health::Critical,
     }
 }
 
@@ -55,6 +52,8 @@ pub struct Problem {
     pub advice: String,
     /// False if the problem ends automatically or an operator asked for it. `status` marks the others with `!`.
     pub needs_action: bool,
+    /// A running drill or procedure causes it on purpose.
+    pub is_planned: bool,
 }
 
 impl Problem {
@@ -68,6 +67,7 @@ impl Problem {
             summary: summary.into(),
             advice: kind.advice(),
             needs_action: kind.needs_action(),
+            is_planned: false,
         }
     }
 
@@ -78,6 +78,11 @@ impl Problem {
 
     pub fn is_any(&self, kinds: &[Kind]) -> bool {
         kinds.iter().any(|kind| self.id == *kind)
+    }
+
+    #[doc(hidden)]
+    pub fn has(&self, mark: Mark) -> bool {
+        self.kind().is_some_and(|kind| kind.has(mark))
     }
 
     pub(super) fn concerns(&self, topic: Topic) -> bool {
@@ -121,9 +126,7 @@ impl Problem {
 
     /// Returns a key that is unique within an assessment and stays the same for as long as the problem lasts.
     pub fn key(&self) -> String {
-        // There is one link problem of each kind. Its node changes as more of the failing connections are noticed.
-        let is_link = self.is_any(&[Kind::ControlLinkDown, Kind::ReplicationLinkDown]);
-        let node = self.node.as_deref().filter(|_| !is_link);
+        let node = self.node.as_deref().filter(|_| !self.has(Mark::OfLinks));
         format!("{}/{}/{}", self.id, node.unwrap_or(""), self.subject)
     }
 }
@@ -140,7 +143,7 @@ impl Assessment {
     /// Sorts the problems and derives the verdict from the worst one.
     pub fn of(mut problems: Vec<Problem>) -> Self {
         problems.sort_by_key(|problem| std::cmp::Reverse((problem.severity, problem.needs_action)));
-        let health = problems.first().map_or(Health::Ok, |worst| worst.severity.health());
+        let health = problems.first().map_or(Health::Ok, |worst| health(worst.severity));
         Self { health, problems }
     }
 }

@@ -4,16 +4,13 @@ use holdfast_proto::control::Orders;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+pub use crate::compat::procedures::key;
+use crate::keys::Key;
 use crate::view::{Cluster, Node};
-use crate::{Kind, Problem, Severity, orders};
+use crate::{Kind, Problem, Severity};
 
 /// A procedure may restart its own node, which then does not answer for a moment.
 const RESTART_WITHIN_MS: u64 = 20_000;
-
-/// These follow from changing the configuration of the nodes one by one.
-const OF_A_CHANGE: &[Kind] = &[Kind::ConfigDiffers, Kind::ConfigPending];
-/// These follow from giving the nodes their first units, until each has been restarted.
-const OF_A_CUT_OVER: &[Kind] = &[Kind::AgentDisconnected, Kind::NodeNotReady, Kind::UnitReloadFailed];
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -28,6 +25,12 @@ pub struct Progress {
     pub is_committed: bool,
     /// It keeps the PBX down.
     pub is_down: bool,
+    /// The daemon sets this to the time at which it first saw `is_down`.
+    pub down_since_unix_ms: u64,
+    /// Its present step interrupts calls.
+    pub interrupts: bool,
+    /// The nodes that it has taken out of service, by their position in the configuration.
+    pub absent: Vec<usize>,
     /// It changes the configuration, which the nodes put into effect one by one.
     pub reconfigures: bool,
     /// The keys of the orders that it has given and will end.
@@ -52,13 +55,22 @@ impl Progress {
     }
 }
 
-/// Returns the key under which a node publishes its procedures, as a JSON array.
-pub fn key(node: &str) -> String {
-    format!("procedures/{node}")
+const AGENT_PREFIX: &str = "holdfast-procedure (";
+
+/// Returns the `user-agent` with which a procedure makes its requests, so that the history can name it.
+#[doc(hidden)]
+pub fn user_agent(command: &str) -> String {
+    format!("{AGENT_PREFIX}{command})")
+}
+
+/// Returns the command that was given to [`user_agent`].
+#[doc(hidden)]
+pub fn procedure_in(user_agent: &str) -> Option<&str> {
+    Some(user_agent.strip_prefix(AGENT_PREFIX)?.rsplit_once(')')?.0)
 }
 
 pub fn of_node(given: &Orders, node: &str) -> Vec<Progress> {
-    let published = orders::in_force(given, &key(node));
+    let published = Key::Procedures(node).in_force(given);
     published.map_or_else(Vec::new, |it| serde_json::from_str(&it.value).unwrap_or_default())
 }
 
@@ -68,13 +80,14 @@ impl<'a> Cluster<'a> {
         members.flat_map(|node| of_node(&self.orders, node.name).into_iter().map(move |it| (node, it)))
     }
 
-    fn is_lost(&self, node: &Node<'_>) -> bool {
+    pub(crate) fn is_lost(&self, node: &Node<'_>) -> bool {
         let now = self.asked().map_or(u64::MAX, |asked| asked.status.unix_ms);
         !node.reachable && now.saturating_sub(node.last_heard_unix_ms) > RESTART_WITHIN_MS
     }
 
     /// Returns true if a procedure has given this order and is able to end it.
-    pub(crate) fn is_held_by_procedure(&self, key: &str) -> bool {
+    pub(crate) fn is_held_by_procedure(&self, key: Key<'_>) -> bool {
+        let key = &key.to_string();
         self.procedures()
             .any(|(node, progress)| !self.is_lost(node) && progress.orders.iter().any(|held| held == key))
     }
@@ -86,17 +99,7 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// Adds a problem for each procedure, in place of those that a cut-over causes on purpose.
-pub(crate) fn review(cluster: &Cluster<'_>, found: &mut Vec<Problem>) {
-    for (node, it) in cluster.procedures() {
-        if it.reconfigures && it.failure.is_none() && !cluster.is_lost(node) {
-            found.retain(|problem| !(problem.is_any(OF_A_CHANGE) || (it.is_down && problem.is_any(OF_A_CUT_OVER))));
-        }
-    }
-    found.extend(problems(cluster));
-}
-
-fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
+pub(crate) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
     let problem = |(node, progress): (&Node<'_>, Progress)| {
         let (name, command, position) = (node.name, &progress.command, progress.position());
         let abort = match (progress.is_committed, progress.is_down) {
@@ -125,7 +128,7 @@ fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
             )),
         };
         // If the cluster has the PBX's units, their own problems tell whether it serves.
-        let is_outage = progress.is_down && (cluster.order(orders::STOP).is_some() || cluster.has_no_pbx());
+        let is_outage = progress.is_down && (cluster.in_force(Key::Stop).is_some() || cluster.has_no_pbx());
         let severity = if is_outage {
             Severity::Critical
         } else {

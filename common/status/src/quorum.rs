@@ -15,6 +15,10 @@ pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem>
     let is_down = |node: &&Node<'_>| !node.removed && !links.is_up(node) && !is_alone;
     let down: Vec<&Node<'_>> = cluster.nodes.iter().filter(is_down).collect();
     let up = cluster.nodes.iter().filter(|node| links.is_up(node)).count();
+    if let Some(waiting) = setup_waiting(cluster, &down) {
+        problems.push(waiting);
+        return problems;
+    }
     // A node that serves holds the lease, so it has a quorum whatever its status queries say.
     if up < 2 && !is_alone && !cluster.active().is_some_and(|active| active.status.writable) {
         problems.push(no_quorum(cluster, &down));
@@ -26,8 +30,24 @@ pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem>
     problems
 }
 
+/// A cluster that is being set up has lost nothing, so its missing nodes are no outage.
+fn setup_waiting(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Option<Problem> {
+    let is_new = |node: &Node<'_>| node.status.sequenced == 0 && node.status.history == 0;
+    let is_set_up = cluster.procedures().any(|(_, it)| it.command == "setup");
+    (is_set_up && !down.is_empty() && cluster.nodes.iter().all(is_new)).then(|| {
+        let names = words::list(&Vec::from_iter(down.iter().map(|node| node.name)));
+        Problem::new(Kind::SetupWaiting, format!("the cluster waits for {names} to join"))
+    })
+}
+
 fn no_quorum(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Problem {
     let asked = &cluster.status.asked;
+    let mut notices = cluster.asked().into_iter().flat_map(Node::notices);
+    if let Some(notice) = notices.find(|notice| notice.id == Kind::NodeReplaced) {
+        return Problem::new(Kind::NodeReplaced, &notice.what)
+            .on(asked)
+            .since(notice.since_unix_ms);
+    }
     let names: Vec<&str> = down.iter().map(|node| node.name).collect();
     let summary = format!("{asked} has no quorum: it cannot reach {}", words::list(&names));
     let mut advice = format!("{asked} cannot serve until it reaches a second node. Start one, or fix the network.");
@@ -61,10 +81,10 @@ fn unreachable(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
     };
     let mut advice = format!(
         "Check the power and the network of {name} ({address}), and run `systemctl start holdfast` there. It catches up \
-         automatically."
+         automatically. If it is dead, run `holdfast node replace {name} --ca DIR`."
     );
     if cluster.active().is_some() {
-        advice += " Until then, do not stop either of the other nodes.";
+        advice += " Meanwhile, do not stop either of the other nodes.";
     }
     Problem::new(Kind::NodeUnreachable, format!("{name} is unreachable ({history})"))
         .advice(advice)

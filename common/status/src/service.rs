@@ -1,20 +1,13 @@
 //! Whether a node does what its role requires: the mount, the VIP and the PBX's units.
 
-use crate::catalog::Topic;
-use holdfast_placement::{Finding, Findings};
+use holdfast_catalog::{Finding, Findings, Mark, Topic};
 use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
+use holdfast_proto::internal::UnitState;
 
 use super::view::{Cluster, Node};
 use super::{Kind, Problem, Severity};
-use crate::orders;
-
-/// The reasons for which Holdfast leaves a unit down, the most important first.
-const INTERVENTIONS: [Kind; 4] = [
-    Kind::UpgradeUnfinished,
-    Kind::UnitStopped,
-    Kind::UnitRestartOverdue,
-    Kind::UnitRestarting,
-];
+use crate::agent_report::findings_of;
+use crate::keys::Key;
 
 /// Adds to the node's `problems`. Where a notice already names the cause of an outage, it is made critical instead.
 pub(super) fn review(cluster: &Cluster<'_>, node: &Node<'_>, problems: &mut Vec<Problem>) {
@@ -135,9 +128,7 @@ impl Review<'_> {
 
     fn vip(&mut self, agent: &AgentReport) {
         let vip = &self.cluster.status.vip;
-        let names_cause = |it: &Problem| {
-            it.concerns(Topic::Vip) && !it.is_any(&[Kind::VipStray, Kind::WatchdogUnavailable]) && it.needs_action
-        };
+        let names_cause = |it: &Problem| it.concerns(Topic::Vip) && !it.has(Mark::NoVipOutage) && it.needs_action;
         self.escalate(Severity::Critical, |problem| problem.id == Kind::VipLinkDown);
         // An agent that gives up although no unit has failed finds its address useless.
         // During maintenance it does not give up, and only its findings tell.
@@ -161,9 +152,13 @@ impl Review<'_> {
     fn unit(&mut self, agent: &AgentReport, unit: &UnitStatus) {
         let has_notice = |id: Kind| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
         self.name_versions(agent, unit);
-        let is_stopped_by_order = self.cluster.order(orders::STOP).is_some();
-        if unit.state == "healthy"
-            || (is_stopped_by_order && matches!(unit.state.as_str(), "unknown" | "stopped" | "stopping"))
+        let is_stopped_by_order = self.cluster.in_force(Key::Stop).is_some();
+        if unit.state() == UnitState::Healthy
+            || (is_stopped_by_order
+                && matches!(
+                    unit.state(),
+                    UnitState::Unknown | UnitState::Stopped | UnitState::Stopping
+                ))
         {
             return;
         }
@@ -172,11 +167,7 @@ impl Review<'_> {
         } else {
             Severity::Critical
         };
-        if INTERVENTIONS
-            .iter()
-            .chain(&[Kind::UnitOverloaded])
-            .any(|id| self.escalate(severity, has_notice(*id)))
-        {
+        if Kind::with(Mark::ExplainsUnit).any(|id| self.escalate(severity, has_notice(id))) {
             return;
         }
         if self.escalate(severity, has_notice(Kind::UnitFailed)) {
@@ -184,28 +175,32 @@ impl Review<'_> {
                 .retain(|problem| !has_notice(Kind::UnitRestarted)(problem));
             return;
         }
-        if unit.state == "unhealthy" && self.problems.iter().any(has_notice(Kind::UnitStateUnknown)) {
+        if unit.state() == UnitState::Unhealthy && self.problems.iter().any(has_notice(Kind::UnitStateUnknown)) {
             return;
         }
-        if unit.state == "unhealthy" && self.escalate(severity, has_notice(Kind::UnitProbeSuspect)) {
+        if unit.state() == UnitState::Unhealthy && self.escalate(severity, has_notice(Kind::UnitProbeSuspect)) {
             return;
         }
-        let is_in_transition = matches!(unit.state.as_str(), "unknown" | "starting" | "stopping" | "held");
-        let is_broken = matches!(unit.state.as_str(), "failed" | "unhealthy");
+        let is_in_transition = matches!(
+            unit.state(),
+            UnitState::Unknown | UnitState::Starting | UnitState::Stopping | UnitState::Held
+        );
+        let is_broken = matches!(unit.state(), UnitState::Failed | UnitState::Unhealthy);
         // Units wait for the VIP and for each other. Only what they wait for is reported.
-        let holds_up =
-            |other: &UnitStatus| !other.non_critical && !matches!(other.state.as_str(), "healthy" | "stopped");
-        let waits = unit.state == "stopped" && agent.units.iter().any(holds_up);
+        let holds_up = |other: &UnitStatus| {
+            !other.non_critical && !matches!(other.state(), UnitState::Healthy | UnitState::Stopped)
+        };
+        let waits = unit.state() == UnitState::Stopped && agent.units.iter().any(holds_up);
         if !is_broken && (waits || self.has_outage()) {
             return;
         }
-        let id = match unit.state.as_str() {
-            "failed" => Kind::UnitFailed,
-            "unhealthy" => Kind::UnitUnhealthy,
+        let id = match unit.state() {
+            UnitState::Failed => Kind::UnitFailed,
+            UnitState::Unhealthy => Kind::UnitUnhealthy,
             _ => Kind::UnitNotRunning,
         };
         let (summary, journal) = (self.describe(unit), self.journal("vip-agent"));
-        let problem = if self.cluster.order(orders::MAINTENANCE).is_some() {
+        let problem = if self.cluster.in_force(Key::Maintenance).is_some() {
             Problem::new(id, summary)
                 .severity(severity)
                 .advice("Maintenance is on, so Holdfast does nothing about it.")
@@ -243,7 +238,7 @@ impl Review<'_> {
     }
 
     fn describe(&self, unit: &UnitStatus) -> String {
-        let state = if unit.state == "failed" { "has" } else { "is" };
+        let state = if unit.state() == UnitState::Failed { "has" } else { "is" };
         let separator = if unit.detail.is_empty() { "" } else { ": " };
         format!(
             "unit {} on {} {state} {}{separator}{}",
@@ -282,23 +277,17 @@ impl Review<'_> {
                 format!("{name} holds the VIP but is not active"),
             ));
         }
-        for unit in agent
-            .units
-            .iter()
-            .filter(|unit| !matches!(unit.state.as_str(), "unknown" | "stopped" | "stopping"))
-        {
+        for unit in agent.units.iter().filter(|unit| {
+            !matches!(
+                unit.state(),
+                UnitState::Unknown | UnitState::Stopped | UnitState::Stopping
+            )
+        }) {
             let summary = format!("{}, although this node is not active", self.describe(unit));
             self.add(Problem::new(Kind::UnitStray, summary).about(&unit.name));
         }
         if self.node.never_serves() {
-            // It never holds the VIP, so it needs neither the phones' routes nor the trunks.
-            return self.problems.retain(|problem| {
-                !problem.is_any(&[
-                    Kind::VipRoutesDiffer,
-                    Kind::VipTargetUnreachable,
-                    Kind::VipTargetUnverified,
-                ])
-            });
+            return self.problems.retain(|problem| !problem.has(Mark::OfServer));
         }
         if agent.eligible || self.problems.iter().any(is_agent_alarm) || has_failed_there_too(self.cluster, self.node) {
             return;
@@ -314,14 +303,13 @@ impl Review<'_> {
 }
 
 fn has_found(agent: &AgentReport, finding: Finding) -> bool {
-    agent
-        .findings
-        .is_some_and(|bits| Findings::from_bits(bits).contains(finding))
+    findings_of(agent).contains(finding)
 }
 
 fn is_agent_alarm(problem: &Problem) -> bool {
-    let is_unrelated = problem.is_any(&[Kind::WatchdogUnavailable, Kind::SoftwareDiffers, Kind::UnitLocalData]);
-    problem.needs_action && !is_unrelated && (problem.concerns(Topic::Vip) || problem.concerns(Topic::Pbx))
+    problem.needs_action
+        && !problem.has(Mark::NoObjection)
+        && (problem.concerns(Topic::Vip) || problem.concerns(Topic::Pbx))
 }
 
 fn reasons(agent: &AgentReport) -> String {

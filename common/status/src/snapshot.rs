@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_proto::control::{ClusterStatus, Order, Snapshot};
 
-use crate::orders::SNAPSHOT_PREFIX;
+use crate::keys::Key;
 
 pub fn is_readable(snapshot: &Snapshot) -> bool {
     snapshot.index > 0 && snapshot.ended.is_empty()
@@ -23,8 +23,10 @@ pub fn state(snapshot: &Snapshot) -> &'static str {
 pub fn last_successes(status: &ClusterStatus) -> BTreeMap<&str, &Order> {
     let nodes = status.nodes.iter().filter_map(|node| node.status.as_ref());
     let asked = nodes.filter(|node| node.name == status.asked);
-    let orders = asked.flat_map(|node| &node.orders).flat_map(|orders| &orders.by_key);
-    orders
-        .filter_map(|(key, order)| Some((key.strip_prefix(SNAPSHOT_PREFIX)?, order)))
-        .collect()
+    let all = asked.flat_map(|node| &node.orders).flat_map(Key::all);
+    all.filter_map(|(key, order)| match key {
+        Key::JobSuccess(job) => Some((job, order)),
+        _ => None,
+    })
+    .collect()
 }

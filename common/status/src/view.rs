@@ -1,5 +1,6 @@
 //! The daemon's answer, with what is only last known kept apart from what is so.
 
+use crate::keys::Key;
 use crate::{orders, words};
 use holdfast_placement::{Facts, Finding, Findings};
 use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, Link, NodeStatus, Notice, Orders, PeerView, Role};
@@ -46,7 +47,7 @@ impl<'a> Cluster<'a> {
         // A stop without a quorum counts for the cluster while its node is the one that would run the PBX.
         let node = cluster.active().map_or(status.asked.as_str(), |node| node.name);
         if let Some(stop) = orders::stop_on(&orders, node).cloned() {
-            orders.by_key.insert(orders::STOP.to_owned(), stop);
+            orders.by_key.insert(Key::Stop.to_string(), stop);
         }
         cluster.orders = orders;
         cluster
@@ -86,9 +87,19 @@ impl<'a> Cluster<'a> {
 
     /// Returns the facts on which the leader decides. Without one, a held node's count, and then those of the one asked.
     pub fn placement(&self) -> Option<Facts> {
-        let held = self.nodes.iter().find(|node| node.role == Role::Suspended);
-        let leader = self.leader().filter(|node| node.reachable);
-        serde_json::from_str(&leader.or(held).or(self.asked())?.status.placement).ok()
+        self.placement_with_source().map(|(facts, _)| facts)
+    }
+
+    /// Returns the result of `placement`, and the node that knows it.
+    pub(crate) fn placement_with_source(&self) -> Option<(Facts, &Node<'a>)> {
+        let facts = |node: &Node<'a>| serde_json::from_str(&node.status.placement).ok();
+        if let Some(leader) = self.leader().filter(|node| node.reachable) {
+            return Some((facts(leader)?, leader));
+        }
+        let held = self.nodes.iter().filter(|node| node.role == Role::Suspended);
+        // The node that was asked has no facts during its resync.
+        let others = self.nodes.iter().filter(|node| node.reachable);
+        (held.chain(self.asked()).chain(others)).find_map(|node| Some((facts(node)?, node)))
     }
 
     /// Nobody is active, and of all three, which answer, one has the file system; and who hasn't.
@@ -120,7 +131,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns when the PBX last ran healthily on a node, and whether its software has changed since, if that is known.
     pub fn last_healthy_run(&self, node: &Node<'_>) -> Option<(u64, Option<bool>)> {
-        let proof = self.orders.by_key.get(&orders::proven(node.name))?;
+        let proof = Key::Proven(node.name).get(&self.orders)?;
         let present = node
             .agent()
             .map(|agent| &agent.software_fingerprint)

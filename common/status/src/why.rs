@@ -1,7 +1,9 @@
 //! Explains where the PBX runs, for `holdfast why`, the status document and the page.
 
+use std::collections::BTreeSet;
+
 use holdfast_logging::escape::printable;
-use holdfast_placement::{Action, Claim, Decision, Facts, Finding, Intent, Node, Pin, Reason, Role, place};
+use holdfast_placement::{Action, Claim, Decision, Facts, Finding, Grade, Intent, Node, Pin, Reason, Role, place};
 use serde_json::{Value, json};
 
 use crate::view::Cluster;
@@ -15,18 +17,21 @@ pub struct Explanation {
     names: [String; 3],
     /// The command that waits for an idle PBX.
     waiting: Option<String>,
+    /// The node that knows the facts, if that is not the leader.
+    known_to: Option<String>,
 }
 
 impl Explanation {
-    /// Returns `None` if the node that decides does not answer, or runs another release.
+    /// Returns `None` if the leader runs another release, or no node that answers has any facts.
     pub fn of(cluster: &Cluster<'_>) -> Option<Self> {
         let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name.to_owned()));
-        let mut facts = cluster.placement()?;
+        let (mut facts, source) = cluster.placement_with_source()?;
         facts.orders.is_waiting = cluster.waiting().is_some();
         Some(Self {
             facts,
             names: names.try_into().ok()?,
             waiting: cluster.waiting().map(|order| order.value.clone()),
+            known_to: (source.status.leader != source.name).then(|| source.name.to_owned()),
         })
     }
 
@@ -36,6 +41,7 @@ impl Explanation {
             facts: serde_json::from_value(placement.get("facts")?.clone()).ok()?,
             names: serde_json::from_value(placement.get("nodes")?.clone()).ok()?,
             waiting: None,
+            known_to: None,
         })
     }
 
@@ -52,7 +58,10 @@ impl Explanation {
                 facts.orders.maintenance = revision.filter(|_| state == "on");
                 return Ok(());
             }
-            (_, "down", Some(node)) => (node, Finding::Unreachable),
+            (_, "down", Some(node)) => {
+                *facts = facts.without(node);
+                return Ok(());
+            }
             (_, "drained", Some(node)) => (node, Finding::Drained),
             (_, "pbx-failed", Some(node)) if facts.holder() == Some(node) => (node, Finding::PbxFailed),
             (_, "pbx-failed", Some(node)) => (node, Finding::FailedBefore),
@@ -65,21 +74,24 @@ impl Explanation {
             _ => return Err(EXPECTED.to_owned()),
         };
         facts.nodes[node.index()].findings.entry(finding).or_insert(0);
-        let leads = facts.holder() == Some(node) || matches!(facts.role, Role::Vacant { leader, .. } if leader == node);
-        match finding {
-            Finding::Unreachable if leads => facts.role = Role::NoLeader,
-            Finding::Drained if leads => facts.orders.drain = revision,
-            _ => {}
+        if finding == Finding::Drained && facts.leader() == Some(node) {
+            facts.orders.drain = revision;
         }
         Ok(())
     }
 
     pub fn text(&self) -> String {
         let decision = place(&self.facts);
-        let mut lines = vec![self.reason(&decision), String::new()];
+        let source =
+            (self.known_to.iter()).map(|node| format!("No leader answers, so this is only what {node} knows."));
+        let mut lines = Vec::from_iter(source.chain([self.reason(&decision), String::new()]));
         let width = self.names.iter().map(String::len).max().unwrap_or(0);
         for node in Node::ALL {
-            let (grade, causes) = (decision.grades[node.index()].name(), self.causes(node).join("; "));
+            let grade = match self.is_silent(node) {
+                true => "unknown",
+                false => decision.grades[node.index()].name(),
+            };
+            let causes = self.causes(node).join("; ");
             let role = if self.facts.holder() == Some(node) {
                 "active"
             } else {
@@ -108,6 +120,7 @@ impl Explanation {
                 "grade": decision.grades[node.index()],
                 "findings": self.facts.findings(node),
                 "causes": self.causes(node),
+                "problems": BTreeSet::from_iter(self.facts.findings(node).iter().map(|it| it.kind().id())),
             })
         };
         json!({
@@ -123,7 +136,11 @@ impl Explanation {
             "pbx": decision.pbx,
             "summary": self.reason(&decision),
             "next": self.next(&decision),
-            "successors": Vec::from_iter(self.successors(&decision)),
+            "successors": match target {
+                Some(_) => self.names_of(&decision.successors),
+                None => self.names_of(&self.after_loss().map(|it| it.successors).unwrap_or_default()),
+            },
+            "known_to": self.known_to,
             "calls": self.facts.calls,
             "nodes": Node::ALL.map(node),
         })
@@ -133,11 +150,27 @@ impl Explanation {
         &self.names[node.index()]
     }
 
-    /// Returns the findings of a node, the worst first.
-    fn causes(&self, node: Node) -> Vec<&'static str> {
+    fn names_of(&self, nodes: &[Node]) -> Vec<&str> {
+        nodes.iter().map(|node| self.name(*node)).collect()
+    }
+
+    /// Returns true for a node whose last report is older than the election. It may have died since.
+    fn is_silent(&self, node: Node) -> bool {
+        let is_able = self.facts.findings(node).grade() < Grade::Unable;
+        is_able && self.facts.node(node).is_suspect && matches!(self.facts.role, Role::Vacant { .. })
+    }
+
+    /// Returns what stands against a node, the worst first.
+    fn causes(&self, node: Node) -> Vec<String> {
         let mut findings = Vec::from(self.facts.findings(node));
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.grade()));
-        findings.into_iter().map(Finding::clause).collect()
+        let silent = self.is_silent(node).then_some("it has not answered since the election");
+        let clauses = silent.into_iter().chain(findings.into_iter().map(Finding::clause));
+        let is_there = |node: Node| !self.facts.findings(node).contains(Finding::Unreachable);
+        let is_cut = |other: &Node| is_there(node) && is_there(*other) && !self.facts.are_linked(node, *other);
+        let links =
+            (node.others().into_iter().filter(is_cut)).map(|it| format!("it has no contact with {}", self.name(it)));
+        clauses.map(str::to_owned).chain(links).collect()
     }
 
     fn reason(&self, decision: &Decision) -> String {
@@ -151,6 +184,12 @@ impl Explanation {
             Reason::NoNodeIsAble => "No node is able to take the role.".to_owned(),
             Reason::Switchover => format!("{holder} hands over, because of a switchover or its shutdown."),
             Reason::NeedsForce(to) | Reason::Refused(to) => format!("A switchover to {} is refused.", self.name(to)),
+            Reason::AwaitsUpdate(to) => {
+                format!(
+                    "{holder} hands over when the package update on {} has ended.",
+                    self.name(to)
+                )
+            }
             Reason::Drained => format!("{holder} hands over, because it is drained."),
             Reason::DrainWaits => format!("{holder} is drained but stays active, because no standby is as good."),
             Reason::Pinned(pin) => {
@@ -182,11 +221,11 @@ impl Explanation {
 
     fn next(&self, decision: &Decision) -> String {
         let delay = |ms: u64| words::duration(ms.div_ceil(1000));
+        let successors = self.names_of(&decision.successors).join(" or ");
         // Of two equal standbys, the one that is more up to date at that moment takes over.
         let taker = |to: Node| match decision.reason {
-            Reason::Fault(_) | Reason::Drained if decision.successors.contains(&to) => {
-                Vec::from_iter(decision.successors.iter().map(|node| self.name(*node))).join(" or ")
-            }
+            Reason::Fault(_) | Reason::Drained if decision.successors.contains(&to) => successors.clone(),
+            _ if self.facts.role == Role::NoLeader => successors.clone(),
             _ => self.name(to).to_owned(),
         };
         let action = match (decision.action, &self.waiting) {
@@ -207,10 +246,7 @@ impl Explanation {
                 )
             }
             (Action::Start { .. }, _) if self.facts.role == Role::NoLeader => {
-                format!(
-                    "{} takes over after an election",
-                    self.successors(decision).collect::<Vec<_>>().join(" or ")
-                )
+                format!("{successors} takes over after an election")
             }
             (Action::Start { on }, _) if matches!(self.facts.role, Role::Vacant { leader, claim: Claim::Elected, .. } if leader != on) =>
             {
@@ -227,35 +263,36 @@ impl Explanation {
             }
             (Action::Stay, None) => "nothing moves".to_owned(),
         };
-        match (decision.pbx, decision.action) {
-            (Intent::Stopped, _) => format!("{action}, and the PBX stays stopped."),
-            (Intent::Untouched, Action::Stay) => format!("{action}, and a PBX that fails is not restarted."),
+        match (self.stop(decision), decision.pbx, decision.action) {
+            (Some(stop), ..) => format!("{action}, and {stop}."),
+            (None, Intent::Untouched, Action::Stay) => format!("{action}, and a PBX that fails is not restarted."),
             _ => format!("{action}."),
         }
     }
 
-    fn successors<'a>(&'a self, decision: &'a Decision) -> impl Iterator<Item = &'a str> {
-        // The two standbys need each other's votes.
-        let is_present = |node: &&Node| !self.facts.findings(**node).contains(Finding::Unreachable);
-        let voters = Node::ALL
-            .iter()
-            .filter(is_present)
-            .filter(|node| Some(**node) != self.facts.holder())
-            .count();
-        let elected = decision.successors.iter().filter(move |_| voters >= 2);
-        elected.map(|node| self.name(*node))
+    /// Says what stays stopped, wherever the role goes.
+    fn stop(&self, decision: &Decision) -> Option<&'static str> {
+        match decision.pbx.forbids_starts() {
+            true => Some("the PBX stays stopped"),
+            false => (self.facts.orders.is_stopped_by_hand).then_some("what somebody has stopped stays stopped"),
+        }
     }
 
-    /// Returns what the loss of the active node would lead to.
+    /// Returns the decision that would follow the death of the active node.
+    fn after_loss(&self) -> Option<Decision> {
+        Some(place(&self.facts.without(self.facts.holder()?)))
+    }
+
     fn successor(&self, decision: &Decision) -> Option<String> {
-        let holder = self.name(
-            self.facts
-                .holder()
-                .filter(|_| matches!(decision.action, Action::Stay | Action::Wait { .. }))?,
-        );
-        Some(match Vec::from_iter(self.successors(decision)).join(" or ").as_str() {
+        let stays = matches!(decision.action, Action::Stay | Action::Wait { .. });
+        let (holder, after) = (self.name(self.facts.holder().filter(|_| stays)?), self.after_loss()?);
+        let stop = self
+            .stop(&after)
+            .map(|stop| format!(", and {stop}"))
+            .unwrap_or_default();
+        Some(match self.names_of(&after.successors).join(" or ").as_str() {
             "" => format!("If {holder} is lost, no node can take over."),
-            names => format!("If {holder} is lost, {names} takes over."),
+            names => format!("If {holder} is lost, {names} takes over{stop}."),
         })
     }
 }

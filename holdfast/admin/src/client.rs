@@ -3,14 +3,16 @@
 use std::error::Error as _;
 use std::future::Future;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use holdfast_config::{Config, Node};
+use holdfast_config::{Config, Node, defaults};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::operator_client::OperatorClient;
 use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest, OrderAnswer, OrderRequest, SwitchoverRequest};
 use holdfast_proto::route::Route;
+use holdfast_status::procedures::user_agent;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
@@ -43,7 +45,7 @@ impl Daemon {
             .to_str()
             .ok_or_else(|| refuse("the socket's path is not UTF-8".to_owned()))?;
         let endpoint = Endpoint::from_shared(format!("unix://{path}")).map_err(|error| refuse(error.to_string()))?;
-        let channel = match tokio::time::timeout(ANSWER_WITHIN, endpoint.connect()).await {
+        let channel = match tokio::time::timeout(ANSWER_WITHIN, identify(endpoint).connect()).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(no_daemon(socket, &error)),
             Err(_) => {
@@ -149,6 +151,25 @@ impl Daemon {
     }
 }
 
+/// The command of the procedure that this process is running. A process runs one at a time.
+static PROCEDURE: Mutex<Option<String>> = Mutex::new(None);
+
+/// Runs `work`. The history attributes its requests to the procedure instead of the operator.
+pub(crate) fn on_behalf_of<T>(procedure: &str, work: impl FnOnce() -> T) -> T {
+    let set = |command| std::mem::replace(&mut *PROCEDURE.lock().unwrap_or_else(PoisonError::into_inner), command);
+    let outer = set(Some(procedure.to_owned()));
+    let result = work();
+    set(outer);
+    result
+}
+
+/// Names the running procedure, if there is one, in every request on this connection.
+pub(crate) fn identify(endpoint: Endpoint) -> Endpoint {
+    let procedure = PROCEDURE.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let named = procedure.and_then(|command| endpoint.clone().user_agent(user_agent(&command)).ok());
+    named.unwrap_or(endpoint)
+}
+
 /// Returns the way to a peer's control port, for a command that acts as this node.
 pub(crate) fn route(config: &Config, peer: &Node) -> anyhow::Result<Route> {
     Ok(Route {
@@ -162,12 +183,16 @@ pub(crate) fn route(config: &Config, peer: &Node) -> anyhow::Result<Route> {
 fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {
     let cause = io_cause(error);
     let (why, advice) = match cause.map(io::Error::kind) {
-        _ if holdfast_host::leaving::state(holdfast_config::defaults::CONFIG_FILE.as_ref()).is_some() => (
+        _ if holdfast_host::leaving::state(defaults::CONFIG_FILE.as_ref()).is_some() => (
             "this server has left its cluster".to_owned(),
             match holdfast_host::leaving::is_unfinished() {
                 true => "`holdfast leave` is unfinished, and `journalctl -u holdfast-leave` tells why",
                 false => "see \"Uninstall\" in docs/install.md",
             },
+        ),
+        Some(ErrorKind::NotFound) if socket == Path::new(defaults::SOCKET) && !is_set_up() => (
+            "this server is not part of a cluster yet".to_owned(),
+            "run `holdfast setup` on the first server, and the `holdfast join` command that it prints on the others",
         ),
         Some(ErrorKind::NotFound) => (
             "the socket does not exist".to_owned(),
@@ -188,6 +213,11 @@ fn no_daemon(socket: PathBuf, error: &tonic::transport::Error) -> Error {
         ),
     };
     Error::NoDaemon { socket, why, advice }
+}
+
+/// A configuration that this user may not see counts as present.
+fn is_set_up() -> bool {
+    Path::new(defaults::CONFIG_FILE).try_exists().unwrap_or(true)
 }
 
 fn io_cause(error: &tonic::transport::Error) -> Option<&io::Error> {

@@ -48,7 +48,7 @@ impl Feed {
     pub fn take(&mut self, patience: Duration) -> Vec<Event> {
         let ready = (self.waiting).extract_if(|_, (_, since)| since.is_none_or(|since| since.elapsed() >= patience));
         let mut events: Vec<Event> = ready.map(|(_, (event, _))| event).collect();
-        events.sort_by(|one, other| (one.unix_ms, &one.id).cmp(&(other.unix_ms, &other.id)));
+        events.sort_by(|one, other| (one.order_ms(), &one.id).cmp(&(other.order_ms(), &other.id)));
         self.handed_out.extend(events.iter().map(|event| event.id.clone()));
         events
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use holdfast_proto::control::waiting_orders_client::WaitingOrdersClient;
 use holdfast_proto::control::{Order, WaitingOrder};
+use holdfast_status::internal::Key;
 use holdfast_status::orders;
 use holdfast_status::view::Cluster;
 use tonic::{Code, Response, Streaming};
@@ -94,7 +95,11 @@ async fn poll(
         let latest = cluster.orders.by_key.values().map(|order| order.revision).max();
         if let Some((key, order)) = orders::cancelled_by(&cluster.orders, *revision.get_or_insert(latest.unwrap_or(0)))
         {
-            let what = if key == orders::WAITING { "--when-idle" } else { key };
+            let what = if Key::parse(key) == Some(Key::Waiting) {
+                "--when-idle"
+            } else {
+                key
+            };
             let why = format!("a later order ({what}), given on {}, has cancelled it", order.node);
             return Err(cancelled(printable(&why)));
         }

@@ -155,7 +155,7 @@ impl Nodes<'_> {
         let answer = async {
             let channel = match node == config.this {
                 true => Daemon::connect(config.socket.clone()).await?.channel(),
-                false => route(config, &config.cluster.nodes[node])?.connect_lazy(|endpoint| endpoint),
+                false => route(config, &config.cluster.nodes[node])?.connect_lazy(crate::client::identify),
             };
             let answer = timeout(limit, request(channel)).await.context("it does not answer")?;
             answer.map_err(|status| match status.code() {

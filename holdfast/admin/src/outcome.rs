@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use holdfast_proto::control::reach_check::State as Reach;
 use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
+use holdfast_status::Kind;
+use holdfast_status::internal::{Key, UnitState};
 use holdfast_status::view::Cluster;
-use holdfast_status::{Kind, orders};
 
 use crate::client::Daemon;
 use crate::clock::Stopwatch;
@@ -173,7 +174,7 @@ pub fn is_healthy(agent: &AgentReport) -> bool {
     agent
         .units
         .iter()
-        .all(|unit| unit.non_critical || unit.state == "healthy")
+        .all(|unit| unit.non_critical || unit.state() == UnitState::Healthy)
 }
 
 /// Returns why Holdfast does not start a critical unit, if a stop by hand or an unfinished upgrade keeps it down.
@@ -181,7 +182,7 @@ pub(crate) fn kept_down(agent: &AgentReport) -> Option<&str> {
     let mut down = agent
         .units
         .iter()
-        .filter(|unit| !unit.non_critical && matches!(&*unit.state, "stopped" | "unhealthy"));
+        .filter(|unit| !unit.non_critical && matches!(unit.state(), UnitState::Stopped | UnitState::Unhealthy));
     down.find_map(|unit| {
         let is_cause =
             |it: &&Notice| it.subject == unit.name && (it.id == Kind::UnitStopped || it.id == Kind::UpgradeUnfinished);
@@ -207,7 +208,14 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
         "" => format!("unit {} {}", unit.name, unit.state),
         detail => format!("unit {} {} ({detail})", unit.name, unit.state),
     };
-    let units = Vec::from_iter(agent.units.iter().filter(|unit| unit.state != "healthy").map(describe)).join(", ");
+    let units = Vec::from_iter(
+        agent
+            .units
+            .iter()
+            .filter(|unit| unit.state() != UnitState::Healthy)
+            .map(describe),
+    )
+    .join(", ");
     if let Some(why) = kept_down(agent).filter(|_| agent.vip_held || cluster.status.vip.is_empty()) {
         State::Settled(format!(
             "The PBX does not serve on {name}: {why}. See `holdfast status`."
@@ -223,7 +231,7 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
         State::Stalled(format!("{name} does not hold the VIP"))
     } else if agent.units.is_empty() {
         State::Settled(String::new())
-    } else if orders::in_force(&cluster.orders, orders::STOP).is_some() {
+    } else if Key::Stop.in_force(&cluster.orders).is_some() {
         State::Settled("The PBX stays stopped until `holdfast pbx start`.".to_owned())
     } else if is_healthy(agent) && agent.reach.as_ref().is_some_and(|reach| reach.awaits_witness) {
         State::Stalled(format!(
@@ -232,11 +240,7 @@ pub(crate) fn service(cluster: &Cluster<'_>) -> State {
     } else if is_healthy(agent) {
         let seen = witness(cluster, agent).map(|peer| format!(" It answers {peer} at the VIP."));
         State::Good(format!("The PBX is healthy on {name}.{}", seen.unwrap_or_default()))
-    } else if agent
-        .units
-        .iter()
-        .any(|unit| matches!(unit.state.as_str(), "starting" | "stopping"))
-    {
+    } else if agent.units.iter().any(|unit| unit.state().is_starting_or_stopping()) {
         State::Starting(format!("the PBX is starting on {name}: {units}"))
     } else {
         State::Stalled(format!("the PBX is not healthy on {name}: {units}"))

@@ -1,6 +1,8 @@
 //! The subcommands, and the exit code of each when it fails.
 
 pub mod generate;
+#[doc(hidden)]
+pub mod groups;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -24,6 +24,7 @@ pub(crate) fn to_json(result: &DrillResult) -> Value {
         "from": result.from,
         "to": Some(&result.to).filter(|to| !to.is_empty()),
         "phases": phases,
+        "silence_ms": result.silence_ms,
         "marker_survived": result.marker_survived,
     })
 }
@@ -42,6 +43,12 @@ pub(crate) fn to_text(result: &DrillResult) -> String {
         if let Some(ms) = ms {
             let _ = writeln!(text, "  {:>8}  {what}", words::seconds(ms));
         }
+    }
+    if let Some(silence) = result.silence_ms.map(words::seconds) {
+        let _ = writeln!(
+            text,
+            "Phones had no answer for {silence}, from the end of the old lease until the PBX was healthy."
+        );
     }
     text += match result.marker_survived {
         Some(true) => "The synced marker survived.\n",

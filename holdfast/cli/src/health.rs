@@ -17,7 +17,7 @@ const HELP: &str = "\
 Exit codes:
   0  OK        the PBX is served, and both standbys could take over
   1  DEGRADED  the PBX is served, but redundancy is reduced or something needs action
-  2  CRITICAL  there is no service, for example no quorum, no VIP holder or a failed PBX
+  2  CRITICAL  there is no service, or a part that calls need is down
   3  UNKNOWN   this node's daemon did not answer, or the arguments are wrong
 
 Members of the group holdfast may run this without root.
@@ -55,7 +55,7 @@ impl Health {
     }
 }
 
-/// Returns the worst problem in full, and the ids of the others that affect the verdict.
+/// Returns the summary of the worst problem, which the headline names, and the ids of the others that affect the verdict.
 fn details(assessment: &Assessment) -> String {
     let problems = assessment.problems.iter();
     let mut problems = problems.filter(|problem| problem.severity > report::Severity::Info);
@@ -68,5 +68,5 @@ fn details(assessment: &Assessment) -> String {
     } else {
         format!("; also {}", others.join(", "))
     };
-    format!(" - [{}] {}{also}", worst.id, worst.summary)
+    format!(" {}{also}", worst.summary)
 }

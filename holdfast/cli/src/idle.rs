@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::idle;
 pub(crate) use holdfast_admin::idle::Interrupts;
 
 use crate::error::Result;
+use crate::interruption;
 use crate::local::Target;
 use crate::output::say;
 
@@ -27,11 +29,15 @@ fn parse_deadline(text: &str) -> std::result::Result<Duration, &'static str> {
 }
 
 impl WhenIdle {
-    /// `command` is shown in status, without the program's name.
+    /// Call this before a command interrupts calls. It waits for their end if the operator has asked for that, and
+    /// otherwise warns an operator at a terminal. `command` is shown in status, without the program's name.
     pub(crate) async fn wait(&self, target: &Target, command: &str, interrupts: Interrupts<'_>) -> Result<()> {
-        if !self.when_idle {
-            return Ok(());
+        let socket = target.resolve()?;
+        match interrupts {
+            _ if self.when_idle => return idle::wait(&socket, command, interrupts, self.deadline, &say).await,
+            Interrupts::Active | Interrupts::ActiveFor(_) => interruption::warn(&socket, None).await,
+            Interrupts::Node(node) => interruption::warn(&socket, Some(node)).await,
         }
-        holdfast_admin::idle::wait(&target.resolve()?, command, interrupts, self.deadline, &say).await
+        Ok(())
     }
 }

@@ -4,21 +4,24 @@ mod memory;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use holdfast::command::Arguments;
+use clap::FromArgMatches as _;
+use holdfast::command::{Arguments, groups};
 use holdfast_daemon::escape::printable;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 fn main() -> ExitCode {
     holdfast_config::version::init(holdfast_commit::commit!());
-    let Arguments { command } = Arguments::try_parse().unwrap_or_else(|error| {
-        // A monitor would take clap's exit code for a usage error, 2, for an outage.
-        if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|command| command == "health") {
-            let _ = error.print();
-            std::process::exit(holdfast::health::UNKNOWN.into());
-        }
-        error.exit()
-    });
+    let matches = groups::grouped().try_get_matches();
+    let Arguments { command } = matches
+        .and_then(|it| Arguments::from_arg_matches(&it))
+        .unwrap_or_else(|error| {
+            // A monitor would take clap's exit code for a usage error, 2, for an outage.
+            if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|command| command == "health") {
+                let _ = error.print();
+                std::process::exit(holdfast::health::UNKNOWN.into());
+            }
+            error.exit()
+        });
     allow_open_files();
     let failure = command.failure_code();
     command.run().unwrap_or_else(|error| {

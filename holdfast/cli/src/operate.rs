@@ -8,15 +8,16 @@ pub(crate) mod vip;
 use clap::{Args, Subcommand};
 use holdfast_admin::outcome::{POLL, is_healthy};
 use holdfast_daemon::report::Kind;
+use holdfast_daemon::report::internal::{Key, UnitState};
 use holdfast_daemon::report::view::Cluster;
-use holdfast_placement::{Finding, Node, Reason, place};
+use holdfast_placement::{Reason, place};
 use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, Notice, OrderRequest, Orders, Role};
 
 use crate::error::{Error, Result};
 use crate::escape::printable;
 use crate::idle::{Interrupts, WhenIdle};
+use crate::interruption;
 use crate::local::{Daemon, Target, block_on};
-use crate::orders;
 use crate::outcome::WaitForPbx;
 use crate::output::say;
 
@@ -88,20 +89,21 @@ impl Pbx {
                     why: format!("{error:#}"),
                 }),
                 Self::Stop(target) => {
-                    let (daemon, given) = give(&target, &[(orders::STOP, true)]).await?;
-                    let done = if orders::in_force(&given, orders::STOP).is_some() {
+                    interruption::warn(&target.resolve()?, None).await;
+                    let (daemon, given) = give(&target, &[(Key::Stop, true)]).await?;
+                    let done = if Key::Stop.in_force(&given).is_some() {
                         "The PBX is stopped. It stays stopped until `holdfast pbx start`."
                     } else {
                         "The PBX is stopped on this node only, because there is no quorum. Another node may run it. If \
                          this node becomes active again instead, it stays stopped until `holdfast pbx start`."
                     };
                     wait_for_pbx(&daemon, done, |agent| {
-                        agent.units.iter().all(|unit| unit.state == "stopped")
+                        agent.units.iter().all(|unit| unit.state() == UnitState::Stopped)
                     })
                     .await
                 }
                 Self::Start(target) => {
-                    let (daemon, _) = give(&target, &[(orders::STOP, false)]).await?;
+                    let (daemon, _) = give(&target, &[(Key::Stop, false)]).await?;
                     wait_for_pbx(&daemon, "The PBX is running.", is_healthy).await
                 }
                 Self::RestartWhen {
@@ -155,8 +157,8 @@ async fn restart(target: &Target) -> Result<()> {
     let status = Daemon::connect(target.resolve()?).await?.cluster().await?;
     check_images(&status, "")?;
     versions::accept_edits(target, &status).await?;
-    let (daemon, given) = give(target, &[(orders::STOP, false), (orders::RESTART, true)]).await?;
-    let revision = orders::revision(&given, orders::RESTART);
+    let (daemon, given) = give(target, &[(Key::Stop, false), (Key::Restart, true)]).await?;
+    let revision = Key::Restart.revision(&given);
     let is_done = |agent: &AgentReport| agent.restart_revision >= revision && is_healthy(agent);
     wait_for_pbx(&daemon, "The PBX was restarted and is running.", is_done).await
 }
@@ -171,7 +173,7 @@ impl Maintenance {
             ),
             Self::Off(target) => (target, false, "Maintenance is off: the PBX is supervised again."),
         };
-        block_on(give(&target, &[(orders::MAINTENANCE, on)]))?;
+        block_on(give(&target, &[(Key::Maintenance, on)]))?;
         say(done)
     }
 }
@@ -192,7 +194,7 @@ impl Drain {
         block_on(async {
             // The role may have moved by the time the order is confirmed.
             let before = Daemon::connect(socket.clone()).await?.cluster().await?;
-            let (daemon, _) = give(&self.target, &[(&orders::drain(node), true)]).await?;
+            let (daemon, _) = give(&self.target, &[(Key::Drain(node), true)]).await?;
             if before.active != *node && daemon.cluster().await?.active != *node {
                 return Ok(());
             }
@@ -210,26 +212,26 @@ impl Drain {
     }
 
     pub fn undrain(self) -> Result<()> {
-        block_on(give(&self.target, &[(&orders::drain(&self.node), false)]))?;
+        block_on(give(&self.target, &[(Key::Drain(&self.node), false)]))?;
         say(&format!("{} is not drained and may become active.", self.node))
     }
 }
 
 pub fn clear(target: &Target) -> Result<()> {
-    block_on(give(target, &[(orders::CLEAR, true)]))?;
+    block_on(give(target, &[(Key::Clear, true)]))?;
     say("Past failures and events are cleared. A problem that still exists is reported again.")
 }
 
-pub(crate) async fn give(target: &Target, set: &[(&str, bool)]) -> Result<(Daemon, Orders)> {
+pub(crate) async fn give(target: &Target, set: &[(Key<'_>, bool)]) -> Result<(Daemon, Orders)> {
     let daemon = Daemon::connect(target.resolve()?).await?;
     let request = OrderRequest {
-        set: set.iter().map(|(key, on)| ((*key).to_owned(), *on)).collect(),
+        set: set.iter().map(|(key, on)| (key.to_string(), *on)).collect(),
         of_procedure: false,
     };
     let answer = daemon.give(request).await?;
     let stored = answer.orders.unwrap_or_default();
     // A stop without a quorum stays on its node.
-    let is_local = set == [(orders::STOP, true)] && orders::in_force(&stored, orders::STOP).is_none();
+    let is_local = set == [(Key::Stop, true)] && Key::Stop.in_force(&stored).is_none();
     for node in answer.not_stored.iter().filter(|_| !is_local) {
         say(&format!(
             "One node will receive this command when it is reachable again ({node})."
@@ -259,9 +261,7 @@ async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport
         if agent.is_some_and(&is_done) || (cluster.active.is_empty() && is_done_everywhere) {
             return say(done);
         }
-        let is_busy = units
-            .iter()
-            .any(|unit| matches!(unit.state.as_str(), "starting" | "stopping"));
+        let is_busy = units.iter().any(|unit| unit.state().is_starting_or_stopping());
         idle_polls = if is_busy { 0 } else { idle_polls + 1 };
         let phase = match agent {
             Some(agent) => format!("{}: {}", cluster.active, agent.phase),
@@ -283,10 +283,7 @@ async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport
 fn is_stuck(agent: &AgentReport) -> bool {
     const LONGEST_MS: u64 = 20 * 60 * 1000;
     let now_ms = holdfast_replicator::runtime::clock::unix_ms();
-    let mut busy = agent
-        .units
-        .iter()
-        .filter(|unit| matches!(unit.state.as_str(), "starting" | "stopping"));
+    let mut busy = agent.units.iter().filter(|unit| unit.state().is_starting_or_stopping());
     busy.any(|unit| now_ms.saturating_sub(unit.since_unix_ms) > LONGEST_MS)
 }
 
@@ -297,20 +294,15 @@ async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<String> {
     let (mut idle_polls, mut has_told) = (0, false);
     while status.active == node || status.active.is_empty() {
         let is_moving = reachable(&status).any(|node| node.role() == Role::Handover);
-        let facts = Cluster::of(&status).placement();
-        let is_updating = |node: Node| {
-            facts
-                .as_ref()
-                .is_some_and(|it| Vec::from(it.findings(node)) == [Finding::Updating])
-        };
-        let awaits_update = !is_moving && Node::ALL.into_iter().any(is_updating);
+        let reason = Cluster::of(&status).placement().map(|facts| place(&facts).reason);
+        let awaits_update = !is_moving && matches!(reason, Some(Reason::AwaitsUpdate(_)));
         if awaits_update && !std::mem::replace(&mut has_told, true) {
             say("Waiting: a package update is running on a standby")?;
         }
         let is_moving = is_moving || awaits_update;
-        let has_successor = match facts {
+        let has_successor = match reason {
             _ if status.active.is_empty() => true,
-            Some(facts) => place(&facts).reason != Reason::DrainWaits,
+            Some(reason) => reason != Reason::DrainWaits,
             None => reachable(&status).any(|node| node.could_take_over),
         };
         idle_polls += u32::from(!is_moving);

@@ -14,7 +14,7 @@ use holdfast_proto::failover::DrillResult;
 use crate::escape::printable;
 use crate::local::{self, Daemon, Target, block_on};
 use crate::output::{Terminal, complain, say};
-use crate::{drill_report, question};
+use crate::{drill_report, interruption, question};
 
 /// The exit code of a program that Ctrl-C has ended.
 const INTERRUPTED: i32 = 130;
@@ -171,6 +171,14 @@ impl Console for Screen {
 
     fn confirm(&self, question: &str) -> Result<bool> {
         question::confirm(question)
+    }
+
+    fn warn_of_interruption(&self, socket: &Path) {
+        // A runtime that cannot be created makes the next step fail too.
+        let _ = local::run(async {
+            interruption::warn(socket, None).await;
+            anyhow::Ok(())
+        });
     }
 
     fn show_drill(&self, result: &DrillResult) {

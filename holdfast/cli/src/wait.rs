@@ -44,9 +44,8 @@ impl Wait {
 fn health(cluster: &Cluster<'_>) -> State {
     let assessment = report::assess(cluster.status);
     let headline = report::headline(cluster.status, &assessment);
-    match (assessment.health, assessment.problems.first()) {
-        (Health::Ok, _) => State::Good(headline),
-        (_, Some(worst)) => State::Stalled(format!("{headline} [{}]", worst.id)),
-        (_, None) => State::Stalled(headline),
+    match assessment.health {
+        Health::Ok => State::Good(headline),
+        Health::Degraded | Health::Critical => State::Stalled(headline),
     }
 }

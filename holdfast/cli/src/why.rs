@@ -58,8 +58,8 @@ impl Why {
             }
             None => {
                 let status = block_on(async { Daemon::connect(socket).await?.cluster().await })?;
-                let why = "the leader does not answer or runs another release, or this node is being resynced; see \
-                           `holdfast status`";
+                let why = "the leader runs an older release, or every node that answers has halted or is being resynced; \
+                           see `holdfast status`";
                 (None, Explanation::of(&Cluster::of(&status)).context(why)?)
             }
         };
@@ -96,6 +96,6 @@ fn find(mut events: Vec<Event>, id: &str) -> Result<Event> {
             "several events begin with {id:?}; give more of the id"
         );
     }
-    let newest = events.into_iter().max_by_key(|event| event.unix_ms);
+    let newest = events.into_iter().max_by_key(Event::order_ms);
     newest.with_context(|| format!("there is no event {id:?}; `holdfast events` shows the id of each move"))
 }

@@ -9,15 +9,17 @@ use crate::peers::PeerError;
 use crate::peers::Peers;
 use crate::peers::admit;
 use crate::peers::forward;
-use crate::{escape, orders, words};
+use crate::{escape, words};
 use holdfast_beneath::RootedPath;
 use holdfast_config::defaults::START_EXTENSION_MAX;
+use holdfast_monitoring::Monitor;
 use holdfast_placement::Finding;
-use holdfast_proto::control::{Failover, NodeStatus};
+use holdfast_proto::control::{Failover, NodeStatus, Role};
 use holdfast_proto::failover::drill_client::DrillClient;
 use holdfast_proto::failover::drill_server::Drill;
 use holdfast_proto::failover::{DrillEvent, DrillRequest, DrillResult, Marker, MarkerAnswer};
 use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_status::internal::{Key, UnitState};
 use rustix::fs::OFlags;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -33,6 +35,9 @@ const MARKER_WITHIN: Duration = Duration::from_secs(30);
 /// How long the new active node may take to mount and to add the VIP. The units' start timeouts are added to this.
 const SERVING_WITHIN: Duration = Duration::from_secs(30);
 
+/// After that, a drilled node that is not ready is reported like any other.
+const REJOINS_WITHIN_MS: u64 = 30_000;
+
 type Events = mpsc::Sender<Result<DrillEvent, Status>>;
 
 #[derive(Clone)]
@@ -40,6 +45,7 @@ pub(crate) struct DrillService {
     pub(crate) register: Arc<Register>,
     pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) monitor: Arc<Monitor>,
 }
 
 #[tonic::async_trait]
@@ -95,7 +101,13 @@ fn refusal(why: impl std::fmt::Display) -> Status {
     Status::failed_precondition(format!("{why}; nothing was changed. See `holdfast status`"))
 }
 
-async fn conduct(DrillService { local, peers, register }: DrillService, dry_run: bool, events: Events) {
+async fn conduct(service: DrillService, dry_run: bool, events: Events) {
+    let DrillService {
+        local,
+        peers,
+        register,
+        monitor,
+    } = service;
     if local.view().findings.contains(Finding::LeftAlone) {
         let why = format!(
             "{}, so a drill would prove nothing. Start the PBX first",
@@ -121,13 +133,33 @@ async fn conduct(DrillService { local, peers, register }: DrillService, dry_run:
     if !dry_run && drill.result.to.is_empty() {
         // No node took over. Withdraw the announcement that `begin` made, so that a later failover of this node is not
         // taken for a drill.
-        drill.register.set_value(orders::DRILL, String::new());
+        drill.register.set_value(Key::DrillTerm, String::new());
+    }
+    let has_passed = ended.is_ok() && drill.result.failure.is_empty();
+    if !drill.result.failure.is_empty() {
+        monitor.record_failed_drill(&drill.result.failure);
     }
     let last = ended.map(|()| DrillEvent {
         step: String::new(),
-        result: Some(drill.result),
+        result: Some(drill.result.clone()),
     });
     let _ = drill.events.send(last).await;
+    drop(drill.events);
+    if !dry_run {
+        // Until this node is a standby again, its absence is still a part of the drill.
+        let deadline_ms = boottime_ms() + REJOINS_WITHIN_MS;
+        while has_passed && !has_rejoined(&drill.local) && boottime_ms() < deadline_ms {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        drill
+            .register
+            .set_value(Key::Drilled(&drill.result.from), String::new());
+    }
+}
+
+fn has_rejoined(local: &LocalNode) -> bool {
+    let view = local.view();
+    local.is_active() || (view.reported_role() == Role::Standby && view.findings.is_ready())
 }
 
 struct Run {
@@ -171,7 +203,10 @@ impl Run {
     async fn begin(&self) -> Result<u64, String> {
         on_mount(&self.local, self.marker, write_marker).await?;
         self.register
-            .announce(orders::DRILL, self.local.view().term.to_string())
+            .announce(Key::Drilled(&self.result.from), "yes".to_owned())
+            .await;
+        self.register
+            .announce(Key::DrillTerm, self.local.view().term.to_string())
             .await;
         self.local.handle.drill(false).await.map_err(|why| why.to_string())
     }
@@ -187,7 +222,8 @@ impl Run {
         let config = self.local.live.now().config.clone();
         let starts: Duration = config.units.iter().map(|unit| unit.start_timeout).sum();
         let (began_ms, mut limit) = (boottime_ms(), SERVING_WITHIN + starts);
-        let expects_pbx = !config.units.is_empty() && !self.register.is_on(orders::STOP);
+        let expects_pbx = !config.units.is_empty() && !self.register.is_on(Key::Stop);
+        let lease_left_ms = self.local.view().lease_until_ms.saturating_sub(began_ms);
         let mut missing = "no node was elected";
         while boottime_ms() < began_ms + isolated_ms + limit.as_millis() as u64 {
             tokio::time::sleep(LOOK_EVERY).await;
@@ -214,16 +250,21 @@ impl Run {
                 .agent
                 .iter()
                 .flat_map(|it| &it.units)
-                .any(|unit| unit.state == "starting");
+                .any(|unit| unit.state() == UnitState::Starting);
             if is_starting {
                 let elapsed = Duration::from_millis(boottime_ms() - began_ms);
                 limit = limit.max(elapsed.min(starts + START_EXTENSION_MAX) + SERVING_WITHIN);
             }
             let lacks = lacks(&failover, config.vip.is_some(), expects_pbx);
-            let units_ms = if expects_pbx { failover.units_ms } else { 0 };
+            let (vip_ms, units_ms) = (failover.vip_ms, if expects_pbx { failover.units_ms } else { 0 });
             self.result.failover = Some(Failover { units_ms, ..failover });
             match lacks {
-                None => return Ok(()),
+                None => {
+                    // The VIP goes with the lease. The phases count from the last message of this node.
+                    let silence_ms = units_ms.max(vip_ms).saturating_sub(lease_left_ms);
+                    self.result.silence_ms = (expects_pbx && config.vip.is_some()).then_some(silence_ms);
+                    return Ok(());
+                }
                 Some(what) if status.agent.is_some_and(|agent| agent.gives_up) => return Err(what.into()),
                 Some(what) => missing = what,
             }

@@ -75,7 +75,7 @@ impl Places for MembershipService {
         let copy = self.register.copy();
         if change == Change::Replace {
             for (key, value) in keys::replace(&copy, &name, members.revision) {
-                self.register.set_value(&key, value);
+                self.register.set_text(&key, value);
             }
         }
         let knows_old_key = (change == Change::Replace).then(|| keys::current_key(&copy, &name).is_some());

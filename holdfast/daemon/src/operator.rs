@@ -8,6 +8,7 @@ use holdfast_proto::control::operator_server::Operator;
 use holdfast_proto::control::{Order, OrderAnswer, OrderRequest, Orders};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment as _, WriteError};
+use holdfast_status::internal::{Key, Record};
 use holdfast_status::procedures;
 use tonic::{Request, Response, Status};
 
@@ -34,7 +35,7 @@ impl Operator for OperatorService {
         }
         let (register, OrderRequest { set, of_procedure }) = (&*self.register, request.into_inner());
         self.refuse_older_release()?;
-        if set.get(orders::STOP) == Some(&false) {
+        if set.get(&Key::Stop.to_string()) == Some(&false) {
             crate::backup::refuse_during_restore(&self.local)?;
         }
         if !of_procedure {
@@ -42,7 +43,7 @@ impl Operator for OperatorService {
         }
 
         // A node that holds its PBX frozen has no quorum, but its operator must still be able to stop the PBX.
-        let is_stop = set.len() == 1 && set.get(orders::STOP) == Some(&true);
+        let is_stop = set.len() == 1 && set.get(&Key::Stop.to_string()) == Some(&true);
         let view = self.local.view();
         let is_held = view.hold_ms > 0 && matches!(view.role, Role::Suspended { .. });
         let not_stored = match register::reserve(register).await {
@@ -76,15 +77,15 @@ impl Operator for OperatorService {
 /// Adds changes that end the stops made through systemd or Docker. `pbx start`, `pbx restart` and the end of
 /// maintenance also start the units that were stopped in that way.
 fn end_stops(given: &Orders, changes: &mut Orders, reserved: &Order) {
-    let ends = |key| changes.by_key.get(key).is_some_and(|order| !order.on);
-    if ends(orders::STOP) || (ends(orders::MAINTENANCE) && orders::in_force(given, orders::MAINTENANCE).is_some()) {
-        let prefix = format!("{}{}", orders::RECORD_PREFIX, orders::STOPPED_RECORD);
-        for (part, _) in orders::below(given, &prefix).filter(|(_, order)| order.on) {
+    let ends = |key: Key<'_>| key.get(changes).is_some_and(|order| !order.on);
+    if ends(Key::Stop) || (ends(Key::Maintenance) && Key::Maintenance.in_force(given).is_some()) {
+        let is_stop = |key: Key<'_>| matches!(key.record(), Some(Record::Stopped(_)));
+        for (key, _) in Key::all(given).filter(|(key, order)| order.on && is_stop(*key)) {
             let ended = Order {
                 on: false,
                 ..reserved.clone()
             };
-            changes.by_key.insert(format!("{prefix}{part}"), ended);
+            changes.by_key.insert(key.to_string(), ended);
         }
     }
 }
@@ -138,45 +139,29 @@ impl OperatorService {
             .collect();
         let mut drains = false;
         for (key, on) in set {
-            match key.strip_prefix(orders::DRAIN_PREFIX) {
-                Some(node) if nodes.contains(&node) => drains |= on,
-                Some(node) => {
+            let mut order = Order { on, ..reserved.clone() };
+            match Key::parse(&key) {
+                Some(Key::Drain(node)) if nodes.contains(&node) => drains |= on,
+                Some(Key::Drain(node)) => {
                     let why = format!("there is no node {node:?}; the nodes are {}", nodes.join(", "));
                     return Err(Status::invalid_argument(why));
                 }
-                None if [orders::STOP, orders::MAINTENANCE, orders::RESTART, orders::CLEAR].contains(&key.as_str()) => {
-                }
-                None if key == orders::TAKE_VIP => {
-                    let all = Order {
-                        on: true,
-                        value: "all".to_owned(),
-                        ..reserved.clone()
-                    };
-                    changes
-                        .by_key
-                        .insert(format!("{}{}", orders::RECORD_PREFIX, orders::VIPS_RECORD), all);
+                Some(Key::Stop | Key::Maintenance | Key::Restart | Key::Clear | Key::RestartPart(_)) => {}
+                Some(Key::TakeVip) => {
+                    (order.on, order.value) = (true, "all".to_owned());
+                    changes.by_key.insert(Record::Vips.key(), order);
                     continue;
                 }
-                None if key == orders::local_stop(&self.local.node().name) => {
-                    let value = orders::revision(&self.register.current(), orders::STOP).to_string();
-                    changes.by_key.insert(
-                        key,
-                        Order {
-                            on,
-                            value,
-                            ..reserved.clone()
-                        },
-                    );
-                    continue;
+                Some(Key::LocalStop(node)) if node == self.local.node().name => {
+                    order.value = Key::Stop.revision(&self.register.current()).to_string();
                 }
-                None if key.starts_with(orders::RESTART_PREFIX) => {}
-                None => return Err(Status::invalid_argument(format!("there is no order {key:?}"))),
+                _ => return Err(Status::invalid_argument(format!("there is no order {key:?}"))),
             }
-            changes.by_key.insert(key, Order { on, ..reserved.clone() });
+            changes.by_key.insert(key, order);
         }
         let mut next = self.register.current();
         orders::merge(&mut next, &changes);
-        let is_drained = |node: &String| orders::in_force(&next, &orders::drain(node)).is_some();
+        let is_drained = |node: &String| Key::Drain(node).in_force(&next).is_some();
         if drains && self.local.servers().iter().all(is_drained) {
             let why = "every other node is drained already or cannot serve. Undrain one first, or use `holdfast pbx stop`. Nothing was changed";
             return Err(Status::failed_precondition(why));

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use crate::local::LocalNode;
 use crate::peers::PeerError;
 use crate::peers::Peers;
+use holdfast_status::internal::{Key, Record};
 pub use holdfast_status::orders::*;
 
 const STORED_WITHIN: Duration = Duration::from_secs(2);
@@ -63,8 +64,8 @@ impl Register {
         }
     }
 
-    pub(crate) fn is_on(&self, key: &str) -> bool {
-        in_force(&self.current.borrow(), key).is_some()
+    pub(crate) fn is_on(&self, key: Key<'_>) -> bool {
+        key.in_force(&self.current.borrow()).is_some()
     }
 
     /// Returns true if `holdfast clear` has acknowledged an event that happened at this time.
@@ -83,21 +84,30 @@ impl Register {
     }
 
     /// Sets a value without waiting for a quorum. The peers learn it from this node's status.
-    pub(crate) fn set_value(&self, key: &str, value: String) {
-        if self.value(key).unwrap_or_default() != value {
-            register::record(self, key, !value.is_empty(), value);
-        }
+    pub(crate) fn set_value(&self, key: Key<'_>, value: String) {
+        self.set_text(&key.to_string(), value);
+    }
+
+    /// Does what `set_value` does, for a key as text. It returns the change, if there is one.
+    pub(crate) fn set_text(&self, key: &str, value: String) -> Option<Orders> {
+        let known = self
+            .current
+            .borrow()
+            .by_key
+            .get(key)
+            .filter(|it| it.on)
+            .map(|it| it.value.clone());
+        (known.unwrap_or_default() != value).then(|| register::record(self, key, !value.is_empty(), value))
     }
 
     /// Sets a record: a value that vip-agent needs to remember across nodes. A record that a failover depends on is
     /// sent to the peers at once, without waiting for their next poll.
     pub(crate) fn set_record(self: &Arc<Self>, key: &str, value: String) {
-        if self.value(key).unwrap_or_default() != value {
-            let (this, change) = (self.clone(), register::record(&**self, key, !value.is_empty(), value));
-            if is_urgent(key) {
-                // A peer that does not answer now gets the record later from this node's status.
-                tokio::spawn(async move { register::write(&*this, &change).await });
-            }
+        let is_urgent = Key::parse(key).and_then(Key::record).is_some_and(Record::is_urgent);
+        if let Some(change) = self.set_text(key, value).filter(|_| is_urgent) {
+            let this = self.clone();
+            // A peer that does not answer now gets the record later from this node's status.
+            tokio::spawn(async move { register::write(&*this, &change).await });
         }
     }
 
@@ -111,13 +121,14 @@ impl Register {
                 value,
                 ..reserved.clone()
             };
-            changes.by_key.insert(format!("{RECORD_PREFIX}{key}"), order);
+            changes.by_key.insert(Key::Record(&key).to_string(), order);
         }
         register::write(self, &changes).await.map(drop)
     }
 
     /// Sets a value, and waits until the peers that answer have it.
-    pub(crate) async fn announce(&self, key: &str, value: String) {
+    pub(crate) async fn announce(&self, key: Key<'_>, value: String) {
+        let key = &key.to_string();
         if let Err(error) = register::write(self, &register::record(self, key, true, value)).await {
             tracing::warn!(key, %error, "the peers will learn of this value later");
         }
@@ -130,8 +141,8 @@ impl Register {
         }
     }
 
-    pub(crate) fn value(&self, key: &str) -> Option<String> {
-        in_force(&self.current.borrow(), key).map(|order| order.value.clone())
+    pub(crate) fn value(&self, key: Key<'_>) -> Option<String> {
+        key.in_force(&self.current.borrow()).map(|order| order.value.clone())
     }
 
     /// Reads the register from the peers whenever this node becomes active. vip-agent starts no unit before that.
@@ -186,14 +197,12 @@ impl Environment for Register {
         self.current.send_if_modified(|own| {
             let before = own.clone();
             let is_changed = merge(own, theirs);
-            if revision(own, CLEAR) != revision(&before, CLEAR) {
+            if Key::Clear.revision(own) != Key::Clear.revision(&before) {
                 self.clear_heard_ms.store(boottime_ms(), Ordering::Relaxed);
             }
-            for (key, order) in own
-                .by_key
-                .iter()
-                .filter(|(key, order)| before.by_key.get(*key) != Some(order) && is_command(key))
-            {
+            for (key, order) in own.by_key.iter().filter(|(key, order)| {
+                before.by_key.get(*key) != Some(order) && Key::parse(key).is_some_and(Key::is_command)
+            }) {
                 tracing::info!(order = key, on = order.on, given_on = order.node, "operator's order");
             }
             is_changed

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
 use holdfast_monitoring::Monitor;
-use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
+use holdfast_status::internal::Key;
 use holdfast_status::procedures::{self, Progress};
 
 use crate::escape;
@@ -38,28 +39,49 @@ struct Supervisor {
     workers: BTreeMap<String, Worker>,
 }
 
-pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>) {
+pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Monitor>) {
     let mut supervisor = Supervisor {
         config_file: local.config.file.clone(),
         workers: BTreeMap::new(),
     };
     loop {
         let looked = tokio::task::spawn_blocking(move || (supervisor.look(), supervisor)).await;
-        let Ok((all, returned)) = looked else { return };
+        let Ok((mut all, returned)) = looked else { return };
         supervisor = returned;
+        track_outages(
+            &procedures::of_node(&register.current(), &local.node().name),
+            &mut all,
+            &monitor,
+        );
         let value = match all.is_empty() {
             true => String::new(),
             false => serde_json::json!(all).to_string(),
         };
-        let key = procedures::key(&local.node().name);
+        let key = Key::Procedures(&local.node().name);
         // The peers must learn of a step before they see its effects. While any node is active, `announce` therefore
         // waits until the reachable peers have the new progress.
-        if local.active().is_some() && register.value(&key).unwrap_or_default() != value {
-            register.announce(&key, value).await;
+        if local.active().is_some() && register.value(key).unwrap_or_default() != value {
+            register.announce(key, value).await;
         } else {
-            register.set_value(&key, value);
+            register.set_value(key, value);
         }
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Notes since when each procedure keeps the PBX down, and records each such outage when it ends. The register has the
+/// earlier progress, so this outlasts the restarts of the daemon that a procedure causes.
+fn track_outages(before: &[Progress], now: &mut [Progress], monitor: &Monitor) {
+    for progress in now.iter_mut().filter(|it| it.is_down) {
+        let earlier = before
+            .iter()
+            .find(|it| it.command == progress.command && it.down_since_unix_ms > 0);
+        progress.down_since_unix_ms = earlier.map_or_else(unix_ms, |it| it.down_since_unix_ms);
+    }
+    for earlier in before.iter().filter(|it| it.down_since_unix_ms > 0) {
+        if !now.iter().any(|it| it.command == earlier.command && it.is_down) {
+            monitor.record_outage(&earlier.command, unix_ms().saturating_sub(earlier.down_since_unix_ms));
+        }
     }
 }
 

@@ -35,11 +35,11 @@ impl Replacements {
             tokio::time::sleep(LOOK_EVERY).await;
             for (node, key) in self.local.live.take_callers() {
                 for (name, value) in keys::observe(&self.register.copy(), &node, &key, self.replicates(&node)) {
-                    self.register.set_value(&name, value);
+                    self.register.set_text(&name, value);
                 }
             }
             let copy = self.register.copy();
-            self.local.live.now().tls.retired.set(keys::retired_keys(&copy));
+            self.local.live.now().tls.retired.set(keys::former_keys(&copy));
             let nodes = self.local.config.cluster.nodes.iter().map(|node| node.name.clone());
             for node in nodes.filter(|node| keys::last_replacement(&copy, node).is_some()) {
                 let in_use = keys::current_key(&copy, &node).filter(|_| self.replicates(&node));
@@ -57,7 +57,12 @@ impl Replacements {
 
     fn remove_if_ended(&self, node: &str, key_in_use: Option<&str>) -> std::io::Result<()> {
         let (directory, _one_at_a_time) = (directory_of(&self.local.config), lock(&self.files));
-        let has_ended = |it: Invitation| unix_ms() >= it.expires_unix_ms || Some(it.fingerprint.as_str()) == key_in_use;
+        let last_replacement = keys::last_replacement(&self.register.copy(), node).unwrap_or(0);
+        let has_ended = |it: Invitation| {
+            unix_ms() >= it.expires_unix_ms
+                || last_replacement > it.revision
+                || Some(it.fingerprint.as_str()) == key_in_use
+        };
         match Invitation::read(&directory, node)?.is_some_and(has_ended) {
             true => Invitation::remove(&directory, node),
             false => Ok(()),

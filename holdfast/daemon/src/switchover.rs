@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_placement::{Finding, Findings, Node, Reason, Switchover, place};
+use holdfast_placement::{Facts, Finding, Findings, Node, Reason, Switchover, place};
 use holdfast_proto::control::{NodeStatus, SwitchoverEvent, SwitchoverRequest};
 use holdfast_replicator::node::SwitchoverError;
 use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_status::internal::Key;
 use holdfast_status::software;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::local::LocalNode;
-use crate::orders;
 use crate::orders::Register;
 use crate::peers::Peers;
 
@@ -91,18 +91,9 @@ async fn await_next_view(local: &LocalNode) {
 /// Waits while a package update runs on the target, because the package's scripts would stop a PBX that has just moved
 /// there. Returns false if the operator has given up waiting.
 async fn await_update(local: &LocalNode, to: &str, events: &Events) -> bool {
-    let updating = || {
-        let (name, _) = worse_target(local, to).filter(|(_, is_forcible)| *is_forcible)?;
-        let node = Node::ALL
-            .into_iter()
-            .find(|node| local.config.cluster.nodes[node.index()].name == name)?;
-        local
-            .view()
-            .placement
-            .as_ref()?
-            .findings(node)
-            .contains(Finding::Updating)
-            .then_some(name)
+    let updating = || match decide(local, to)? {
+        (Reason::AwaitsUpdate(node), _) => Some(local.config.cluster.nodes[node.index()].name.clone()),
+        _ => None,
     };
     let (began_ms, mut told_ms) = (boottime_ms(), None);
     while let Some(name) = updating().filter(|_| boottime_ms() < began_ms + UPDATE_WITHIN_MS) {
@@ -118,9 +109,8 @@ async fn await_update(local: &LocalNode, to: &str, events: &Events) -> bool {
     true
 }
 
-/// Returns the target's name if the placement function `place` refuses it for a reason whose details only the target
-/// knows. The flag is true if `--force` would override the refusal.
-fn worse_target(local: &LocalNode, to: &str) -> Option<(String, bool)> {
+/// Returns what `place` says to a switchover without `--force`, and the facts on which it has decided.
+fn decide(local: &LocalNode, to: &str) -> Option<(Reason, Facts)> {
     let (view, nodes) = (local.view(), &local.config.cluster.nodes);
     let mut facts = view.placement.as_deref().filter(|_| view.handover.is_none())?.clone();
     let to = match to {
@@ -132,8 +122,15 @@ fn worse_target(local: &LocalNode, to: &str) -> Option<(String, bool)> {
         ),
     };
     facts.orders.switchover = Some(Switchover { to, force: false });
-    match place(&facts).reason {
-        Reason::NeedsForce(to) => Some((nodes[to.index()].name.clone(), true)),
+    Some((place(&facts).reason, facts))
+}
+
+/// Returns the target's name if the placement function `place` refuses it for a reason whose details only the target
+/// knows. The flag is true if `--force` would override the refusal.
+fn worse_target(local: &LocalNode, to: &str) -> Option<(String, bool)> {
+    let ((reason, facts), nodes) = (decide(local, to)?, &local.config.cluster.nodes);
+    match reason {
+        Reason::NeedsForce(to) | Reason::AwaitsUpdate(to) => Some((nodes[to.index()].name.clone(), true)),
         Reason::Refused(to) if facts.findings(to).contains(Finding::ImageMissing) => {
             Some((nodes[to.index()].name.clone(), false))
         }
@@ -181,12 +178,17 @@ async fn force(
     }
     // A target that reports no `findings` runs an older release. It would pass the active role on to another node, so
     // tell it beforehand that the switchover is forced.
-    let key = orders::force(&target.name);
-    register.announce(&key, local.view().term.to_string()).await;
+    let key = Key::Force(&target.name);
+    register.announce(key, local.view().term.to_string()).await;
     let timers = &local.config.timers;
     tokio::time::sleep(timers.tick * timers.heartbeat_ticks * 3).await;
-    let last = serving(local, peers, switch_over(local, target.name, true, events).await).await;
-    register.set_value(&key, String::new());
+    let last = serving(
+        local,
+        peers,
+        switch_over(local, target.name.clone(), true, events).await,
+    )
+    .await;
+    register.set_value(key, String::new());
     last
 }
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use holdfast_proto::control::waiting_orders_server::WaitingOrders;
 use holdfast_proto::control::{Order, Orders, WaitingOrder};
 use holdfast_replicator::register::{self, Environment as _};
+use holdfast_status::internal::Key;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::orders::{self, Register, WAITING};
+use crate::orders::Register;
 
 pub(crate) struct WaitingService(Arc<Register>);
 
@@ -23,8 +24,8 @@ impl WaitingService {
 }
 
 fn withdraw(register: &Register, is_meant: impl Fn(&Order) -> bool) {
-    if orders::in_force(&register.current(), WAITING).is_some_and(is_meant) {
-        register.set_value(WAITING, String::new());
+    if Key::Waiting.in_force(&register.current()).is_some_and(is_meant) {
+        register.set_value(Key::Waiting, String::new());
     }
 }
 
@@ -45,7 +46,7 @@ impl WaitingOrders for WaitingService {
                 };
                 revision = Some(order.revision);
                 let changes = Orders {
-                    by_key: [(WAITING.to_owned(), order.clone())].into(),
+                    by_key: [(Key::Waiting.to_string(), order.clone())].into(),
                     ..Orders::default()
                 };
                 register::write(&*register, &changes).await.map(|_| order)

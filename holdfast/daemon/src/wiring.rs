@@ -67,6 +67,7 @@ use crate::{
     space, status,
 };
 use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
+use holdfast_status::internal::Key;
 
 /// Creates the parts. Returns them as the `Sources` that the status reads, together with the repairer.
 pub(crate) fn create(
@@ -76,6 +77,8 @@ pub(crate) fn create(
     procedures::note_start(&local.config.file, &monitor);
     let peers = Arc::new(Peers::new(local.clone()));
     let register = Arc::new(Register::open(local.clone(), peers.clone()));
+    // A drill does not outlive its daemon.
+    register.set_value(Key::Drilled(&local.node().name), String::new());
     let agent = Arc::new(AgentLink::new(local.clone(), peers.clone(), register.clone()));
     let integrity = Arc::new(Integrity::open(local.clone())?);
     let repairer = Arc::new(Repairer::new(
@@ -150,6 +153,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
         register: register(),
     }))
     .add_service(DrillServer::new(DrillService {
+        monitor: parts.monitor.clone(),
         local: local(),
         peers: peers(),
         register: register(),
@@ -246,7 +250,9 @@ impl Tasks {
         tasks.keep(parts, |it| {
             readiness::record_healthy_runs(it.local.clone(), it.agent.clone(), it.register.clone())
         });
-        tasks.keep(parts, |it| procedures::supervise(it.local.clone(), it.register.clone()));
+        tasks.keep(parts, |it| {
+            procedures::supervise(it.local.clone(), it.register.clone(), it.monitor.clone())
+        });
         tasks.keep(parts, |it| software::fetch_images(it.peers.clone(), it.agent.clone()));
         tasks.keep(parts, |it| {
             crate::host::watch(it.local.clone(), it.peers.clone(), it.agent.clone(), it.server.clone())
@@ -297,7 +303,7 @@ async fn report_drills(register: Arc<Register>, monitor: Arc<Monitor>) {
     while changes.changed().await.is_ok() {
         monitor
             .roles
-            .hear_drill(register.value(orders::DRILL).and_then(|term| term.parse().ok()));
+            .hear_drill(register.value(Key::DrillTerm).and_then(|term| term.parse().ok()));
     }
 }
 

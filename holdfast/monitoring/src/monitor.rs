@@ -18,6 +18,7 @@ use crate::events::{Draft, Event, file, kind};
 use crate::roles::Roles;
 use crate::targets::{self, Target};
 use crate::traffic;
+use holdfast_logging::escape::printable;
 use holdfast_status::{self as report, Assessment, Severity};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
@@ -181,9 +182,24 @@ impl Monitor {
         self.revise(draft, 0, false);
     }
 
+    #[doc(hidden)]
+    pub fn record_failed_drill(&self, why: &str) {
+        let message = format!("the drill of {} failed: {}", self.node, printable(why));
+        self.record(Draft::new(kind::DRILL_FAILED, Severity::Warning, message));
+    }
+
+    /// Records that a procedure has stopped keeping the PBX down.
+    #[doc(hidden)]
+    pub fn record_outage(&self, command: &str, duration_ms: u64) {
+        let (command, duration) = (printable(command), report::words::seconds(duration_ms));
+        let message = format!("`holdfast {command}` kept the PBX down for {duration}");
+        self.record(Draft::new(kind::OUTAGE, Severity::Info, message).with("duration_ms", duration_ms));
+    }
+
     /// Like `record`, for an event that replaces an earlier revision with the same id.
     pub(crate) fn revise(&self, draft: Draft, revision: u64, provisional: bool) {
-        let event = Event::new(draft, &self.cluster, &self.node, unix_ms());
+        let mut event = Event::new(draft, &self.cluster, &self.node, unix_ms());
+        self.journal.order(&mut event, unix_ms());
         let mut subscriptions = targets::subscriptions(&self.settings().alerts);
         subscriptions.extend(self.peers().values().flat_map(|peer| peer.subscriptions.clone()));
         self.merge(vec![Record {

@@ -12,7 +12,11 @@
 //!
 //! Rules 3 to 5 need the service records of both sides. `Recovered::judge_without_records` has the rules for older releases.
 //!
-//! Rules 2 to 5 stop nobody in favour of a side that does not serve. The decision then stays open.
+//! Rules 2 to 5 stop nobody in favour of a side that does not serve. The decision then stays open. Nor do they stop a
+//! node on its record alone, if the lone node has served for less than half the time since the confirmation: the third node
+//! may have served for longer without it.
+//!
+//! A lone node whose machine the other side has replaced or removed can tell that side nothing, so it yields if that serves.
 
 use super::service::Service;
 use super::span;
@@ -68,6 +72,8 @@ pub(super) struct Other<'a> {
     pub(super) standing: &'a Standing,
     /// An older release sends none.
     pub(super) summary: Option<&'a Summary>,
+    /// Its side has replaced or removed this machine.
+    pub(super) has_replaced_this_node: bool,
     /// The age of that handshake.
     pub(super) heard_ago_ms: u64,
 }
@@ -76,6 +82,8 @@ pub(super) struct Other<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     NoConflict,
+    /// The lone node wins if the other node of that history shows no better record.
+    SupersedeIfBoth,
     Supersede,
     /// The other side would win if it served. The lone node may serve until it does.
     Defer,
@@ -131,7 +139,11 @@ impl Recovered<'_> {
             Stage::Alone if !is_superseded => self.judge_lone_node(other),
             // It cannot serve, and shares the fate of its own lone node.
             Stage::Joining if !is_superseded => Verdict::NoConflict,
+            Stage::Quorum if other.has_replaced_this_node && standing.quorum_serves => Verdict::Yield,
             Stage::Quorum => match self.winner(other) {
+                Some(Winner::Recovered) if !standing.quorum_serves && !self.has_mostly_served() => {
+                    Verdict::SupersedeIfBoth
+                }
                 Some(Winner::Recovered) => Verdict::Supersede,
                 Some(Winner::Other { .. }) if standing.quorum_serves => Verdict::Yield,
                 // The operator's confirmation is stale: it did not cover what the other side has written since.
@@ -144,15 +156,22 @@ impl Recovered<'_> {
         }
     }
 
+    fn has_mostly_served(&self) -> bool {
+        let served_ms = self.service.total_ms();
+        served_ms >= SERVED_MIN_MS && age_ms(self.service, self.now_ms).is_some_and(|age_ms| served_ms > age_ms / 2)
+    }
+
     /// Returns true if a node whose quorum has returned tells this peer to stand down. `serves` is about that quorum.
     ///
-    /// Two quorums cannot serve among three nodes, so neither has to yield to the other.
+    /// Two quorums can serve only after the operator has given the recovered side a further machine. That side then goes on,
+    /// because it need not have any contact with the other's nodes, and so could not be relied on to yield.
     pub(super) fn replaces(&self, other: &Other<'_>, serves: bool) -> bool {
         let decides_itself = other.standing.stage() == Stage::Alone && other.summary.is_some();
-        self.ancestors.contains(&other.history)
-            && !decides_itself
-            && (serves || !other.standing.quorum_serves)
-            && self.winner(other).is_none_or(|winner| winner == Winner::Recovered)
+        let wins = match other.standing.quorum_serves {
+            true => serves,
+            false => self.winner(other).is_none_or(|winner| winner == Winner::Recovered),
+        };
+        self.ancestors.contains(&other.history) && !decides_itself && wins
     }
 
     /// Applies rules 3 to 5. Returns `None` without the records of both sides.
@@ -290,6 +309,7 @@ mod tests {
             history,
             standing,
             summary: None,
+            has_replaced_this_node: false,
             heard_ago_ms: 0,
         }
     }
@@ -435,7 +455,37 @@ mod tests {
             },
             false
         ));
-        assert!(!replaces(served(&[(501, 900)], &[(1, 1000)]), true), "a rehearsal");
+        let rehearsal = |they_are_down| Meeting {
+            they_are_down,
+            ..served(&[(501, 900)], &[(1, 1000)])
+        };
+        assert!(!replaces(rehearsal(true), true));
+        assert!(replaces(rehearsal(false), true), "two quorums must not both go on");
+    }
+
+    #[test]
+    fn a_node_that_does_not_serve_stands_down_alone_only_for_one_that_has_mostly_served() {
+        let verdict = |own| {
+            Meeting {
+                they_are_down: true,
+                ..served(own, &[(1, 400)])
+            }
+            .verdict()
+        };
+        assert_eq!(verdict(&[]), Verdict::SupersedeIfBoth);
+        assert_eq!(verdict(&[(800, 1000)]), Verdict::SupersedeIfBoth);
+        assert_eq!(verdict(&[(700, 1000)]), Verdict::Supersede);
+    }
+
+    #[test]
+    fn a_replaced_machine_yields_however_long_it_has_served() {
+        let replaced = |recovered: &Recovered<'_>, other: &Other<'_>| {
+            recovered.judge(&Other {
+                has_replaced_this_node: true,
+                ..*other
+            })
+        };
+        assert_eq!(served(&[(501, 1000)], &[(990, 1000)]).decide(replaced), Verdict::Yield);
     }
 
     fn quorum(since_term: u64, serves: bool) -> Standing {

@@ -130,7 +130,29 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 retry_in_ms: self.moves.retry_in_ms(now_ms),
             },
             is_alone: self.core.is_alone(),
+            cut_links: self.cut_links(own),
         }
+    }
+
+    /// Returns the facts that this node publishes. A follower's only serve to explain, when the leader cannot be asked.
+    pub(super) fn published_facts(&self) -> Facts {
+        let mut facts = self.placement_facts();
+        if let Some(leader) = self.core.leader().filter(|_| self.core.follows_other()).map(member) {
+            (facts.orders.drain, facts.vetoes, facts.history) = Default::default();
+            facts.role = match facts.node(leader).findings.contains_key(&Finding::Unreachable) {
+                true => placement::Role::NoLeader,
+                false => placement::Role::Active(leader),
+            };
+        }
+        facts
+    }
+
+    fn cut_links(&self, own: placement::Node) -> Vec<[placement::Node; 2]> {
+        let peers = own.others();
+        let own_links = peers.into_iter().filter(|peer| !self.core.is_connected_to(peer.id()));
+        let mut relayed = peers.into_iter().filter_map(|peer| self.core.relayed(peer.id()));
+        let third_link = relayed.any(|it| !it.connected).then_some(peers);
+        own_links.map(|peer| [own, peer]).chain(third_link).collect()
     }
 
     fn vacancy(&self, leader: placement::Node) -> placement::Role {
@@ -151,14 +173,18 @@ impl<D: Disk, M: Meta> Node<D, M> {
     fn facts_about(&self, node: placement::Node) -> NodeFacts {
         let (core, id, timeline) = (&self.core, node.id(), &self.observed.timelines[node.index()]);
         if id != self.config.id.0 {
+            let facts = timeline.facts(self.now.boot_ms);
+            let is_unreachable = facts.findings.contains_key(&Finding::Unreachable);
+            let relayed = core.relayed(id).filter(|it| it.connected && is_unreachable);
             return NodeFacts {
-                priority: core.priority_of(id),
+                priority: relayed.map_or(core.priority_of(id), |it| it.priority),
+                relayed: relayed.map(|it| Findings::from_bits(it.findings)),
                 is_suspect: core.is_leader() && (core.has_replaced(id) || !core.is_followed_by(id)),
                 last_index: core
                     .peer(id)
                     .and_then(|peer| peer.state)
                     .map_or(0, |state| state.last_index),
-                ..timeline.facts(self.now.boot_ms)
+                ..facts
             };
         }
         // The active node's findings age only while a standby answers its heartbeats. If the same fault has cut

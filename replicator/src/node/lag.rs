@@ -2,6 +2,8 @@
 
 /// A lack of progress for this long is reported.
 const STILL_MS: u64 = 5_000;
+/// The bounds of `Lag::doubt_ms`.
+const DOUBT_MS: (u64, u64) = (3_000, 30_000);
 /// A lag of up to this many bytes is normal under load.
 const NEAR: u64 = 4 << 20;
 
@@ -15,6 +17,8 @@ pub struct Lag {
     most: (u64, u64),
     /// The smallest lag since the peak, and the time at which the lag last shrank.
     least: (u64, u64),
+    /// The lag has dipped and then reached a new peak. Another dip is progress only when that peak is this old.
+    doubt_ms: u64,
     /// The end of this node's log, and the time at which it last changed.
     came: (u64, u64),
 }
@@ -35,9 +39,16 @@ impl Lag {
         }
         self.bytes = bytes;
         if bytes >= self.most.0 {
+            if self.least.0 < self.most.0 {
+                self.doubt_ms = (2 * now_ms.saturating_sub(self.most.1)).clamp(DOUBT_MS.0, DOUBT_MS.1);
+            }
             (self.most, self.least.0) = ((bytes, now_ms), bytes);
         } else if bytes < self.least.0 {
-            self.least = (bytes, now_ms);
+            self.least.0 = bytes;
+            // No mere fluctuation halves a large lag.
+            if now_ms >= self.most.1 + self.doubt_ms || bytes < self.most.0 / 2 {
+                (self.doubt_ms, self.least.1) = (0, now_ms);
+            }
         } else if bytes > self.least.0.saturating_mul(2) {
             // Much has been written in the meantime, so the estimate restarts from here.
             (self.most, self.least.0) = ((bytes, now_ms), bytes);
@@ -53,7 +64,7 @@ impl Lag {
     pub fn left_ms(&self, now_ms: u64) -> u64 {
         let (most, since_ms) = self.most;
         let (came, took) = (most.saturating_sub(self.bytes), now_ms.saturating_sub(since_ms));
-        if came == 0 {
+        if came == 0 || self.doubt_ms > 0 {
             return 0;
         }
         let left = u128::from(self.bytes) * u128::from(took) / u128::from(came);
@@ -94,6 +105,23 @@ mod tests {
         assert_eq!((lag.left_ms(2000), lag.still_ms(2000)), (3000, 0));
         lag.look(3000, 0, 5);
         assert_eq!(lag, Lag::default());
+    }
+
+    #[test]
+    fn a_lag_that_grows_with_dips_gets_no_estimate_until_it_really_shrinks() {
+        for period_ms in [200, 1000, 8000] {
+            let mut lag = Lag::default();
+            for now_ms in (0..60_000).step_by(100) {
+                let dip = (now_ms % period_ms) * 3 / 2;
+                lag.look(now_ms, 100_000 + now_ms - dip, now_ms);
+                assert!(now_ms < period_ms || lag.left_ms(now_ms) == 0, "{period_ms} {now_ms}");
+            }
+            assert!(lag.still_ms(60_000) > 50_000, "{period_ms}");
+            for now_ms in (60_000..80_000).step_by(100) {
+                lag.look(now_ms, 200_000 - now_ms, now_ms);
+            }
+            assert!(lag.left_ms(80_000) > 0 && lag.still_ms(80_000) == 0, "{period_ms}");
+        }
     }
 
     #[test]

@@ -23,6 +23,8 @@ const HEARD_MS: u64 = 10_000;
 const SECOND_PEER_MS: u64 = 1_000;
 /// If both nodes of a side that would win are present, a lone node gives them this long to elect a leader.
 const ELECTION_MS: u64 = 30_000;
+/// Service records are shared only between nodes whose clocks differ by less.
+const CLOCKS_AGREE_MS: u64 = 2_000;
 /// The most spans in a summary. With the service record, they must fit into a handshake of 16 KiB.
 const SPANS_MAX: usize = 300;
 
@@ -52,6 +54,8 @@ struct State {
     /// The last handshake of each peer that was refused for its history, by Raft id.
     refused: BTreeMap<u64, Refusal>,
     is_open: bool,
+    /// The peer that has last said that this machine was replaced or removed, and when.
+    replaced: Option<(String, u64)>,
 }
 
 #[derive(Debug)]
@@ -73,6 +77,9 @@ pub struct Introduction {
     /// An older release sends none.
     #[doc(hidden)]
     pub summary: Option<Summary>,
+    /// The sender's side has replaced or removed the receiver's machine. Only a refusal says this.
+    #[doc(hidden)]
+    pub has_replaced_receiver: bool,
 }
 
 impl Introduction {
@@ -82,6 +89,7 @@ impl Introduction {
             history: self.history,
             standing: &self.standing,
             summary: self.summary.as_ref(),
+            has_replaced_this_node: self.has_replaced_receiver,
             heard_ago_ms,
         }
     }
@@ -157,6 +165,7 @@ impl Lineage {
                 ..state.standing.clone()
             },
             summary: Some(summary),
+            has_replaced_receiver: false,
         }
     }
 
@@ -195,6 +204,9 @@ impl Lineage {
         let have_data = self.history() != 0 && theirs.history != 0;
         let is_admitted = !have_data || (theirs.history == self.history() && !has_quorum_returned);
         let mut state = self.state();
+        if theirs.has_replaced_receiver {
+            state.replaced = Some((name.to_owned(), now_ms));
+        }
         let earlier = state.refused.remove(&id);
         if !is_admitted {
             let earlier = earlier.filter(|it| it.theirs.history == theirs.history && now_ms <= it.last_ms + HEARD_MS);
@@ -207,6 +219,13 @@ impl Lineage {
             state.refused.insert(id, refusal);
         }
         is_admitted
+    }
+
+    /// Returns a peer that refuses this machine because it was replaced or removed.
+    #[doc(hidden)]
+    pub fn replaced_according_to(&self, now_ms: u64) -> Option<String> {
+        let (peer, heard_ms) = self.state().replaced.clone()?;
+        (now_ms <= heard_ms + HEARD_MS).then_some(peer)
     }
 
     /// Returns true if both this node and one with this history have a file system, and not the same one.
@@ -246,6 +265,8 @@ impl Lineage {
         if let Some(theirs) = &summary.service
             && relation == Relation::Compatible
             && summary.history == service.history
+            // The times of another clock would extend this node's record, even beyond its own death.
+            && theirs.now_ms.abs_diff(state.now.unix_ms) <= CLOCKS_AGREE_MS
         {
             service.merge(theirs);
         }
@@ -444,6 +465,10 @@ impl State {
                 has_heard_both || it.theirs.standing.stage() == Stage::Alone || now_ms >= it.first_ms + SECOND_PEER_MS;
             match side.clone().map(|(verdict, _)| *verdict).max() {
                 Some(Verdict::Supersede) if is_due => drop(self.defeated.insert(it.theirs.history)),
+                Some(Verdict::SupersedeIfBoth) if side.clone().count() > 1 => {
+                    self.defeated.insert(it.theirs.history);
+                }
+                Some(Verdict::SupersedeIfBoth) => self.is_open |= !is_due,
                 Some(Verdict::Defer) => self.is_open |= side.count() > 1 && now_ms < it.first_ms + ELECTION_MS,
                 verdict => self.is_open |= verdict != Some(Verdict::NoConflict),
             }
@@ -504,6 +529,39 @@ mod tests {
             ..Service::default()
         };
         assert!(lineage.summary().encoded_len() < 13 << 10);
+    }
+
+    #[test]
+    fn service_is_not_taken_from_a_peer_with_another_clock() {
+        use crate::node::relation::tests::{ancestry, own};
+        for (their_now_ms, total_ms) in [(100_500, 40_000), (170_000, 0)] {
+            let lineage = Lineage::new(7, Vec::new());
+            lineage.update(Update {
+                own: own(&[(1, 1, 70, 5)]),
+                standing: at(Stage::Quorum),
+                now: Moment {
+                    boot_ms: 0,
+                    unix_ms: 100_000,
+                },
+                served_ago_ms: None,
+            });
+            let theirs = Service {
+                periods: vec![Period {
+                    from_ms: their_now_ms - 40_000,
+                    until_ms: their_now_ms,
+                }],
+                ..Service::default()
+            };
+            let summary = Summary {
+                history: 7,
+                stage: Stage::Quorum.into(),
+                ancestry: ancestry(&[(1, 1, 70, 5)]).0.into_iter().map(span::encode).collect(),
+                service: Some(theirs.encode(their_now_ms)),
+                ..Summary::default()
+            };
+            lineage.hear_summary(2, &summary);
+            assert_eq!(lineage.state().recorder.service.total_ms(), total_ms);
+        }
     }
 
     #[test]

@@ -94,7 +94,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.observed.has_changed = false;
         let placement = match &self.switchover {
             Some(running) => Some(running.facts.clone()),
-            None => (!self.core.follows_other() && !self.withdrawn).then(|| self.placement_facts()),
+            None => (!self.withdrawn).then(|| self.published_facts()),
         };
         let (core, store) = (&self.core, &self.shared.store);
         let switchover = self.switchover.as_ref().map(|running| {

@@ -87,7 +87,8 @@ pub struct View {
     pub growth: Growth,
     /// What counts against this node in its present role.
     pub findings: Findings,
-    /// The facts on which this node decides, or has decided on a running switchover. `None` while it follows a leader.
+    /// The facts on which this node decides, or has decided on a running switchover. A follower reports
+    /// what it knows. `None` after a halt.
     pub placement: Option<Arc<Facts>>,
 }
 

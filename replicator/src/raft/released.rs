@@ -1,5 +1,6 @@
 //! Translates between findings and the flags and sentences that earlier releases send and expect.
 
+use holdfast_placement::internal::Rule;
 use holdfast_placement::{Finding, Findings, Grade, Reason};
 use holdfast_proto::stream::NodeState;
 
@@ -42,23 +43,11 @@ pub(crate) struct Flags {
 
 impl Flags {
     pub(crate) fn of(findings: Findings) -> Self {
-        use Finding::*;
-        let of_replica = [
-            SlowDisk,
-            DiskRecovering,
-            Divergent,
-            Backlog,
-            BelowReserve,
-            DiskFull,
-            DiskUnreadable,
-            DiskStalled,
-            Halted,
-        ];
         Self {
             eligible: findings.is_ready(),
-            second_best: findings.without(&[BelowReserve, DiskFull]).grade() <= Grade::Doubtful,
+            second_best: findings.except(Rule::OfSpace).grade() <= Grade::Doubtful,
             last_resort: findings.grade() < Grade::Unable,
-            healthy_replica: findings.without(&of_replica) == findings,
+            healthy_replica: !findings.any(Rule::OfReplica),
         }
     }
 }

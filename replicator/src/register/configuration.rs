@@ -107,7 +107,7 @@ pub fn id(copy: &Orders) -> u64 {
 }
 
 fn installed_key(node: &impl Environment) -> String {
-    format!("configured/{}", node.own_name())
+    holdfast_status::internal::Key::Configured(&node.own_name()).to_string()
 }
 
 /// Returns the decision that this node has yet to install. Call [`mark_installed`] once the file is durable.

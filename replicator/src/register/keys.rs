@@ -11,58 +11,68 @@
 //! The records are orders of one history, so a replacement that was rehearsed on a recovered copy retires nothing here.
 
 use holdfast_proto::control::Orders;
-use holdfast_status::orders::{below, in_force};
-use std::collections::BTreeSet;
-
-const RETIRED: &str = "keys/retired/";
+use holdfast_status::internal::{Key, Pair};
+use std::collections::BTreeMap;
 
 /// A key of the register and its new value.
 pub type Record = (String, String);
 
-fn current(node: &str) -> String {
-    format!("keys/current/{node}")
-}
-
-fn replaced(node: &str) -> String {
-    format!("keys/replaced/{node}/")
-}
-
-fn replacement(node: &str) -> String {
-    format!("keys/replacement/{node}")
-}
-
 /// Returns the fingerprint of the key with which this node has called last.
 pub fn current_key<'a>(copy: &'a Orders, node: &str) -> Option<&'a str> {
-    in_force(copy, &current(node)).map(|order| order.value.as_str())
+    Key::CurrentKey(node).in_force(copy).map(|order| order.value.as_str())
 }
 
-/// Returns the fingerprints of all retired keys.
-pub fn retired_keys(copy: &Orders) -> BTreeSet<String> {
-    below(copy, RETIRED).map(|(key, _)| key).collect()
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeyState {
+    Valid,
+    /// See rule 2.
+    Replaced,
+    /// See rule 3.
+    Retired,
+}
+
+/// The keys that are not `Valid`, by node and fingerprint. An outside issuer may certify one key for several nodes, and it
+/// then stays valid for the others.
+pub type FormerKeys = BTreeMap<(String, String), KeyState>;
+
+pub fn former_keys(copy: &Orders) -> FormerKeys {
+    let mut former = FormerKeys::new();
+    for (key, _) in Key::all(copy) {
+        let (Pair(node, fingerprint), state) = match key {
+            Key::ReplacedKey(pair) => (pair, KeyState::Replaced),
+            Key::RetiredKey(pair) => (pair, KeyState::Retired),
+            _ => continue,
+        };
+        let known = former.entry((node.to_owned(), fingerprint.to_owned())).or_insert(state);
+        *known = state.max(*known);
+    }
+    former
 }
 
 /// Returns the revision of the membership with which this node was replaced last.
 pub fn last_replacement(copy: &Orders, node: &str) -> Option<u64> {
-    in_force(copy, &replacement(node))?.value.parse().ok()
+    Key::Replacement(node).in_force(copy)?.value.parse().ok()
 }
 
 /// Applies rule 2. `revision` is that of the changed membership.
 pub fn replace(copy: &Orders, node: &str, revision: u64) -> Vec<Record> {
-    let old = current_key(copy, node).map(|key| (replaced(node) + key, node.to_owned()));
+    let old = current_key(copy, node).map(|key| (Key::ReplacedKey(Pair(node, key)).to_string(), node.to_owned()));
     old.into_iter()
-        .chain([(replacement(node), revision.to_string())])
+        .chain([(Key::Replacement(node).to_string(), revision.to_string())])
         .collect()
 }
 
 /// Applies rules 1 and 3 to a call from the node's configured address.
 pub fn observe(copy: &Orders, node: &str, key: &str, replicates: bool) -> Vec<Record> {
-    let (prefix, retired) = (replaced(node), retired_keys(copy));
-    if retired.contains(key) {
+    if Key::RetiredKey(Pair(node, key)).get(copy).is_some() {
         return Vec::new();
     }
-    let old = below(copy, &prefix).filter(|(old, _)| replicates && old != key && !retired.contains(old));
-    let retirements = old.map(|(old, _)| (format!("{RETIRED}{old}"), node.to_owned()));
-    let change = (current_key(copy, node) != Some(key)).then(|| (current(node), key.to_owned()));
+    let is_due = |((of, old), state): &((String, String), KeyState)| {
+        replicates && of == node && old != key && *state == KeyState::Replaced
+    };
+    let due = former_keys(copy).into_iter().filter(is_due);
+    let retirements = due.map(|((_, old), _)| (Key::RetiredKey(Pair(node, &old)).to_string(), node.to_owned()));
+    let change = (current_key(copy, node) != Some(key)).then(|| (Key::CurrentKey(node).to_string(), key.to_owned()));
     retirements.chain(change).collect()
 }
 
@@ -76,6 +86,7 @@ mod tests {
     use super::*;
     use holdfast_proto::control::Order;
     use proptest::prelude::*;
+    use std::collections::BTreeSet;
 
     #[derive(Clone, Copy, Debug)]
     enum Step {
@@ -109,7 +120,7 @@ mod tests {
         ) {
             let (mut copy, mut last, mut was_replaced) = (Orders::default(), None, false);
             let (mut replaced, mut retired) = (BTreeSet::<String>::new(), BTreeSet::new());
-            let other = observe(&copy, "n22", "other", true);
+            let other = observe(&copy, "n22", "0", true);
             store(&mut copy, other);
             for step in steps {
                 let records = match step {
@@ -128,7 +139,9 @@ mod tests {
                     }
                 };
                 store(&mut copy, records);
-                prop_assert_eq!(&retired_keys(&copy), &retired);
+                let found = former_keys(&copy).into_iter().filter(|(_, state)| *state == KeyState::Retired);
+                let expected = retired.iter().map(|key| ("n2".to_owned(), key.clone()));
+                prop_assert!(found.map(|(key, _)| key).eq(expected), "n22 keeps the key that it shares");
                 prop_assert!(last.as_ref().is_none_or(|key| !retired.contains(key) && may_announce(&copy, "n2", key)));
                 prop_assert_eq!(may_announce(&copy, "n2", "unknown"), !was_replaced);
                 prop_assert!(may_announce(&copy, "n22", "renewed"));

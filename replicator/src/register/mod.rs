@@ -22,12 +22,11 @@ use crate::node::lineage::Lineage;
 use futures::FutureExt as _;
 use futures::future::select_all;
 use holdfast_proto::control::{AgentReport, LeaseFacts, NodeStatus, Order, Orders};
-use holdfast_status::orders::{self, STOP, in_force, revision};
+use holdfast_status::internal::{Key, Record};
+use holdfast_status::orders;
 use std::sync::Arc;
 
 const QUORUM: usize = 2;
-/// The revision of this key is the highest one that a writer has reserved.
-const RESERVED: &str = "register/reserved";
 /// A firewall that blocks only the control port must not keep the PBX down for longer than this.
 const READ_BEFORE_START_MS: u64 = 3000;
 const RETRY_MS: u64 = 50;
@@ -147,6 +146,11 @@ fn covers(copy: &Orders, sent: &Orders) -> bool {
             .all(|(key, order)| revision(copy, key) >= order.revision)
 }
 
+/// This also works for the keys of a newer release.
+fn revision(copy: &Orders, key: &str) -> u64 {
+    copy.by_key.get(key).map_or(0, |order| order.revision)
+}
+
 /// Brings this node's copy up to date with every acknowledged write.
 pub async fn read(node: &impl Environment) -> Result<(), WriteError> {
     exchange(node, &Orders::default(), QUORUM)
@@ -166,7 +170,7 @@ pub async fn reserve(node: &impl Environment) -> Result<Order, WriteError> {
     let highest = highest_revision(&node.copy());
     // A stop without a quorum uses the revision in between.
     let reserved = order(node, highest.saturating_add(2), true, String::new());
-    exchange(node, &single(RESERVED, reserved.clone()), QUORUM)
+    exchange(node, &single(&Key::Reserved.to_string(), reserved.clone()), QUORUM)
         .await
         .map_err(WriteError::NoQuorum)?;
     Ok(reserved)
@@ -187,18 +191,18 @@ pub fn stop_without_quorum(node: &impl Environment) -> Orders {
         node,
         highest_revision(&copy).saturating_add(1),
         true,
-        revision(&copy, STOP).to_string(),
+        Key::Stop.revision(&copy).to_string(),
     );
-    let change = single(&orders::local_stop(&node.own_name()), stop);
+    let change = single(&Key::LocalStop(&node.own_name()).to_string(), stop);
     node.merge(&change);
     change
 }
 
 /// Ends a stop without a quorum. Call this when another node leads, or a later failover would find the PBX stopped.
 pub fn end_local_stop(node: &impl Environment) {
-    let key = orders::local_stop(&node.own_name());
-    if in_force(&node.copy(), &key).is_some() {
-        record(node, &key, false, String::new());
+    let name = node.own_name();
+    if Key::LocalStop(&name).in_force(&node.copy()).is_some() {
+        record(node, &Key::LocalStop(&name).to_string(), false, String::new());
     }
 }
 
@@ -231,7 +235,7 @@ fn single(key: &str, order: Order) -> Orders {
 
 /// Returns the revision of `holdfast pbx stop` if that is in force, and otherwise 0.
 pub fn stop_in_force(copy: &Orders) -> u64 {
-    in_force(copy, STOP).map_or(0, |order| order.revision)
+    Key::Stop.in_force(copy).map_or(0, |order| order.revision)
 }
 
 /// Returns when a newly active node may start its units, and whether it has read a quorum.
@@ -250,7 +254,7 @@ pub async fn read_before_start(node: &impl Environment) -> bool {
     };
     let give_up = async {
         node.pause(READ_BEFORE_START_MS).await;
-        while node.stop_of_peers() > revision(&node.copy(), STOP) {
+        while node.stop_of_peers() > Key::Stop.revision(&node.copy()) {
             tracing::warn!(
                 "the PBX stays stopped: a peer knows of a `holdfast pbx stop`, and its control port does not answer"
             );
@@ -314,40 +318,58 @@ pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
 
 /// Adds the orders to what vip-agent is told. `facts.node` must name this node.
 pub fn with_orders(facts: LeaseFacts, copy: &Orders) -> LeaseFacts {
-    LeaseFacts {
-        pbx_stopped: orders::stop_on(copy, &facts.node).is_some(),
-        maintenance: in_force(copy, orders::MAINTENANCE).is_some(),
-        stop_revision: revision(copy, STOP) + revision(copy, &orders::local_stop(&facts.node)),
-        restart_revision: revision(copy, orders::RESTART),
-        clear_revision: revision(copy, orders::CLEAR),
-        records: orders::below(copy, orders::RECORD_PREFIX)
-            .map(|(key, order)| (key, order.value.clone()))
-            .collect(),
-        part_restarts: orders::below(copy, orders::RESTART_PREFIX)
-            .map(|(key, order)| (key, order.revision))
-            .collect(),
-        ..facts
+    with_intent(facts, copy, false)
+}
+
+/// Does what [`with_orders`] does. `is_restoring` is the one order that the register does not have.
+#[doc(hidden)]
+pub fn with_intent(mut facts: LeaseFacts, copy: &Orders, is_restoring: bool) -> LeaseFacts {
+    let others = holdfast_placement::Orders {
+        is_restoring,
+        ..holdfast_placement::Orders::default()
+    };
+    let intent = placement_orders(copy, &facts.node, others).intent();
+    (facts.pbx_stopped, facts.maintenance) = (intent.forbids_starts(), intent.suspends_supervision());
+    facts.stop_revision = stop_revision(copy, &facts.node);
+    (facts.restart_revision, facts.clear_revision) = (Key::Restart.revision(copy), Key::Clear.revision(copy));
+    (facts.records, facts.part_restarts) = Default::default();
+    for (key, order) in Key::all(copy) {
+        match key {
+            Key::Record(name) => drop(facts.records.insert(name.to_owned(), order.value.clone())),
+            Key::RestartPart(part) => drop(facts.part_restarts.insert(part.to_owned(), order.revision)),
+            _ => {}
+        }
     }
+    facts
+}
+
+/// Returns a number that rises with each stop and start that concerns this node.
+#[doc(hidden)]
+pub fn stop_revision(copy: &Orders, node: &str) -> u64 {
+    Key::Stop.revision(copy) + Key::LocalStop(node).revision(copy)
 }
 
 /// Adds the orders to what the node decides on.
 pub fn with_placement_orders(mut facts: AgentFacts, copy: &Orders, node: &str) -> AgentFacts {
-    let given = |key: &str| in_force(copy, key).map(|order| order.revision);
-    let drain = given(&orders::drain(node));
-    (facts.drained, facts.stop_order) = (drain.is_some(), stop_in_force(copy));
-    facts.orders = holdfast_placement::Orders {
-        drain,
-        stop: orders::stop_on(copy, node).map(|order| order.revision),
-        maintenance: given(orders::MAINTENANCE),
-        is_waiting: orders::waiting(copy).is_some(),
-        ..facts.orders
-    };
+    facts.orders = placement_orders(copy, node, facts.orders);
+    (facts.drained, facts.stop_order) = (facts.orders.drain.is_some(), stop_in_force(copy));
     facts
+}
+
+fn placement_orders(copy: &Orders, node: &str, others: holdfast_placement::Orders) -> holdfast_placement::Orders {
+    let given = |key: Key<'_>| key.in_force(copy).map(|order| order.revision);
+    holdfast_placement::Orders {
+        drain: given(Key::Drain(node)),
+        stop: orders::stop_on(copy, node).map(|order| order.revision),
+        maintenance: given(Key::Maintenance),
+        is_waiting: orders::waiting(copy).is_some(),
+        ..others
+    }
 }
 
 /// Returns the keys and values that an agent's report changes. A standby may record only what concerns itself.
 pub fn records(report: &AgentReport, node: &str, is_active: bool) -> impl Iterator<Item = (String, String)> + use<> {
-    let own = orders::agent_record(node);
+    let own = Record::Agent(node).to_string();
     // An older agent carries out orders without recording them, so a record that outlived it would repeat them.
     let void = report.findings.is_none().then(|| (own.clone(), String::new()));
     let allowed = report
@@ -357,5 +379,5 @@ pub fn records(report: &AgentReport, node: &str, is_active: bool) -> impl Iterat
         .filter(move |(key, _)| is_active || *key == own);
     allowed
         .chain(void)
-        .map(|(key, value)| (format!("{}{key}", orders::RECORD_PREFIX), value))
+        .map(|(key, value)| (Key::Record(&key).to_string(), value))
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-use holdfast_status::orders::in_force;
+use holdfast_status::internal::{Key, Pair};
 
 use super::{Environment, QUORUM, exchange, record};
 
@@ -16,7 +16,7 @@ const RENEW_EVERY_MS: u64 = 2500;
 const EXPIRES_AFTER_MS: u64 = 10_000;
 
 fn key(job: &str, node: &str) -> String {
-    format!("turn/{job}/{node}")
+    Key::Turn(Pair(job, node)).to_string()
 }
 
 /// The revision of each peer's claim, and when this node first saw it. Keep it from one attempt to the next.
@@ -27,7 +27,7 @@ impl Rivals {
     fn check(&mut self, node: &impl Environment, job: &str) -> Result<(), String> {
         let (copy, now_ms) = (node.copy(), node.now_ms());
         for peer in node.peer_names() {
-            let Some(claim) = in_force(&copy, &key(job, &peer)) else {
+            let Some(claim) = Key::Turn(Pair(job, &peer)).in_force(&copy) else {
                 continue;
             };
             let (revision, since_ms) = self.0.entry(peer.clone()).or_default();

@@ -1,6 +1,6 @@
 //! The file `orders.json` in the store's directory, which holds this node's copy of the register.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fs, io};
 
@@ -74,8 +74,8 @@ pub fn read(store: &Path) -> io::Result<Orders> {
 
 /// Returns the retired keys in the stored copy. If that cannot be read, the peers' copies bring them back.
 #[doc(hidden)]
-pub fn retired_keys(store: &Path) -> BTreeSet<String> {
-    read(store).map(|copy| keys::retired_keys(&copy)).unwrap_or_default()
+pub fn retired_keys(store: &Path) -> keys::FormerKeys {
+    read(store).map(|copy| keys::former_keys(&copy)).unwrap_or_default()
 }
 
 /// Replaces the file atomically and durably. Only root may read it, because the configuration may hold secrets.

@@ -47,6 +47,7 @@ fn messages() -> Vec<(&'static str, PeerMessage)> {
         .into();
     });
     let state = stream::NodeState {
+        third: None,
         findings: None,
         priority: None,
         healthy_replica: false,
@@ -152,6 +153,7 @@ fn greetings() -> Vec<(&'static str, stream::Frame)> {
         summary: None,
     };
     let refused = stream::Refused {
+        replaced: false,
         history: 0,
         why: "a reason".into(),
         succeeds: Vec::new(),

@@ -101,7 +101,9 @@ fn every_scenario_comes_out_as_it_must() {
 }
 
 /// Sequences of an operator's actions that once ended wrongly, or that each need one rule to end well.
-const HISTORIES: [&str; 12] = [
+const HISTORIES: [&str; 14] = [
+    "off 2, rehearse 3, wait, wait, off 1!, off 3!, on 2!, revert 3, on 1",
+    "hot-snapshot 2, rehearse 3, wait, wait, off 1!, off 3!, revert 2, revert 3, on 1",
     "rehearse 3, restart-all, revert 3",
     "off 3, recover 3!, off 3, off 2, wait, on 2, on 3",
     "cut 3, recover 3, off 2, on 2, wait, wait, heal",

@@ -132,7 +132,7 @@ fn a_recovery_from_an_old_store_goes_on_and_status_names_what_it_lacks() {
     // The winner remembers that, also while the loser is off.
     pause(seconds(2));
     assert_exports(&active, "after");
-    wait_problem(survivor, "node-unreachable", &[active.name()]);
+    crate::common::wait_status(survivor, &[active.name(), "has not answered since"]);
     wait_problem(survivor, "stranded-writes", &[&stranded]);
     assert!(status(survivor).contains("holdfast export"));
 }

@@ -221,7 +221,8 @@ fn a_new_machine_takes_the_place_of_a_dead_one() {
 
     // The old machine returns again, and claims to have moved back. Its key no longer works, not even to read the status,
     // from which it would learn the new addresses.
-    old.configuration = old.configuration.replace("[cluster]\n", "[cluster]\nrevision = 100\n");
+    old.configuration = old.configuration.replace("revision = 0", "revision = 100");
+    assert!(old.configuration.contains("revision = 100"));
     old.assert_refused(&dead, RETIRED);
     assert_eq!(
         fs::read_to_string(old.folder.join("holdfast.toml")).unwrap(),

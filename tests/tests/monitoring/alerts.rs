@@ -259,3 +259,26 @@ fn a_drill_and_a_planned_reboot_send_no_alert_and_a_cut_sends_one() {
         receiver.0
     );
 }
+
+#[test]
+fn a_drill_with_the_timers_for_virtual_machines_pages_nobody() {
+    let mut options = crate::failover::takeover::with_pbx();
+    options.units = options.units.replace(
+        "exec sleep 100000",
+        "while sleep 0.5; do date >>{mnt}/calls; sync {mnt}/calls; done",
+    );
+    let timers =
+        "[timers]\nelection_ticks = 160\ndisk_stall_ms = 10000\nhold_ms = 300000\n[mount]\nrequest_deadline_ms = 40000";
+    options.settings = timers.parse().unwrap();
+    let lab = lab(options);
+    let (old, _) = crate::failover::takeover::settled(&lab);
+    holdfast(&old, &["wait", "--timeout", "30s"]);
+    // The start of the cluster has raised problems of its own.
+    pause(seconds(6));
+    let receiver = Receiver::start(&lab, "", |_| Some(204));
+    let result: Value = serde_json::from_str(&holdfast(&old, &["drill", "--yes", "--json"])).unwrap();
+    assert!(result["passed"] == true && result["silence_ms"].is_u64(), "{result}");
+    holdfast(&old, &["wait", "--timeout", "30s"]);
+    pause(seconds(5));
+    assert!(receiver.incidents().is_empty(), "{:#?}", receiver.0);
+}

@@ -189,3 +189,32 @@ fn a_restarted_agent_outlasts_an_invalid_file_and_replaces_a_renamed_unit() {
     wait_unit(&first, "healthy");
     assert!(holds_vip(&lab, first.name()));
 }
+
+#[test]
+fn a_terminal_gets_the_short_status_and_a_moment_to_cancel_an_interruption() {
+    let mut options = with_pbx();
+    options.units += "calls_command = ['/bin/echo', '2']\n";
+    let lab = lab(options);
+    let (first, pbx) = settled(&lab);
+    let at_terminal = |line: &str| {
+        let words = ["--quiet", "--command", line, "/dev/null"];
+        run_ok(first.command("script").unwrap().args(words), PATIENCE).unwrap()
+    };
+    wait_status(&first, &["Calls: 2"]);
+    let brief = at_terminal("holdfast status");
+    assert!(
+        brief.contains("2 calls in progress") && !brief.contains("COMMITTED"),
+        "{brief}"
+    );
+    assert!(at_terminal("holdfast status --verbose").contains("COMMITTED"));
+
+    const WARNING: &str = "This interrupts 2 calls in progress.";
+    for command in ["pbx stop", "switchover", "drill --yes"] {
+        let said = at_terminal(&format!("timeout --foreground --signal=INT 3 holdfast {command}"));
+        assert!(said.contains(WARNING) && pbx.alive(), "{command}: {said}");
+    }
+    let standby = lab.others(first.name())[0].name();
+    assert!(!at_terminal(&format!("holdfast node drain {standby}")).contains(WARNING));
+    assert!(at_terminal("holdfast pbx restart").contains(WARNING));
+    wait_gone(pbx);
+}

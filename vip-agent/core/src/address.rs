@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use holdfast_placement::Finding;
 
-use super::findings::Objection;
 use super::notices::Notices;
 use super::{Duty, VipPolicy};
 use crate::clock::{BootMs, Now, UnixMs};
 use conflict::Conflict;
 use holdfast_status::Kind;
+use holdfast_status::internal::Fault;
 use reachability::Reachability;
 
 /// What lease and role ask for.
@@ -270,7 +270,7 @@ impl Address {
     }
 
     /// Why this node, as a standby, should take over only if no other can.
-    pub(super) fn objection(&self) -> Option<Objection> {
+    pub(super) fn objection(&self) -> Option<Fault> {
         self.reachability.objection()
     }
 

@@ -10,7 +10,7 @@
 
 use std::net::IpAddr;
 
-use holdfast_status::orders::VIPS_RECORD;
+use holdfast_status::internal::Record;
 
 use crate::lease::Facts;
 
@@ -53,7 +53,7 @@ impl Claims {
     pub(super) fn hear_facts(&mut self, facts: &Facts) {
         self.is_overridden |= facts
             .records
-            .get(VIPS_RECORD)
+            .get(&Record::Vips.to_string())
             .is_some_and(|text| !text.starts_with('[') && !text.starts_with(CEDED));
     }
 
@@ -66,12 +66,12 @@ impl Claims {
     pub(super) fn cession(&self, facts: &Facts) -> Option<String> {
         let (vip, _) = self.vips.first().filter(|_| self.yields_to_other_pbx())?;
         let text = format!("{CEDED}{vip}");
-        (self.has_other_pbx || facts.records.get(VIPS_RECORD) == Some(&text)).then_some(text)
+        (self.has_other_pbx || facts.records.get(&Record::Vips.to_string()) == Some(&text)).then_some(text)
     }
 
     /// Returns whether each VIP is new.
     pub(super) fn are_new(&self, facts: &Facts) -> Vec<bool> {
-        let known: Option<Vec<IpAddr>> = match facts.records.get(VIPS_RECORD) {
+        let known: Option<Vec<IpAddr>> = match facts.records.get(&Record::Vips.to_string()) {
             _ if self.cession(facts).is_some() => Some(Vec::new()),
             Some(text) if text.starts_with(CEDED) => Some(Vec::new()),
             Some(text) => serde_json::from_str(text).ok(),
@@ -87,7 +87,8 @@ impl Claims {
         let known = self.vips.iter().zip(self.are_new(facts)).filter(|(_, is_new)| !is_new);
         let text = serde_json::json!(Vec::from_iter(known.map(|((vip, _), _)| vip))).to_string();
         let text = self.cession(facts).unwrap_or(text);
-        let is_due = facts.writable && !facts.orders.unconfirmed && facts.records.get(VIPS_RECORD) != Some(&text);
-        is_due.then(|| (VIPS_RECORD.to_owned(), text))
+        let is_due =
+            facts.writable && !facts.orders.unconfirmed && facts.records.get(&Record::Vips.to_string()) != Some(&text);
+        is_due.then(|| (Record::Vips.to_string(), text))
     }
 }

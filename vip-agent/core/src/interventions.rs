@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use holdfast_status::orders::{STOPPED_RECORD, UPGRADE_RECORD};
+use holdfast_status::internal::Record;
 use holdfast_status::{Kind, words};
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +48,7 @@ pub(super) struct Interventions {
 
 fn key(unit: &str, part: &str) -> String {
     let separator = if part == WHOLE { "" } else { "/" };
-    format!("{STOPPED_RECORD}{unit}{separator}{part}")
+    Record::Stopped(&format!("{unit}{separator}{part}")).to_string()
 }
 
 impl Interventions {
@@ -56,10 +56,12 @@ impl Interventions {
     pub(super) fn hear_records(&mut self, unit: &str, facts: &Facts) -> Vec<String> {
         self.node.clone_from(&facts.node);
         self.has_quorum = facts.role != Role::Suspended || facts.stalled;
-        let upgrade = facts.records.get(&format!("{UPGRADE_RECORD}{unit}"));
+        let upgrade = facts.records.get(&Record::Upgrade(unit).to_string());
         self.upgrade = upgrade.filter(|why| !why.is_empty()).cloned();
         let stop = |(key, value): (&String, &String)| {
-            let path = key.strip_prefix(STOPPED_RECORD).filter(|_| !value.is_empty())?;
+            let Record::Stopped(path) = Record::parse(key).filter(|_| !value.is_empty())? else {
+                return None;
+            };
             let (of, part) = path.split_once('/').unwrap_or((path, WHOLE));
             (of == unit).then(|| (part.to_owned(), serde_json::from_str(value).unwrap_or_default()))
         };

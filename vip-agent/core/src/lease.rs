@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use holdfast_placement::Intent;
 use holdfast_proto::control::{LeaseFacts, Role as WireRole};
 
 use crate::clock::BootMs;
@@ -50,6 +51,13 @@ pub struct Orders {
     pub stop_revision: u64,
     pub restart_revision: u64,
     pub clear_revision: u64,
+}
+
+impl Orders {
+    /// Returns what `holdfast_placement::place` has decided for the PBX, which the daemon sends as these two flags.
+    pub(crate) fn intent(self) -> Intent {
+        Intent::from_flags(self.stopped, self.maintenance)
+    }
 }
 
 /// What the daemon said, and when it was heard.

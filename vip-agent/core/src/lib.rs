@@ -17,6 +17,7 @@ mod address;
 mod claims;
 mod clock;
 mod commands;
+mod compat;
 mod daemon_exit;
 mod exit;
 mod findings;
@@ -89,6 +90,7 @@ use reach::Reach;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::commands::COMMAND_PAUSE;
+    pub use crate::report::role_report_with;
 
     /// The inputs and jobs of the network checks.
     pub mod reach {
@@ -329,8 +331,8 @@ impl Core {
         let orders = self.orders.current();
         self.pbx.set_limits(Limits {
             vip_missing: !self.address_ready(),
-            maintenance: orders.maintenance,
-            stopped: orders.stopped,
+            maintenance: orders.intent().suspends_supervision(),
+            stopped: orders.intent().forbids_starts(),
             orders_unconfirmed: orders.unconfirmed,
             daemon_gone: !self.continuous,
         });
@@ -468,15 +470,6 @@ impl Core {
             .chain(self.changed_record())
             .chain(vips)
             .collect()
-    }
-
-    pub fn notices(&self) -> Vec<Notice> {
-        self.notices.iter().map(|(_, notice)| notice.clone()).collect()
-    }
-
-    /// Returns each notice with its problem id and subject.
-    pub fn identified_notices(&self) -> impl Iterator<Item = ((&str, &str), &Notice)> {
-        self.notices.iter()
     }
 
     /// One sentence for status: what the agent is doing.

@@ -1,6 +1,7 @@
 //! The notices that status shows for this agent. Each is kept for a while after it was last raised.
 
 use holdfast_status::Kind;
+use holdfast_status::internal::{Alarm, Fault};
 
 use std::collections::BTreeMap;
 
@@ -96,6 +97,21 @@ impl Notices {
     pub(super) fn forget_old(&mut self, now: UnixMs) {
         self.all
             .retain(|_, (_, raised)| now.0.saturating_sub(raised.0) < KEPT_MS);
+    }
+
+    pub(super) fn faults(&self) -> impl Iterator<Item = Fault> {
+        self.all.iter().map(|((kind, subject), (notice, _))| Fault {
+            kind: *kind,
+            subject: subject.clone(),
+            what: notice.what.clone(),
+            finding: None,
+            alarm: Some(Alarm {
+                advice: notice.advice.clone(),
+                since_unix_ms: notice.since.0,
+                needs_action: notice.serious,
+            }),
+            is_beyond_repair: false,
+        })
     }
 
     /// Returns each notice with its problem id and subject.

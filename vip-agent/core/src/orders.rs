@@ -4,6 +4,7 @@ use super::notices::Notices;
 use super::pbx::Pbx;
 use crate::clock::Now;
 use crate::lease::{Facts, Orders};
+use holdfast_placement::Intent;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -98,8 +99,8 @@ impl OrderTracker {
         self.current
     }
 
-    /// During maintenance a stop is carried out once, so that the vendor's scripts can start the PBX afterwards.
+    /// With `Intent::StoppedOnce`, this is true only until the units have stopped.
     pub(super) fn wants_stop(&self) -> bool {
-        self.stop_due || (self.current.stopped && !self.current.maintenance)
+        self.stop_due || self.current.intent() == Intent::Stopped
     }
 }

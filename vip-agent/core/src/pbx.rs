@@ -9,9 +9,9 @@ mod reload;
 use std::time::Duration;
 
 use holdfast_placement::Finding;
+use holdfast_status::internal::Fault;
 
 use super::Duty;
-use super::findings::Objection;
 use super::notices::Notices;
 use super::step::Step;
 use super::track::{Context, Track};
@@ -262,15 +262,11 @@ impl Pbx {
         }
     }
 
-    pub fn not_eligible_because(&self, now: BootMs, standing: Standing) -> Vec<String> {
-        self.objections(now, standing).into_iter().map(|(_, why)| why).collect()
-    }
-
-    pub(super) fn objections(&self, now: BootMs, standing: Standing) -> Vec<Objection> {
+    pub(super) fn faults(&self, now: BootMs, standing: Standing) -> Vec<Fault> {
         if !matches!(standing, Standing::Idle | Standing::Waiting) {
             let failed = self.failed_unit(now);
             return Vec::from_iter(
-                failed.map(|(unit, why)| (Finding::PbxFailed, format!("unit {unit} has failed: {why}"))),
+                failed.map(|(unit, why)| Fault::found(Finding::PbxFailed, format!("unit {unit} has failed: {why}"))),
             );
         }
         let failure = self.failure.iter().map(|Failure { unit, why, .. }| {
@@ -281,7 +277,10 @@ impl Pbx {
         });
         let units = self.retiring.iter().chain(&self.units);
         let units = units.filter_map(|unit| unit.blocks_promotion(now));
-        failure.map(|why| (Finding::FailedBefore, why)).chain(units).collect()
+        failure
+            .map(|why| Fault::found(Finding::FailedBefore, why))
+            .chain(units)
+            .collect()
     }
 
     /// No unit is known to run here, so this node can serve if no other can, whatever else stands against it.
@@ -412,7 +411,7 @@ impl Pbx {
 }
 
 fn record_key(unit: &Track) -> String {
-    format!("probes/{}", unit.policy.name)
+    holdfast_status::internal::Record::Probes(&unit.policy.name).to_string()
 }
 
 /// A unit comes after the earlier units that it names, or after every earlier critical unit if it has no `after`.

@@ -1,7 +1,7 @@
 //! What an agent keeps in the register for the next agent on its node (docs/formats.md).
 
 use holdfast_placement::Finding;
-use holdfast_status::orders::agent_record;
+use holdfast_status::internal as keys;
 use serde::{Deserialize, Serialize};
 
 use super::Core;
@@ -21,7 +21,7 @@ pub(super) struct Record {
 impl Core {
     /// The first facts bring the previous agent's record. Later ones show whether the register has this agent's.
     pub(super) fn hear_record(&mut self, facts: &Facts) {
-        let key = agent_record(&facts.node);
+        let key = keys::Record::Agent(&facts.node).to_string();
         let text = facts.records.get(&key);
         if self.facts.as_ref().is_some_and(|last| last.records.get(&key) == text) {
             return;
@@ -40,15 +40,15 @@ impl Core {
 
     /// Returns the key and the value of the record, unless the register has it.
     pub(super) fn changed_record(&self) -> Option<(String, String)> {
-        let key = agent_record(&self.facts.as_ref()?.node);
+        let key = keys::Record::Agent(&self.facts.as_ref()?.node).to_string();
         let is_standby = self.standing(self.last_step) == Standing::Idle;
         let failures = self
-            .vip_objections()
-            .filter(|(finding, _)| is_standby && *finding == Finding::FailedBefore);
+            .vip_faults_as_standby()
+            .filter(|fault| is_standby && fault.finding == Some(Finding::FailedBefore));
         let record = Record {
             completed: self.orders.completed.clone(),
             failed_unit: self.pbx.lasting_failure(self.last_step),
-            vip_failures: failures.map(|(_, why)| why).collect(),
+            vip_failures: failures.map(|fault| fault.what).collect(),
         };
         let is_new = self.recorded.as_ref() != Some(&record);
         is_new.then(|| (key, serde_json::json!(record).to_string()))

@@ -9,6 +9,7 @@
 //! 5. A service that is left alone is not judged. Its next start is no restart, and neither is that of its dependents.
 
 use holdfast_status::Kind;
+use holdfast_status::internal::UnitState;
 
 use std::collections::BTreeMap;
 
@@ -417,13 +418,14 @@ impl Services {
         let report = |service: &Service| UnitReport {
             name: service.seen.name.clone(),
             state: match service.trouble() {
-                _ if service.is_restart_ordered => "stopping",
-                None => "healthy",
-                Some(_) if service.is_left_alone && service.seen.fault.is_some() => "stopped",
-                Some(_) if service.exhausted.is_some() => "failed",
-                Some(_) if service.up_since.is_none() && service.seen.fault.is_none() => "starting",
-                Some(_) => "unhealthy",
-            },
+                _ if service.is_restart_ordered => UnitState::Stopping,
+                None => UnitState::Healthy,
+                Some(_) if service.is_left_alone && service.seen.fault.is_some() => UnitState::Stopped,
+                Some(_) if service.exhausted.is_some() => UnitState::Failed,
+                Some(_) if service.up_since.is_none() && service.seen.fault.is_none() => UnitState::Starting,
+                Some(_) => UnitState::Unhealthy,
+            }
+            .name(),
             detail: service.trouble().unwrap_or_default().to_owned(),
             since: UnixMs(0),
             critical: service.seen.critical,

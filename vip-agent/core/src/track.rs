@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use holdfast_placement::Finding;
 
-use super::findings::Objection;
 use super::interventions::Interventions;
 use super::notices::Notices;
 use super::probes::Probes;
@@ -24,6 +23,7 @@ use super::{Duty, Goal};
 use crate::clock::{BootMs, Now};
 use hold::Freezer;
 use holdfast_status::Kind;
+use holdfast_status::internal::{Fault, UnitState};
 
 pub(super) use recovery::Context;
 
@@ -447,7 +447,7 @@ impl Track {
     }
 
     /// Returns what this unit has against its standby.
-    pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<Objection> {
+    pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<Fault> {
         let (name, is_stopped) = (&self.policy.name, self.state == State::Stopped);
         let finding = if is_stopped {
             Finding::EngineDown
@@ -465,7 +465,7 @@ impl Track {
             (State::Unknown, ..) => format!("unit {name} has not been checked yet"),
             _ => format!("unit {name} is still running on this standby"),
         };
-        Some((finding, why))
+        Some(Fault::found(finding, why))
     }
 
     pub(super) fn report(&self, now: BootMs) -> UnitReport {
@@ -481,19 +481,19 @@ impl Track {
             .or_else(|| Some(suspects.next()?.1.to_owned()))
             .filter(|_| is_up);
         let state = match self.state {
-            _ if self.freezer == Freezer::Frozen => "held",
-            State::Unknown => "unknown",
-            State::Stopped => "stopped",
-            _ if failure.is_some() => "failed",
-            State::Starting if self.is_down_on_purpose() && self.interventions.has_stop() => "unhealthy",
-            State::Starting => "starting",
-            State::Healthy if trouble.is_some() => "unhealthy",
+            _ if self.freezer == Freezer::Frozen => UnitState::Held,
+            State::Unknown => UnitState::Unknown,
+            State::Stopped => UnitState::Stopped,
+            _ if failure.is_some() => UnitState::Failed,
+            State::Starting if self.is_down_on_purpose() && self.interventions.has_stop() => UnitState::Unhealthy,
+            State::Starting => UnitState::Starting,
+            State::Healthy if trouble.is_some() => UnitState::Unhealthy,
             State::Healthy if self.is_suspect() || self.unclear_for(now, UNCLEAR_REPORTED_AFTER).is_some() => {
-                "unhealthy"
+                UnitState::Unhealthy
             }
-            State::Healthy => "healthy",
-            State::Stopping | State::Killing => "stopping",
-            State::Failed => "failed",
+            State::Healthy => UnitState::Healthy,
+            State::Stopping | State::Killing => UnitState::Stopping,
+            State::Failed => UnitState::Failed,
         };
         let intervention = self.interventions.describe(&self.policy.name);
         let detail = match self.state {
@@ -504,7 +504,7 @@ impl Track {
         };
         UnitReport {
             name: self.policy.name.clone(),
-            state,
+            state: state.name(),
             detail: failure.unwrap_or(detail),
             services: if is_up { self.services.report() } else { Vec::new() },
             since: self.since.unix,

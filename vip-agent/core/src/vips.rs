@@ -136,11 +136,6 @@ impl Core {
     }
 
     #[doc(hidden)]
-    pub fn route_differences(&self) -> Vec<String> {
-        self.reach.route_differences().map(|(_, why)| why).collect()
-    }
-
-    #[doc(hidden)]
     pub fn reach_report(&self) -> Option<ReachReport> {
         self.address.is_some().then(|| self.reach.report.clone())
     }
@@ -155,7 +150,7 @@ impl Core {
                 _ => Position::Neither,
             },
             pbx_is_up: self.units_healthy_since().is_some(),
-            may_move: !orders.maintenance && !orders.stopped && !orders.unconfirmed,
+            may_move: orders.intent() == holdfast_placement::Intent::Run && !orders.unconfirmed,
         };
         self.reach.update(now, situation, &mut self.notices);
     }

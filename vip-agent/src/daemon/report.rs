@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use holdfast_config::{Config, Vip, units_fingerprint, units_summary};
-use holdfast_placement::Finding;
-use holdfast_proto::control::{AgentReport, Notice, UnitStatus, UnitsConfig};
+use holdfast_config::{Config, Health, Vip, units_fingerprint, units_summary};
+use holdfast_proto::control::{AgentReport, UnitStatus, UnitsConfig};
 use tokio::sync::watch;
-use vip_agent_core::internal::COMMAND_PAUSE;
-use vip_agent_core::role_report;
+use vip_agent_core::internal::{COMMAND_PAUSE, role_report_with};
 
 use crate::clock::Now;
-use crate::core::Core;
+use crate::core::{Core, UnitReport};
 use crate::pbx::software::Inventory;
 use crate::pbx::units::UnitSet;
 
@@ -23,7 +21,11 @@ pub(crate) struct Reporter {
     pid: u64,
     inventory: watch::Receiver<Inventory>,
     units: UnitsConfig,
+    sip_probes: Vec<Part>,
 }
+
+/// A unit, or one of its services.
+type Part = (String, Option<String>);
 
 impl Reporter {
     pub(crate) fn new(config: &Config, units: &UnitSet, inventory: watch::Receiver<Inventory>) -> Self {
@@ -43,13 +45,14 @@ impl Reporter {
             pid: u64::from(std::process::id()),
             inventory,
             units: units_config(units),
+            sip_probes: sip_probes(units),
         }
     }
 
     /// Notes that a reload has been applied or refused.
     pub(crate) fn reloaded(&mut self, revision: u64, result: Result<&UnitSet, String>) {
         match result {
-            Ok(units) => self.units = units_config(units),
+            Ok(units) => (self.units, self.sip_probes) = (units_config(units), sip_probes(units)),
             Err(why) => self.units.reload_error = why,
         }
         self.units.config_revision = revision;
@@ -62,13 +65,13 @@ impl Reporter {
 
     pub(crate) fn report(&self, core: &Core, gate_problem: Option<&str>, now: Now) -> AgentReport {
         let inventory = self.inventory.borrow().clone();
-        let findings = (core.findings(now))
-            .with_if(!inventory.obstacles.is_empty(), Finding::ProgramMissing)
-            .with_if(inventory.lacks_image(), Finding::ImageMissing)
-            .with_if(inventory.has_other_version, Finding::OtherVersion)
-            .with_if(inventory.is_updating, Finding::Updating);
+        let of_role = role_report_with(core, now, inventory.faults());
         AgentReport {
-            units: core.units(now.boot).into_iter().map(unit_status).collect(),
+            units: core
+                .units(now.boot)
+                .into_iter()
+                .map(|unit| self.unit_status(unit))
+                .collect(),
             part_restarts: core.part_restarts(),
             restarts_parts: true,
             failed_unit: core.unit_that_failed_here().unwrap_or_default().to_owned(),
@@ -87,14 +90,12 @@ impl Reporter {
             pid: self.pid,
             version: holdfast_config::version::full().to_owned(),
             log_lines_dropped: holdfast_logging::dropped_lines(),
-            notices: [notices(core), inventory.notices, inventory.bind_notices].concat(),
             images: inventory.images,
             versions: inventory.versions,
             unbound: inventory.unbound,
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),
             software: inventory.software,
-            obstacles: [inventory.obstacles, core.route_differences()].concat(),
             listeners: inventory.listeners,
             software_fingerprint: inventory.fingerprint,
             units_config: Some(UnitsConfig {
@@ -103,9 +104,20 @@ impl Reporter {
             }),
             vip_unanswered: core.vip_unanswered(),
             reach: core.reach_report(),
-            findings: Some(findings.bits()),
-            ..role_report(core, now)
+            ..of_role
         }
+    }
+
+    fn unit_status(&self, unit: UnitReport) -> UnitStatus {
+        let name = unit.name.clone();
+        let has_probe =
+            |service: Option<&String>| (self.sip_probes.iter()).any(|it| it.0 == name && it.1.as_ref() == service);
+        let mut status = unit_status(unit);
+        status.has_sip_probe = has_probe(None);
+        for service in &mut status.services {
+            service.has_sip_probe = has_probe(Some(&service.name));
+        }
+        status
     }
 }
 
@@ -120,7 +132,7 @@ fn units_config(units: &UnitSet) -> UnitsConfig {
     }
 }
 
-fn unit_status(unit: crate::core::UnitReport) -> UnitStatus {
+fn unit_status(unit: UnitReport) -> UnitStatus {
     UnitStatus {
         name: unit.name,
         state: unit.state.to_owned(),
@@ -128,17 +140,15 @@ fn unit_status(unit: crate::core::UnitReport) -> UnitStatus {
         since_unix_ms: unit.since.0,
         non_critical: !unit.critical,
         services: unit.services.into_iter().map(unit_status).collect(),
+        has_sip_probe: false,
     }
 }
 
-fn notices(core: &Core) -> Vec<Notice> {
-    let notice = |((id, subject), notice): ((&str, &str), &crate::core::Notice)| Notice {
-        id: id.to_owned(),
-        subject: subject.to_owned(),
-        what: notice.what.clone(),
-        advice: notice.advice.clone(),
-        since_unix_ms: notice.since.0,
-        serious: notice.serious,
-    };
-    core.identified_notices().map(notice).collect()
+fn sip_probes(units: &UnitSet) -> Vec<Part> {
+    let mut parts = Vec::new();
+    for unit in units.members.iter().map(|member| &member.config) {
+        let sip = unit.probes().enumerate().filter(|(_, it)| matches!(it, Health::Sip(_)));
+        parts.extend(sip.map(|(position, _)| (unit.name.clone(), unit.probe_services.get(&position).cloned())));
+    }
+    parts
 }

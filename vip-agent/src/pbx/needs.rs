@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use holdfast_config::{Unit, Vip, preflight};
-use holdfast_proto::control::Notice;
+use holdfast_placement::Finding;
 use holdfast_status::Kind;
+use holdfast_status::internal::Fault;
 
 /// Calls are served without these commands.
 const OPTIONAL: [&str; 3] = ["calls_command", "reach", "release"];
@@ -17,9 +18,7 @@ pub(crate) struct Needs {
 
 #[derive(Default)]
 pub(crate) struct Found {
-    pub notices: Vec<Notice>,
-    /// The findings that would keep the PBX from serving here.
-    pub obstacles: Vec<String>,
+    pub faults: Vec<Fault>,
     /// This changes with the programs, and with the machine.
     pub stamp: String,
 }
@@ -54,14 +53,17 @@ impl Needs {
             } else {
                 &fault.message
             };
-            found.notices.push(Notice {
-                subject: subject.to_owned(),
-                ..Kind::UnitUnavailable.notice(format!("{what}: {why}"))
-            });
+            let is_needed = is_critical && !OPTIONAL.contains(&fault.key);
             found
-                .obstacles
-                .extend((is_critical && !OPTIONAL.contains(&fault.key)).then_some(what));
+                .faults
+                .push(unavailable(subject, format!("{what}: {why}"), is_needed));
         }
         found
     }
+}
+
+/// Returns the fault for something that this node lacks. `is_needed` means that the PBX could not serve without it.
+pub(crate) fn unavailable(subject: &str, what: String, is_needed: bool) -> Fault {
+    let fault = Fault::alarm(Kind::UnitUnavailable, what).about(subject);
+    fault.with_finding(is_needed.then_some(Finding::ProgramMissing))
 }

@@ -13,14 +13,15 @@ use std::time::Duration;
 
 use blake3::{Hash, Hasher};
 use holdfast_config::{Config, Unit, Vip};
-use holdfast_proto::control::{DataVersion, Listener, Notice, RecordedImage, Software};
-use holdfast_status::Kind;
+use holdfast_placement::{Finding, Findings};
+use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software};
+use holdfast_status::internal::Fault;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::clock;
-use crate::pbx::needs::Needs;
-use crate::pbx::units::{Binds, ClusterView, Problem, Runner, UnitSet, packages};
+use crate::pbx::needs::{Needs, unavailable};
+use crate::pbx::units::{Binds, ClusterView, Runner, UnitSet, packages};
 
 const EVERY: Duration = Duration::from_secs(5);
 const HOST_EVERY: Duration = Duration::from_secs(1);
@@ -30,33 +31,31 @@ const MISSING: &str = "missing";
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Inventory {
     pub software: Vec<Software>,
-    pub notices: Vec<Notice>,
-    pub obstacles: Vec<String>,
+    /// What the last survey of the units has found.
+    unit_faults: Vec<Fault>,
+    /// What the last check of the binds and the package manager has found.
+    host_faults: Vec<Fault>,
     pub listeners: Vec<Listener>,
     pub fingerprint: String,
     pub images: Vec<RecordedImage>,
     pub versions: Vec<DataVersion>,
-    /// A critical unit's software has another version than its data.
-    pub has_other_version: bool,
-    pub is_updating: bool,
     pub unbound: Vec<String>,
-    pub bind_notices: Vec<Notice>,
 }
 
 /// What one round has found out about a unit.
 #[derive(Default)]
 pub(crate) struct Surveyed {
     pub software: Vec<Software>,
-    pub problems: Vec<Problem>,
+    pub problems: Vec<Fault>,
     pub images: Vec<RecordedImage>,
     pub versions: Vec<DataVersion>,
+    /// A critical unit's software has another version than its data.
     pub has_other_version: bool,
 }
 
 impl Inventory {
-    /// Returns true if a critical service could not start for want of its image.
-    pub(crate) fn lacks_image(&self) -> bool {
-        self.software.iter().any(|item| item.required && item.digest == MISSING)
+    pub(crate) fn faults(&self) -> impl Iterator<Item = Fault> {
+        self.unit_faults.iter().chain(&self.host_faults).cloned()
     }
 }
 
@@ -137,11 +136,10 @@ async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch:
     while !sender.is_closed() {
         let (problems, is_updating) = (binds.keep().await, packages::is_updating().await);
         sender.send_modify(|inventory| {
-            let notices = problems
-                .into_iter()
-                .map(|(unit, it)| notice(&unit, it, &inventory.bind_notices));
-            inventory.bind_notices = notices.collect();
-            (inventory.unbound, inventory.is_updating) = (binds.unbound(), is_updating);
+            let faults = problems.into_iter().map(|(unit, fault)| fault.about(&unit));
+            let update = is_updating.then(|| Finding::Updating.into());
+            inventory.host_faults = with_start_times(faults.chain(update), &inventory.host_faults);
+            inventory.unbound = binds.unbound();
         });
         let _ = tokio::time::timeout(HOST_EVERY, changes.changed()).await;
     }
@@ -164,24 +162,24 @@ async fn take_inventory(
                     "the resource agent of unit {} answers that it is not installed here",
                     survey.unit.name
                 );
-                found.notices.push(Notice {
-                    subject: survey.unit.name.clone(),
-                    ..Kind::UnitUnavailable.notice(format!("{what}: {why}"))
-                });
-                found.obstacles.extend(survey.unit.critical.then_some(what));
+                let (unit, what) = (&survey.unit, format!("{what}: {why}"));
+                found.faults.push(unavailable(&unit.name, what, unit.critical));
             }
         }
         sender.send_modify(|inventory| {
             let named = surveys.iter().zip(&rounds).flat_map(|(survey, round)| {
                 let problems = round.problems.iter().cloned();
-                problems.map(|it| notice(&survey.unit.name, it, &inventory.notices))
+                problems.map(|fault| fault.about(&survey.unit.name))
             });
-            inventory.notices = named.chain(found.notices).collect();
             inventory.software = rounds.iter().flat_map(|it| it.software.clone()).collect();
+            let lacks_image = inventory.software.iter().any(|it| it.required && it.digest == MISSING);
+            let findings = Findings::NONE
+                .with_if(lacks_image, Finding::ImageMissing)
+                .with_if(rounds.iter().any(|it| it.has_other_version), Finding::OtherVersion);
+            let faults = named.chain(found.faults).chain(findings.iter().map(Fault::from));
+            inventory.unit_faults = with_start_times(faults, &inventory.unit_faults);
             inventory.images = rounds.iter().flat_map(|it| it.images.clone()).collect();
             inventory.versions = rounds.iter().flat_map(|it| it.versions.clone()).collect();
-            inventory.has_other_version = rounds.iter().any(|it| it.has_other_version);
-            inventory.obstacles = found.obstacles;
             inventory.fingerprint = fingerprint(&found.stamp, &inventory.software);
         });
         let _ = tokio::time::timeout(EVERY, changes.changed()).await;
@@ -197,14 +195,19 @@ fn fingerprint(stamp: &str, software: &[Software]) -> String {
     blake3::hash(format!("{stamp}{digests:?}").as_bytes()).to_hex()[..16].to_owned()
 }
 
-fn notice(unit: &str, problem: Problem, earlier: &[Notice]) -> Notice {
-    let earlier = earlier.iter().find(|notice| notice.what == problem.what);
-    Notice {
-        since_unix_ms: earlier.map_or_else(|| clock::now().unix.0, |notice| notice.since_unix_ms),
-        advice: problem.advice,
-        subject: unit.to_owned(),
-        ..problem.kind.notice(problem.what)
-    }
+/// Gives each alarm the time at which a round first found it.
+fn with_start_times(faults: impl Iterator<Item = Fault>, earlier: &[Fault]) -> Vec<Fault> {
+    let stamp = |mut fault: Fault| {
+        let earlier = earlier
+            .iter()
+            .find(|it| it.what == fault.what)
+            .and_then(|it| it.alarm.as_ref());
+        if let Some(alarm) = &mut fault.alarm {
+            alarm.since_unix_ms = earlier.map_or_else(|| clock::now().unix.0, |it| it.since_unix_ms);
+        }
+        fault
+    };
+    faults.map(stamp).collect()
 }
 
 /// What is remembered about one unit between rounds.

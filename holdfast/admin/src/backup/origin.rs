@@ -109,6 +109,25 @@ pub struct Listed {
     pub origin: Origin,
 }
 
+impl Listed {
+    /// Returns one element of `holdfast backup list --json`.
+    #[doc(hidden)]
+    pub fn json(&self) -> serde_json::Value {
+        serde_json::json!({
+            "id": self.backup.id,
+            "cluster": self.backup.hostname,
+            "time": self.backup.time.to_string(),
+            "unix_ms": self.backup.unix_ms(),
+            "kept_as": self.backup.kept_as(),
+            "file_system": match self.origin {
+                Origin::Own => "own",
+                Origin::Other(_) => "other",
+                Origin::Unknown => "unknown",
+            },
+        })
+    }
+}
+
 pub(super) fn is_since(time: Timestamp, created_ns: u64) -> bool {
     time.as_nanosecond() >= i128::from(created_ns)
 }

@@ -10,7 +10,7 @@ use holdfast_config::recordings::Archive;
 use holdfast_config::{Config, UnitControl, text};
 use holdfast_host::migration::{binds, links};
 use holdfast_proto::control::ListClassesRequest;
-use holdfast_status::orders;
+use holdfast_status::internal::Record;
 use holdfast_status::view::Cluster;
 use serde::{Deserialize, Serialize};
 
@@ -111,13 +111,13 @@ impl Site {
                 UnitControl::Command { start, .. } => start[0].clone(),
                 UnitControl::Ocf(ocf) => format!("ocf:{}:{}", ocf.provider, ocf.agent),
             };
-            let version = cluster.order(&format!("record/{}{}", orders::VERSION_RECORD, unit.name));
+            let version = cluster.order(&Record::Version(&unit.name).key());
             needs.push(format!(
                 "Unit {}: {kind}{}",
                 unit.name,
                 version.map(|it| format!(", version {}", it.value)).unwrap_or_default()
             ));
-            let record = cluster.order(&format!("record/{}{}", orders::IMAGES_RECORD, unit.name));
+            let record = cluster.order(&Record::Images(&unit.name).key());
             let record: serde_json::Value = record
                 .and_then(|it| serde_json::from_str(&it.value).ok())
                 .unwrap_or_default();

@@ -9,8 +9,9 @@ use holdfast_proto::configure::coordinator_client::CoordinatorClient;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, DiffRequest};
 use holdfast_proto::control::{OrderRequest, Role, SwitchoverRequest};
 use holdfast_proto::setup::RestartRequest;
+use holdfast_status::Kind;
+use holdfast_status::internal::{Key, UnitState};
 use holdfast_status::view::{Cluster, is_up};
-use holdfast_status::{Kind, orders};
 
 use super::Context;
 use crate::client::block_on;
@@ -63,7 +64,7 @@ pub(super) fn none_is_running(cluster: &Cluster<'_>) -> State {
 }
 
 pub(super) fn no_maintenance(cluster: &Cluster<'_>) -> State {
-    match cluster.order(orders::MAINTENANCE) {
+    match cluster.in_force(Key::Maintenance) {
         Some(_) => {
             State::Failed("maintenance is on, so the PBX cannot move. Run `holdfast maintenance off` first".into())
         }
@@ -116,11 +117,11 @@ pub(super) fn pbx_stopped(cluster: &Cluster<'_>) -> State {
         return State::Stalled("no node is active".to_owned());
     };
     match node.agent() {
-        Some(agent) if agent.units.iter().any(|unit| unit.state == "stopping") => {
+        Some(agent) if agent.units.iter().any(|unit| unit.state() == UnitState::Stopping) => {
             State::Starting(format!("{}: {}", node.name, agent.phase))
         }
         Some(agent) => State::once(
-            agent.units.iter().all(|unit| unit.state == "stopped"),
+            agent.units.iter().all(|unit| unit.state() == UnitState::Stopped),
             format!("the PBX still runs on {}", node.name),
         ),
         None => State::once(
@@ -243,7 +244,7 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
             () if !is_up(&node.status) => Some(format!("{name} is not up; its role is {}", node.role_word())),
             () => notice(&[Kind::ConfigInvalid]).or(lacking.clone().filter(|_| is_active)),
         },
-        not_ready: lacking.filter(|_| cluster.order(&orders::drain(name)).is_none()),
+        not_ready: lacking.filter(|_| cluster.in_force(Key::Drain(name)).is_none()),
         outdated: notice(&[Kind::RestartPending, Kind::ConfigPending]).or_else(is_older),
         is_active,
         instance: restart.instance,

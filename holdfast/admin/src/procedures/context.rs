@@ -18,6 +18,9 @@ pub trait Console: Observer {
     fn say(&self, line: &str);
     fn confirm(&self, question: &str) -> Result<bool>;
     fn show_drill(&self, result: &DrillResult);
+    /// Calls in progress are about to be interrupted. An operator at a terminal may still cancel that.
+    #[doc(hidden)]
+    fn warn_of_interruption(&self, _socket: &std::path::Path) {}
 }
 
 pub struct Context<'a> {

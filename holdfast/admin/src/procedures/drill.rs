@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use holdfast_proto::failover::drill_client::DrillClient;
 use holdfast_proto::failover::{DrillRequest, DrillResult};
+use holdfast_status::Kind;
+use holdfast_status::internal::Key;
 use holdfast_status::view::{Cluster, Node};
-use holdfast_status::{Kind, orders};
 use serde::{Deserialize, Serialize};
 
 use super::live::Job;
@@ -83,6 +84,7 @@ pub fn once(cx: &Context<'_>) -> Result<bool> {
         return Ok(true);
     }
     confirm(cx, &format!("the active node {active}"))?;
+    cx.console.warn_of_interruption(&cx.socket);
     Ok(fail(cx, active)?.failure.is_empty())
 }
 
@@ -199,7 +201,7 @@ fn kept_down(cluster: &Cluster<'_>) -> Option<String> {
 
 fn is_possible(cluster: &Cluster<'_>) -> State {
     let mut found = Vec::new();
-    if cluster.order(orders::STOP).is_some() || kept_down(cluster).is_some() {
+    if cluster.in_force(Key::Stop).is_some() || kept_down(cluster).is_some() {
         found.push("a stopped PBX proves nothing, so run `holdfast pbx start` first".to_owned());
     }
     found.extend(cluster::no_maintenance(cluster).obstacle().map(str::to_owned));

@@ -190,6 +190,10 @@ impl System for Live<'_> {
     fn say(&mut self, line: &str) {
         self.cx.say(line);
     }
+
+    fn warn_of_interruption(&mut self) {
+        self.cx.console.warn_of_interruption(&self.cx.socket);
+    }
 }
 
 #[expect(

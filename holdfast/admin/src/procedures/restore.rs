@@ -15,7 +15,7 @@ use holdfast_proto::control::{Classes, ClusterStatus, ListClassesRequest};
 use holdfast_proto::software::RestoredRequest;
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_recordings::deletions::KEPT_FOR_MS;
-use holdfast_status::orders;
+use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
 use serde::{Deserialize, Serialize};
 
@@ -131,7 +131,7 @@ impl Restore<'_> {
             cx.confirm(question, &format!("the restore was not confirmed. {unchanged}"))?;
         }
 
-        let was_running = owes_start || Cluster::of(&cx.status()?).order(orders::STOP).is_none();
+        let was_running = owes_start || Cluster::of(&cx.status()?).in_force(Key::Stop).is_none();
         let marker = Marker {
             backup: backup.id.clone(),
             host,
@@ -196,7 +196,7 @@ impl Restore<'_> {
 
 /// With `is_resumed`, the data is half restored already, so there is no way back.
 pub(super) fn procedure(command: &str, starts_pbx: bool, is_resumed: bool) -> Procedure {
-    let stop = vec![orders::STOP.to_owned()];
+    let stop = vec![Key::Stop.to_string()];
     let start = Action::Release(if starts_pbx { stop.clone() } else { Vec::new() });
     let steps = vec![
         Step {

@@ -10,6 +10,7 @@ use holdfast_status::view::Cluster;
 
 use super::Context;
 use super::live::{Job, Live, Record, pause};
+use crate::client::on_behalf_of;
 use crate::clock::Stopwatch;
 use crate::escape;
 use crate::outcome::POLL;
@@ -186,8 +187,10 @@ impl<'a> Session<'a> {
                 .any(|it| it.effect == Effect::Stops && it.mark != Mark::New)
         };
         live.is_in_history = is_earlier && has_stopped(procedure);
-        let runner = Runner::new(live, procedure);
-        let outcome = if is_earlier { runner.take_over() } else { runner }.run();
+        let outcome = on_behalf_of(&procedure.command.clone(), || {
+            let runner = Runner::new(live, procedure);
+            if is_earlier { runner.take_over() } else { runner }.run()
+        });
         let error = match &outcome {
             Outcome::Unfinished(_) | Outcome::Postponed(_) if had_failed => None,
             Outcome::Finished | Outcome::Postponed(_) => Some(String::new()),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_status::orders;
+use holdfast_status::internal::Key;
 use holdfast_status::procedures::Progress;
 use serde::{Deserialize, Serialize};
 
@@ -250,6 +250,19 @@ impl Procedure {
         self.begun().any(|step| step.effect == Effect::Stops) && !self.steps.iter().any(has_started)
     }
 
+    /// Returns the nodes that are being restarted, and those that have been taken out of the cluster.
+    fn absent_nodes(&self) -> Vec<usize> {
+        let actions = self
+            .begun()
+            .flat_map(|step| step.actions.iter().map(|it| (step.mark, it)));
+        let absent = actions.filter_map(|(mark, action)| match action {
+            Action::Restart(node) if mark == Mark::Begun => Some(*node),
+            Action::Dismiss(node) => Some(*node),
+            _ => None,
+        });
+        absent.collect()
+    }
+
     /// Returns what status shows.
     pub(crate) fn progress(&self) -> Progress {
         let at = match self.undo_because {
@@ -270,8 +283,11 @@ impl Procedure {
             }
         }
         // Status shows a stop on the active node as the cluster's, and `holdfast pbx start` would end it.
-        if orders.iter().any(|key| key.starts_with(&orders::local_stop(""))) {
-            orders.push(orders::STOP.to_owned());
+        if orders
+            .iter()
+            .any(|key| matches!(Key::parse(key), Some(Key::LocalStop(_))))
+        {
+            orders.push(Key::Stop.to_string());
         }
         // An order to stop that outlasts the step that `Starts` is meant for the operator to end.
         if self
@@ -279,7 +295,7 @@ impl Procedure {
             .iter()
             .any(|step| step.effect == Effect::Starts && step.mark == Mark::Done)
         {
-            orders.retain(|key| key != orders::STOP);
+            orders.retain(|key| Key::parse(key) != Some(Key::Stop));
         }
         Progress {
             command: self.command.clone(),
@@ -289,6 +305,16 @@ impl Procedure {
             is_undoing: self.undo_because.is_some(),
             is_committed: self.is_committed(),
             is_down: self.is_down(),
+            down_since_unix_ms: 0,
+            // The PBX starts on the new node during the step after a switchover.
+            interrupts: self
+                .steps
+                .iter()
+                .take(at + 1)
+                .rev()
+                .take(2)
+                .any(|it| it.mark != Mark::New && it.interrupts()),
+            absent: self.absent_nodes(),
             reconfigures: self.steps.iter().any(|step| step.actions.contains(&Action::Configure)),
             orders,
             failure: self.failure.clone(),

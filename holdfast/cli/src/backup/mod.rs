@@ -48,6 +48,9 @@ pub enum Backup {
         /// Show the backups of the cluster with this name instead
         #[arg(long, value_name = "CLUSTER")]
         host: Option<String>,
+        /// Print a JSON array instead of text
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -113,13 +116,17 @@ impl Backup {
                 record_command(&target, format!("backup release {name}"), &released);
                 say(&format!("Backup {} expires like the others now.", released?))?;
             }
-            Self::List { host, target } => {
+            Self::List { host, json, target } => {
                 // Another cluster's backups can be listed without a daemon.
                 let (host, own) = match (host, cluster(&target)) {
                     (Some(host), Err(_)) => (host, 0),
                     (host, cluster) => cluster.map(|cluster| whose(&cluster, host))?,
                 };
-                say(&describe(&repository(&target)?.complete(&host, own)?))?;
+                let listed = repository(&target)?.complete(&host, own)?;
+                say(&match json {
+                    true => format!("{:#}", serde_json::Value::from_iter(listed.iter().map(Listed::json))),
+                    false => describe(&listed),
+                })?;
             }
             Self::Restore(restore) => restore.run()?,
             Self::Discard(discard) => discard.run()?,

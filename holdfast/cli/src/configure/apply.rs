@@ -16,6 +16,7 @@ use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, Change, NodeOutcome, 
 
 use super::{change_lines, connect};
 use crate::error::{Error, Result};
+use crate::interruption;
 use crate::local::{Target, block_on};
 use crate::output::{complain, print};
 
@@ -59,6 +60,18 @@ impl Apply {
         }
         let answer = block_on(async {
             let (daemon, mut client) = connect(&self.target).await?;
+            let socket = self.target.resolve()?;
+            if !request.dry_run && interruption::calls_at_stake(&socket, None).await.is_some() {
+                let trial = ApplyRequest {
+                    dry_run: true,
+                    ..request.clone()
+                };
+                let tried = daemon.answer(WITHIN, client.apply(trial)).await?;
+                let mut prepared = tried.nodes.iter().flat_map(|node| &node.prepared);
+                if problems(&tried).is_empty() && prepared.any(|it| it.interrupts_calls) {
+                    interruption::warn(&socket, None).await;
+                }
+            }
             daemon.answer(WITHIN, client.apply(request)).await
         })?;
         let problems = problems(&answer);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_daemon::orders;
+use holdfast_daemon::report::internal::{Key, UnitState};
 use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::{AgentReport, UnitStatus};
 
@@ -22,7 +22,7 @@ pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
     let status = daemon.cluster().await?;
     let view = Cluster::of(&status);
     let path = match view.active().and_then(|node| node.agent()) {
-        _ if view.order(orders::STOP).is_some() => Err("the PBX is stopped; run `holdfast pbx start`".to_owned()),
+        _ if view.in_force(Key::Stop).is_some() => Err("the PBX is stopped; run `holdfast pbx start`".to_owned()),
         None => Err("no active node runs the PBX; see `holdfast status`".to_owned()),
         Some(agent) if !agent.restarts_parts => {
             Err("the active node runs an older release; upgrade it first".to_owned())
@@ -31,11 +31,16 @@ pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
     };
     let path = path.map_err(|why| Error::NotRestarted { why })?;
     check_images(&status, &format!("{path}/"))?;
-    idle.wait(target, &format!("pbx restart {path}"), Interrupts::Active)
-        .await?;
-    let key = format!("{}{path}", orders::RESTART_PREFIX);
-    let (_, given) = give(target, &[(&key, true)]).await?;
-    let waited = tokio::time::timeout(HEALTHY_WITHIN, wait(&daemon, &path, orders::revision(&given, &key))).await;
+    let mut all = view.active().and_then(|node| node.agent()).into_iter().flat_map(parts);
+    let is_non_critical =
+        all.any(|(it, part)| part.non_critical && (it == path || path.starts_with(&format!("{it}/"))));
+    if idle.when_idle || !is_non_critical {
+        idle.wait(target, &format!("pbx restart {path}"), Interrupts::Active)
+            .await?;
+    }
+    let key = Key::RestartPart(&path);
+    let (_, given) = give(target, &[(key, true)]).await?;
+    let waited = tokio::time::timeout(HEALTHY_WITHIN, wait(&daemon, &path, key.revision(&given))).await;
     waited.unwrap_or_else(|_| {
         Err(Error::NotCarriedOut {
             why: format!("{path} is still not healthy"),
@@ -83,15 +88,15 @@ async fn wait(daemon: &Daemon, path: &str, revision: u64) -> Result<()> {
             .and_then(|node| node.agent())
             .filter(|agent| agent.part_restarts.get(path) >= Some(&revision));
         let part = agent.and_then(|agent| parts(agent).find(|(other, _)| other == path));
-        let (state, detail) = part.map_or(("", "the active node does not report it"), |(_, it)| {
-            (it.state.as_str(), it.detail.as_str())
+        let (state, detail) = part.map_or((UnitState::Unknown, "the active node does not report it"), |(_, it)| {
+            (it.state(), it.detail.as_str())
         });
         match state {
-            "healthy" => return say(&format!("{path} was restarted and is running.")),
-            "starting" | "stopping" => idle_polls = 0,
-            _ if state != "failed" && idle_polls < IDLE_POLLS_MAX => idle_polls += 1,
+            UnitState::Healthy => return say(&format!("{path} was restarted and is running.")),
+            _ if state.is_starting_or_stopping() => idle_polls = 0,
+            _ if state != UnitState::Failed && idle_polls < IDLE_POLLS_MAX => idle_polls += 1,
             _ => {
-                let why = if detail.is_empty() { state } else { detail };
+                let why = if detail.is_empty() { state.name() } else { detail };
                 return Err(Error::NotCarriedOut {
                     why: format!("{path} is not healthy: {why}"),
                 });

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use holdfast_admin::outcome::is_healthy;
 use holdfast_daemon::report::Kind;
+use holdfast_daemon::report::internal::{Key, UnitState};
 use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::software::AcceptRequest;
@@ -15,7 +16,6 @@ use super::{active_agent, give, reachable, wait_for_pbx};
 use crate::error::{Error, Result};
 use crate::escape::printable;
 use crate::local::{Daemon, Target};
-use crate::orders;
 use crate::output::say;
 
 const RECORDED_WITHIN: Duration = Duration::from_secs(30);
@@ -44,11 +44,11 @@ impl Accept {
         )))?;
         let was_unfinished =
             active_agent(&before).is_some_and(|agent| agent.notices.iter().any(|it| it.id == Kind::UpgradeUnfinished));
-        if Cluster::of(&before).order(orders::STOP).is_some() {
+        if Cluster::of(&before).in_force(Key::Stop).is_some() {
             say("The PBX stays stopped until `holdfast pbx start`.")
         } else if was_unfinished {
             // This also starts it during maintenance.
-            give(&self.target, &[(orders::STOP, false)]).await?;
+            give(&self.target, &[(Key::Stop, false)]).await?;
             wait_for_pbx(&daemon, "The PBX is running.", is_healthy).await
         } else {
             say("A node with another version cannot take over. `holdfast status` shows which.")
@@ -95,9 +95,10 @@ pub(super) async fn accept_edits(target: &Target, status: &ClusterStatus) -> Res
     if edits.is_empty() {
         return Ok(());
     }
-    let (daemon, _) = give(target, &[(orders::STOP, true)]).await?;
-    let is_stopped =
-        |agent: &holdfast_proto::control::AgentReport| agent.units.iter().all(|unit| unit.state == "stopped");
+    let (daemon, _) = give(target, &[(Key::Stop, true)]).await?;
+    let is_stopped = |agent: &holdfast_proto::control::AgentReport| {
+        agent.units.iter().all(|unit| unit.state() == UnitState::Stopped)
+    };
     wait_for_pbx(
         &daemon,
         "The PBX is stopped, and changes to the images that its file names.",

@@ -6,12 +6,12 @@ use anyhow::{Result, ensure};
 use clap::Subcommand;
 use holdfast_admin::outcome::{State, Waiter};
 use holdfast_daemon::report::Kind;
+use holdfast_daemon::report::internal::Key;
 use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::AgentReport;
 
 use super::{active_agent, give};
 use crate::local::{self, Daemon, Target};
-use crate::orders;
 use crate::output::say;
 
 const TAKEN_WITHIN: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ impl Vip {
                 active_agent(&status).is_some_and(waits),
                 "no VIP waits for another host; see `holdfast status`. Nothing was changed"
             );
-            give(&target, &[(orders::TAKE_VIP, true)]).await?;
+            give(&target, &[(Key::TakeVip, true)]).await?;
             Waiter::new(TAKEN_WITHIN)
                 .run(&target.resolve()?, &say, is_taken)
                 .await?;

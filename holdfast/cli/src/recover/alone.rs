@@ -82,7 +82,7 @@ pub(super) fn consequences(node: &str, one: &str, two: &str) -> String {
          loses the writes that were not synced, and a disk failure loses everything.\n\n{one} and {two} must be off and \
          stay off until their stores are erased. If both run and cannot reach {node}, they serve their own data with a \
          second PBX, and the two sets of data can never be merged. When the sides meet, {node} stops if the other \
-         two have served without a break; otherwise they stop."
+         two serve now and go on doing so, or if they have served longer from now on; otherwise they stop."
     )
 }
 

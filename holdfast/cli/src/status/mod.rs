@@ -1,5 +1,6 @@
 //! `holdfast status`: the cluster as this machine's daemon knows it.
 
+mod brief;
 mod page;
 mod table;
 #[cfg(test)]
@@ -40,6 +41,9 @@ pub struct Status {
     /// Print JSON instead of text; with --watch, one document per line
     #[arg(long)]
     json: bool,
+    /// Show all details, as output into a pipe or a file always does
+    #[arg(long, short)]
+    verbose: bool,
     /// Refresh every second until Ctrl-C
     #[arg(long)]
     watch: bool,
@@ -50,12 +54,12 @@ pub struct Status {
 impl Status {
     pub fn run(self) -> Result<ExitCode> {
         if self.watch {
-            return block_on(watch::run(&self.target.resolve()?, self.json));
+            return block_on(watch::run(&self.target.resolve()?, self.json, self.verbose));
         }
         let answer = fetch(&self.target);
         output::print(&match (&answer, self.json) {
             (Ok(status), true) => format!("{:#}\n", json(status)),
-            (Ok(status), false) => for_stdout(status),
+            (Ok(status), false) => for_stdout(status, self.verbose),
             (Err(error), true) => format!("{:#}\n", json_without_daemon(&error.to_string())),
             (Err(_), false) => String::new(),
         })?;
@@ -68,11 +72,16 @@ pub(crate) fn fetch(target: &Target) -> Result<ClusterStatus> {
     block_on(ask(target.resolve()?))
 }
 
-/// Returns the text, with colour if standard output is a terminal that wants it.
-fn for_stdout(status: &ClusterStatus) -> String {
+/// Returns the text. A terminal gets the short form, with colour unless it declines that.
+fn for_stdout(status: &ClusterStatus, is_verbose: bool) -> String {
     let is_declined = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
         || std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-    text::render(status, &Clock::read(), output::is_terminal() && !is_declined)
+    let render = if output::is_terminal() && !is_verbose {
+        brief::render
+    } else {
+        text::render
+    };
+    render(status, &Clock::read(), output::is_terminal() && !is_declined)
 }
 
 async fn ask(socket: PathBuf) -> Result<ClusterStatus> {

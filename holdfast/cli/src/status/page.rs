@@ -2,6 +2,7 @@
 
 use anstyle::Style;
 use holdfast_daemon::escape::printable;
+use textwrap::core::display_width;
 use textwrap::{Options, WordSplitter};
 
 pub(super) const WIDTH: usize = 100;
@@ -9,13 +10,15 @@ pub(super) const WIDTH: usize = 100;
 pub(super) struct Page {
     text: String,
     colour: bool,
+    width: usize,
 }
 
 impl Page {
-    pub(super) fn new(colour: bool) -> Self {
+    pub(super) fn new(colour: bool, width: usize) -> Self {
         Self {
             text: String::new(),
             colour,
+            width,
         }
     }
 
@@ -26,13 +29,31 @@ impl Page {
     /// Adds the text after `indent`, escaped and wrapped. Continuation lines of an indented entry start in column five.
     pub(super) fn styled(&mut self, indent: &str, text: &str, style: Style) {
         let style = if self.colour { style } else { Style::new() };
-        let options = Options::new(WIDTH)
+        let options = Options::new(self.width)
             .initial_indent(indent)
             .subsequent_indent(if indent.is_empty() { "" } else { "    " })
             .word_splitter(WordSplitter::NoHyphenation);
         for line in textwrap::wrap(&printable(text), options) {
             self.text += &format!("{style}{line}{style:#}\n");
         }
+    }
+
+    /// Does what `styled` does, but cuts the text so that it takes one line.
+    pub(super) fn cut(&mut self, indent: &str, text: &str, style: Style) {
+        const MORE: &str = "...";
+        let (mut text, room) = (printable(text), self.width - indent.len());
+        if display_width(&text) > room {
+            while display_width(&text) + MORE.len() > room {
+                text.pop();
+            }
+            text += MORE;
+        }
+        let style = if self.colour { style } else { Style::new() };
+        self.text += &format!("{style}{indent}{text}{style:#}\n");
+    }
+
+    pub(super) fn height(&self) -> usize {
+        self.text.lines().count()
     }
 
     /// Starts a new paragraph.

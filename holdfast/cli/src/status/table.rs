@@ -2,6 +2,7 @@
 
 use comfy_table::{CellAlignment, ColumnConstraint, Table, presets};
 use holdfast_daemon::escape::printable;
+use holdfast_daemon::report::internal::UnitState;
 use holdfast_daemon::report::view::{Cluster, LAG_UNKNOWN, Node};
 use holdfast_proto::control::{CopyProgress, Role};
 use textwrap::core::display_width;
@@ -90,7 +91,7 @@ fn percent(resync: &CopyProgress) -> u64 {
 }
 
 /// Returns the state that all units share, or how many are healthy. The problems name the others.
-fn units(node: &Node<'_>) -> String {
+pub(super) fn units(node: &Node<'_>) -> String {
     let Some(agent) = node.agent() else {
         return "no agent".to_owned();
     };
@@ -98,7 +99,7 @@ fn units(node: &Node<'_>) -> String {
         [] => "none".to_owned(),
         [first, others @ ..] if others.iter().all(|unit| unit.state == first.state) => first.state.clone(),
         units => {
-            let healthy = units.iter().filter(|unit| unit.state == "healthy").count();
+            let healthy = units.iter().filter(|unit| unit.state() == UnitState::Healthy).count();
             format!("{healthy}/{} healthy", units.len())
         }
     }

@@ -511,3 +511,47 @@ fn an_empty_answer_is_shown_too() {
     cluster.nodes.clear();
     shows(&cluster, &["no node is active"]);
 }
+
+#[test]
+fn the_short_form_fits_a_console_and_keeps_the_worst_problem() {
+    let brief = |status: &ClusterStatus, height: usize| {
+        let text = super::brief::render(status, &CLOCK, false);
+        assert!(text.lines().count() <= height, "{text}");
+        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+        text
+    };
+    let expected = "\
+OK: n1 is serving; n2 and n3 could take over
+
+NODE  ROLE     PBX      READY
+n1    active   healthy  -
+n2    standby  stopped  yes
+n3    standby  stopped  yes
+
+Last backup: none.
+`holdfast status --verbose` shows the details.
+";
+    let mut status = healthy();
+    assert_eq!(brief(&status, 12), expected);
+
+    let notice = |number: usize| Notice {
+        id: "snapshot-ended".into(),
+        subject: number.to_string(),
+        what: "a long sentence \x1b[2J".repeat(20),
+        ..Notice::default()
+    };
+    status.nodes[0].status.as_mut().unwrap().notices = (0..30).map(notice).collect();
+    let text = brief(&status, 12);
+    assert!(
+        text.contains("  - 29 more: snapshot-ended") && !text.contains('\x1b'),
+        "{text}"
+    );
+
+    status.nodes[2].reachable = false;
+    let text = brief(&status, 24);
+    assert!(text.starts_with("DEGRADED: n1 is serving; no standby could take over - [node-unreachable]\n"));
+    assert!(
+        text.contains("  ! [node-unreachable] n3 is unreachable") && text.contains("replace n3"),
+        "{text}"
+    );
+}

@@ -1,14 +1,14 @@
-//! Status for people: the verdict, the problems, and then the details.
+//! The long form of status: the verdict, the problems, and then the details.
 
 use anstyle::{AnsiColor, Style};
 use holdfast_daemon::report::intended::is_intended;
 use holdfast_daemon::report::jobs;
 use holdfast_daemon::report::view::{Cluster, Node, phases};
-use holdfast_daemon::report::{self, Health, Problem, Severity};
+use holdfast_daemon::report::{self, Assessment, Health, Problem, Severity};
 use holdfast_daemon::snapshot::{is_readable, last_successes};
 use holdfast_proto::control::{ClusterStatus, Scrub};
 
-use super::page::Page;
+use super::page::{Page, WIDTH};
 use super::table;
 use crate::clock::Clock;
 use crate::words;
@@ -19,7 +19,7 @@ const TROUBLESHOOTING: &str = "/usr/share/holdfast/docs/troubleshooting.md";
 const GREEN: Style = AnsiColor::Green.on_default();
 const YELLOW: Style = AnsiColor::Yellow.on_default();
 const RED: Style = AnsiColor::Red.on_default();
-const BOLD: Style = Style::new().bold();
+pub(super) const BOLD: Style = Style::new().bold();
 
 /// Returns the status without colour.
 pub fn text(status: &ClusterStatus, clock: &Clock) -> String {
@@ -28,13 +28,8 @@ pub fn text(status: &ClusterStatus, clock: &Clock) -> String {
 
 pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> String {
     let (cluster, assessment) = (Cluster::of(status), report::assess(status));
-    let mut page = Page::new(colour);
-    let style = match assessment.health {
-        Health::Ok => GREEN,
-        Health::Degraded => YELLOW,
-        Health::Critical => RED,
-    };
-    page.styled("", &report::headline(status, &assessment), style.bold());
+    let mut page = Page::new(colour, WIDTH);
+    headline(&mut page, status, &assessment);
     problems(&mut page, &assessment.problems, clock);
     head(&mut page, &cluster, clock);
     if let Some(calls) = cluster.calls() {
@@ -65,6 +60,15 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     page.finish()
 }
 
+pub(super) fn headline(page: &mut Page, status: &ClusterStatus, assessment: &Assessment) {
+    let style = match assessment.health {
+        Health::Ok => GREEN,
+        Health::Degraded => YELLOW,
+        Health::Critical => RED,
+    };
+    page.styled("", &report::headline(status, assessment), style.bold());
+}
+
 fn problems(page: &mut Page, problems: &[Problem], clock: &Clock) {
     if problems.is_empty() {
         return page.line("", "Nothing needs attention.");
@@ -82,7 +86,8 @@ fn problems(page: &mut Page, problems: &[Problem], clock: &Clock) {
     }
 }
 
-fn problem(page: &mut Page, problem: &Problem, clock: &Clock) {
+/// Returns the prefix, the text and the style of a problem's first line.
+pub(super) fn summary(problem: &Problem) -> (&'static str, String, Style) {
     let mark = match (is_intended(problem), problem.needs_action) {
         (true, _) => "  * ",
         (_, true) => "  ! ",
@@ -93,7 +98,12 @@ fn problem(page: &mut Page, problem: &Problem, clock: &Clock) {
         Severity::Warning => YELLOW,
         Severity::Critical => RED,
     };
-    page.styled(mark, &format!("[{}] {}", problem.id, problem.summary), style);
+    (mark, format!("[{}] {}", problem.id, problem.summary), style)
+}
+
+pub(super) fn problem(page: &mut Page, problem: &Problem, clock: &Clock) {
+    let (mark, text, style) = summary(problem);
+    page.styled(mark, &text, style);
     let since = match problem.since {
         0 => String::new(),
         since => format!("Since {}. ", clock.at(since)),
@@ -183,7 +193,7 @@ fn healthy_runs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     }
 }
 
-fn could_take_over(node: &Node<'_>, clock: &Clock) -> String {
+pub(super) fn could_take_over(node: &Node<'_>, clock: &Clock) -> String {
     if node.removed {
         "no, because it was removed from the cluster".to_owned()
     } else if node.could_take_over() {

@@ -13,7 +13,7 @@ use crate::output::{self, Reader};
 const SHOW_CURSOR: &str = "\x1b[?25h";
 
 /// Until Ctrl-C, or until nobody reads any more; the exit code is that of the last look.
-pub(super) async fn run(socket: &Path, as_json: bool) -> Result<ExitCode> {
+pub(super) async fn run(socket: &Path, as_json: bool, is_verbose: bool) -> Result<ExitCode> {
     let on_screen = output::is_terminal() && !as_json;
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -34,7 +34,7 @@ pub(super) async fn run(socket: &Path, as_json: bool) -> Result<ExitCode> {
             }
         };
         last = answer.as_ref().map_or(ExitCode::from(2), exit_code);
-        let page = page(answer, as_json);
+        let page = page(answer, as_json, is_verbose);
         let page = if on_screen { redraw(&page) } else { page };
         if output::print(&page)? == Reader::Gone {
             break;
@@ -46,10 +46,10 @@ pub(super) async fn run(socket: &Path, as_json: bool) -> Result<ExitCode> {
     Ok(last)
 }
 
-fn page(answer: Result<holdfast_proto::control::ClusterStatus>, as_json: bool) -> String {
+fn page(answer: Result<holdfast_proto::control::ClusterStatus>, as_json: bool, is_verbose: bool) -> String {
     match (answer, as_json) {
         (Ok(status), true) => format!("{}\n", json(&status)),
-        (Ok(status), false) => format!("{}\n", for_stdout(&status)),
+        (Ok(status), false) => format!("{}\n", for_stdout(&status, is_verbose)),
         (Err(error), true) => format!("{}\n", json_without_daemon(&error.to_string())),
         (Err(error), false) => format!("{error}\n"),
     }

@@ -9,11 +9,12 @@ use holdfast::generate;
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
-const PRODUCT: [&str; 14] = [
+const PRODUCT: [&str; 15] = [
     "common/config",
     "common/logging",
     "common/placement",
     "common/status",
+    "common/status/catalog",
     "fuse-mount",
     "holdfast/admin",
     "holdfast/cli",

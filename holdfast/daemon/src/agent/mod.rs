@@ -7,16 +7,18 @@ mod service;
 pub(crate) use service::AgentService;
 
 use crate::local::LocalNode;
-use crate::orders;
 use crate::orders::Register;
 use crate::peers::Peers;
 use crate::sync::lock;
+use holdfast_config::{Unit, UnitControl};
+use holdfast_placement::internal::Rule;
 use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::{self as proto, AgentReport};
 use holdfast_replicator::AgentFacts;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_status::internal::{Key, Record};
 use holdfast_status::software;
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -143,7 +145,7 @@ impl AgentLink {
     fn is_forced(&self) -> bool {
         let term = self
             .register
-            .value(&orders::force(&self.local.node().name))
+            .value(Key::Force(&self.local.node().name))
             .and_then(|term| term.parse::<u64>().ok());
         term.is_some_and(|term| self.local.view().term <= term.saturating_add(1))
     }
@@ -170,13 +172,12 @@ impl AgentLink {
             .with_if(!state.differences.is_empty(), Finding::OtherAccounts);
         if is_forced {
             facts.differences = Findings::NONE;
-            facts.findings = facts
-                .findings
-                .map(|it| it.without(&[Finding::OtherRoutes, Finding::ProgramMissing]));
+            facts.findings = facts.findings.map(|it| it.except(Rule::HiddenByForce));
         }
         facts.differences = facts.differences.with_if(lacks_units, Finding::AgentWithoutUnits);
         facts.priority = config.config.priority();
         facts.orders.is_restoring = state.is_restoring;
+        facts.orders.is_stopped_by_hand = is_stopped_by_hand(&orders, &config.config.units);
         facts.orders.failback_after_ms = config
             .config
             .priorities
@@ -187,4 +188,22 @@ impl AgentLink {
             .handle
             .agent(register::with_placement_orders(facts, &orders, &self.local.node().name));
     }
+}
+
+/// Returns true if the register keeps a critical unit or service down on every node.
+fn is_stopped_by_hand(orders: &proto::Orders, units: &[Unit]) -> bool {
+    let is_critical = |path: &str| {
+        let (name, service) = path.split_once('/').unwrap_or((path, ""));
+        let unit = units.iter().find(|unit| unit.name == name && unit.critical);
+        unit.is_some_and(|unit| match &unit.control {
+            UnitControl::Compose(compose) => !compose.non_critical.iter().any(|it| it == service),
+            _ => true,
+        })
+    };
+    Key::all(orders)
+        .filter(|(_, order)| order.on)
+        .any(|(key, _)| match key.record() {
+            Some(Record::Stopped(path) | Record::Upgrade(path)) => is_critical(path),
+            _ => false,
+        })
 }

@@ -1,6 +1,7 @@
 //! The `Agent` service, which streams the state of the lease to vip-agent and receives the agent's reports.
 
 use super::AgentLink;
+use crate::backup::RestoreGuard;
 use holdfast_fuse_mount::traffic;
 use holdfast_proto::control::agent_server::Agent;
 use holdfast_proto::control::{self, AgentReport, LeaseFacts};
@@ -91,7 +92,7 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
     let mut orders = link.register.changes();
     let mut reloads = link.reload.requests();
     let mut told = None;
-    let mut restore = crate::backup::RestoreGuard::default();
+    let mut restore = RestoreGuard::default();
     let (mut sampled_ms, mut scans, mut is_scanned) = (boottime_ms(), traffic::scans(), false);
     loop {
         if let elapsed_ms @ 1000.. = boottime_ms() - sampled_ms {
@@ -100,7 +101,7 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
             sampled_ms += elapsed_ms;
         }
         let latest = view.take();
-        let mut now = restore.apply(&link.local, lease_facts(&link, &latest));
+        let mut now = lease_facts(&link, &latest, &mut restore);
         now.mount_is_scanned = is_scanned;
         link.state().is_restoring = restore.is_unfinished;
         // Most changes of the view do not concern the agent, so unchanged facts are not sent again. The exception is a
@@ -123,7 +124,7 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
     }
 }
 
-fn lease_facts(link: &AgentLink, view: &View) -> LeaseFacts {
+fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> LeaseFacts {
     // The register holds the operator's orders, such as `holdfast pbx stop`. A newly active node confirms them by
     // reading its peers' copies, and starts no unit before that. Read the confirmation first and the orders afterwards,
     // so that the agent never gets older orders marked as confirmed.
@@ -147,7 +148,9 @@ fn lease_facts(link: &AgentLink, view: &View) -> LeaseFacts {
         peer_reach: peer_reach(link),
         ..view.lease_facts()
     };
-    register::with_orders(facts, &link.register.current())
+    let orders = link.register.current();
+    restore.refresh(&link.local, &facts, register::stop_revision(&orders, &facts.node));
+    register::with_intent(facts, &orders, restore.is_unfinished)
 }
 
 fn peer_reach(link: &AgentLink) -> Vec<control::ReachReport> {

@@ -5,6 +5,7 @@ use holdfast_proto::snapshot::backups_server::{Backups, BackupsServer};
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{RecordAnswer, RecordRequest};
 use holdfast_replicator::register::{self, Environment as _};
+use holdfast_status::internal::{Key, Pair};
 use holdfast_status::{jobs, orders};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -15,7 +16,7 @@ use crate::orders::Register;
 const VALUE_CHARS_MAX: usize = 500;
 
 /// Stores a failure, which is reported until the next `holdfast clear`.
-fn set_failure(register: &Register, key: &str, why: &str) {
+fn set_failure(register: &Register, key: Key<'_>, why: &str) {
     let value = orders::until_cleared(&register.current(), why);
     register.set_value(key, value.chars().take(VALUE_CHARS_MAX).collect());
 }
@@ -28,19 +29,19 @@ pub(crate) fn record_outcome(register: &Register, job: &str, outcome: Result<u64
     match outcome {
         Ok(taken_unix_ms) => drop(register::record(
             register,
-            &jobs::success_key(job),
+            &Key::JobSuccess(job).to_string(),
             true,
             taken_unix_ms.to_string(),
         )),
         Err(why) => {
             let why = format!("{} {why}", jobs::revision(&register.current(), job));
-            set_failure(register, &jobs::failure_key(&register.own_name(), job), &why);
+            set_failure(register, Key::JobFailure(Pair(&register.own_name(), job)), &why);
         }
     }
 }
 
 pub(super) fn mark_set_up(register: &Register) {
-    register.set_value(jobs::SET_UP, "yes".into());
+    register.set_value(Key::BackupsSetUp, "yes".into());
 }
 
 pub(crate) struct BackupService(Arc<Register>);
@@ -58,12 +59,12 @@ impl Backups for BackupService {
             // The `commands::recorded` layer in front of this service has already added the command to the event
             // history.
             Fact::Finished(_) => return Ok(Response::new(RecordAnswer {})),
-            Fact::Started(_) => register.set_value(&jobs::cannot_start_key(&node), String::new()),
-            Fact::CannotStart(why) => set_failure(register, &jobs::cannot_start_key(&node), &why),
+            Fact::Started(_) => register.set_value(Key::BackupCannotStart(&node), String::new()),
+            Fact::CannotStart(why) => set_failure(register, Key::BackupCannotStart(&node), &why),
             // The daemon has already recorded this failure with a more exact reason, so that record stays.
             Fact::Failed(_) if jobs::unresolved_failures(&register.current(), &node).contains_key(jobs::BACKUP) => {}
             Fact::Failed(why) => record_outcome(register, jobs::BACKUP, Err(why)),
-            Fact::MaxAgeS(seconds) => register.set_value(jobs::MAX_AGE, seconds.to_string()),
+            Fact::MaxAgeS(seconds) => register.set_value(Key::BackupMaxAge, seconds.to_string()),
         }
         mark_set_up(register);
         Ok(Response::new(RecordAnswer {}))

@@ -30,7 +30,7 @@ pub(crate) fn refuse_during_restore(local: &LocalNode) -> Result<(), Status> {
     Ok(())
 }
 
-/// Tells vip-agent to keep the PBX stopped while the restore marker exists, regardless of the operator's orders.
+/// Watches the restore marker, which keeps the PBX stopped regardless of the operator's orders.
 #[derive(Default)]
 pub(crate) struct RestoreGuard {
     /// The term, and the revision of the order to stop the PBX, when the marker was last read. A restore gives that
@@ -40,14 +40,10 @@ pub(crate) struct RestoreGuard {
 }
 
 impl RestoreGuard {
-    pub(crate) fn apply(&mut self, local: &LocalNode, mut facts: LeaseFacts) -> LeaseFacts {
-        let now = Some((facts.term, facts.stop_revision));
+    pub(crate) fn refresh(&mut self, local: &LocalNode, facts: &LeaseFacts, stop_revision: u64) {
+        let now = Some((facts.term, stop_revision));
         if facts.writable && (self.is_unfinished || self.read_at != now) {
             (self.read_at, self.is_unfinished) = (now, is_unfinished(local));
         }
-        if self.is_unfinished {
-            (facts.pbx_stopped, facts.maintenance) = (true, false);
-        }
-        facts
     }
 }

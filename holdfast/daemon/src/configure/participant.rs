@@ -5,6 +5,7 @@ mod install;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use holdfast_config::Unit;
 use holdfast_config::edit::{self, Replacement};
 use holdfast_config::{Finding, Review, Severity, render, settings, text};
 use holdfast_proto::configure::participant_server::Participant;
@@ -138,6 +139,10 @@ impl ParticipantService {
                 prepared.edits = changes(&settings::of(draft, before.monitoring()), &after);
             }
             prepared.changes = self.in_effect.pending(config);
+            let is_kept =
+                |old: &Unit| (config.units.iter()).any(|new| new.name == old.name && !old.needs_restart_for(new));
+            prepared.interrupts_calls =
+                (self.in_effect.config(config).0.units.iter()).any(|it| it.critical && !is_kept(it));
             if let Some(archive) = config
                 .recordings
                 .archive

@@ -12,10 +12,10 @@ use holdfast_config::ConfigError;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatusRequest, RestartState, Role};
 use holdfast_proto::setup::RestartRequest;
+use holdfast_status::internal::Key;
 
 use super::{HostService, is_up};
 use crate::local::LocalNode;
-use crate::orders;
 use crate::sync::blocking;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -48,7 +48,7 @@ pub(super) async fn run(host: HostService, request: RestartRequest) -> Result<()
 
 async fn check_and_restart(host: HostService, in_place: bool) -> Result<()> {
     // While the PBX is stopped, a brief loss of the quorum is harmless.
-    if !(in_place && host.register.is_on(orders::STOP)) {
+    if !(in_place && host.register.is_on(Key::Stop)) {
         check_is_dispensable(&host).await?;
     }
     blocking(move || restart(&host.local)).await?

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use holdfast_config::UnitControl;
 use holdfast_proto::control::{NodeStatus, Notice, Role};
+use holdfast_status::internal::UnitState;
 use holdfast_status::requirements::{Ports, taken_ports};
 pub(crate) use proof::record_healthy_runs;
 
@@ -42,7 +43,7 @@ pub(crate) async fn follow(local: Arc<LocalNode>, peers: Arc<Peers>, agent: Arc<
                 agent
                     .units
                     .iter()
-                    .all(|unit| unit.non_critical || unit.state == "healthy")
+                    .all(|unit| unit.non_critical || unit.state() == UnitState::Healthy)
             }) {
                 last_healthy = Some(active.clone());
             }

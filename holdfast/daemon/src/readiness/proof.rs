@@ -6,10 +6,11 @@ use std::time::Duration;
 use holdfast_proto::control::AgentReport;
 use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_status::internal::{Key, UnitState};
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
-use crate::orders::{self, Register};
+use crate::orders::Register;
 
 const EVERY: Duration = Duration::from_millis(700);
 /// How often the record is renewed. A node that crashes cannot record the end of its run, so its record may be out of
@@ -29,12 +30,12 @@ fn healthy_run(agent: &AgentReport) -> Option<(u64, String)> {
     let critical = || agent.units.iter().filter(|unit| !unit.non_critical);
     let since = critical().map(|unit| unit.since_unix_ms).max()?;
     critical()
-        .all(|unit| unit.state == "healthy")
+        .all(|unit| unit.state() == UnitState::Healthy)
         .then(|| (since, agent.software_fingerprint.clone()))
 }
 
 pub(crate) async fn record_healthy_runs(local: Arc<LocalNode>, agent: Arc<AgentLink>, register: Arc<Register>) {
-    let key = orders::proven(&local.node().name);
+    let key = Key::Proven(&local.node().name).to_string();
     let (mut last_since, mut was_proven) = (None, false);
     loop {
         tokio::time::sleep(EVERY).await;

@@ -11,13 +11,15 @@ use holdfast_host::compared;
 use holdfast_proto::control::{AgentReport, DataVersion, RecordedImage};
 use holdfast_proto::software::software_server::{Software, SoftwareServer};
 use holdfast_proto::software::{AcceptRequest, Done, Files, ImageRequest, ReadFilesRequest, RestoredRequest, Written};
+use holdfast_status::internal::Record;
+use holdfast_status::internal::UnitState;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 pub(crate) use self::images::{fetch_images, load_image};
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
-use crate::orders::{Register, UPGRADE_RECORD};
+use crate::orders::Register;
 use crate::peers::{Peers, admit};
 use crate::sync::blocking;
 use crate::words;
@@ -64,7 +66,7 @@ impl Software for SoftwareService {
         let versions = self.own_report().into_iter().flat_map(|report| report.versions);
         let why = "a backup from before its last upgrade was restored";
         let superseded = versions.filter(|it| it.until_unix_ms > request.get_ref().backup_unix_ms);
-        let records = HashMap::from_iter(superseded.map(|it| (format!("{UPGRADE_RECORD}{}", it.unit), why.to_owned())));
+        let records = HashMap::from_iter(superseded.map(|it| (Record::Upgrade(&it.unit).to_string(), why.to_owned())));
         if records.is_empty() {
             return Ok(Response::new(Done {}));
         }
@@ -163,7 +165,7 @@ fn choose<'a>(
     let runs = report
         .units
         .iter()
-        .any(|unit| unit.name == version.unit && unit.state != "stopped");
+        .any(|unit| unit.name == version.unit && unit.state() != UnitState::Stopped);
     if named.iter().any(|(_, other)| other.unit != version.unit) {
         Err(format!(
             "several units have that version. Name it with its unit, such as {}",

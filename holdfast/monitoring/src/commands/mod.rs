@@ -13,6 +13,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::HeaderMap;
+use axum::http::header::USER_AGENT;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use holdfast_replicator::runtime::clock::unix_ms;
@@ -25,6 +26,7 @@ use crate::events::{Draft, kind};
 use crate::monitor::Monitor;
 use holdfast_logging::escape;
 use holdfast_status::Severity;
+use holdfast_status::procedures::procedure_in;
 use requests::{Effect, effect};
 
 /// This is gRPC's own limit.
@@ -62,7 +64,12 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
     };
     let remote = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>();
     let remote = remote.and_then(|info| info.get_ref().remote_addr());
+    let procedure = request
+        .headers()
+        .get(USER_AGENT)
+        .and_then(|it| procedure_in(it.to_str().ok()?));
     let command = Arc::new(Command {
+        procedure: procedure.filter(|it| *it != described.command).map(str::to_owned),
         caller: match local {
             Some(peer) => Caller::identify(peer.uid(), peer.pid()).await,
             None => Caller::on_peer(remote.map(|address| address.ip().to_canonical())),
@@ -98,15 +105,18 @@ fn failure(headers: &HeaderMap) -> Option<String> {
 struct Command {
     monitor: Arc<Monitor>,
     caller: Caller,
+    /// The procedure of which the command is a step.
+    procedure: Option<String>,
     text: String,
 }
 
 impl Command {
     fn record(&self, message: &str, at_unix_ms: u64, error: Option<String>, result: Option<&str>) {
         let Caller { uid, account, user } = &self.caller;
-        let message = match user == account {
-            true => format!("{user} {message}"),
-            false => format!("{user} (as {account}) {message}"),
+        let message = match &self.procedure {
+            Some(procedure) => format!("`holdfast {procedure}` (as {user}) {message}"),
+            None if user == account => format!("{user} {message}"),
+            None => format!("{user} (as {account}) {message}"),
         };
         tracing::info!("{message}");
         let mut draft = Draft::new(kind::COMMAND, Severity::Info, message)
@@ -114,6 +124,7 @@ impl Command {
             .with("command", self.text.as_str())
             .with("user", user.as_str())
             .with("uid", *uid)
+            .with("procedure", self.procedure.clone())
             .with("error", error);
         if let Some(result) = result {
             draft = draft.with("result", result);

@@ -15,7 +15,7 @@ use holdfast_proto::recovery::ConfirmRequest;
 use holdfast_proto::setup::{BackupSettings, DismissRequest, MigrateRequest, RestartRequest, backup_settings::Stage};
 use holdfast_proto::snapshot::{CreateRequest, DeleteRequest, RecordRequest, record_request::Fact};
 use holdfast_proto::software::AcceptRequest;
-use holdfast_status::orders;
+use holdfast_status::internal::Key;
 use prost::Message as _;
 
 /// An event names this many paths, and counts the others.
@@ -245,23 +245,21 @@ fn backup_record(bytes: &[u8]) -> Option<Described> {
 }
 
 fn order(request: &OrderRequest) -> String {
-    if request.set.contains_key(orders::RESTART) {
+    if request.set.contains_key(&Key::Restart.to_string()) {
         return "pbx restart".into();
     }
-    let describe = |(key, on): (&String, &bool)| match (key.as_str(), key.strip_prefix(orders::DRAIN_PREFIX), on) {
-        (_, Some(node), true) => format!("node drain {node}"),
-        (_, Some(node), false) => format!("node undrain {node}"),
-        (orders::TAKE_VIP, ..) => "vip take".into(),
-        (orders::STOP, _, true) => "pbx stop".into(),
-        (orders::STOP, _, false) => "pbx start".into(),
-        _ if key.starts_with(&orders::local_stop("")) => {
-            format!("pbx {} on this node", if *on { "stop" } else { "start" })
-        }
-        (orders::MAINTENANCE, _, true) => "maintenance on".into(),
-        (orders::MAINTENANCE, _, false) => "maintenance off".into(),
-        _ => key
-            .strip_prefix(orders::RESTART_PREFIX)
-            .map_or_else(|| key.clone(), |part| format!("pbx restart {part}")),
+    let describe = |(key, on): (&String, &bool)| match (Key::parse(key), on) {
+        (Some(Key::Drain(node)), true) => format!("node drain {node}"),
+        (Some(Key::Drain(node)), false) => format!("node undrain {node}"),
+        (Some(Key::TakeVip), _) => "vip take".into(),
+        (Some(Key::Stop), true) => "pbx stop".into(),
+        (Some(Key::Stop), false) => "pbx start".into(),
+        (Some(Key::LocalStop(_)), true) => "pbx stop on this node".into(),
+        (Some(Key::LocalStop(_)), false) => "pbx start on this node".into(),
+        (Some(Key::Maintenance), true) => "maintenance on".into(),
+        (Some(Key::Maintenance), false) => "maintenance off".into(),
+        (Some(Key::RestartPart(part)), _) => format!("pbx restart {part}"),
+        _ => key.clone(),
     };
     request.set.iter().map(describe).collect::<Vec<_>>().join(", ")
 }

@@ -24,6 +24,8 @@ pub mod kind {
     pub const REPAIR: &str = "repair";
     pub const RESYNC_STARTED: &str = "resync-started";
     pub const RESYNC_FINISHED: &str = "resync-finished";
+    pub const DRILL_FAILED: &str = "drill-failed";
+    pub const OUTAGE: &str = "outage";
     pub const COMMAND: &str = "command";
     pub const DAEMON_STARTED: &str = "daemon-started";
     pub const DAEMON_STOPPED: &str = "daemon-stopped";
@@ -48,7 +50,19 @@ pub struct Event {
     pub details: Map<String, Value>,
 }
 
+/// The key of an event that was recorded while the clock was behind an earlier event.
+pub(crate) const ORDER_KEY: &str = "order_ms";
+
 impl Event {
+    /// Returns the number by which the history is sorted. It is the event's time, unless a clock was set back.
+    #[doc(hidden)]
+    pub fn order_ms(&self) -> u64 {
+        self.details
+            .get(ORDER_KEY)
+            .and_then(Value::as_u64)
+            .unwrap_or(self.unix_ms)
+    }
+
     pub(crate) fn new(draft: Draft, cluster: &str, recorded_by: &str, now_unix_ms: u64) -> Self {
         let unix_ms = draft.unix_ms.unwrap_or(now_unix_ms);
         let (mut message, mut details) = (draft.message, draft.details);

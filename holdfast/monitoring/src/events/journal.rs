@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use holdfast_proto::events::{Cursor, Record};
 use tokio::sync::watch;
 
+use super::event::ORDER_KEY;
 use super::{Event, kind};
 
 const EVENTS_MAX: usize = 5000;
@@ -18,6 +19,7 @@ const RECORD_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Entry {
     pub(crate) id: String,
     pub(crate) unix_ms: u64,
+    order_ms: u64,
     pub(crate) kind: String,
     pub(crate) severity: holdfast_status::Severity,
     /// The ids of the `problem-raised` events that this event ends.
@@ -33,6 +35,7 @@ impl Entry {
         let mut event: Event = serde_json::from_str(&record.event).ok()?;
         let clears = event.details.remove("clears").unwrap_or_default();
         Some(Self {
+            order_ms: event.order_ms(),
             id: event.id,
             unix_ms: event.unix_ms,
             kind: event.kind,
@@ -148,8 +151,21 @@ impl Journal {
         let wanted = state.entries.values().filter(|entry| is_wanted(entry));
         let mut found: Vec<_> = wanted.cloned().collect();
         drop(state);
-        found.sort_unstable_by(|one, other| (one.unix_ms, &one.id).cmp(&(other.unix_ms, &other.id)));
+        found.sort_unstable_by(|one, other| (one.order_ms, &one.id).cmp(&(other.order_ms, &other.id)));
         found
+    }
+
+    /// Sorts a new event after the known ones, even if the clock is behind them. A revision keeps its place.
+    pub(crate) fn order(&self, event: &mut Event, now_unix_ms: u64) {
+        let state = self.state();
+        let latest_ms = state.entries.values().map(|entry| entry.order_ms).max().unwrap_or(0);
+        let order_ms = match state.get(&event.id) {
+            Some(known) => Some(known.order_ms).filter(|ms| *ms != known.unix_ms),
+            None => (latest_ms > now_unix_ms).then(|| latest_ms.saturating_add(1)),
+        };
+        event
+            .details
+            .extend(order_ms.map(|ms| (ORDER_KEY.to_owned(), ms.into())));
     }
 
     /// Returns the `problem-raised` events that no event has cleared.
@@ -208,7 +224,7 @@ impl State {
             return;
         }
         let mut by_age: Vec<_> = self.entries.values().cloned().collect();
-        by_age.sort_unstable_by(|one, other| (one.unix_ms, &one.id).cmp(&(other.unix_ms, &other.id)));
+        by_age.sort_unstable_by(|one, other| (one.order_ms, &one.id).cmp(&(other.order_ms, &other.id)));
         for entry in by_age {
             if !is_full(self) && entry.unix_ms >= oldest_ms {
                 break;
@@ -291,5 +307,31 @@ pub(crate) mod tests {
             (cursor, more) = (Some(next), has_more);
         }
         assert_eq!(times, Vec::from_iter(0..10));
+    }
+
+    #[test]
+    fn events_keep_their_order_when_the_clock_is_set_back() {
+        let (journal, times) = (Journal::new(), [5000, 9000, 2000, 3000, 9001, 20_000]);
+        for now_ms in times {
+            let mut event = Event::new(
+                Draft::new(kind::PAUSE, Severity::Info, String::new()),
+                "pbx",
+                "n1",
+                now_ms,
+            );
+            journal.order(&mut event, now_ms);
+            let event = serde_json::to_string(&event).unwrap();
+            journal.merge(
+                vec![Record {
+                    event,
+                    ..Record::default()
+                }],
+                now_ms,
+            );
+        }
+        assert_eq!(
+            Vec::from_iter(journal.select(|_| true).iter().map(|it| it.unix_ms)),
+            times
+        );
     }
 }

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use holdfast_proto::control::{AgentReport, CopyProgress, NodeStatus, Role};
 
 use super::{Draft, kind};
+use holdfast_status::internal::UnitState;
 use holdfast_status::words;
 use holdfast_status::{Kind, Severity};
 
@@ -61,7 +62,7 @@ impl OwnNode {
     fn other_restarts(&mut self, node: &str, agent: &AgentReport, drafts: &mut Vec<Draft>) {
         self.healthy_since
             .retain(|name, _| agent.units.iter().any(|unit| unit.name == *name));
-        for unit in agent.units.iter().filter(|unit| unit.state == "healthy") {
+        for unit in agent.units.iter().filter(|unit| unit.state() == UnitState::Healthy) {
             let before = self.healthy_since.insert(unit.name.clone(), unit.since_unix_ms);
             let Some(before) = before.filter(|before| *before != unit.since_unix_ms) else {
                 continue;

@@ -11,12 +11,15 @@ use holdfast_status::{Kind, Severity};
 use serde_json::Value;
 
 use super::{Draft, Event, kind};
+use holdfast_status::internal::Mark;
 use holdfast_status::words;
 use holdfast_status::{Problem, problem_json};
 
 /// A shorter problem is part of a failover or a start, which have events of their own.
 const RAISE_AFTER_MS: u64 = 2000;
 pub(crate) const PASSING_MS: u64 = 5 * 60 * 1000;
+/// A drill or a procedure that causes a problem for longer may be stuck.
+const PLANNED_MS: u64 = 3_600_000;
 const OUTAGE_AFTER_FAILURE_MS: u64 = 15_000;
 /// A problem that returns sooner has not ended.
 const CLEAR_AFTER_MS: u64 = 3000;
@@ -43,14 +46,10 @@ impl Observation<'_> {
             .any(|other| other.id == Kind::NodeDrained && other.node == problem.node);
         let is_maintained = problem.kind().is_some_and(|kind| kind.topic() == Topic::Pbx)
             && self.problems.iter().any(|other| other.id == Kind::MaintenanceOn);
-        let is_away = !problem.needs_action
-            || problem.is_any(&[
-                Kind::NodeUnreachable,
-                Kind::AgentDisconnected,
-                Kind::NodeNotReady,
-                Kind::NoLeader,
-            ]);
-        let limit_ms = if self.follows_failure && problem.severity == Severity::Critical {
+        let is_away = !problem.needs_action || problem.has(Mark::Absence);
+        let limit_ms = if problem.is_planned {
+            PLANNED_MS
+        } else if self.follows_failure && problem.severity == Severity::Critical {
             OUTAGE_AFTER_FAILURE_MS
         } else {
             PASSING_MS
@@ -184,6 +183,7 @@ mod tests {
             summary: "the disk of n3 is full".into(),
             advice: String::new(),
             needs_action: true,
+            is_planned: false,
         }
     }
 

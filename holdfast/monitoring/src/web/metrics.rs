@@ -14,6 +14,7 @@ use prometheus_client::registry::Registry;
 use crate::monitor::{Monitor, Snapshot};
 use crate::targets::{self, Target};
 use holdfast_status::Health;
+use holdfast_status::internal::UnitState;
 use holdfast_status::view::{Cluster, Node, phases};
 
 pub(super) const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -31,16 +32,6 @@ const ROLES: [&str; 12] = [
     "halted",
     "down",
     "removed",
-];
-const UNIT_STATES: [&str; 8] = [
-    "unknown",
-    "stopped",
-    "starting",
-    "healthy",
-    "unhealthy",
-    "stopping",
-    "failed",
-    "held",
 ];
 
 pub(super) fn render(monitor: Arc<Monitor>, web_certificate: Option<Vec<u8>>) -> String {
@@ -436,7 +427,7 @@ fn units(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
                     unit.state == state,
                 )
             };
-            samples.extend(UNIT_STATES.map(of));
+            samples.extend(UnitState::ALL.map(UnitState::name).map(of));
         }
     }
     let calls = cluster

@@ -6,6 +6,7 @@ use super::{Core, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
 use crate::raft::released;
 use crate::raft::unclean_start::{Permission, Position};
+use holdfast_placement::internal::Rule;
 use holdfast_placement::{Finding, Findings, Grade};
 use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_PRE_ELECTION, INVALID_ID, StateRole};
@@ -201,8 +202,6 @@ impl<O: OldEntries> Core<O> {
     }
 }
 
-/// A fault of a suspended node's network is usually the outage that is just ending, and its free space is no urgent matter.
 fn is_worth_resuming(findings: Findings) -> bool {
-    use Finding::{BelowReserve, DiskFull, LinkDown, VipFailed};
-    findings.without(&[LinkDown, VipFailed, BelowReserve, DiskFull]).grade() < Grade::Failed
+    findings.except(Rule::MayResume).grade() < Grade::Failed
 }

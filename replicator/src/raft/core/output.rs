@@ -224,6 +224,7 @@ impl<O: OldEntries> Core<O> {
             store: 0,
             receiver_store: 0,
             has_forked: false,
+            third: None,
         };
         let (sent, at) = &self.state_sent;
         // A change that affects elections is sent at once, and so is a change between full and not full. Everything
@@ -245,6 +246,7 @@ impl<O: OldEntries> Core<O> {
                     *id,
                     PeerMessage::State(stream::NodeState {
                         lag_bytes: behind,
+                        third: Some(self.report_third(*id)),
                         ..state
                     }),
                 ));

@@ -4,7 +4,7 @@ use super::{Core, DEFAULT_PRIORITY, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
 use crate::raft::released::{self, Flags};
 use holdfast_placement::{Finding, Findings};
-use holdfast_proto::stream::NodeState;
+use holdfast_proto::stream::{NodeState, Third};
 use holdfast_storage::types::LogIndex;
 
 /// The reason why a node cannot take over now.
@@ -48,6 +48,27 @@ impl<O: OldEntries> Core<O> {
             Some(Err(_)) => findings.with(Finding::CatchingUp),
             None | Some(Ok(())) => findings,
         }
+    }
+
+    /// Returns what this node tells one peer about the other.
+    pub(super) fn report_third(&self, receiver: u64) -> Third {
+        let connected = self.third(receiver).filter(|id| self.is_connected_to(*id));
+        let report = connected.and_then(|id| Some((self.peer(id)?.state?, self.priority_of(id))));
+        report.map_or_else(Third::default, |(state, priority)| Third {
+            connected: true,
+            findings: released::findings(&state).bits(),
+            priority,
+        })
+    }
+
+    /// Returns what the other peer tells this node about this one, unless that is silent or runs an older release.
+    pub(crate) fn relayed(&self, id: u64) -> Option<Third> {
+        heard(self.peer(self.third(id)?)?, self.now_ms)?.third
+    }
+
+    /// Returns true if replication with this peer works in both directions.
+    pub(crate) fn is_connected_to(&self, id: u64) -> bool {
+        self.reported_end(id).is_some()
     }
 
     /// Returns true if a peer is present and would take part in an election, whether or not it may serve.

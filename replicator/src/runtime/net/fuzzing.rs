@@ -59,7 +59,7 @@ pub fn greeting(data: &[u8]) {
     let mut stream = tokio::io::join(data, Vec::new());
     let caller = rules::Caller {
         name: "n2",
-        is_retired: false,
+        key: crate::register::keys::KeyState::Valid,
         address: HERE,
     };
     let answered = done(rules::accept(&mut stream, &local, caller));

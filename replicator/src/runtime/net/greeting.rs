@@ -4,7 +4,9 @@ use super::frames::{self, Batch, invalid};
 use super::retired::retirement;
 use super::{Local, PROTOCOL};
 use crate::node::lineage::Introduction;
+use crate::register::keys::KeyState;
 use crate::runtime::clock::boottime_ms;
+use holdfast_proto::history::Stage;
 use holdfast_proto::stream::{Frame, Hello, Refused, frame::Body};
 use std::io;
 use std::net::IpAddr;
@@ -44,6 +46,7 @@ fn introduction(hello: &Hello) -> Introduction {
         succeeds: hello.succeeds.clone(),
         standing: hello.standing.clone().unwrap_or_default(),
         summary: hello.summary.clone(),
+        has_replaced_receiver: false,
     }
 }
 
@@ -174,7 +177,7 @@ fn elsewhere(local: &Local, hello: &Hello, from: IpAddr) -> Option<String> {
 pub(super) struct Caller<'a> {
     /// The name in its certificate.
     pub(super) name: &'a str,
-    pub(super) is_retired: bool,
+    pub(super) key: KeyState,
     pub(super) address: IpAddr,
 }
 
@@ -185,9 +188,25 @@ pub(super) async fn accept(
     caller: Caller<'_>,
 ) -> io::Result<Hello> {
     let theirs = hello_of(stream, |_| {}).await?;
-    let why = fault(local, &theirs, Some(caller.name))
-        .or_else(|| caller.is_retired.then(|| retirement(caller.name)))
-        .or_else(|| elsewhere(local, &theirs, caller.address))
+    let (fault, elsewhere) = (
+        fault(local, &theirs, Some(caller.name)),
+        elsewhere(local, &theirs, caller.address),
+    );
+    let is_removed = local.peers.iter().any(|peer| peer.id == theirs.id) && local.reach.address(theirs.id).is_none();
+    let replaced = match caller.key {
+        KeyState::Valid => is_removed,
+        KeyState::Replaced => is_removed || elsewhere.is_some(),
+        KeyState::Retired => true,
+    };
+    // A node that serves alone may have moved since its recovery. It has compared the service of both sides before it
+    // tells this one to stand down.
+    let has_judged = theirs.summary.is_some() && introduction(&theirs).standing.stage() == Stage::Alone;
+    if fault.is_none() && !replaced && has_judged {
+        local.lineage.hear(&theirs.node, &theirs.succeeds);
+    }
+    let why = fault
+        .or_else(|| (caller.key == KeyState::Retired).then(|| retirement(caller.name)))
+        .or(elsewhere)
         .or_else(|| another_history(local, &theirs));
     let own = local.lineage.answer(&introduction(&theirs));
     if let Some(why) = why {
@@ -198,6 +217,7 @@ pub(super) async fn accept(
                 succeeds: own.succeeds,
                 standing: Some(own.standing),
                 summary: own.summary,
+                replaced,
             })),
         };
         let _ = send(stream, &refused).await;
@@ -221,6 +241,7 @@ pub(super) async fn open(
             succeeds: refused.succeeds.clone(),
             standing: refused.standing.clone().unwrap_or_default(),
             summary: refused.summary.clone(),
+            has_replaced_receiver: refused.replaced,
         };
         if let Some(peer) = local.peers.iter().find(|peer| peer.name == expected) {
             local.lineage.meet(peer.id, expected, &theirs, boottime_ms());

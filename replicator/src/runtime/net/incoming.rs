@@ -6,6 +6,7 @@ use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::node::lineage::Lineage;
 use crate::raft::wire::{self, PeerMessage};
+use crate::register::keys::KeyState;
 use crate::runtime::clock::boottime_ms;
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -106,7 +107,7 @@ async fn serve(
         let certificate = stream.get_ref().1.peer_certificates().and_then(|all| all.first());
         let caller = greeting::Caller {
             name: &certificate.and_then(node_name).unwrap_or_else(|| "nobody".into()),
-            is_retired: certificate.is_some_and(|it| local.reach.now().tls.retired.contains(it)),
+            key: certificate.map_or(KeyState::Valid, |it| local.reach.now().tls.retired.state(it)),
             address: peer_address,
         };
         let hello = greeting::accept(&mut stream, local, caller).await?;

@@ -1,10 +1,11 @@
 //! The keys of replaced machines, which no connection accepts. `register::keys` decides which they are.
 
+use super::tls::node_name;
+use crate::register::keys::{FormerKeys, KeyState};
 use holdfast_config::tls::Verifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
-use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
 /// Returns the fingerprint of a certificate's public key. A renewal with the same key does not change it.
@@ -21,18 +22,26 @@ pub fn retirement(node: &str) -> String {
     )
 }
 
-/// A set of fingerprints. All clones share it.
+/// The keys that are replaced or retired. All clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct RetiredKeys(Arc<RwLock<BTreeSet<String>>>);
+pub struct RetiredKeys(Arc<RwLock<FormerKeys>>);
 
 impl RetiredKeys {
-    pub fn set(&self, fingerprints: BTreeSet<String>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = fingerprints;
+    pub fn set(&self, keys: FormerKeys) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = keys;
+    }
+
+    pub(super) fn state(&self, certificate: &CertificateDer<'_>) -> KeyState {
+        let former = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let state = || former.get(&(node_name(certificate)?, key_fingerprint(certificate)?));
+        (!former.is_empty())
+            .then(state)
+            .flatten()
+            .map_or(KeyState::Valid, |state| *state)
     }
 
     pub fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
-        let retired = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        !retired.is_empty() && key_fingerprint(certificate).is_some_and(|key| retired.contains(&key))
+        self.state(certificate) == KeyState::Retired
     }
 }
 

@@ -79,6 +79,10 @@ impl Meeting {
         self.served(&self.recovered.least).max(self.served(&self.quorum.least)) < SERVED_MIN
     }
 
+    pub(super) fn recovered_may_have_mostly_served(&self) -> bool {
+        self.served(&self.recovered.most) + DELAY > (self.window.end - self.window.start) / 2
+    }
+
     pub(super) fn quorum_may_win(&self) -> bool {
         let theirs = self.served(&self.quorum.most);
         let has_claim =

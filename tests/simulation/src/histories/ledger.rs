@@ -206,8 +206,21 @@ impl Ledger {
             (_, true) => Err("whose side cannot serve"),
             (true, _) if !meeting.quorum_may_win() => Err("although the recovered side has the better claim"),
             (false, _) if !meeting.recovered_may_win() => Err("although the quorum has the better claim"),
+            (false, _) if stage(winner) == Some(Stage::Alone) && self.has_absent_witness(world, recovered, quorum) => {
+                Err("although another store of its side has the better claim")
+            }
             _ => Ok(()),
         }
+    }
+
+    /// Returns true if the third store shows that the quorum must go on, and the lone node had to allow for that.
+    fn has_absent_witness(&self, world: &World, recovered: u64, quorum: u64) -> bool {
+        let third = 6 - recovered - quorum;
+        let is_same_side = self.stores[third as usize - 1].history == self.stores[quorum as usize - 1].history;
+        let meeting = self
+            .meeting(world, recovered, third)
+            .filter(|_| is_same_side && !world.lack_ancestry(recovered, third));
+        meeting.is_some_and(|it| !it.recovered_may_win() && !it.recovered_may_have_mostly_served())
     }
 
     fn meeting(&self, world: &World, recovered: u64, quorum: u64) -> Option<Meeting> {

@@ -11,6 +11,7 @@ mod holds;
 mod leases;
 mod log_bypass;
 mod orders;
+mod predictions;
 mod priorities;
 mod register;
 mod reverts;
@@ -119,4 +120,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     history::two_nodes_that_are_reverted_with_their_memory_leave_the_third_alone,
     history::a_resynced_node_accepts_the_stores_of_its_new_history,
     addresses::a_node_moves_itself_and_loses_its_store,
+    predictions::why_if_predicts_the_outcome_with_any_links_cut,
 ];

@@ -12,7 +12,7 @@ use crate::world::World;
 impl World {
     /// Starts a cluster with the register, which replicates the operator's orders, and waits until the PBX runs.
     /// Returns the active node and the two others.
-    fn serve_with_register(&mut self) -> (u64, u64, u64) {
+    pub(super) fn serve_with_register(&mut self) -> (u64, u64, u64) {
         self.has_register = true;
         let active = self.expect_recovery();
         self.expect_within(FAILOVER_US, "the PBX runs", |world| {
@@ -35,7 +35,7 @@ impl World {
         );
     }
 
-    fn break_pbx(&mut self, id: u64) {
+    pub(super) fn break_pbx(&mut self, id: u64) {
         let machine = &mut self.machines[id as usize - 1];
         (machine.pbx_broken_until_us, machine.unit_runs) = (FOR_GOOD, false);
         machine.agent.iter_mut().for_each(Agent::loses_unit);

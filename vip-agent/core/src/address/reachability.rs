@@ -4,12 +4,12 @@
 
 use holdfast_placement::Finding;
 use holdfast_status::Kind;
+use holdfast_status::internal::Fault;
 
 use std::time::Duration;
 
 use super::witness::Witness;
 use crate::clock::{BootMs, Now};
-use crate::findings::Objection;
 use crate::notices::Notices;
 
 /// Routes are briefly incomplete while a network manager applies its configuration.
@@ -18,7 +18,7 @@ const FAULT_AFTER: Duration = Duration::from_secs(1);
 const STANDBYS_COUNT_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Fault {
+enum Failure {
     /// The routes with the VIP as their source cannot be changed.
     Source(String),
     /// The kernel has no usable route for the VIP's traffic.
@@ -28,7 +28,7 @@ enum Fault {
     Unanswered,
 }
 
-impl Fault {
+impl Failure {
     fn id(&self) -> Kind {
         match self {
             Self::Source(_) => Kind::VipSourceError,
@@ -78,13 +78,13 @@ pub(super) struct Reachability {
     /// Since when this node has wanted and had the VIP.
     held_since: Option<BootMs>,
     /// What is wrong with the routes, and since when something has been.
-    routing: Option<(Fault, BootMs)>,
+    routing: Option<(Failure, BootMs)>,
     had_default_route: bool,
     standbys_get_no_answer: bool,
     /// The fault that has lasted long enough to count.
-    fault: Option<Fault>,
+    fault: Option<Failure>,
     /// The fault that this node had when it last held the VIP.
-    former_fault: Option<Fault>,
+    former_fault: Option<Failure>,
     pub(super) witness: Witness,
 }
 
@@ -97,24 +97,24 @@ impl Reachability {
 
     pub(super) fn hear_routes(&mut self, now: BootMs, problem: Option<String>, has_default_route: bool) {
         self.had_default_route |= has_default_route;
-        let lost = (self.had_default_route && !has_default_route).then_some(Fault::DefaultRouteLost);
-        self.set_routing(now, problem.map(Fault::Route).or(lost));
+        let lost = (self.had_default_route && !has_default_route).then_some(Failure::DefaultRouteLost);
+        self.set_routing(now, problem.map(Failure::Route).or(lost));
     }
 
     pub(super) fn hear_source(&mut self, now: BootMs, error: Option<String>) {
-        if error.is_some() || matches!(self.routing, Some((Fault::Source(_), _))) {
-            self.set_routing(now, error.map(Fault::Source));
+        if error.is_some() || matches!(self.routing, Some((Failure::Source(_), _))) {
+            self.set_routing(now, error.map(Failure::Source));
         }
     }
 
-    fn set_routing(&mut self, now: BootMs, fault: Option<Fault>) {
+    fn set_routing(&mut self, now: BootMs, fault: Option<Failure>) {
         let since = self.routing.as_ref().map_or(now, |(_, since)| *since);
         self.routing = fault.map(|fault| (fault, since));
     }
 
     /// Somebody has changed this node's routes or rules, which may have repaired them.
     pub(super) fn hear_routes_changed(&mut self) {
-        self.former_fault.take_if(|fault| *fault != Fault::Unanswered);
+        self.former_fault.take_if(|fault| *fault != Failure::Unanswered);
     }
 
     pub(super) fn hear_standbys(&mut self, get_no_answer: bool) {
@@ -123,7 +123,7 @@ impl Reachability {
 
     /// Forgets past faults and accepts the network as it is now, for `holdfast clear`.
     pub(super) fn forget(&mut self) {
-        self.routing.take_if(|(fault, _)| *fault == Fault::DefaultRouteLost);
+        self.routing.take_if(|(fault, _)| *fault == Failure::DefaultRouteLost);
         (self.former_fault, self.had_default_route) = (None, false);
         self.witness.forget();
     }
@@ -147,12 +147,12 @@ impl Reachability {
             self.witness.suspend();
         }
         if self.witness.works_elsewhere() {
-            self.former_fault.take_if(|fault| *fault == Fault::Unanswered);
+            self.former_fault.take_if(|fault| *fault == Failure::Unanswered);
         }
         let lasts = |since: BootMs, time| now.boot.since(since) >= time;
         let routing = self.routing.as_ref().filter(|(_, since)| lasts(*since, FAULT_AFTER));
         let is_settled = self.held_since.is_some_and(|since| lasts(since, STANDBYS_COUNT_AFTER));
-        let unanswered = (is_settled && self.standbys_get_no_answer).then_some(Fault::Unanswered);
+        let unanswered = (is_settled && self.standbys_get_no_answer).then_some(Failure::Unanswered);
         // A missing link explains every other fault.
         let fault = routing.map(|(fault, _)| fault.clone()).or(unanswered);
         self.fault = fault.filter(|_| self.has_link);
@@ -218,15 +218,16 @@ impl Reachability {
     }
 
     /// Returns what speaks against holding the VIP on this standby.
-    pub(super) fn objection(&self) -> Option<Objection> {
+    pub(super) fn objection(&self) -> Option<Fault> {
         let former = self.former_fault.as_ref().map(|fault| {
             let why = format!(
                 "the VIP failed here when this node was active ({}); fix the cause, then run `holdfast clear`",
                 fault.what()
             );
-            (fault.finding(Finding::FailedBefore), why)
+            Fault::found(fault.finding(Finding::FailedBefore), why)
         });
-        let link = self.link_problem().map(|why| (Finding::LinkDown, why));
-        link.or_else(|| Some((Finding::VipFailed, self.silence()?))).or(former)
+        let link = self.link_problem().map(|why| Fault::found(Finding::LinkDown, why));
+        link.or_else(|| Some(Fault::found(Finding::VipFailed, self.silence()?)))
+            .or(former)
     }
 }

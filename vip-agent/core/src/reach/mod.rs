@@ -19,12 +19,10 @@ use holdfast_config::{Health, ReachTarget};
 use holdfast_placement::Finding;
 use holdfast_proto::control::reach_check::State;
 use holdfast_proto::control::{ReachCheck, ReachReport};
-use holdfast_status::Kind;
 
 pub use check::{Job, Subject};
 pub use routes::{Gateway, Route, Routes};
 
-use super::findings::Objection;
 use super::notices::Notices;
 use crate::clock::{BootMs, Now};
 use audience::Audience;
@@ -182,12 +180,8 @@ impl Reach {
     }
 
     /// Returns what this standby cannot reach, or could not when it was active.
-    pub(super) fn objections(&self) -> impl Iterator<Item = Objection> {
-        self.verdict.objections(|kind| kind != Kind::VipRoutesDiffer)
-    }
-
-    pub(super) fn route_differences(&self) -> impl Iterator<Item = Objection> {
-        self.verdict.objections(|kind| kind == Kind::VipRoutesDiffer)
+    pub(super) fn faults_as_standby(&self) -> impl Iterator<Item = holdfast_status::internal::Fault> {
+        self.verdict.with_findings()
     }
 
     pub(super) fn update(&mut self, now: Now, situation: Situation, notices: &mut Notices) {

@@ -18,11 +18,11 @@ use holdfast_placement::Finding;
 use holdfast_proto::control::ReachReport;
 use holdfast_proto::control::reach_check::State;
 use holdfast_status::Kind;
+use holdfast_status::internal::Fault;
 
 use super::check::{Check, Subject};
 use super::{Position, Reach, Routes, UnitProbe, find, state};
 use crate::clock::{BootMs, Now};
-use crate::findings::Objection;
 use crate::notices::Notices;
 
 /// By then the peers have reported a failure that began on all nodes at once.
@@ -39,34 +39,26 @@ pub(super) struct Cause {
     pub finding: Finding,
 }
 
-struct Alarm {
-    id: Kind,
-    subject: String,
-    what: String,
-    /// What it means for a standby.
-    finding: Option<Finding>,
-}
-
 #[derive(Default)]
 pub(super) struct Verdict {
     pub leave_for: Option<Cause>,
-    alarms: Vec<Alarm>,
+    /// The finding of each is what it means for a standby.
+    alarms: Vec<Fault>,
 }
 
 impl Verdict {
-    fn add(&mut self, id: Kind, subject: &str, what: String) -> &mut Alarm {
-        self.alarms.push(Alarm {
-            id,
-            subject: subject.to_owned(),
-            what,
-            finding: None,
-        });
+    fn add(&mut self, kind: Kind, subject: &str, what: String) -> &mut Fault {
+        self.alarms.push(Fault::alarm(kind, what).about(subject));
         self.alarms.last_mut().expect("it has just been added")
     }
 
-    pub(super) fn objections(&self, is_wanted: fn(Kind) -> bool) -> impl Iterator<Item = Objection> {
-        let wanted = self.alarms.iter().filter(move |alarm| is_wanted(alarm.id));
-        wanted.filter_map(|alarm| Some((alarm.finding?, alarm.what.clone())))
+    /// Returns the faults that count against a standby, without their alarms, which `raise` reports.
+    pub(super) fn with_findings(&self) -> impl Iterator<Item = Fault> {
+        let found = self.alarms.iter().filter(|fault| fault.finding.is_some());
+        found.map(|fault| Fault {
+            alarm: None,
+            ..fault.clone()
+        })
     }
 
     pub(super) fn raise(&self, earlier: &Self, now: Now, notices: &mut Notices) {
@@ -74,13 +66,13 @@ impl Verdict {
             if !self
                 .alarms
                 .iter()
-                .any(|new| new.id == old.id && new.subject == old.subject)
+                .any(|new| new.kind == old.kind && new.subject == old.subject)
             {
-                notices.clear((old.id, &old.subject));
+                notices.clear((old.kind, &old.subject));
             }
         }
         for it in &self.alarms {
-            notices.raise(now, (it.id, &it.subject), it.what.clone(), it.id.needs_action());
+            notices.raise(now, (it.kind, &it.subject), it.what.clone(), it.kind.needs_action());
         }
     }
 }

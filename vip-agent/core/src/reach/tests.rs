@@ -176,8 +176,7 @@ impl Model {
     }
 
     fn is_ready(&self, index: usize) -> bool {
-        let reach = &self.nodes[index].reach;
-        reach.objections().chain(reach.route_differences()).next().is_none()
+        self.nodes[index].reach.faults_as_standby().next().is_none()
     }
 
     fn reporters(&self, id: &str) -> [bool; 3] {
@@ -366,10 +365,10 @@ fn a_standby_without_a_route_objects_even_after_the_active_node_has_died() {
     model.pass(15);
     assert!(model.is_ready(1) && model.alarms(0).is_empty());
     let expected = "n0 routes 10.9.1.0/24 via 10.0.0.2, but this node routes it via 10.0.0.1";
-    assert_eq!(model.nodes[2].reach.objections().count(), 0);
+    let faults = model.nodes[2].reach.faults_as_standby();
     assert_eq!(
-        Vec::from_iter(model.nodes[2].reach.route_differences()),
-        [(Finding::OtherRoutes, expected.to_owned())]
+        Vec::from_iter(faults.map(|it| (it.kind.id(), it.finding, it.what))),
+        [("vip-routes-differ", Some(Finding::OtherRoutes), expected.to_owned())]
     );
     model.nodes[2].reach.forget();
     model.pass(15);

@@ -12,10 +12,11 @@ use holdfast_beneath::RootedPath;
 use holdfast_config::binds::{Mounts, detach, detach_dead};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Unit, UnitControl, atomic_file, link_target};
+use holdfast_status::internal::Fault;
 use tracing::{info, warn};
 
 use super::spawn::off_runtime;
-use super::{ClusterView, Problem, lock, systemd};
+use super::{ClusterView, lock, misconfigured, systemd};
 use crate::error::{Error, Result};
 
 const SYSTEMD: &str = "/etc/systemd/system";
@@ -114,7 +115,7 @@ impl Binds {
     }
 
     /// Brings the mounts and the drop-ins up to date, and returns what has failed, by unit.
-    pub(crate) async fn keep(self: &Arc<Self>) -> Vec<(String, Problem)> {
+    pub(crate) async fn keep(self: &Arc<Self>) -> Vec<(String, Fault)> {
         let this = self.clone();
         let problems = off_runtime(move || Ok(this.keep_blocking())).await.unwrap_or_default();
         if self.needs_reload.swap(false, Ordering::Relaxed) && systemd::reload().await.is_err() {
@@ -123,7 +124,7 @@ impl Binds {
         problems
     }
 
-    fn keep_blocking(&self) -> Vec<(String, Problem)> {
+    fn keep_blocking(&self) -> Vec<(String, Fault)> {
         let mut problems = Vec::new();
         if self.cluster.is_fenced() && !self.of(|_| true).is_empty() {
             let _changing = lock(&self.changing);
@@ -133,15 +134,12 @@ impl Binds {
         } else if self.cluster.is_writable() {
             let advice = "Import the directory with `holdfast import --into`, or remove it from `binds`.";
             let failures = self.bind_missing(|_| true).into_iter();
-            problems.extend(failures.map(|(unit, what)| (unit, Problem::misconfigured(what, advice))));
+            problems.extend(failures.map(|(unit, what)| (unit, misconfigured(what, advice))));
         }
         if let Err(error) = self.write_drop_ins() {
             let what =
                 format!("the PBX's services could be started on the local directories: writing to {SYSTEMD}: {error}");
-            problems.push((
-                String::new(),
-                Problem::misconfigured(what, "Make that directory writable."),
-            ));
+            problems.push((String::new(), misconfigured(what, "Make that directory writable.")));
         }
         problems
     }

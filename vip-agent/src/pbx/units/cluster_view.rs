@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
-use holdfast_status::orders::{IMAGES_RECORD, STOPPED_RECORD, UPGRADE_RECORD, VERSION_RECORD};
+use holdfast_status::internal::Record;
 use tokio::sync::watch;
 use vip_agent_core::{Facts, Role};
 
@@ -51,9 +51,10 @@ impl ClusterView {
             self.changes.send_replace(());
         }
         let is_version = |key: &str| {
-            [IMAGES_RECORD, VERSION_RECORD, UPGRADE_RECORD]
-                .iter()
-                .any(|it| key.starts_with(it))
+            matches!(
+                Record::parse(key),
+                Some(Record::Images(_) | Record::Version(_) | Record::Upgrade(_))
+            )
         };
         if (facts.records.iter()).any(|(key, value)| is_version(key) && state.records.get(key) != Some(value)) {
             self.version_changes.send_replace(());
@@ -105,29 +106,28 @@ impl ClusterView {
     }
 
     pub(super) fn is_stopped(&self, unit: &str, service: &str) -> bool {
-        !self.value(&format!("{STOPPED_RECORD}{unit}/{service}")).is_empty()
+        !self
+            .value(&Record::Stopped(&format!("{unit}/{service}")).to_string())
+            .is_empty()
     }
 
     pub(super) fn is_upgrading(&self, unit: &str) -> bool {
-        !self.value(&format!("{UPGRADE_RECORD}{unit}")).is_empty()
+        !self.value(&Record::Upgrade(unit).to_string()).is_empty()
     }
 
     /// Records why the version of a unit's data is in doubt. An empty text says that it is known.
     pub(super) fn record_upgrade(&self, unit: &str, why: String) {
-        self.record(format!("{UPGRADE_RECORD}{unit}"), why);
+        self.record(Record::Upgrade(unit).to_string(), why);
     }
 
     /// Returns the changes that end an unfinished upgrade, together with the stops that its script has left.
     pub(super) fn end_of_upgrade(&self, unit: &str) -> HashMap<String, String> {
-        let is_stop = |key: &String| {
-            key.strip_prefix(STOPPED_RECORD)
-                .is_some_and(|it| it.split('/').next() == Some(unit))
-        };
+        let is_stop = |key: &String| matches!(Record::parse(key), Some(Record::Stopped(path)) if path.split('/').next() == Some(unit));
         let keys = self
             .records()
             .into_keys()
             .filter(is_stop)
-            .chain([format!("{UPGRADE_RECORD}{unit}")]);
+            .chain([Record::Upgrade(unit).to_string()]);
         keys.filter(|_| self.is_upgrading(unit))
             .map(|key| (key, String::new()))
             .collect()

@@ -33,6 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use crate::clock::BootMs;
 use holdfast_proto::control::Calls;
 use holdfast_status::Kind;
+use holdfast_status::internal::Fault;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -53,28 +54,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Something on this node that is wrong with a unit, whether or not the unit runs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problem {
-    pub kind: Kind,
-    pub what: String,
-    pub advice: String,
-}
-
-impl Problem {
-    fn new(kind: Kind, what: String) -> Self {
-        let advice = kind.advice();
-        Self { kind, what, advice }
-    }
-
-    fn misconfigured(what: String, advice: impl Into<String>) -> Self {
-        Self::new(Kind::UnitMisconfigured, what).advise(advice)
-    }
-
-    fn advise(self, advice: impl Into<String>) -> Self {
-        let advice = advice.into();
-        Self { advice, ..self }
-    }
+fn misconfigured(what: String, advice: impl Into<String>) -> Fault {
+    Fault::alarm(Kind::UnitMisconfigured, what).advise(advice)
 }
 
 /// What this node's units share outside the mount.

@@ -1,5 +1,6 @@
 //! Checks that the processes which a unit's own commands report are the unit's, with `reclaim` and `pid_files`.
 
+use holdfast_status::internal::Fault;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,7 +11,7 @@ use tokio::time::timeout;
 
 use super::reclaim::Reclaimer;
 use super::sandbox::Sandbox;
-use super::{ClusterView, Problem, UnitContext, pid_files};
+use super::{ClusterView, UnitContext, misconfigured, pid_files};
 
 /// Reading /proc or the mount may hang. The caller then goes on without the result.
 const PROCESSES_WITHIN: Duration = Duration::from_millis(500);
@@ -96,15 +97,12 @@ impl Ownership {
     }
 
     /// Reports a unit that used to run in its cgroup and was not recognised after a start by hand.
-    pub(super) fn problem(&self, unit: &str) -> Option<Problem> {
-        (self.runs_outside() && self.reclaimer.try_lock().is_ok_and(|it| it.knows_processes())).then(|| Problem {
-            kind: holdfast_status::Kind::UnitMisconfigured,
-            what: format!(
-                "unit {unit} runs outside its cgroup, so it cannot be frozen, and only its `stop` command can fence it"
-            ),
-            advice: format!(
-                "It was probably started by hand. Run `holdfast pbx restart {unit}` when there are no calls."
-            ),
+    pub(super) fn problem(&self, unit: &str) -> Option<Fault> {
+        (self.runs_outside() && self.reclaimer.try_lock().is_ok_and(|it| it.knows_processes())).then(|| {
+            misconfigured(
+                format!("unit {unit} runs outside its cgroup, so it cannot be frozen, and only its `stop` command can fence it"),
+                format!("It was probably started by hand. Run `holdfast pbx restart {unit}` when there are no calls."),
+            )
         })
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::freezer::Freezer;
 use holdfast_config::{Unit, UnitControl};
+use holdfast_status::internal::Fault;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::{info, warn};
@@ -16,7 +17,7 @@ use super::ownership::Ownership;
 use super::setting::Setting;
 use super::systemd::Systemd;
 use super::version::{Phase, Version};
-use super::{Binds, Environment, Problem, UnitContext, freepbx};
+use super::{Binds, Environment, UnitContext, freepbx};
 use crate::core::{Check, Intervention, Outcome, Seen, Verb};
 use crate::error::{Error, Result};
 use crate::pbx::probes;
@@ -119,7 +120,7 @@ impl Runner {
         }
     }
 
-    pub(crate) fn problems(&self) -> Vec<Problem> {
+    pub(crate) fn problems(&self) -> Vec<Fault> {
         match &self.control {
             Control::Compose(compose) => compose.problems(),
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_config::{Config, Unit, UnitControl};
+use holdfast_config::{Config, Unit};
 use tracing::{info, warn};
 
 use super::{Binds, ClusterView, Environment, Runner, UnitContext};
@@ -105,7 +105,7 @@ impl UnitBuilder {
         }
         for unit in units {
             let member = match old.iter().find(|member| member.config.name == unit.name) {
-                Some(known) if !needs_restart(&known.config.control, &unit.control) => keep(known, unit),
+                Some(known) if !known.config.needs_restart_for(&unit) => keep(known, unit),
                 Some(_) => {
                     info!(
                         unit = unit.name,
@@ -148,16 +148,5 @@ fn keep(known: &Member, config: Unit) -> Member {
         runner: known.runner.clone(),
         config,
         is_changed,
-    }
-}
-
-/// Only a change in what is started needs a restart. How a unit is watched and stopped can change while it runs.
-fn needs_restart(old: &UnitControl, new: &UnitControl) -> bool {
-    match (old, new) {
-        (UnitControl::Command { start: old, .. }, UnitControl::Command { start: new, .. }) => old != new,
-        (UnitControl::Compose(old), UnitControl::Compose(new)) => {
-            (&old.file, &old.project, &old.docker_socket) != (&new.file, &new.project, &new.docker_socket)
-        }
-        _ => old != new,
     }
 }

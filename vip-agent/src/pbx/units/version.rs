@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex};
 use holdfast_config::{Unit, UnitControl};
 use holdfast_proto::control::DataVersion;
 use holdfast_status::Kind;
-use holdfast_status::orders::VERSION_RECORD;
+use holdfast_status::internal::{Fault, Record};
 
-use super::{ClusterView, Environment, Problem, lock};
+use super::{ClusterView, Environment, lock, misconfigured};
 use crate::error::{Error, Result};
 use crate::pbx::probes::output_of;
 use crate::pbx::software::Surveyed;
@@ -89,7 +89,7 @@ impl Version {
     }
 
     fn recorded(&self, unit: &str) -> String {
-        self.cluster.value(&format!("{VERSION_RECORD}{unit}"))
+        self.cluster.value(&Record::Version(unit).to_string())
     }
 
     /// Applies the rules.
@@ -103,7 +103,7 @@ impl Version {
         match change {
             Some(Change::Record) => {
                 self.cluster
-                    .record(format!("{VERSION_RECORD}{unit}"), installed.to_owned());
+                    .record(Record::Version(unit).to_string(), installed.to_owned());
                 self.cluster.record_upgrade(unit, String::new());
             }
             Some(Change::BeginUpgrade) => {
@@ -145,7 +145,7 @@ impl Version {
             Ok(None) => return found,
             Err(error) => {
                 let what = format!("the version of unit {name} cannot be read here: {}", error.sentence());
-                found.problems.push(Problem::misconfigured(
+                found.problems.push(misconfigured(
                     what,
                     "Correct its `version_command`, or install the program.",
                 ));
@@ -162,7 +162,7 @@ impl Version {
         );
         let choice = |version: &str, description: &str| {
             let mut records = self.cluster.end_of_upgrade(name);
-            records.insert(format!("{VERSION_RECORD}{name}"), version.to_owned());
+            records.insert(Record::Version(name).to_string(), version.to_owned());
             DataVersion {
                 unit: name.clone(),
                 name: version.to_owned(),
@@ -187,7 +187,7 @@ impl Version {
             let what = format!("unit {name} has version {installed} on this node, but its data has {recorded}");
             found
                 .problems
-                .extend((!is_upgrading).then(|| Problem::new(Kind::VersionDiffers, what).advise(advice)));
+                .extend((!is_upgrading).then(|| Fault::alarm(Kind::VersionDiffers, what).advise(advice)));
             found.versions.push(own);
         }
         found.has_other_version = differs && unit.critical;

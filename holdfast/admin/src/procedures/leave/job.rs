@@ -8,8 +8,9 @@ use holdfast_host::fail2ban::Fail2ban;
 use holdfast_host::leaving::{self, Left};
 use holdfast_host::preflight::network::is_local;
 use holdfast_host::{firewall, run, services};
+use holdfast_status::Kind;
+use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
-use holdfast_status::{Kind, orders};
 use serde::{Deserialize, Serialize};
 
 use super::copy::LocalCopy;
@@ -257,7 +258,7 @@ fn ensure_at_rest(cx: &Context<'_>, config: &Config) -> Result<()> {
     let cluster = Cluster::of(&status);
     ensure!(status.active == status.asked, "this node is no longer active");
     ensure!(
-        cluster.order(orders::STOP).is_some() && cluster::pbx_stopped(&cluster).obstacle().is_none(),
+        cluster.in_force(Key::Stop).is_some() && cluster::pbx_stopped(&cluster).obstacle().is_none(),
         "the PBX has been started meanwhile"
     );
     match users::of(&config.mount.path)?.first() {

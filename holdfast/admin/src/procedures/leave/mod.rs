@@ -16,8 +16,9 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use holdfast_host::leaving::{self, Left};
 use holdfast_host::{fail2ban::Jails, survey};
+use holdfast_status::Kind;
+use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
-use holdfast_status::{Kind, orders};
 
 pub(super) use self::job::Job;
 use super::session::Session;
@@ -53,11 +54,11 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<E
     );
     let cluster = Cluster::of(&status);
     let peers = [1, 2].map(|step| (config.this + step) % 3);
-    let mut held = Vec::from(peers.map(|node| orders::drain(&config.cluster.nodes[node].name)));
-    held.push(orders::STOP.to_owned());
+    let mut held = Vec::from(peers.map(|node| Key::Drain(&config.cluster.nodes[node].name).to_string()));
+    held.push(Key::Stop.to_string());
     // An undo must not end the operator's own orders.
     held.retain(|key| cluster.order(key).is_none());
-    let (job, found) = Job::plan(cx, &config, to, start, cluster.order(orders::STOP).is_none())?;
+    let (job, found) = Job::plan(cx, &config, to, start, cluster.in_force(Key::Stop).is_none())?;
     let patience = config.units.iter().map(|unit| unit.start_timeout).sum();
     session.begin(
         procedure(&status.asked, peers, held, patience),
@@ -100,7 +101,7 @@ pub fn standby(cx: &Context<'_>) -> Result<()> {
 
 pub(super) fn procedure(own: &str, peers: [usize; 2], held: Vec<String>, start_within: Duration) -> Procedure {
     let guards = vec![Check::IsActive(own.to_owned()), Check::CanLeave];
-    let stop_here = vec![orders::local_stop(own)];
+    let stop_here = vec![Key::LocalStop(own).to_string()];
     let needed = |step| Step {
         retries: RETRIES,
         ..step

@@ -8,7 +8,7 @@ use anyhow::Result;
 use holdfast_config::{edit, text};
 use holdfast_host::migration::{binds, links, list};
 use holdfast_proto::setup::MigrateRequest;
-use holdfast_status::orders;
+use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
 
 use super::{GUARDS_WITHIN, Job, NAME};
@@ -33,7 +33,7 @@ pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -
     let added = Data::Linked(Vec::from_iter(
         all.directories().iter().filter(|it| !present.contains(it)).cloned(),
     ));
-    let was_running = Cluster::of(&cx.status()?).order(orders::STOP).is_none();
+    let was_running = Cluster::of(&cx.status()?).in_force(Key::Stop).is_none();
     if present.is_empty() || (!present.iter().any(|it| it.is_symlink()) && links(&config.units).is_empty()) {
         cx.say("The cluster has no links. Nothing was changed.");
         return Ok(Ended::Unchanged);
@@ -57,7 +57,7 @@ pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -
 }
 
 pub(in crate::procedures) fn procedure(names: &[&str], this: usize, was_running: bool) -> Procedure {
-    let (stop, is_active) = (vec![orders::STOP.to_owned()], Check::IsActive(names[this].to_owned()));
+    let (stop, is_active) = (vec![Key::Stop.to_string()], Check::IsActive(names[this].to_owned()));
     let start = Action::Release(if was_running { stop.clone() } else { Vec::new() });
     let needed = |step| Step {
         retries: RETRIES,

@@ -5,10 +5,9 @@
 //! 3. After it, nothing is imported, because a pass would delete what the PBX has written to the cluster.
 //! 4. A peer stays drained until it has been prepared and restarted, and the PBX starts without one that is down.
 
-use holdfast_status::orders;
-
 use crate::migrate::Stage;
 use crate::runner::{Action, Check, Effect, Mark, Procedure, Step};
+use holdfast_status::internal::Key;
 
 /// After the point of no return, a step may meet a daemon that is restarting.
 const RETRIES: usize = 5;
@@ -107,8 +106,8 @@ impl Plan<'_> {
 
     fn on_old_data(&self) -> Vec<Step> {
         let accepted = || Vec::from_iter((0..3).map(Check::AcceptsMigration));
-        let drains = self.peers().map(|node| orders::drain(self.names[node]));
-        let held = [&[orders::STOP.to_owned()], &drains[..]].concat();
+        let drains = self.peers().map(|node| Key::Drain(self.names[node]).to_string());
+        let held = [&[Key::Stop.to_string()], &drains[..]].concat();
         vec![
             Step::new("Importing the data while the PBX runs", [Action::Import]),
             // The question may be open for hours.
@@ -176,11 +175,11 @@ impl Plan<'_> {
             node: Some(node),
             ..Step::new(
                 format!("Letting {} take over again", name(node)),
-                [Action::Release(vec![orders::drain(name(node))])],
+                [Action::Release(vec![Key::Drain(name(node)).to_string()])],
             )
         };
         let start = match self.starts_pbx {
-            true => Step::new("Starting the PBX", [Action::Release(vec![orders::STOP.to_owned()])]),
+            true => Step::new("Starting the PBX", [Action::Release(vec![Key::Stop.to_string()])]),
             false => Step::new("Leaving the PBX stopped, as it was", []),
         };
         let [one, other] = self.peers();

@@ -13,6 +13,10 @@ impl Notices<'_> {
         let name = |id: NodeId| local.name_of(id.0);
         let (own, has_leader) = (name(local.id()), self.view.leader.is_some());
         let answers = |peer| peers.heard(&name(peer)).is_some();
+        if let Some(peer) = local.handle.lineage().replaced_according_to(self.now_ms) {
+            let what = format!("{peer} refuses this machine, because {own} was replaced or removed");
+            self.raise(Kind::NodeReplaced, what);
+        }
         for conflict in local.for_exchange(self.view).conflicts(self.now_ms, answers) {
             match conflict {
                 Conflict::Obsolete(by) => {

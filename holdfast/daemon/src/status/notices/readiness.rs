@@ -1,8 +1,10 @@
 //! This node's findings, with their details. `holdfast_status` adds the findings that only the peers can see.
 
+use holdfast_placement::internal::Rule;
 use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::AgentReport;
 use holdfast_replicator::node::view::View;
+use holdfast_status::internal::{findings_of, sentences_of};
 
 use crate::status::Sources;
 use crate::words;
@@ -17,14 +19,10 @@ pub(crate) fn findings(sources: &Sources, view: &View, offer: Option<&str>) -> F
         .with_if(view.forgetful || view.lag.is_far(), Finding::CatchingUp)
         .with_if(offer.is_some(), Finding::NeedsResync);
     match sources.local.config.never_serves() {
-        // A node with priority 0 never holds the VIP or runs the PBX, so the findings that vip-agent reports do not
-        // matter, and neither do `Drained` and `OtherSoftware`.
         true => {
-            let reported = sources.agent.state().agent.as_ref().and_then(|agent| agent.findings);
-            findings
-                .without(&Vec::from(Findings::from_bits(reported.unwrap_or(0))))
-                .without(&[Finding::Drained, Finding::OtherSoftware])
-                .with(Finding::NeverServes)
+            let reported = sources.agent.state().agent.as_ref().map_or(Findings::NONE, findings_of);
+            let findings = findings.without(&Vec::from(reported)).except(Rule::OfServer);
+            findings.with(Finding::NeverServes)
         }
         false => findings,
     }
@@ -39,18 +37,16 @@ pub(crate) fn cannot_take_over(
     mount_fault: Option<&(String, u64)>,
     offer: Option<&str>,
 ) -> Vec<String> {
-    let reported = Findings::from_bits(agent.and_then(|agent| agent.findings).unwrap_or(0));
-    let mut because = Vec::new();
-    if let Some(agent) = agent.filter(|_| !sources.local.config.never_serves()) {
-        because.extend(agent.not_eligible_because.clone());
-    }
-    because.extend(sources.agent.obstacles());
-    let has_details = !because.is_empty();
-    for finding in findings.iter() {
+    let agent = agent.filter(|_| !sources.local.config.never_serves());
+    let (mut because, explained) = agent.map(sentences_of).unwrap_or_default();
+    let differences = sources.agent.state().differences.clone();
+    let differences = differences
+        .into_iter()
+        .filter(|_| findings.contains(Finding::OtherAccounts));
+    because.extend(differences.map(|notice| notice.what));
+    let explained = explained.with(Finding::OtherAccounts).with(Finding::BelowFloor);
+    for finding in findings.iter().filter(|finding| !explained.contains(*finding)) {
         because.push(match (finding, &view.disk, mount_fault, offer) {
-            (Finding::BelowFloor, ..) => continue,
-            (Finding::OtherAccounts | Finding::FailedBefore | Finding::NotAble, ..) if has_details => continue,
-            _ if reported.contains(finding) && finding != Finding::ImageMissing && has_details => continue,
             (Finding::AgentMissing, ..) => "vip-agent is not connected".into(),
             (Finding::AgentWithoutUnits, ..) => {
                 "vip-agent was started with priority 0; run `holdfast cluster restart --all`".into()

@@ -68,7 +68,7 @@ function clock(unixMs) {
 
 function showPlacement(status) {
   const placement = status?.placement;
-  const successor = placement?.active && `Successor: ${placement.successors.join(" or ") || "none"}.`;
+  const successor = placement?.action === "stay" && `Successor: ${placement.successors.join(" or ") || "none"}.`;
   const next = placement && placement.action !== "stay" && `Next: ${placement.next}`;
   const calls = status?.calls != null && `Calls: ${status.calls}.`;
   show("placement", ...prose([placement?.summary, next, successor, calls].filter(Boolean).join(" ")));
@@ -85,7 +85,8 @@ function showVerdict(status, isStale) {
     return;
   }
   // The headline is that of `holdfast status`, where it begins with the verdict.
-  const detail = status.health === "critical" ? status.problems[0].summary : status.headline.replace(/^\w+: /, "");
+  const state = status.headline.replace(/^\w+: /, "").replace(/ - \[[^\]]*\]$/, "");
+  const detail = status.health === "critical" ? `${state}: ${status.problems[0].summary}` : state;
   show("verdict-detail", ...prose(detail));
 }
 
@@ -120,7 +121,7 @@ function nodeFacts(node) {
   return [
     node.role === "active"
       ? ["Mount", node.writable ? "serving" : "not serving"]
-      : ["Can take over", node.could_take_over ? "yes" : node.priority === 0 ? "never (priority 0)" : "no"],
+      : ["Ready for a switchover", node.could_take_over ? "yes" : node.priority === 0 ? "never (priority 0)" : "no"],
     ...(node.priority === 0 ? [] : healthyRun(node)),
     ["Free space", bytes(node.store_free_bytes)],
     ["Last scrub", node.scrub?.running ? "running" : scrub],

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use holdfast_status::orders::IMAGES_RECORD;
+use holdfast_status::internal::{Fault, Record};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -23,7 +23,7 @@ use super::project::Project;
 use super::{Compose, lock};
 use crate::clock;
 use crate::error::Result;
-use crate::pbx::units::Problem;
+use crate::pbx::units::misconfigured;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Pin {
@@ -183,7 +183,7 @@ pub(crate) struct ServiceImage {
 
 impl Compose {
     pub(super) fn pins_key(&self) -> String {
-        format!("{IMAGES_RECORD}{}", self.unit)
+        Record::Images(&self.unit).to_string()
     }
 
     pub(super) fn pins(&self) -> Pins {
@@ -191,7 +191,7 @@ impl Compose {
             .cluster
             .records()
             .into_iter()
-            .filter(|(key, _)| key.starts_with(IMAGES_RECORD));
+            .filter(|(key, _)| matches!(Record::parse(key), Some(Record::Images(_))));
         let mut all: BTreeMap<String, Pins> = records
             .filter_map(|(key, text)| Some((key, serde_json::from_str(&text).ok()?)))
             .collect();
@@ -311,7 +311,7 @@ impl Compose {
     }
 
     /// The comparison with the active node reports what only a standby lacks.
-    pub(crate) fn missing_image(&self, images: &[ServiceImage]) -> Option<Problem> {
+    pub(crate) fn missing_image(&self, images: &[ServiceImage]) -> Option<Fault> {
         let image = images
             .iter()
             .find(|it| it.critical && matches!(it.found, Some(None)) && self.cluster.is_active())?;
@@ -319,7 +319,7 @@ impl Compose {
             "unit {} could not be started again, because this node lacks its image {}",
             self.unit, image.name
         );
-        Some(Problem::misconfigured(
+        Some(misconfigured(
             what,
             "If no other node has it, load the image or correct the compose file.",
         ))

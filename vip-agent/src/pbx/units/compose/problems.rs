@@ -4,17 +4,18 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use holdfast_config::compose::review;
+use holdfast_status::internal::Fault;
 use holdfast_status::{Kind, words};
 
 use super::{Compose, lock};
-use crate::pbx::units::Problem;
+use crate::pbx::units::misconfigured;
 
 impl Compose {
     /// This reads files and may block.
-    pub(crate) fn problems(&self) -> Vec<Problem> {
+    pub(crate) fn problems(&self) -> Vec<Fault> {
         let (unit, file) = (&self.unit, self.config.file.display());
         let mut problems = Vec::from_iter(lock(&self.file_error).iter().map(|why| {
-            Problem::misconfigured(
+            misconfigured(
                 format!("unit {unit} cannot be started on this node: {why}"),
                 format!("Check that `docker compose --file {file} config` works here."),
             )
@@ -28,14 +29,14 @@ impl Compose {
                     .iter()
                     .filter(|name| !project.services.contains_key(*name))
                     .map(|name| {
-                        Problem::misconfigured(
+                        misconfigured(
                             format!("{key} of unit {unit} names {name:?}, which is not a service in {file}"),
                             format!("Correct or remove the name. The services are {services}."),
                         )
                     }),
             );
         }
-        problems.extend(lock(&self.wrong_volumes).iter().map(|name| Problem::misconfigured(
+        problems.extend(lock(&self.wrong_volumes).iter().map(|name| misconfigured(
 format!("Docker's volume {name} does not lead to the device that {file} names"),
 format!("Save its contents, then run `docker compose --file {file} down` and `docker volume rm {name}` here."),
 )));
@@ -46,7 +47,7 @@ format!("Save its contents, then run `docker compose --file {file} down` and `do
             .supervised()
             .is_ok_and(|old| old.services.keys().ne(project.services.keys()))
         {
-            problems.push(Problem::misconfigured(
+            problems.push(misconfigured(
                 format!("{file} has other services than unit {unit} was started with"),
                 "Run `holdfast pbx restart` when there are no calls.",
             ));
@@ -57,7 +58,7 @@ format!("Save its contents, then run `docker compose --file {file} down` and `do
         let is_known = |name| {
             project.services.contains_key(name) || self.supervised().is_ok_and(|it| it.services.contains_key(name))
         };
-        problems.extend(running.iter().filter(|(name, _)| !is_known(name)).map(|(name, _)| Problem::misconfigured(
+        problems.extend(running.iter().filter(|(name, _)| !is_known(name)).map(|(name, _)| misconfigured(
 format!("the service {unit}/{name} runs, but Holdfast would not start it after a failover"),
 "Add its profile to COMPOSE_PROFILES, in the file .env next to the compose file, or remove its container.",
 )));
@@ -77,13 +78,13 @@ format!("the service {unit}/{name} runs, but Holdfast would not start it after a
         }
         if !remarks.local_data.is_empty() {
             let locations = words::list(&Vec::from_iter(remarks.local_data));
-            problems.push(Problem::new(
+            problems.push(Fault::alarm(
                 Kind::UnitLocalData,
                 format!("unit {unit} keeps data outside the mount, in {locations}"),
             ));
         }
         if !remarks.differences.is_empty() {
-            problems.push(Problem::new(
+            problems.push(Fault::alarm(
                 Kind::ComposeDiffers,
                 format!("in unit {unit}, {}", remarks.differences.join("; ")),
             ));
@@ -92,7 +93,7 @@ format!("the service {unit}/{name} runs, but Holdfast would not start it after a
     }
 
     /// Reports the files with which somebody has started the services, and which Holdfast would leave out.
-    fn unused_files(&self) -> Option<Problem> {
+    fn unused_files(&self) -> Option<Fault> {
         let used = super::resolve::input_files(&self.config);
         let is_unused = |file: &String| {
             let path = Path::new(file);
@@ -106,6 +107,6 @@ format!("the service {unit}/{name} runs, but Holdfast would not start it after a
         );
         let advice = "Put its variables into the file .env next to the compose file. List all its compose files in \
                       COMPOSE_FILE there, and in the unit's `compare`.";
-        (!unused.is_empty()).then(|| Problem::misconfigured(what, advice))
+        (!unused.is_empty()).then(|| misconfigured(what, advice))
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use holdfast_proto::control::{DataVersion, RecordedImage};
 use holdfast_status::Kind;
+use holdfast_status::internal::Fault;
 use tracing::info;
 
 use super::Compose;
@@ -12,7 +13,6 @@ use super::images::{Pin, Pins, ServiceImage};
 use crate::clock;
 use crate::error::Result;
 use crate::pbx::software::Surveyed;
-use crate::pbx::units::Problem;
 
 impl Compose {
     /// Without an answer from Docker, the next round tries again.
@@ -156,7 +156,7 @@ impl Compose {
         );
         found
             .problems
-            .push(Problem::new(Kind::VersionDiffers, what).advise(advice));
+            .push(Fault::alarm(Kind::VersionDiffers, what).advise(advice));
         found.versions.push(DataVersion {
             is_edit,
             lacking_image,

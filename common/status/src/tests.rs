@@ -42,9 +42,39 @@ impl Scene {
             history: History::default(),
             vetoes: Vetoes::default(),
             is_alone: false,
+            cut_links: Vec::new(),
         };
         change(&mut facts);
         self.node("n1").placement = serde_json::json!(facts).to_string();
+    }
+
+    /// Puts keys with their values into the register.
+    fn register(&mut self, values: &[(&str, &str)]) {
+        let order = |(key, value): &(&str, &str)| {
+            let order = Order {
+                on: true,
+                revision: 1,
+                value: (*value).into(),
+                ..Order::default()
+            };
+            ((*key).to_owned(), order)
+        };
+        let asked = self.0.asked.clone();
+        self.node(&asked).unix_ms = NOW;
+        self.node(&asked).orders = Some(Orders {
+            by_key: values.iter().map(order).collect(),
+            ..Orders::default()
+        });
+    }
+
+    fn headline(&self) -> String {
+        headline(&self.0, &assess(&self.0))
+    }
+
+    /// Returns the ids of the problems that would page somebody.
+    fn alarms(&self) -> Vec<String> {
+        let problems = assess(&self.0).problems.into_iter();
+        problems.filter(|it| it.needs_action).map(|it| it.id).collect()
     }
 
     fn peer(&mut self, name: &str) -> &mut PeerView {
@@ -166,22 +196,7 @@ fn alarm(id: &str, subject: &str) -> Notice {
 fn a_cut_over_is_one_critical_problem_until_its_node_is_lost() {
     let mut scene = Scene::asked_on("n2");
     let progress = r#"[{"command": "migrate", "step": "Stopping", "is_down": true, "orders": ["stop", "drain/n2"]}]"#;
-    let order = |(key, value): (&str, &str)| {
-        let order = Order {
-            on: true,
-            revision: 1,
-            value: value.into(),
-            ..Order::default()
-        };
-        (key.to_owned(), order)
-    };
-    scene.node("n2").unix_ms = NOW;
-    scene.node("n2").orders = Some(Orders {
-        by_key: [("procedures/n1", progress), ("stop", ""), ("drain/n2", "")]
-            .map(order)
-            .into(),
-        ..Orders::default()
-    });
+    scene.register(&[("procedures/n1", progress), ("stop", ""), ("drain/n2", "")]);
     let ids = |scene: &Scene| Vec::from_iter(assess(&scene.0).problems.into_iter().map(|it| it.id));
     assert_eq!(ids(&scene), [PROCEDURE_RUNNING]);
     assert_eq!(assess(&scene.0).health, Health::Critical);
@@ -474,4 +489,97 @@ fn only_current_answers_show_two_active_nodes() {
         let conflicts = problems.filter(|it| [MULTIPLE_ACTIVE, VIP_DUPLICATE].contains(&it.id.as_str()));
         assert_eq!(conflicts.count(), expected);
     }
+}
+
+#[test]
+fn a_drill_is_planned_work_but_other_faults_meanwhile_are_not() {
+    let mut scene = Scene::asked_on("n2");
+    scene.node("n1").role = Role::Suspended.into();
+    scene.node("n1").notices.push(alarm(PBX_HELD, ""));
+    scene.node("n3").notices.push(alarm(DISK_ERROR, ""));
+    assert_eq!(scene.alarms(), [PBX_HELD, DISK_ERROR]);
+    scene.register(&[("drill/node/n1", "yes")]);
+    assert_eq!(scene.alarms(), [DISK_ERROR]);
+    let held = scene.gives(Health::Critical, &[PBX_HELD, DISK_ERROR]);
+    assert!(held.is_planned && held.summary.contains("drill"), "{held:?}");
+    scene.unplug("n1");
+    assert!(scene.alarms().iter().any(|id| id == NODE_UNREACHABLE));
+}
+
+#[test]
+fn a_restarted_node_is_no_alarm_until_the_procedure_fails() {
+    let mut scene = Scene::asked_on("n1");
+    scene.unplug("n3");
+    for (progress, alarms) in [
+        (r#"[{"command": "cluster restart", "absent": [2]}]"#, &[][..]),
+        (
+            r#"[{"command": "cluster restart", "absent": [1]}]"#,
+            &[NODE_UNREACHABLE],
+        ),
+        (
+            r#"[{"command": "cluster restart", "absent": [2], "failure": "why"}]"#,
+            &[NODE_UNREACHABLE, PROCEDURE_UNFINISHED],
+        ),
+    ] {
+        scene.register(&[("procedures/n1", progress)]);
+        assert_eq!(scene.alarms(), alarms, "{progress}");
+        assert_eq!(assess(&scene.0).health, Health::Degraded);
+    }
+}
+
+#[test]
+fn the_headline_says_no_service_only_if_phones_get_no_answer() {
+    let mut scene = Scene::asked_on("n1");
+    scene.agent("n1").units[0].state = "unhealthy".into();
+    let partly = "CRITICAL: a part of the PBX runs on n1, but calls may fail - [unit-unhealthy]";
+    assert_eq!(scene.headline(), partly);
+    scene.agent("n1").units[1].has_sip_probe = true;
+    assert!(scene.headline().starts_with("CRITICAL: n1 answers phones, but"));
+    scene.agent("n1").vip_held = false;
+    assert_eq!(scene.headline(), "CRITICAL: no service - [vip-not-held]");
+    scene.agent("n1").vip_held = true;
+    let units = &mut scene.agent("n1").units;
+    (units[0].state, units[1].state) = ("healthy".into(), "unhealthy".into());
+    assert_eq!(scene.headline(), "CRITICAL: no service - [unit-unhealthy]");
+}
+
+#[test]
+fn the_headline_promises_a_takeover_only_if_the_standbys_could_elect() {
+    let mut scene = Scene::asked_on("n1");
+    scene.cut("n2", "n3");
+    scene.place(|facts| facts.cut_links.push([Node::ALL[1], Node::ALL[2]]));
+    let expected = "DEGRADED: n1 is serving; no standby could take over - [replication-link-down]";
+    assert_eq!(scene.headline(), expected);
+    assert_eq!(crate::json(&scene.0)["nodes"][1]["could_take_over"], true);
+}
+
+#[test]
+fn why_answers_without_the_leader_and_says_so() {
+    let mut scene = Scene::asked_on("n2");
+    scene.place(|facts| *facts = facts.without(Node::ALL[0]));
+    scene.node("n2").placement = std::mem::take(&mut scene.node("n1").placement);
+    scene.unplug("n1");
+    let explanation = crate::why::Explanation::of(&crate::view::Cluster::of(&scene.0)).unwrap();
+    let text = explanation.text();
+    assert!(
+        text.starts_with("No leader answers, so this is only what n2 knows.\n"),
+        "{text}"
+    );
+    assert!(text.contains("Next: n2 or n3 takes over after an election."), "{text}");
+}
+
+#[test]
+fn a_node_without_peers_is_told_to_recover_only_if_it_may_have_lost_them() {
+    let mut scene = Scene::asked_on("n1");
+    scene.unplug("n1");
+    scene.node("n1").agent = None;
+    (scene.0.needs_agent, scene.0.active) = (false, String::new());
+    scene.register(&[("procedures/n1", r#"[{"command": "setup"}]"#)]);
+    let ids = [NO_QUORUM, PROCEDURE_RUNNING];
+    assert!(scene.gives(Health::Critical, &ids).advice.contains("holdfast recover"));
+    scene.node("n1").notices.push(alarm(NODE_REPLACED, ""));
+    scene.gives(Health::Critical, &[NODE_REPLACED, PROCEDURE_RUNNING]);
+    scene.node("n1").notices.clear();
+    NAMES.iter().for_each(|name| scene.node(name).sequenced = 0);
+    scene.gives(Health::Degraded, &[SETUP_WAITING, PROCEDURE_RUNNING]);
 }

@@ -1,6 +1,6 @@
 //! Renders the kinds of problems for the manual, and the manual's links for a terminal.
 
-use super::{Kind, Topic};
+use crate::{Kind, Topic};
 
 const PAGE: &str = "troubleshooting.md";
 const HEADING: &str = "\n## Problem ids\n";
@@ -17,15 +17,11 @@ const SECTIONS: [(Topic, &str); 6] = [
 pub fn with_problem_list(page: &str) -> Option<String> {
     let (before, rest) = page.split_once(HEADING)?;
     let mut page = format!(
-        "{before}{HEADING}\n<!-- `make docs` generates this section from common/status/src/catalog/kinds.rs. -->\n"
+        "{before}{HEADING}\n<!-- `make docs` generates this section from common/status/catalog/src/rows.rs. -->\n"
     );
     for (topic, title) in SECTIONS {
         page += &format!("\n### {title}\n\n| Id | Meaning | Action |\n|---|---|---|\n");
-        for row in Kind::ALL
-            .iter()
-            .map(|kind| kind.description())
-            .filter(|row| row.topic == topic)
-        {
+        for row in Kind::ALL.iter().map(|kind| kind.row()).filter(|row| row.topic == topic) {
             let [text, advice] = [row.text, row.advice].map(|cell| cell.replace('|', "\\|"));
             page += &format!("| `{}` | {text} | {advice} |\n", row.id);
         }
@@ -34,7 +30,7 @@ pub fn with_problem_list(page: &str) -> Option<String> {
 }
 
 /// Turns each `[text](page.md#section)` into `text (docs/page.md#section)`.
-pub(super) fn without_links(mut markdown: &str) -> String {
+pub(crate) fn without_links(mut markdown: &str) -> String {
     let mut plain = String::new();
     while let Some((before, target)) = markdown.split_once("](") {
         // The link's text may be the name of a section, such as `[web]` in backticks.
@@ -57,7 +53,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_current_list() {
-        let page = std::fs::read_to_string(format!("../../docs/{PAGE}")).unwrap();
+        let page = std::fs::read_to_string(format!("../../../docs/{PAGE}")).unwrap();
         assert!(with_problem_list(&page).unwrap() == page, "run `make docs`");
     }
 

@@ -1,8 +1,23 @@
-//! Every kind of problem. `make docs` writes this list into the manual, so the texts may contain Markdown links.
+//! Every kind of problem, with its findings. `declare` explains the syntax. `make docs` writes this list into the manual,
+//! so the texts may contain Markdown links.
 
-use super::{Description, Level, Topic};
+use crate::declare::{by_bit, catalog};
+use crate::finding::{FindingRow, Grade, Rule};
+use crate::kind::{KindRow, Level, Mark, Topic};
 
-kinds! {
+/// The finding counts only against a standby.
+const STANDBY: Option<u64> = None;
+/// The finding is no fault. It keeps the role where it is.
+const PIN: Option<u64> = None;
+const AT_ONCE: Option<u64> = Some(0);
+/// This is a little less than a cut of the replication link needs to cause a failover.
+const LINK: Option<u64> = Some(700);
+/// By then the peers have reported whether they have the same fault.
+const SECOND: Option<u64> = Some(1000);
+/// vip-agent has already watched such a fault for up to four seconds when it reports it.
+const NETWORK: Option<u64> = Some(6000);
+
+catalog! {
     DaemonUnreachable, DAEMON_UNREACHABLE = "daemon-unreachable", Roles, Outage {
         text: "This node's daemon does not answer. The cluster may be serving.",
         advice: "Ask another node. See [The daemon does not start](#the-daemon-does-not-start).",
@@ -10,11 +25,16 @@ kinds! {
     NoQuorum, NO_QUORUM = "no-quorum", Roles, Outage {
         text: "This node reaches no other node, so it accepts no writes.",
         advice: "Start a second node or fix the network. If only this node is isolated, the other two serve.",
+        hides: [
+            NoLeader, LeaseExpired, RoleLost, UncleanShutdown, VipLinkDown, VipNoRoute,
+            VipUnreachable, VipNetworkSilent,
+        ],
     }
     NoActiveNode, NO_ACTIVE_NODE = "no-active-node", Roles, Outage {
         text: "An election is running, or no node is able to serve. `holdfast why` tells which.",
         advice: "An election takes about two seconds, or up to 30 after an unclean shutdown of several nodes. If this \
             lasts, fix what keeps the nodes from taking over.",
+        marks: [Takeover],
     }
     SingleReplica, SINGLE_REPLICA = "single-replica", Roles, Outage {
         text: "Only one node has all the data.",
@@ -29,70 +49,125 @@ kinds! {
     SwitchoverInProgress, SWITCHOVER_IN_PROGRESS = "switchover-in-progress", Roles, Pause {
         text: "The PBX is stopping on one node or starting on another.",
         advice: "Wait. If it lasts, read that node's journal.",
+        marks: [Derived, Takeover],
     }
     ProcedureRunning, PROCEDURE_RUNNING = "procedure-running", Roles, Info {
-        text: "A [procedure](procedures.md), such as a migration, is running. The problem is critical while it keeps \
-            the PBX down.",
+        text: "A [procedure](procedures.md), such as a migration or a drill, is running. The problem is critical \
+            while it keeps the PBX down.",
         advice: "Wait. `holdfast procedure continue` on its node follows it.",
     }
     ProcedureUnfinished, PROCEDURE_UNFINISHED = "procedure-unfinished", Roles, Alarm {
         text: "A [procedure](procedures.md) could be neither completed nor undone, or its node is down.",
         advice: "Fix the cause. Its node keeps trying, and `holdfast procedure continue` there tries now.",
     }
+    SetupWaiting, SETUP_WAITING = "setup-waiting", Roles, Passing {
+        text: "`holdfast setup` waits for the other servers. The cluster has no data and no PBX yet.",
+        advice: "On each of them, run the `holdfast join` command that `holdfast setup` has printed.",
+        hides: [UncleanShutdown, NoLeader],
+    }
     LeaseExpired, LEASE_EXPIRED = "lease-expired", Roles, Outage {
         text: "No standby answers the active node. The VIP is removed and requests wait.",
         advice: "If a standby answers within the grace period, the calls continue. Otherwise this node holds or kills \
             its PBX. Check the network between the nodes.",
+        marks: [Derived, Isolation],
+        findings: {
+            LateAnswers = 17: Failed, AT_ONCE, [EndsPin, FollowsRole],
+                "it has been unable to keep the lease for ten seconds";
+        }
     }
     PbxHeld, PBX_HELD = "pbx-held", Roles, Outage {
         text: "There is no quorum and the PBX is [frozen](units.md#holds), or the disks stall and its writes wait.",
         advice: "Fix the network or the storage, or start a standby. `holdfast pbx stop` on that node ends the hold.",
+        marks: [Derived, Isolation],
     }
     RoleLost, ROLE_LOST = "role-lost", Roles, Alarm {
         text: "A former active node is killing its PBX.",
         advice: "If it lasts, reboot the node.",
+        marks: [Isolation],
     }
     NodeStarting, NODE_STARTING = "node-starting", Roles, Passing {
         text: "The node is recovering its store.",
         advice: "Wait.",
+        findings: {
+            Starting = 33: Unable, STANDBY, [Arriving], "it has just started";
+        }
     }
     NodeNotReady, NODE_NOT_READY = "node-not-ready", Roles, Alarm {
         text: "The node could not take over, or is active and unfit.",
         advice: "Fix the reported reason. After a unit's failure, run `holdfast clear`.",
+        marks: [Absence, OfCutOver],
+        findings: {
+            NotReady = 11: Doubtful, STANDBY, [], "it runs another release and reports a drawback";
+            FailedBefore = 21: Failed, STANDBY, [], "the PBX or the VIP failed when it was last active";
+            AgentWithoutUnits = 28: Unable, SECOND, [], "its vip-agent was started with priority 0";
+            NotAble = 39: Unable, STANDBY, [], "it runs another release and reports that it cannot take over";
+            NeverServes = 40: Barred, STANDBY, [], "its priority is 0";
+        }
     }
     NodeHalted, NODE_HALTED = "node-halted", Roles, Alarm {
         text: "A write or sync failed, or an entry could not be applied.",
         advice: "This node cannot serve. Save its journal, fix its disk and restart holdfast. If it halts again, \
             follow [Resync a node](operations.md#resync-a-node).",
+        hides: [
+            NoLeader, RoleLost, ReplicationLag, ReplicationStalled, UncleanShutdown, ResyncNeeded,
+            StoreChanged, DiskSlow, DiskError,
+        ],
+        findings: {
+            Halted = 30: Unable, SECOND, [EndsPin, NoQuorum, OfReplica], "it has halted";
+        }
     }
     NodeRemoved, NODE_REMOVED = "node-removed", Roles, Passing {
         text: "The cluster has only two nodes.",
         advice: "[Replace](operations.md#replace-a-node) the third.",
     }
+    NodeReplaced, NODE_REPLACED = "node-replaced", Roles, Outage {
+        text: "The cluster has replaced or removed this machine, and may be serving without it.",
+        advice: "Run `systemctl disable --now holdfast vip-agent` here, and ask another node for the status. To use this \
+            machine again, [replace](operations.md#replace-a-node) the node with it.",
+        marks: [Derived],
+        hides: [NoLeader, UncleanShutdown],
+    }
     NodeUnreachable, NODE_UNREACHABLE = "node-unreachable", Network, Alarm {
         text: "No node that answers has contact with this one.",
         advice: "Start it or fix its network. If it is dead, [replace it](operations.md#replace-a-node).",
+        marks: [Absence],
+        findings: {
+            Unreachable = 34: Unable, STANDBY, [OfLeader, NoQuorum], "it is unreachable";
+        }
     }
     ReplicationLinkDown, REPLICATION_LINK_DOWN = "replication-link-down", Network, Alarm {
         text: "Both nodes run, but the named direction and port fail.",
         advice: "Timed out or refused: check the firewalls. Otherwise fix the named certificate, configuration or \
             [version](operations.md#upgrade).",
+        marks: [Derived, OfLinks],
     }
     ControlLinkDown, CONTROL_LINK_DOWN = "control-link-down", Network, Alarm {
         text: "Replication works, but status, commands, resync and repair do not.",
         advice: "Open the named port, 7401 by default, in that direction.",
+        marks: [OfLinks],
     }
     ReplicationStalled, REPLICATION_STALLED = "replication-stalled", Network, Alarm {
         text: "A standby lacks changes, and none has arrived for five seconds.",
         advice: "Test large packets with `ping -M do -s 1472 ADDRESS` (for an MTU of 1500). Check the standby's disk.",
+        marks: [Derived, Isolation],
+        hides: [NoLeader, ReplicationLag, UncleanShutdown],
+        findings: {
+            NotReceiving = 35: Unable, STANDBY, [OfLeader], "changes do not arrive there";
+        }
     }
     ReplicationLag, REPLICATION_LAG = "replication-lag", Network, Alarm {
         text: "A standby is catching up.",
         advice: "If the lag does not shrink, check its network and `iostat -x 1`.",
+        marks: [Derived, Isolation],
+        findings: {
+            Backlog = 10: Doubtful, STANDBY, [OfReplica], "it is still applying received changes";
+            CatchingUp = 36: Unable, STANDBY, [Arriving, OfLeader], "it is catching up";
+        }
     }
     NoLeader, NO_LEADER = "no-leader", Network, Alarm {
         text: "A node does not follow the active node.",
         advice: "If it lasts, check its network.",
+        marks: [Absence, Isolation],
     }
     UncleanShutdown, UNCLEAN_SHUTDOWN = "unclean-shutdown", Network, Passing {
         text: "The node may have lost entries that were only in memory.",
@@ -102,18 +177,34 @@ kinds! {
     ResyncNeeded, RESYNC_NEEDED = "resync-needed", Network, Passing {
         text: "The node missed more than `store.log_mib` of changes.",
         advice: "The resync starts automatically.",
+        marks: [AboutPeer],
+        hides: [NoLeader, ReplicationLag, ReplicationStalled, UncleanShutdown],
+        findings: {
+            NeedsResync = 37: Unable, STANDBY, [NoQuorum], "it needs a resync";
+        }
     }
     ResyncRunning, RESYNC_RUNNING = "resync-running", Network, Passing {
         text: "The node receives what differs from a peer.",
         advice: "Wait. It resumes after interruptions.",
+        hides: [
+            NoLeader, RoleLost, ReplicationLag, ReplicationStalled, UncleanShutdown, ResyncNeeded,
+            StoreChanged, DiskSlow, DiskError,
+        ],
     }
     ResyncBlocked, RESYNC_BLOCKED = "resync-blocked", Network, Alarm {
         text: "A resync cannot start or continue.",
         advice: "Fix the reported cause. A new disk needs an active node.",
+        hides: [
+            NoLeader, RoleLost, ReplicationLag, ReplicationStalled, UncleanShutdown, ResyncNeeded,
+            StoreChanged, DiskSlow, DiskError,
+        ],
     }
     MountFailed, MOUNT_FAILED = "mount-failed", Data, Alarm {
         text: "The mount point is not empty or is in use, or `/dev/fuse` is missing.",
         advice: "Check `findmnt PATH`. Move stray files away. The daemon retries twice a second.",
+        findings: {
+            MountFailed = 29: Unable, AT_ONCE, [EndsPin], "its mount failed";
+        }
     }
     MountLost, MOUNT_LOST = "mount-lost", Data, Alarm {
         text: "Something unmounted or covered the active mount, which restarted the PBX.",
@@ -134,26 +225,46 @@ kinds! {
             [floors](configuration.md#floors).",
         advice: "Delete files through the mount, or enlarge the stores' volumes. Writes resume at once, and the \
             problem ends 30 seconds later.",
+        findings: {
+            BelowFloor = 1: Strained, Some(600_000), [Routine], "its disk is below the floor for new recordings";
+        }
     }
     DiskFull, DISK_FULL = "disk-full", Data, Alarm {
         text: "A store is below its reserve. Writes fail if it is the active node or both standbys. An active node \
             hands over if both standbys have room.",
         advice: "Check `df` and `df -i`. Delete files through the mount, or enlarge the volume.",
+        hides: [ReplicationLag, ReplicationStalled],
+        findings: {
+            BelowReserve = 18: Failed, SECOND, [MayResume, OfReplica, OfSpace],
+                "its disk is below the reserve of bytes or inodes";
+            DiskFull = 19: Failed, SECOND, [EndsPin, NoQuorum, MayResume, OfReplica, OfSpace], "its disk is full";
+        }
     }
     DiskSlow, DISK_SLOW = "disk-slow", Data, Alarm {
         text: "A disk is slow or does not respond. An active node hands over.",
         advice: "Check the kernel log, `smartctl` and `iostat -x 1`. The node is ready 30 seconds after the disk \
             recovers.",
+        marks: [Degrading],
+        hides: [ReplicationStalled],
+        findings: {
+            SlowDisk = 0: Strained, SECOND, [FollowsRole, OfReplica], "its disk is slow";
+            DiskRecovering = 2: Strained, STANDBY, [OfReplica], "its disk has only just recovered from a fault";
+            DiskStalled = 22: Broken, SECOND, [EndsPin, NoQuorum, OfReplica], "its disk does not respond";
+        }
     }
     DiskError, DISK_ERROR = "disk-error", Data, Alarm {
         text: "A read failed. An active node hands over.",
         advice: "Fix the disk, run `holdfast check` and restart `holdfast`.",
+        findings: {
+            DiskUnreadable = 20: Failed, SECOND, [EndsPin, OfReplica], "its disk cannot be read";
+        }
     }
     DiskLostWrites, DISK_LOST_WRITES = "disk-lost-writes", Data, Alarm {
         text: "A node started without changes that it had confirmed.",
         advice: "It receives them again, but such a node can lose acknowledged data. Its disk may ignore flushes, or \
             an old store was restored. Fix that, then run `holdfast clear`. See [A node lost confirmed \
             writes](#a-node-lost-confirmed-writes).",
+        marks: [AboutPeer],
     }
     UnsyncedWritesLost, UNSYNCED_WRITES_LOST = "unsynced-writes-lost", Data, Alarm {
         text: "Several nodes crashed. Writes that were only in memory may be lost.",
@@ -161,7 +272,8 @@ kinds! {
     }
     UncommittedWritesDropped, UNCOMMITTED_WRITES_DROPPED = "uncommitted-writes-dropped", Data, Info {
         text: "An isolated active node had changes that never reached a quorum.",
-        advice: "Check the named files if their [class](semantics.md#classes) acknowledges writes early.",
+        advice: "Check the named files if their [class](semantics.md#classes) acknowledges writes early. This \
+            ends after a day, or with `holdfast clear`.",
     }
     CorruptionRepaired, CORRUPTION_REPAIRED = "corruption-repaired", Data, Info {
         text: "Corrupt blocks were repaired from a peer.",
@@ -177,6 +289,9 @@ kinds! {
         advice: "`holdfast check` shows where, and `holdfast check --repair` repairs it. If the check finds nothing, \
             run `holdfast scrub` on each node. A divergent node becomes active only if no other is better. See \
             [Divergent replica](#divergent-replica).",
+        findings: {
+            Divergent = 9: Doubtful, STANDBY, [RefusesForce, OfReplica], "its replica differs from the other two";
+        }
     }
     ScrubFailed, SCRUB_FAILED = "scrub-failed", Data, Alarm {
         text: "The disk or the metadata database is damaged.",
@@ -186,6 +301,8 @@ kinds! {
         text: "A node returned with a different store.",
         advice: "A new disk is resynced automatically. Otherwise fix `store.path` or mount the volume. See also [Two \
             sides have different data](#two-sides-have-different-data).",
+        marks: [AboutPeer, Degrading],
+        hides: [NoLeader, ReplicationLag, ReplicationStalled, UncleanShutdown],
     }
     StoreEmpty, STORE_EMPTY = "store-empty", Data, Alarm {
         text: "The node has lost its store, and reaches no quorum that has the data.",
@@ -196,17 +313,21 @@ kinds! {
         text: "A node has changes that another lacks and that may have been acknowledged, for example after machines were restored from backups.",
         advice: "Nothing is overwritten. Save the data of the node that is left out with `holdfast export`, and decide \
             which side is correct. See [Two sides have different data](#two-sides-have-different-data).",
+        marks: [LeftOut],
     }
     StoreObsolete, STORE_OBSOLETE = "store-obsolete", Data, Alarm {
         text: "Another side has continued without this node's data, after a forced recovery.",
         advice: "This store can never rejoin, and emptying it destroys the writes that only it has. Stop the node and \
             save them with `holdfast export`. Empty the store only then, and only if another node is active and has the \
             right data. See [Two sides have different data](#two-sides-have-different-data).",
+        marks: [LeftOut],
+        hides: [NodeHalted, NoLeader, StoreChanged],
     }
     StrandedWrites, STRANDED_WRITES = "stranded-writes", Data, Alarm {
         text: "A node on the side that has lost has acknowledged writes that the serving side lacks.",
         advice: "Emptying or replacing its store destroys them. Stop the node and save them with `holdfast export --out \
             DIR` first. See [Two sides have different data](#two-sides-have-different-data).",
+        marks: [AboutPeer],
     }
     SnapshotEnded, SNAPSHOT_ENDED = "snapshot-ended", Data, Info {
         text: "A [snapshot](backup.md#snapshots) ended early, usually for lack of space. The live file system is \
@@ -247,38 +368,65 @@ kinds! {
         advice: "Service resumes when one peer has been resynced. Add a machine with `holdfast node replace NAME --ca \
             DIR`, or start a lost node that still has its configuration with an empty store. See [Two nodes are \
             lost](#two-nodes-are-lost).",
+        findings: {
+            Joining = 38: Unable, STANDBY, [NoQuorum], "it is still joining after `holdfast recover --alone`";
+        }
     }
     AgentDisconnected, AGENT_DISCONNECTED = "agent-disconnected", Vip, Alarm {
         text: "`vip-agent` is stopped, waits for Docker at boot, or uses another socket. An active node hands over \
             after ten seconds.",
         advice: "Run `systemctl start vip-agent` and check `systemctl list-jobs`.",
+        marks: [Derived, Absence, OfCutOver],
+        findings: {
+            AgentMissing = 26: Unable, Some(10_000), [EndsPin], "its vip-agent is not connected";
+            AgentStopping = 27: Unable, AT_ONCE, [EndsPin], "its vip-agent is being stopped";
+        }
     }
     VipNotHeld, VIP_NOT_HELD = "vip-not-held", Vip, Outage {
         text: "The active node waits for the old VIP to expire, or cannot add it.",
         advice: "If it lasts, read `journalctl -u vip-agent`.",
+        marks: [Takeover],
+        findings: {
+            VipNotHeld = 16: Failed, AT_ONCE, [FollowsRole], "it has not held the VIP for ten seconds";
+        }
     }
     VipDuplicate, VIP_DUPLICATE = "vip-duplicate", Vip, Alarm {
         text: "Two nodes claim the VIP.",
         advice: "Run status again. If it persists, stop `vip-agent` on the standby.",
+        hides: [VipStray],
     }
     VipLinkDown, VIP_LINK_DOWN = "vip-link-down", Vip, Alarm {
         text: "The VIP's interface has no link. A standby that has one takes over within a second, or after five if \
             its own link has only just returned.",
         advice: "Check its cable and switch port. An active node fails over to a standby that has a link.",
+        findings: {
+            AdditionalLinkDown = 5: Partial, LINK, [], "the interface of an additional VIP has no link";
+            LinkDown = 15: Failed, LINK, [SilencesVip, MayResume], "the interface of its VIP has no link";
+        }
     }
     VipNoInterface, VIP_NO_INTERFACE = "vip-no-interface", Vip, Alarm {
         text: "No interface matches the configuration. A VIP that is held stays on a renamed interface; otherwise a \
             standby takes over.",
         advice: "Restore the interface, or correct vip.interface and restart vip-agent. An active node that cannot \
             keep the VIP fails over.",
+        findings: {
+            NoInterface = 31: Unable, STANDBY, [], "it has no interface for the VIP";
+        }
     }
     VipNoRoute, VIP_NO_ROUTE = "vip-no-route", Vip, Alarm {
         text: "A route or rule drops the VIP's traffic, or the default route has disappeared. A standby takes over.",
         advice: "Check `ip route` and `ip rule`. If no default route is needed, run `holdfast clear`.",
+        findings: {
+            GatewayUnreachable = 12: CutOff, NETWORK, [], "it cannot reach the default gateway";
+        }
     }
     VipUnreachable, VIP_UNREACHABLE = "vip-unreachable", Vip, Alarm {
         text: "The VIP does not answer the standbys' probes. If it used to, a standby takes over.",
         advice: "Check the active node's switch port, VLAN and ARP or ICMPv6 filters.",
+        findings: {
+            AdditionalVipFailed = 4: Partial, NETWORK, [], "an additional VIP does not work on it";
+            VipFailed = 14: Failed, NETWORK, [SilencesVip, MayResume], "phones cannot reach the VIP on it";
+        }
     }
     VipServiceBlocked, VIP_SERVICE_BLOCKED = "vip-service-blocked", Vip, Alarm {
         text: "A unit's probe passes on the active node, but its port answers no other host any more. If both \
@@ -298,14 +446,23 @@ kinds! {
         text: "A node cannot reach a gateway or a target of `vip.reach`. The PBX moves only to a standby that \
             reaches it steadily.",
         advice: "Check the node's routes, firewall and switch port. If no node reaches the target, check the target.",
+        marks: [OfServer],
+        findings: {
+            TargetUnreachable = 3: Partial, NETWORK, [], "it cannot reach a trunk or gateway that another node reaches";
+        }
     }
     VipTargetUnverified, VIP_TARGET_UNVERIFIED = "vip-target-unverified", Vip, Info {
         text: "A target of `vip.reach` has only ever answered the active node, so it can cause no failover.",
         advice: "Nothing, if it accepts only the VIP. Otherwise check the standby's routes and firewall.",
+        marks: [OfServer],
     }
     VipRoutesDiffer, VIP_ROUTES_DIFFER = "vip-routes-differ", Vip, Alarm {
         text: "A node routes a network differently from the others. Such a standby takes over only if no other is better.",
         advice: "Give the nodes the same permanent routes. If the difference is intended, run `holdfast clear`.",
+        marks: [Obstacle, OfServer],
+        findings: {
+            OtherRoutes = 8: Doubtful, STANDBY, [HiddenByForce], "its routes differ from the active node's";
+        }
     }
     VipContainerSource, VIP_CONTAINER_SOURCE = "vip-container-source", Vip, Alarm {
         text: "Containers on a bridge network send from the node's address, because `nft` failed.",
@@ -352,6 +509,7 @@ kinds! {
     VipStray, VIP_STRAY = "vip-stray", Vip, Alarm {
         text: "A standby has the VIP. The agent removes it.",
         advice: "vip-agent removes it. If it returns, check netplan, keepalived and Pacemaker on this node.",
+        marks: [NoVipOutage],
     }
     VipVanished, VIP_VANISHED = "vip-vanished", Vip, Info {
         text: "The VIP expired or was removed. The agent adds it again.",
@@ -361,10 +519,14 @@ kinds! {
         text: "The driver is missing, or another program holds the device.",
         advice: "Check `[watchdog]` in the configuration, and that no other program uses the device. See \
             [Watchdog](configuration.md#watchdog).",
+        marks: [NoVipOutage, NoObjection],
     }
     UnitFailed, UNIT_FAILED = "unit-failed", Pbx, Outage {
         text: "[Restarts](units.md) did not help. A critical unit causes a failover if a standby is better.",
         advice: "Read the unit's log, fix the cause and run `holdfast clear`.",
+        findings: {
+            PbxFailed = 13: Failed, SECOND, [], "the PBX failed on it, and restarts did not help";
+        }
     }
     UnitUnhealthy, UNIT_UNHEALTHY = "unit-unhealthy", Pbx, Outage {
         text: "The unit's health check fails.",
@@ -373,6 +535,7 @@ kinds! {
     UnitNotRunning, UNIT_NOT_RUNNING = "unit-not-running", Pbx, Outage {
         text: "The unit is starting, stopping or stopped on the active node.",
         advice: "If it lasts, read `journalctl -u vip-agent`.",
+        marks: [Takeover],
     }
     UnitRestarted, UNIT_RESTARTED = "unit-restarted", Pbx, Info {
         text: "The unit was restarted in place.",
@@ -386,6 +549,10 @@ kinds! {
         text: "Docker or systemd does not answer, so nothing can be started on this node.",
         advice: "Repair Docker, or D-Bus for a systemd unit. What runs is left alone, but nothing can be started \
             here.",
+        hides: [UnitUnavailable],
+        findings: {
+            EngineDown = 25: Broken, STANDBY, [OfUpdate], "its units cannot be started or checked";
+        }
     }
     UnitProbeSuspect, UNIT_PROBE_SUSPECT = "unit-probe-suspect", Pbx, Alarm {
         text: "A [probe](units.md#probes) passes on no node, and causes no more restarts.",
@@ -404,10 +571,14 @@ kinds! {
         text: "The unit ran on a standby.",
         advice: "It was killed. If it comes back, disable what starts it: a systemd unit or a container's restart \
             policy.",
+        findings: {
+            PbxNotStopped = 32: Unable, STANDBY, [], "its units are not known to be stopped";
+        }
     }
     UnitReloadFailed, UNIT_RELOAD_FAILED = "unit-reload-failed", Pbx, Alarm {
         text: "`vip-agent` refused the file, and its units are unchanged.",
         advice: "The units are unchanged. Correct the file, then run `systemctl reload vip-agent`.",
+        marks: [OfCutOver],
     }
     UnitMisconfigured, UNIT_MISCONFIGURED = "unit-misconfigured", Pbx, Alarm {
         text: "The unit could not start on this node, or runs outside its cgroup.",
@@ -417,10 +588,17 @@ kinds! {
         text: "The node lacks a program, service or file that a unit or the VIP needs. A standby then takes over \
             only if no other node can.",
         advice: "Install or repair it on that node. `holdfast config validate` there runs the same check.",
+        marks: [Obstacle],
+        findings: {
+            ProgramMissing = 23: Broken, STANDBY, [OfUpdate, HiddenByForce], "it lacks a program or file that the PBX needs";
+        }
     }
     AccountDiffers, ACCOUNT_DIFFERS = "account-differs", Pbx, Alarm {
         text: "A user or group that owns files on the mount is missing on a standby, or has another id there.",
         advice: "Give it the id that it has on the active node, with `useradd`, `usermod`, `groupadd` or `groupmod`.",
+        findings: {
+            OtherAccounts = 7: Doubtful, STANDBY, [OfUpdate], "its accounts or ports differ from the active node's";
+        }
     }
     PortInUse, PORT_IN_USE = "port-in-use", Pbx, Alarm {
         text: "Another program on a standby uses a port on which the PBX listens.",
@@ -431,39 +609,60 @@ kinds! {
         advice: "Holdfast copies missing images. For files, run `holdfast pbx sync` on the active node, and for a \
             program, install the same package. Until then this node takes over only if no other is better, or with \
             `holdfast switchover --force`. See [Equal software](units.md#equal-software).",
+        marks: [NoObjection],
+        findings: {
+            OtherSoftware = 6: Doubtful, STANDBY, [OfUpdate, OfServer], "its software differs from the active node's";
+        }
     }
     ImageCopyFailed, IMAGE_COPY_FAILED = "image-copy-failed", Pbx, Alarm {
         text: "A node lacks an image that belongs to the data, and could not copy it from another node.",
         advice: "It is tried again. Check Docker and its free space on both nodes. If no node has the image, load it on \
             one.",
+        findings: {
+            ImageMissing = 24: Broken, STANDBY, [RefusesForce, NoDetails], "it lacks an image that the PBX needs";
+        }
     }
     VersionDiffers, VERSION_DIFFERS = "version-differs", Pbx, Alarm {
         text: "A node's database or compose file has another [version](upgrades.md) than the data.",
         advice: "Install the data's version there, or name the other one with `holdfast pbx accept`.",
-    }
-    UnitOverloaded, UNIT_OVERLOADED = "unit-overloaded", Pbx, Alarm {
-        text: "A unit fails a probe but still has calls. It is restarted when they end, or after `health_overload_ms`.",
-        advice: "Look for the cause of the load. `holdfast pbx restart` restarts the PBX now, and ends its calls.",
+        findings: {
+            OtherVersion = 44: Unable, STANDBY, [NoDetails], "its database has another major version than the data";
+        }
     }
     UpgradeUnfinished, UPGRADE_UNFINISHED = "upgrade-unfinished", Pbx, Alarm {
         text: "An [upgrade](upgrades.md#an-unfinished-upgrade) is running or has failed, so Holdfast does not start the \
             unit.",
         advice: "Let the upgrade finish. If it has failed, find out which version the data has, and name that with \
             `holdfast pbx accept`.",
+        marks: [ExplainsUnit],
     }
     UnitStopped, UNIT_STOPPED = "unit-stopped", Pbx, Alarm {
         text: "Somebody has [stopped](upgrades.md#stops-and-restarts) a unit or service through systemd or Docker.",
         advice: "It stays stopped, also after a failover. Start it in the same way, or run `holdfast pbx start`. To \
             test a failover, start it and run `holdfast drill`.",
-    }
-    UnitRestarting, UNIT_RESTARTING = "unit-restarting", Pbx, Passing {
-        text: "Somebody is stopping or restarting a unit or service, or a package update has stopped it.",
-        advice: "Wait. Holdfast leaves it alone meanwhile.",
+        marks: [ExplainsUnit],
+        findings: {
+            LeftAlone = 42: Ready, PIN, [Routine], "somebody has stopped its PBX, or is restarting or upgrading it";
+        }
     }
     UnitRestartOverdue, UNIT_RESTART_OVERDUE = "unit-restart-overdue", Pbx, Alarm {
         text: "Such a restart or update has outlasted the unit's stop and start timeouts.",
         advice: "Check `systemctl list-jobs` or `docker ps`, and whether apt waits for an answer. `holdfast pbx \
             restart` starts the PBX without waiting.",
+        marks: [ExplainsUnit],
+    }
+    UnitRestarting, UNIT_RESTARTING = "unit-restarting", Pbx, Passing {
+        text: "Somebody is stopping or restarting a unit or service, or a package update has stopped it.",
+        advice: "Wait. Holdfast leaves it alone meanwhile.",
+        marks: [Degrading, ExplainsUnit],
+        findings: {
+            Updating = 43: Strained, STANDBY, [OfUpdate, Routine, NoDetails], "a package update is running on it";
+        }
+    }
+    UnitOverloaded, UNIT_OVERLOADED = "unit-overloaded", Pbx, Alarm {
+        text: "A unit fails a probe but still has calls. It is restarted when they end, or after `health_overload_ms`.",
+        advice: "Look for the cause of the load. `holdfast pbx restart` restarts the PBX now, and ends its calls.",
+        marks: [ExplainsUnit],
     }
     UnitCheckSlow, UNIT_CHECK_SLOW = "unit-check-slow", Pbx, Alarm {
         text: "A container's health check does not end within `health_timeout_ms`.",
@@ -472,6 +671,7 @@ kinds! {
     UnitLocalData, UNIT_LOCAL_DATA = "unit-local-data", Pbx, Alarm {
         text: "A container writes to a directory or volume that is not replicated, and that a failover leaves behind.",
         advice: "Move it below the mount. If it is shared or dispensable, add it to the unit's `local_data`.",
+        marks: [NoObjection],
     }
     ComposeDiffers, COMPOSE_DIFFERS = "compose-differs", Pbx, Info {
         text: "The compose file uses something that Holdfast runs differently from `docker compose`.",
@@ -480,14 +680,20 @@ kinds! {
     PbxStopped, PBX_STOPPED = "pbx-stopped", Pbx, Pause {
         text: "An operator stopped the PBX.",
         advice: "Run `holdfast pbx start`.",
+        marks: [Intended],
     }
     MaintenanceOn, MAINTENANCE_ON = "maintenance-on", Pbx, Passing {
         text: "A failing PBX is neither restarted nor moved.",
         advice: "Run `holdfast maintenance off`.",
+        marks: [Intended],
     }
     NodeDrained, NODE_DRAINED = "node-drained", Pbx, Passing {
         text: "The node may not become active.",
         advice: "Run `holdfast node undrain NAME`.",
+        marks: [Intended],
+        findings: {
+            Drained = 41: Barred, STANDBY, [OfServer], "it is drained";
+        }
     }
     ConfigInvalid, CONFIG_INVALID = "config-invalid", Host, Alarm {
         text: "The daemon ignores the file and would not start again.",
@@ -497,6 +703,7 @@ kinds! {
     ConfigPending, CONFIG_PENDING = "config-pending", Host, Alarm {
         text: "The file was edited, and the change is not in effect.",
         advice: "[Apply it](operations.md#change-the-configuration), or undo the edit.",
+        marks: [OfChange],
     }
     RestartPending, RESTART_PENDING = "restart-pending", Host, Info {
         text: "A package is installed, but the node still runs the previous programs.",
@@ -511,11 +718,13 @@ kinds! {
         text: "A node uses other settings. The VIP, the PBX, the archive or the alerts may be missing after a failover.",
         advice: "A failover would change the settings. Compare them with `holdfast config diff`, and run `holdfast config \
             apply` on the node whose file is right.",
+        marks: [AboutPeer, OfChange],
     }
     MembershipDiffers, MEMBERSHIP_DIFFERS = "membership-differs", Host, Alarm {
         text: "A node lists other node addresses.",
         advice: "Make `[[cluster.nodes]]` identical on all nodes, or run `holdfast node move` for the node that has \
             moved.",
+        marks: [AboutPeer],
     }
     MembershipNotAdopted, MEMBERSHIP_NOT_ADOPTED = "membership-not-adopted", Host, Alarm {
         text: "A node cannot adopt newer addresses.",

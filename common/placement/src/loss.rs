@@ -1,0 +1,40 @@
+//! Turns the facts of a cluster into those after the loss of a node.
+
+use holdfast_catalog::Rule;
+
+use crate::facts::{Facts, Node, Role, Vetoes};
+use crate::{Finding, Findings};
+
+impl Facts {
+    /// Returns the facts as the remaining nodes would see them if this node died now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(&self, lost: Node) -> Self {
+        let mut facts = self.clone();
+        let survivors = lost.others();
+        facts.nodes[lost.index()]
+            .findings
+            .entry(Finding::Unreachable)
+            .or_insert(0);
+        facts.cut_links.extend(survivors.map(|other| [lost, other]));
+        if self.leader() != Some(lost) {
+            return facts;
+        }
+        (facts.role, facts.vetoes, facts.is_alone) = (Role::NoLeader, Vetoes::default(), false);
+        (facts.orders.drain, facts.orders.switchover) = (None, None);
+        if !facts.are_linked(survivors[0], survivors[1]) {
+            return facts;
+        }
+        // A standby that had no contact with the old leader has some with the new one, but must catch up first.
+        for node in survivors {
+            let node = &mut facts.nodes[node.index()];
+            let is_known = node.relayed.is_some() || !node.findings.contains_key(&Finding::Unreachable);
+            if is_known && node.findings.keys().any(|finding| finding.has(Rule::OfLeader)) {
+                node.findings.retain(|finding, _| !finding.has(Rule::OfLeader));
+                let found = node.relayed.take().unwrap_or(Findings::NONE).with(Finding::CatchingUp);
+                node.findings.extend(found.iter().map(|finding| (finding, 0)));
+            }
+        }
+        facts
+    }
+}

@@ -1,0 +1,99 @@
+//! The syntax of the catalog's rows.
+
+/// Generates `Kind`, `Finding` and a constant for each id from rows of this form:
+///
+/// ```text
+/// Variant, CONSTANT = "id", Topic, Level {
+///     text: "What it means.",
+///     advice: "What to do.",
+///     marks: [Mark, ...],            // optional
+///     hides: [Variant, ...],         // optional: the problems of the same node that follow from this one
+///     findings: {                    // optional
+///         Variant = BIT: Grade, PATIENCE, [Rule, ...], "a clause about the node";
+///     }
+/// }
+/// ```
+macro_rules! catalog {
+    ($(
+        $kind:ident, $name:ident = $id:literal, $topic:ident, $level:ident {
+            text: $text:literal,
+            advice: $advice:literal,
+            $(marks: [$($mark:ident),*],)?
+            $(hides: [$($hidden:ident),* $(,)?],)?
+            $(findings: {
+                $($finding:ident = $bit:literal: $grade:ident, $patience_ms:expr, [$($rule:ident),*], $clause:literal;)*
+            })?
+        }
+    )*) => {
+        /// A kind of problem. Monitors and alert rules match on its id, so an id is never renamed or reused.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[non_exhaustive]
+        pub enum Kind {
+            $(#[doc = concat!("`", $id, "`")] $kind,)*
+        }
+
+        impl Kind {
+            pub(crate) const ALL: &[Self] = &[$(Self::$kind),*];
+
+            pub(crate) fn row(self) -> &'static KindRow {
+                match self {
+                    $(Self::$kind => &KindRow {
+                        id: $id,
+                        topic: Topic::$topic,
+                        level: Level::$level,
+                        text: $text,
+                        advice: $advice,
+                        marks: &[$($(Mark::$mark),*)?],
+                        hides: &[$($(Self::$hidden),*)?],
+                    },)*
+                }
+            }
+        }
+
+        /// One fault or drawback of a node. Its number is its bit on the wire, so a new one takes the next free number.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+        #[serde(rename_all = "kebab-case")]
+        pub enum Finding {
+            $($($(#[doc = $clause] $finding = $bit,)*)?)*
+        }
+
+        impl Finding {
+            /// All findings, in the order of their bits.
+            pub const ALL: &[Self] = &by_bit([$($($(Self::$finding,)*)?)*]);
+
+            pub(crate) const fn row(self) -> &'static FindingRow {
+                match self {
+                    $($($(Self::$finding => &FindingRow {
+                        kind: Kind::$kind,
+                        grade: Grade::$grade,
+                        patience_ms: $patience_ms,
+                        rules: &[$(Rule::$rule),*],
+                        clause: $clause,
+                    },)*)?)*
+                }
+            }
+        }
+
+        /// The ids as text.
+        pub mod ids {
+            $(#[doc = concat!("`", $id, "`")] pub const $name: &str = $id;)*
+
+            /// Every problem id.
+            pub const ALL: &[&str] = &[$($name),*];
+        }
+    };
+}
+
+pub(crate) use catalog;
+
+/// Sorts the findings. It fails to compile if their bits have a gap or do not fit into `Findings`.
+pub(crate) const fn by_bit<const N: usize>(findings: [crate::Finding; N]) -> [crate::Finding; N] {
+    assert!(N <= u64::BITS as usize, "`Findings` has no bit left");
+    let (mut sorted, mut next) = (findings, 0);
+    while next < N {
+        assert!((findings[next] as usize) < N, "a finding must take the next free bit");
+        sorted[findings[next] as usize] = findings[next];
+        next += 1;
+    }
+    sorted
+}

@@ -1,0 +1,91 @@
+//! One observed instance of a row of the catalog.
+
+use crate::{Finding, Kind};
+
+/// Something that is wrong with a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    pub kind: Kind,
+    /// The unit, service or address that it concerns. It is often empty.
+    pub subject: String,
+    /// A clause that describes this instance. It is empty if another fault or the finding's own clause does that.
+    pub what: String,
+    /// What it means for the placement of the PBX, if anything.
+    pub finding: Option<Finding>,
+    /// It is present if status lists the fault as a problem of its own.
+    pub alarm: Option<Alarm>,
+    /// It keeps the active node from serving, and nothing that the agent could do has helped.
+    pub is_beyond_repair: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Alarm {
+    pub advice: String,
+    /// Zero if it is not known.
+    pub since_unix_ms: u64,
+    pub needs_action: bool,
+}
+
+impl Fault {
+    /// Returns a fault that status lists with the advice of its row.
+    pub fn alarm(kind: Kind, what: impl Into<String>) -> Self {
+        Self {
+            kind,
+            subject: String::new(),
+            what: what.into(),
+            finding: None,
+            alarm: Some(Alarm {
+                advice: kind.advice(),
+                since_unix_ms: 0,
+                needs_action: kind.needs_action(),
+            }),
+            is_beyond_repair: false,
+        }
+    }
+
+    /// Returns a fault that only counts against the node.
+    pub fn found(finding: Finding, what: impl Into<String>) -> Self {
+        Self {
+            kind: finding.kind(),
+            subject: String::new(),
+            what: what.into(),
+            finding: Some(finding),
+            alarm: None,
+            is_beyond_repair: false,
+        }
+    }
+
+    #[must_use]
+    pub fn about(mut self, subject: &str) -> Self {
+        subject.clone_into(&mut self.subject);
+        self
+    }
+
+    /// Replaces the advice of the row with more specific steps.
+    #[must_use]
+    pub fn advise(mut self, advice: impl Into<String>) -> Self {
+        if let Some(alarm) = &mut self.alarm {
+            alarm.advice = advice.into();
+        }
+        self
+    }
+
+    #[must_use]
+    pub fn with_finding(self, finding: Option<Finding>) -> Self {
+        Self { finding, ..self }
+    }
+
+    #[must_use]
+    pub fn beyond_repair(self, is_beyond_repair: bool) -> Self {
+        Self {
+            is_beyond_repair,
+            ..self
+        }
+    }
+}
+
+impl From<Finding> for Fault {
+    fn from(finding: Finding) -> Self {
+        Self::found(finding, "")
+    }
+}

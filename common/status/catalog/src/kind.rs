@@ -1,0 +1,194 @@
+//! The kinds of problems: how much each weighs, and how status and alerts treat it.
+
+use holdfast_proto::control::Notice;
+use serde::{Deserialize, Serialize};
+
+use crate::{Kind, manual};
+
+/// How much one problem affects the service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The problem is worth knowing and leaves the cluster healthy.
+    Info,
+    /// The problem makes the cluster degraded.
+    Warning,
+    /// The problem interrupts the service.
+    Critical,
+}
+
+impl Severity {
+    /// Returns the value of `severity` in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// The part of the cluster that a problem concerns. Each has a section in the manual.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Topic {
+    Roles,
+    Network,
+    Data,
+    Vip,
+    Pbx,
+    Host,
+}
+
+/// The usual weight of a problem. The assessment adjusts it: what stops the active node only degrades a standby.
+#[derive(Clone, Copy)]
+pub(crate) enum Level {
+    /// There is no service, and an operator should act.
+    Outage,
+    /// There is no service, on purpose or for a moment.
+    Pause,
+    /// The cluster is degraded, and an operator should act.
+    Alarm,
+    /// The cluster is degraded, on purpose or until it has recovered automatically.
+    Passing,
+    Info,
+}
+
+/// How a problem is treated, beyond its level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mark {
+    /// Status derives it from the state of all nodes. A node's own notice is only for its journal and older commands.
+    Derived,
+    /// A node reports it for the peer that the subject names.
+    AboutPeer,
+    /// There is one such problem for all failing connections, so its node may change while it lasts.
+    OfLinks,
+    /// It reduces redundancy even while it needs no action.
+    Degrading,
+    /// The node gets no entries on purpose, so advice about its network would mislead.
+    LeftOut,
+    /// It says why a unit is not healthy. Of several, the one that comes first in the catalog counts.
+    ExplainsUnit,
+    /// It belongs to the topic of the VIP, but is never the reason why the VIP does not work.
+    NoVipOutage,
+    /// It belongs to the VIP or the PBX, but is never the reason why the agent objects to its node.
+    NoObjection,
+    /// With a finding, it is something that the node lacks, which only a standby's status mentions.
+    Obstacle,
+    /// It does not matter on a node with priority 0.
+    OfServer,
+    /// It is a state that an operator has set.
+    Intended,
+    /// It is expected of a node that is drained, restarted or drilled.
+    Absence,
+    /// It is expected while a drill has cut the active node off.
+    Isolation,
+    /// It is expected while a drill or a procedure moves the PBX or starts it.
+    Takeover,
+    /// It follows from changing the configuration of the nodes one by one.
+    OfChange,
+    /// It follows from giving the nodes their first units, until each has been restarted.
+    OfCutOver,
+}
+
+pub(crate) struct KindRow {
+    pub(crate) id: &'static str,
+    pub(crate) topic: Topic,
+    pub(crate) level: Level,
+    pub(crate) text: &'static str,
+    pub(crate) advice: &'static str,
+    pub(crate) marks: &'static [Mark],
+    pub(crate) hides: &'static [Kind],
+}
+
+impl Kind {
+    /// Returns `None` for an id of a newer release.
+    pub fn from_id(id: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|kind| kind.id() == id)
+    }
+
+    pub fn id(self) -> &'static str {
+        self.row().id
+    }
+
+    pub fn topic(self) -> Topic {
+        self.row().topic
+    }
+
+    #[doc(hidden)]
+    pub fn has(self, mark: Mark) -> bool {
+        self.row().marks.contains(&mark)
+    }
+
+    /// Returns the kinds that have this mark, in the order of the catalog.
+    #[doc(hidden)]
+    pub fn with(mark: Mark) -> impl Iterator<Item = Self> {
+        Self::ALL.iter().copied().filter(move |kind| kind.has(mark))
+    }
+
+    /// Returns the problems of the same node that follow from this one, and are not reported next to it.
+    #[doc(hidden)]
+    pub fn consequences(self) -> &'static [Self] {
+        self.row().hides
+    }
+
+    #[doc(hidden)]
+    pub fn severity(self) -> Severity {
+        match self.row().level {
+            Level::Outage | Level::Pause => Severity::Critical,
+            Level::Alarm | Level::Passing => Severity::Warning,
+            Level::Info => Severity::Info,
+        }
+    }
+
+    pub fn needs_action(self) -> bool {
+        matches!(self.row().level, Level::Outage | Level::Alarm)
+    }
+
+    /// Returns the advice as plain text. Whoever raises the problem replaces it only to name more specific steps.
+    pub fn advice(self) -> String {
+        manual::without_links(self.row().advice)
+    }
+
+    /// Returns the form in which a daemon or an agent reports this problem. `what` describes the instance.
+    pub fn notice(self, what: impl Into<String>) -> Notice {
+        Notice {
+            id: self.id().to_owned(),
+            what: what.into(),
+            advice: self.advice(),
+            serious: self.needs_action(),
+            ..Notice::default()
+        }
+    }
+}
+
+impl PartialEq<Kind> for String {
+    fn eq(&self, kind: &Kind) -> bool {
+        self == kind.id()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use crate::rows::ids::ALL;
+
+    #[test]
+    fn ids_are_unique_and_kebab_case() {
+        assert_eq!(ALL.iter().collect::<BTreeSet<_>>().len(), ALL.len());
+        let is_word = |word: &str| !word.is_empty() && word.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9'));
+        for id in ALL {
+            assert!(id.split('-').all(is_word), "{id}");
+        }
+    }
+
+    /// Two problems that hid each other would both vanish.
+    #[test]
+    fn no_problem_follows_from_itself() {
+        fn depth(kind: crate::Kind, left: usize) {
+            assert!(left > 0, "{kind:?} is part of a cycle");
+            kind.consequences().iter().for_each(|next| depth(*next, left - 1));
+        }
+        crate::Kind::ALL.iter().for_each(|kind| depth(*kind, 10));
+    }
+}

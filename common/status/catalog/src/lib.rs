@@ -1,0 +1,21 @@
+//! The catalog of faults. One row in [`rows`] says everything about a fault: its id, level, text and advice, how status and
+//! alerts treat it, and its findings for `place()`.
+//!
+//! To add a fault, add its row and the code that observes it. Do not keep a list of ids or findings anywhere else; add a
+//! [`Mark`] or a [`Rule`] instead.
+//!
+//! This is a crate of its own because `holdfast-placement` and `holdfast-status` both need it. They re-export its public
+//! items, and the compatibility promise covers only those paths.
+
+mod declare;
+mod fault;
+mod finding;
+mod kind;
+mod manual;
+pub mod rows;
+
+pub use fault::{Alarm, Fault};
+pub use finding::{Findings, Grade, Rule};
+pub use kind::{Mark, Severity, Topic};
+pub use manual::with_problem_list;
+pub use rows::{Finding, Kind};

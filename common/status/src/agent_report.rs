@@ -1,0 +1,91 @@
+//! The adapter between vip-agent's list of faults and the flags and sentences of `AgentReport`, which every release reads.
+
+use holdfast_catalog::{Fault, Finding, Findings, Grade, Mark, Rule};
+use holdfast_proto::control::{AgentReport, Notice};
+
+/// Returns a report that has only what follows from these faults. `is_standby` is true while the node has no role.
+pub fn report_of(faults: &[Fault], is_standby: bool) -> AgentReport {
+    let findings = Findings::from_iter(faults.iter().filter_map(|fault| fault.finding));
+    let described = faults.iter().filter(|it| it.finding.is_some() && !it.what.is_empty());
+    let (obstacles, mut objections): (Vec<_>, Vec<_>) = described.partition(|it| it.kind.has(Mark::Obstacle));
+    objections.retain(|fault| fault.alarm.is_none());
+    let objected = Findings::from_iter(objections.iter().filter_map(|fault| fault.finding));
+    let sentences = |faults: &[&Fault]| Vec::from_iter(faults.iter().map(|fault| fault.what.clone()));
+    let beyond_repair = || faults.iter().filter(|fault| fault.is_beyond_repair);
+    AgentReport {
+        findings: Some(findings.bits()),
+        notices: faults.iter().filter_map(notice).collect(),
+        eligible: objections.is_empty(),
+        not_eligible_because: sentences(&objections),
+        obstacles: sentences(&obstacles),
+        last_resort: is_standby && !objections.is_empty() && objected.grade() < Grade::Unable,
+        gives_up: beyond_repair().next().is_some(),
+        pbx_failed: beyond_repair().any(|fault| fault.finding == Some(Finding::PbxFailed)),
+        stopping: findings.contains(Finding::AgentStopping),
+        ..AgentReport::default()
+    }
+}
+
+fn notice(fault: &Fault) -> Option<Notice> {
+    let alarm = fault.alarm.as_ref()?;
+    Some(Notice {
+        id: fault.kind.id().to_owned(),
+        subject: fault.subject.clone(),
+        what: fault.what.clone(),
+        advice: alarm.advice.clone(),
+        since_unix_ms: alarm.since_unix_ms,
+        serious: alarm.needs_action,
+    })
+}
+
+/// Returns the findings that an agent reports. One of a release before 0.3.0 reports none.
+pub fn findings_of(report: &AgentReport) -> Findings {
+    Findings::from_bits(report.findings.unwrap_or(0))
+}
+
+/// Returns a standby's reasons for not being ready, and the findings that they explain.
+pub fn sentences_of(report: &AgentReport) -> (Vec<String>, Findings) {
+    let sentences = [&report.not_eligible_because[..], &report.obstacles].concat();
+    let explained = match report.findings {
+        _ if sentences.is_empty() => Findings::NONE,
+        Some(_) => findings_of(report).except(Rule::NoDetails),
+        // The daemon derives these from the flags.
+        None => Findings::from_iter([Finding::FailedBefore, Finding::NotAble]),
+    };
+    (sentences, explained)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_catalog::Kind;
+
+    use super::*;
+
+    #[test]
+    fn each_fault_goes_into_the_fields_in_which_released_daemons_look_for_it() {
+        let missing = Fault::alarm(Kind::UnitUnavailable, "no program").with_finding(Some(Finding::ProgramMissing));
+        let other_version = Fault::alarm(Kind::VersionDiffers, "16").with_finding(Some(Finding::OtherVersion));
+        let mut faults = vec![missing, other_version, Finding::Updating.into()];
+        let report = report_of(&faults, true);
+        assert!(report.eligible && !report.last_resort);
+        assert_eq!(
+            (report.notices.len(), &report.obstacles),
+            (2, &vec!["no program".to_owned()])
+        );
+        assert_eq!(sentences_of(&report).1, Findings::NONE.with(Finding::ProgramMissing));
+
+        faults.push(Fault::found(Finding::FailedBefore, "it failed"));
+        let report = report_of(&faults, true);
+        assert!(!report.eligible && report.last_resort && !report.gives_up);
+        faults.push(Fault::found(Finding::AgentStopping, "it stops"));
+        let report = report_of(&faults, true);
+        assert!(report.stopping && !report.last_resort);
+        assert_eq!(report.not_eligible_because, ["it failed", "it stops"]);
+
+        for (finding, pbx_failed) in [(Finding::VipFailed, false), (Finding::PbxFailed, true)] {
+            assert!(!report_of(&[finding.into()], false).gives_up);
+            let report = report_of(&[Fault::from(finding).beyond_repair(true)], false);
+            assert_eq!((report.gives_up, report.pbx_failed), (true, pbx_failed));
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The first line of status: the verdict, what phones get, whether a node could take over, and the worst problem.
+
+use holdfast_catalog::{Finding, Rule};
+use holdfast_logging::escape::printable;
+use holdfast_placement::place;
+use holdfast_proto::control::{ClusterStatus, Role, UnitStatus};
+use holdfast_proto::internal::UnitState;
+
+use crate::agent_report::findings_of;
+use crate::view::{Cluster, Node};
+use crate::{Assessment, Health, Kind, Severity, words};
+
+const NO_SERVICE: &str = "no service";
+
+/// Returns the verdict in a few words, such as `DEGRADED: n1 is serving; n2 could take over - [disk-slow]`.
+pub fn headline(status: &ClusterStatus, assessment: &Assessment) -> String {
+    let cluster = Cluster::of(status);
+    let worst = assessment.problems.first().filter(|it| it.severity > Severity::Info);
+    let state = match (assessment.health, cluster.active()) {
+        (Health::Critical, _) => outage(&cluster, assessment),
+        (_, Some(active)) => serving(&cluster, active),
+        _ if worst.is_some_and(|it| it.id == Kind::SetupWaiting) => "the cluster is being set up".to_owned(),
+        _ => "the active node does not answer status queries".to_owned(),
+    };
+    let worst = worst.map(|it| format!(" - [{}]", it.id)).unwrap_or_default();
+    printable(&format!(
+        "{}: {state}{worst}",
+        assessment.health.as_str().to_uppercase()
+    ))
+}
+
+fn serving(cluster: &Cluster<'_>, active: &Node<'_>) -> String {
+    let name = active.name;
+    match (active.status.alone, cluster.has_no_pbx()) {
+        (true, true) => format!("{name} is serving alone; its disk has the only copy; no PBX is configured"),
+        (true, false) => format!("{name} is serving alone; its disk has the only copy"),
+        (false, true) => format!(
+            "{name} is serving files, but no PBX is configured; {}",
+            takeover(cluster)
+        ),
+        (false, false) => format!("{name} is serving; {}", takeover(cluster)),
+    }
+}
+
+/// Says what would follow the death of the active node.
+fn takeover(cluster: &Cluster<'_>) -> String {
+    let (ready, others) = match cluster.placement().and_then(|it| Some(it.without(it.holder()?))) {
+        Some(facts) => {
+            let successors = place(&facts).successors;
+            let is_ready = |node: &_| !successors.is_empty() && facts.findings(*node).is_ready();
+            let ready = Vec::from_iter(holdfast_placement::Node::ALL.into_iter().filter(is_ready));
+            let names = |nodes: &[holdfast_placement::Node]| {
+                Vec::from_iter(
+                    nodes
+                        .iter()
+                        .filter_map(|node| Some(cluster.nodes.get(node.index())?.name)),
+                )
+            };
+            (names(&ready), names(&successors))
+        }
+        // An active node of an older release does not publish its facts.
+        None => {
+            let ready = cluster.nodes.iter().filter(|node| node.could_take_over());
+            let has_quorum = cluster.nodes.iter().all(|node| node.reachable);
+            (
+                Vec::from_iter(ready.filter(|_| has_quorum).map(|it| it.name)),
+                Vec::new(),
+            )
+        }
+    };
+    match (ready.as_slice(), others.as_slice()) {
+        ([], []) => "no standby could take over".to_owned(),
+        ([], others) => format!("{} would take over, but is not ready", others.join(" or ")),
+        (ready, _) => format!("{} could take over", words::list(ready)),
+    }
+}
+
+/// Says what phones get while the verdict is critical.
+fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
+    let has_address = |node: &&Node<'_>| match cluster.status.vip.as_str() {
+        "" => node.role == Role::Active,
+        _ => node.holds_vip(),
+    };
+    let Some((node, agent)) = (cluster.nodes.iter().find(has_address)).and_then(|it| Some((it, it.agent()?))) else {
+        return NO_SERVICE.to_owned();
+    };
+    let (name, findings) = (node.name, findings_of(agent));
+    let is_overloaded = |unit: &UnitStatus| {
+        let mut problems = assessment.problems.iter();
+        problems.any(|it| it.id == Kind::UnitOverloaded && it.subject == unit.name)
+    };
+    // An older agent tells a useless VIP only by giving up.
+    let is_vip_useless =
+        findings.any(Rule::SilencesVip) || (agent.findings.is_none() && agent.gives_up && !agent.pbx_failed);
+    let parts = Vec::from_iter(
+        agent
+            .units
+            .iter()
+            .flat_map(|it| std::iter::once(it).chain(&it.services)),
+    );
+    let is_healthy = |part: &&UnitStatus| part.state() == UnitState::Healthy;
+    let has_sip_probe = parts.iter().any(|part| part.has_sip_probe);
+    let mut vital = (parts.iter().copied()).filter(|it| {
+        if has_sip_probe {
+            it.has_sip_probe
+        } else {
+            !it.non_critical
+        }
+    });
+    if is_vip_useless {
+        NO_SERVICE.to_owned()
+    } else if agent.units.iter().any(is_overloaded) {
+        "the PBX still has calls, but may accept no new ones".to_owned()
+    } else if !vital.any(|part| is_healthy(&part)) {
+        NO_SERVICE.to_owned()
+    } else if !node.status.writable {
+        format!("the PBX runs on {name}, but cannot write")
+    } else if findings.contains(Finding::GatewayUnreachable) {
+        format!("{name} serves only its own network")
+    } else if has_sip_probe {
+        format!("{name} answers phones, but calls may fail")
+    } else {
+        format!("a part of the PBX runs on {name}, but calls may fail")
+    }
+}

@@ -1,0 +1,75 @@
+//! Tells what a drill or a procedure causes on purpose from the faults that occur meanwhile.
+//!
+//! A planned problem still counts for the verdict, but needs no action and sends no alert. Work that has failed, or whose
+//! node is lost, plans nothing.
+
+use holdfast_catalog::Mark;
+
+use crate::keys::Key;
+use crate::view::Cluster;
+use crate::{Kind, Problem};
+
+/// A drill or a procedure that is running as it should.
+struct Work<'a> {
+    command: String,
+    /// The nodes that it has taken out of service.
+    absent: Vec<&'a str>,
+    /// It moves the PBX or keeps it down.
+    interrupts: bool,
+    /// The node that it has cut off.
+    isolated: Option<&'a str>,
+}
+
+pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
+    let mut running = Vec::new();
+    for (node, it) in cluster.procedures() {
+        if it.failure.is_some() || cluster.is_lost(node) {
+            continue;
+        }
+        if it.reconfigures {
+            problems.retain(|problem| !(problem.has(Mark::OfChange) || (it.is_down && problem.has(Mark::OfCutOver))));
+        }
+        running.push(Work {
+            absent: Vec::from_iter(it.absent.iter().filter_map(|at| Some(cluster.nodes.get(*at)?.name))),
+            interrupts: it.is_down || it.interrupts,
+            isolated: None,
+            command: it.command,
+        });
+    }
+    for node in cluster.nodes.iter().filter(|node| node.reachable) {
+        if cluster.in_force(Key::Drilled(node.name)).is_some() {
+            running.push(Work {
+                command: "drill".to_owned(),
+                absent: vec![node.name],
+                interrupts: true,
+                isolated: Some(node.name),
+            });
+        }
+    }
+    for problem in problems {
+        if problem.id == Kind::ProcedureRunning {
+            problem.is_planned = true;
+        } else if let Some(work) = running.iter().find(|work| work.causes(cluster, problem)) {
+            work.explain(problem);
+        }
+    }
+}
+
+impl Work<'_> {
+    fn causes(&self, cluster: &Cluster<'_>, problem: &Problem) -> bool {
+        // The standbys notice the isolation too, until one of them leads.
+        let is_felt = |isolated: &str| problem.is_on(isolated) || cluster.leader().is_none_or(|it| it.name == isolated);
+        (problem.has(Mark::Absence) && self.absent.iter().any(|node| problem.is_on(node)))
+            || (problem.has(Mark::Takeover) && self.interrupts)
+            || (problem.has(Mark::Isolation) && self.isolated.is_some_and(is_felt))
+    }
+
+    fn explain(&self, problem: &mut Problem) {
+        // The node cannot tell a drill from disks that do not answer, and would blame those.
+        if let Some(node) = self.isolated.filter(|_| problem.id == Kind::PbxHeld) {
+            problem.summary = format!("{node} is cut off by a drill, so its writes wait");
+        }
+        problem.advice = format!("`holdfast {}` causes this on purpose. Wait.", self.command);
+        (problem.is_planned, problem.needs_action) = (true, false);
+    }
+}
