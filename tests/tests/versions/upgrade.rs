@@ -9,7 +9,7 @@ use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::options::find_binaries;
 use holdfast_tests::lab::state::State;
 use holdfast_tests::lab::{Lab, Node, temporary_folder};
-use holdfast_tests::process::run_ok;
+use holdfast_tests::process::{ProcessId, run_ok};
 use rustix::process::Signal;
 
 use super::switch_to;
@@ -17,15 +17,25 @@ use super::workload::Workload;
 use crate::administration::survivor::{serve_alone, wait_quorum};
 use crate::common::skip::skip;
 use crate::common::watch::{TEST_LIMIT, watch};
-use crate::common::{PATIENCE, assert_all_run, assert_same, content, holds_vip, ready, stop, wait_other, write_synced};
+use crate::common::{
+    PATIENCE, assert_all_run, assert_same, content, holds_vip, pbx, ready, stop, wait_other, write_synced,
+};
 use crate::replication::copies::lose_store;
+use crate::supervision::holdfast;
 
 /// Starts a lab with the `holdfast-lab` in `binaries`, because the daemons of an earlier release refuse newer
 /// configuration keys.
 fn old_lab(binaries: &Path) -> Lab {
+    old_lab_with(binaries, "")
+}
+
+fn old_lab_with(binaries: &Path, units: &str) -> Lab {
     let dir = temporary_folder().unwrap();
+    let unit_file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&unit_file, units).unwrap();
     let mut command = Command::new(binaries.join("holdfast-lab"));
-    let started = run_ok(command.args(["up", "--dir"]).arg(&dir), 2 * PATIENCE);
+    command.args(["up", "--dir"]).arg(&dir);
+    let started = run_ok(command.arg("--unit-file").arg(unit_file.path()), 2 * PATIENCE);
     // A lab that has started only partly must be removed too.
     let lab = Lab::adopt(&dir);
     let lab = started.and(lab).unwrap();
@@ -99,6 +109,63 @@ fn a_rolling_upgrade_with_failovers_keeps_everything_that_was_acknowledged() {
     assert_run_from(&nodes, &new);
     let check = nodes[0].exec_within(&["holdfast", "check"], TEST_LIMIT).unwrap();
     assert!(check.status.success(), "{check:?}");
+}
+
+/// Returns the names of the nodes on which the unit of `pbx()` runs.
+fn running_pbx(nodes: &[Node]) -> Vec<&str> {
+    let process = |node: &Node| {
+        ProcessId::of(
+            fs::read_to_string(node.dir().join("pbx.pid"))
+                .ok()?
+                .trim()
+                .parse()
+                .ok()?,
+        )
+    };
+    let runs = |node: &&Node| process(node).is_some_and(ProcessId::alive);
+    nodes.iter().filter(runs).map(Node::name).collect()
+}
+
+#[test]
+fn a_stop_of_the_pbx_holds_through_a_failover_to_the_other_release() {
+    let Some(old) = std::env::var_os("HOLDFAST_UPGRADE_FROM").map(PathBuf::from) else {
+        return skip("the upgrade needs an earlier release (`make upgrade-test FROM=COMMIT`)");
+    };
+    if run_ok(Command::new(old.join("holdfast")).args(["why", "--help"]), PATIENCE).is_err() {
+        return skip("this test needs release 0.3.0 or later");
+    }
+    let new = find_binaries(None).unwrap();
+    let lab = old_lab_with(&old, &pbx("exec sleep 100000"));
+    let mut nodes = lab.nodes().to_vec();
+    // The active node is the only one of its release, so the other release takes over.
+    for (upgraded, active) in [(0, 0), (1, 2)] {
+        switch_to(&lab, &nodes[2]);
+        nodes[upgraded] = upgrade(&lab, &nodes[upgraded], &new);
+        let active = &nodes[active];
+        let wait_pbx_on = |expected: &[&str]| {
+            let found = wait_for("the PBX", PATIENCE, || {
+                Ok((running_pbx(&nodes) == expected).then_some(()))
+            });
+            found.unwrap_or_else(|error| panic!("{error:#}: {expected:?}\n{}", lab.log_tails(30)));
+        };
+        switch_to(&lab, active);
+        wait_pbx_on(&[active.name()]);
+        holdfast(active, "pbx stop").unwrap();
+        wait_pbx_on(&[]);
+
+        ready(&lab);
+        active.kill().unwrap();
+        let next = wait_other(&lab, active);
+        let next = nodes.iter().find(|node| node.name() == next.name()).unwrap();
+        wait_for("the VIP", PATIENCE, || Ok(holds_vip(&lab, next.name()).then_some(()))).unwrap();
+        active.start().unwrap();
+        ready(&lab);
+        assert_eq!(running_pbx(&nodes), [""; 0]);
+
+        // The node of the other release ends the stop.
+        holdfast(active, "pbx start").unwrap();
+        wait_pbx_on(&[next.name()]);
+    }
 }
 
 #[test]

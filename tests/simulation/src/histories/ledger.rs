@@ -47,6 +47,8 @@ pub(super) struct Ledger {
     both_serve_since: Option<u64>,
     /// A store has gone back in time, so logs with the same writes may differ in their other entries.
     pub(super) has_reverted: bool,
+    /// A store has been started by a release without an ancestry.
+    pub(super) has_run_older_release: bool,
     /// Each `pbx stop` that was stored anywhere, with the writes that its node had.
     pub(super) stops: Vec<(Order, Writes)>,
 }

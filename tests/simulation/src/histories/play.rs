@@ -8,6 +8,7 @@ use crate::choice::{self, Chosen};
 use crate::clock::SECOND;
 use crate::disk::FaultyDisk;
 use crate::machine::Machine;
+use crate::promises::NO_FALSE_ALARM;
 use crate::store_id_file::StoreIdFile;
 use crate::timers;
 use crate::world::World;
@@ -71,6 +72,9 @@ pub(super) fn play(world: &mut World, script: &Script) {
     if driver.world.judge.broken.is_none() {
         driver.follow_advice();
     }
+    if driver.has_reported_fork_of_older_release() {
+        driver.world.judge.broken = None;
+    }
 }
 
 pub(super) fn others(id: u64) -> [u64; 2] {
@@ -97,6 +101,18 @@ impl Driver<'_> {
 
     pub(super) fn run_for(&mut self, us: u64) {
         self.run_until(us, |_| false);
+    }
+
+    /// Returns true if the run has ended with an alarm that the replicas differ, and the ledger confirms it. Only the
+    /// digests can show that a release without an ancestry has forked within one term.
+    fn has_reported_fork_of_older_release(&self) -> bool {
+        let has_alarm = (self.world.judge.broken.as_ref()).is_some_and(|it| it.promise == NO_FALSE_ALARM);
+        let has_forked = |one: u64, other: u64| {
+            let [own, theirs] = [one, other].map(|id| self.ledger.writes(self.world, id));
+            !own.is_subset(&theirs) && !theirs.is_subset(&own)
+        };
+        let differs = |id: u64| others(id).into_iter().any(|other| has_forked(id, other));
+        has_alarm && self.ledger.has_run_older_release && NODES.into_iter().any(differs)
     }
 
     /// Forms the cluster, backs it up, and writes something that the backups lack. Returns the active node.
@@ -184,6 +200,7 @@ impl Driver<'_> {
             Verb::RestoreOldOthers => {
                 self.world.cut_power(id);
                 let lacks_ancestry = true;
+                self.ledger.has_run_older_release = true;
                 self.restore(&others(id).map(|id| {
                     (
                         id,
