@@ -77,6 +77,9 @@ fn takeover(cluster: &Cluster<'_>) -> String {
 
 /// Says what phones get while the verdict is critical.
 fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
+    if let Some(node) = cluster.isolated() {
+        return format!("{} does not serve, and reaches no other node", node.name);
+    }
     let has_address = |node: &&Node<'_>| match cluster.status.vip.as_str() {
         "" => node.role == Role::Active,
         _ => node.holds_vip(),
@@ -92,26 +95,21 @@ fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
     // An older agent tells a useless VIP only by giving up.
     let is_vip_useless =
         findings.any(Rule::SilencesVip) || (agent.findings.is_none() && agent.gives_up && !agent.pbx_failed);
-    let parts = Vec::from_iter(
-        agent
-            .units
-            .iter()
-            .flat_map(|it| std::iter::once(it).chain(&it.services)),
-    );
-    let is_healthy = |part: &&UnitStatus| part.state() == UnitState::Healthy;
-    let has_sip_probe = parts.iter().any(|part| part.has_sip_probe);
-    let mut vital = (parts.iter().copied()).filter(|it| {
-        if has_sip_probe {
-            it.has_sip_probe
-        } else {
-            !it.non_critical
-        }
-    });
+    let all = || agent.units.iter().flat_map(parts);
+    let has_sip_probe = all().any(|part| part.has_sip_probe);
+    let is_vital = |part: &UnitStatus| match has_sip_probe {
+        true => part.has_sip_probe,
+        false => !part.non_critical,
+    };
     if is_vip_useless {
         NO_SERVICE.to_owned()
-    } else if agent.units.iter().any(is_overloaded) {
+    } else if agent
+        .units
+        .iter()
+        .any(|unit| is_overloaded(unit) && parts(unit).any(is_vital))
+    {
         "the PBX still has calls, but may accept no new ones".to_owned()
-    } else if !vital.any(|part| is_healthy(&part)) {
+    } else if !all().any(|part| is_vital(part) && part.state() == UnitState::Healthy) {
         NO_SERVICE.to_owned()
     } else if !node.status.writable {
         format!("the PBX runs on {name}, but cannot write")
@@ -122,4 +120,9 @@ fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
     } else {
         format!("a part of the PBX runs on {name}, but calls may fail")
     }
+}
+
+/// Returns a unit and its services.
+fn parts(unit: &UnitStatus) -> impl Iterator<Item = &UnitStatus> {
+    std::iter::once(unit).chain(&unit.services)
 }

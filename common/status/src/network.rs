@@ -134,6 +134,16 @@ impl<'a> Links<'a> {
         })
     }
 
+    /// Returns the pairs of running nodes between which a replication connection is reported as down.
+    pub(super) fn cut_pairs(&self) -> impl Iterator<Item = [holdfast_placement::Node; 2]> {
+        let member = |name: &str| {
+            let index = self.cluster.nodes.iter().position(|node| node.name == name)?;
+            holdfast_placement::Node::ALL.get(index).copied()
+        };
+        let cut = self.failures.iter().filter(|it| it.replication.is_some());
+        cut.filter_map(move |it| Some([member(it.from)?, member(it.to)?]))
+    }
+
     /// Returns at most two problems: one for all pairs of nodes with a replication failure, one for the other pairs.
     pub(super) fn problems(&self) -> Vec<Problem> {
         let pair_replicates = |failure: &&Failure<'_>| {

@@ -541,6 +541,14 @@ fn the_headline_says_no_service_only_if_phones_get_no_answer() {
     let units = &mut scene.agent("n1").units;
     (units[0].state, units[1].state) = ("healthy".into(), "unhealthy".into());
     assert_eq!(scene.headline(), "CRITICAL: no service - [unit-unhealthy]");
+    let overloaded = alarm(UNIT_OVERLOADED, &scene.agent("n1").units[0].name);
+    scene.agent("n1").notices.push(overloaded);
+    assert!(scene.headline().starts_with("CRITICAL: no service"));
+
+    let mut scene = Scene::asked_on("n2");
+    scene.unplug("n2");
+    let isolated = "CRITICAL: n2 does not serve, and reaches no other node - [no-quorum]";
+    assert_eq!(scene.headline(), isolated);
 }
 
 #[test]
@@ -551,6 +559,22 @@ fn the_headline_promises_a_takeover_only_if_the_standbys_could_elect() {
     let expected = "DEGRADED: n1 is serving; no standby could take over - [replication-link-down]";
     assert_eq!(scene.headline(), expected);
     assert_eq!(crate::json(&scene.0)["nodes"][1]["could_take_over"], true);
+    // The facts of release 0.3.0 have no links.
+    scene.place(|_| {});
+    assert_eq!(scene.headline(), expected);
+}
+
+#[test]
+fn a_standby_that_is_cut_from_the_active_node_explains_with_the_facts_of_the_other() {
+    let mut scene = Scene::asked_on("n3");
+    scene.place(|facts| *facts = facts.without(Node::ALL[0]));
+    scene.node("n3").placement = scene.node("n1").placement.clone();
+    scene.place(|_| {});
+    scene.node("n2").placement = scene.node("n1").placement.clone();
+    scene.cut("n1", "n3");
+    let explanation = crate::why::Explanation::of(&crate::view::Cluster::of(&scene.0)).unwrap();
+    let text = explanation.text();
+    assert!(text.contains("only what n2 knows.\nn1 is active"), "{text}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The daemon's answer, with what is only last known kept apart from what is so.
 
 use crate::keys::Key;
+use crate::network::Links;
 use crate::{orders, words};
 use holdfast_placement::{Facts, Finding, Findings};
 use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, Link, NodeStatus, Notice, Orders, PeerView, Role};
@@ -85,21 +86,40 @@ impl<'a> Cluster<'a> {
         self.nodes.iter().find(|node| node.name == newest.status.leader)
     }
 
-    /// Returns the facts on which the leader decides. Without one, a held node's count, and then those of the one asked.
+    /// Returns the facts on which the leader decides. If it does not answer, those of another node are returned: a
+    /// held one, one that still follows the leader, or the one that was asked.
     pub fn placement(&self) -> Option<Facts> {
         self.placement_with_source().map(|(facts, _)| facts)
     }
 
     /// Returns the result of `placement`, and the node that knows it.
     pub(crate) fn placement_with_source(&self) -> Option<(Facts, &Node<'a>)> {
-        let facts = |node: &Node<'a>| serde_json::from_str(&node.status.placement).ok();
-        if let Some(leader) = self.leader().filter(|node| node.reachable) {
-            return Some((facts(leader)?, leader));
+        let facts = |node: &Node<'a>| serde_json::from_str::<Facts>(&node.status.placement).ok();
+        let (mut facts, source) = match self.leader().filter(|node| node.reachable) {
+            Some(leader) => (facts(leader)?, leader),
+            None => {
+                let held = self.nodes.iter().filter(|node| node.role == Role::Suspended);
+                let answering = self.nodes.iter().filter(|node| node.reachable);
+                let follows_active = |node: &&Node<'a>| facts(node).is_some_and(|it| it.holder().is_some());
+                let followers = answering.clone().filter(follows_active);
+                // The node that was asked has no facts during its resync.
+                let mut sources = held.chain(followers).chain(self.asked()).chain(answering);
+                sources.find_map(|node| Some((facts(node)?, node)))?
+            }
+        };
+        // A leader of release 0.3.0 does not know the links.
+        for [one, other] in Links::of(self).cut_pairs() {
+            if facts.are_linked(one, other) {
+                facts.cut_links.push([one, other]);
+            }
         }
-        let held = self.nodes.iter().filter(|node| node.role == Role::Suspended);
-        // The node that was asked has no facts during its resync.
-        let others = self.nodes.iter().filter(|node| node.reachable);
-        (held.chain(self.asked()).chain(others)).find_map(|node| Some((facts(node)?, node)))
+        Some((facts, source))
+    }
+
+    /// Returns the node that was asked, if it has no lease and cannot tell whether the other two serve without it.
+    pub(crate) fn isolated(&self) -> Option<&Node<'a>> {
+        let silent = self.nodes.iter().filter(|node| !node.reachable && !node.removed);
+        (self.asked()).filter(|node| silent.count() == 2 && !node.status.writable && !node.status.alone)
     }
 
     /// Nobody is active, and of all three, which answer, one has the file system; and who hasn't.

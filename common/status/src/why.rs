@@ -19,6 +19,8 @@ pub struct Explanation {
     waiting: Option<String>,
     /// The node that knows the facts, if that is not the leader.
     known_to: Option<String>,
+    /// That node reaches no other, so those may be serving.
+    is_isolated: bool,
 }
 
 impl Explanation {
@@ -32,6 +34,7 @@ impl Explanation {
             names: names.try_into().ok()?,
             waiting: cluster.waiting().map(|order| order.value.clone()),
             known_to: (source.status.leader != source.name).then(|| source.name.to_owned()),
+            is_isolated: cluster.isolated().is_some(),
         })
     }
 
@@ -42,6 +45,7 @@ impl Explanation {
             names: serde_json::from_value(placement.get("nodes")?.clone()).ok()?,
             waiting: None,
             known_to: None,
+            is_isolated: false,
         })
     }
 
@@ -176,6 +180,9 @@ impl Explanation {
     fn reason(&self, decision: &Decision) -> String {
         let holder = self.facts.holder().map_or("", |node| self.name(node));
         match decision.reason {
+            Reason::NoQuorum if holder.is_empty() && self.is_isolated => {
+                "This node reaches no other, so it has no quorum.".to_owned()
+            }
             Reason::NoQuorum if holder.is_empty() => "No node is active, because there is no quorum.".to_owned(),
             Reason::NoQuorum => format!("{holder} has no quorum, so it cannot serve."),
             Reason::Suspended => format!("{holder} is suspended, because it has no lease or its writes stall."),
@@ -255,6 +262,9 @@ impl Explanation {
             (Action::Move { to } | Action::Start { on: to }, _) => format!("{} takes over", taker(to)),
             (Action::Hold, _) => {
                 return "the PBX goes on if this ends within `timers.grace_ms` and `timers.hold_ms`, and is killed otherwise.".to_owned();
+            }
+            (Action::Nowhere, _) if self.is_isolated => {
+                return "the PBX runs only if the other two nodes reach each other.".to_owned();
             }
             (Action::Nowhere, _) => return "the PBX stays down until that changes.".to_owned(),
             (Action::Stay, Some(command)) => format!("`holdfast {command}` runs when there are no calls"),

@@ -33,11 +33,10 @@ impl WhenIdle {
     /// otherwise warns an operator at a terminal. `command` is shown in status, without the program's name.
     pub(crate) async fn wait(&self, target: &Target, command: &str, interrupts: Interrupts<'_>) -> Result<()> {
         let socket = target.resolve()?;
-        match interrupts {
-            _ if self.when_idle => return idle::wait(&socket, command, interrupts, self.deadline, &say).await,
-            Interrupts::Active | Interrupts::ActiveFor(_) => interruption::warn(&socket, None).await,
-            Interrupts::Node(node) => interruption::warn(&socket, Some(node)).await,
+        if self.when_idle {
+            return idle::wait(&socket, command, interrupts, self.deadline, &say).await;
         }
+        interruption::warn(&socket, interrupts).await;
         Ok(())
     }
 }

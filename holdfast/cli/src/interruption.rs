@@ -7,25 +7,32 @@ use std::time::Duration;
 
 use holdfast_daemon::report::view::Cluster;
 
+use crate::idle::Interrupts;
 use crate::local::Daemon;
 use crate::{output, words};
 
 const CANCEL_WITHIN: Duration = Duration::from_secs(5);
 
-/// Returns the number of calls in progress if there are any, and if somebody is watching. With a node's name, only the
-/// calls on that node count.
-pub(crate) async fn calls_at_stake(socket: &Path, node: Option<&str>) -> Option<u64> {
+/// Returns the number of calls that a command would interrupt, if there are any and somebody is watching.
+pub(crate) async fn calls_at_stake(socket: &Path, interrupts: Interrupts<'_>) -> Option<u64> {
     if !output::is_progress_shown() {
         return None;
     }
     // The command itself reports a daemon that does not answer.
     let status = Daemon::connect(socket.to_owned()).await.ok()?.cluster().await.ok()?;
-    let count = Cluster::of(&status).calls()?.count?;
-    (count > 0 && node.is_none_or(|node| node == status.active)).then_some(count)
+    let cluster = Cluster::of(&status);
+    let is_affected = match interrupts {
+        Interrupts::Active => true,
+        Interrupts::ActiveFor(to) => to != status.active && cluster.nodes.iter().any(|node| node.name == to),
+        Interrupts::Node(node) => node == status.active,
+    };
+    cluster.calls()?.count.filter(|count| is_affected && *count > 0)
 }
 
-pub(crate) async fn warn(socket: &Path, node: Option<&str>) {
-    if let Some(count) = calls_at_stake(socket, node).await {
+/// Returns true if it has warned and waited.
+pub(crate) async fn warn(socket: &Path, interrupts: Interrupts<'_>) -> bool {
+    let at_stake = calls_at_stake(socket, interrupts).await;
+    if let Some(count) = at_stake {
         let (calls, seconds) = (words::count(count, "call"), CANCEL_WITHIN.as_secs());
         output::progress("");
         output::complain(&format!(
@@ -33,4 +40,5 @@ pub(crate) async fn warn(socket: &Path, node: Option<&str>) {
         ));
         tokio::time::sleep(CANCEL_WITHIN).await;
     }
+    at_stake.is_some()
 }

@@ -89,7 +89,7 @@ impl Pbx {
                     why: format!("{error:#}"),
                 }),
                 Self::Stop(target) => {
-                    interruption::warn(&target.resolve()?, None).await;
+                    interruption::warn(&target.resolve()?, Interrupts::Active).await;
                     let (daemon, given) = give(&target, &[(Key::Stop, true)]).await?;
                     let done = if Key::Stop.in_force(&given).is_some() {
                         "The PBX is stopped. It stays stopped until `holdfast pbx start`."

@@ -12,6 +12,7 @@ use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::failover::DrillResult;
 
 use crate::escape::printable;
+use crate::idle::Interrupts;
 use crate::local::{self, Daemon, Target, block_on};
 use crate::output::{Terminal, complain, say};
 use crate::{drill_report, interruption, question};
@@ -173,12 +174,9 @@ impl Console for Screen {
         question::confirm(question)
     }
 
-    fn warn_of_interruption(&self, socket: &Path) {
+    fn warn_of_interruption(&self, socket: &Path) -> bool {
         // A runtime that cannot be created makes the next step fail too.
-        let _ = local::run(async {
-            interruption::warn(socket, None).await;
-            anyhow::Ok(())
-        });
+        local::run(async { anyhow::Ok(interruption::warn(socket, Interrupts::Active).await) }).unwrap_or(false)
     }
 
     fn show_drill(&self, result: &DrillResult) {

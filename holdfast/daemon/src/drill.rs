@@ -24,6 +24,7 @@ use rustix::fs::OFlags;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -129,6 +130,7 @@ async fn conduct(service: DrillService, dry_run: bool, events: Events) {
         register,
         events,
     };
+    drill.local.drills.fetch_add(1, Ordering::SeqCst);
     let ended = if dry_run { Ok(()) } else { drill.run().await };
     if !dry_run && drill.result.to.is_empty() {
         // No node took over. Withdraw the announcement that `begin` made, so that a later failover of this node is not
@@ -145,15 +147,20 @@ async fn conduct(service: DrillService, dry_run: bool, events: Events) {
     });
     let _ = drill.events.send(last).await;
     drop(drill.events);
-    if !dry_run {
-        // Until this node is a standby again, its absence is still a part of the drill.
-        let deadline_ms = boottime_ms() + REJOINS_WITHIN_MS;
-        while has_passed && !has_rejoined(&drill.local) && boottime_ms() < deadline_ms {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-        drill
-            .register
-            .set_value(Key::Drilled(&drill.result.from), String::new());
+    // Until this node is a standby again, its absence is still a part of the drill.
+    let deadline_ms = boottime_ms() + REJOINS_WITHIN_MS;
+    while !dry_run && has_passed && !has_rejoined(&drill.local) && boottime_ms() < deadline_ms {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    drill.local.drills.fetch_sub(1, Ordering::SeqCst);
+    end_unless_running(&drill.local, &drill.register);
+}
+
+/// Withdraws this node's announcement of a drill that it is not conducting. A restored machine gets an old announcement
+/// back from its peers, so call this after every change of the register.
+pub(crate) fn end_unless_running(local: &LocalNode, register: &Register) {
+    if local.drills.load(Ordering::SeqCst) == 0 {
+        register.set_value(Key::Drilled(&local.node().name), String::new());
     }
 }
 

@@ -156,6 +156,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
             live: live.clone(),
             handle: replica.handle.clone(),
             protocol,
+            drills: 0.into(),
         });
         let ended = runtime.block_on(serve(&local, monitor.clone(), &replica, &listened(&mut stop)?));
         if matches!(ended, Ok(Ended::NeedsResync)) {

@@ -2,6 +2,7 @@
 //! own.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use holdfast_config::{Config, Node};
 use holdfast_proto::control::NodeStatus;
@@ -21,6 +22,8 @@ pub(crate) struct LocalNode {
     pub(crate) handle: Handle,
     /// The version of the replication protocol that this daemon speaks.
     pub(crate) protocol: u32,
+    /// The number of drills that this node is conducting.
+    pub(crate) drills: AtomicUsize,
 }
 
 impl LocalNode {

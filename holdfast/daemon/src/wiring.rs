@@ -77,8 +77,6 @@ pub(crate) fn create(
     procedures::note_start(&local.config.file, &monitor);
     let peers = Arc::new(Peers::new(local.clone()));
     let register = Arc::new(Register::open(local.clone(), peers.clone()));
-    // A drill does not outlive its daemon.
-    register.set_value(Key::Drilled(&local.node().name), String::new());
     let agent = Arc::new(AgentLink::new(local.clone(), peers.clone(), register.clone()));
     let integrity = Arc::new(Integrity::open(local.clone())?);
     let repairer = Arc::new(Repairer::new(
@@ -262,7 +260,9 @@ impl Tasks {
         tasks.keep(parts, |it| {
             backup::watch(it.local.clone(), it.register.clone(), it.backup.clone())
         });
-        tasks.keep(parts, |it| report_drills(it.register.clone(), it.monitor.clone()));
+        tasks.keep(parts, |it| {
+            report_drills(it.local.clone(), it.register.clone(), it.monitor.clone())
+        });
         tasks.keep(parts, |it| async move {
             role_events::follow(&it.monitor, &it.local.config, &it.local.handle).await;
         });
@@ -298,9 +298,11 @@ fn hear(parts: &Sources, from: NodeId, status: &NodeStatus) {
     }
 }
 
-async fn report_drills(register: Arc<Register>, monitor: Arc<Monitor>) {
+async fn report_drills(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Monitor>) {
     let mut changes = register.changes();
+    crate::drill::end_unless_running(&local, &register);
     while changes.changed().await.is_ok() {
+        crate::drill::end_unless_running(&local, &register);
         monitor
             .roles
             .hear_drill(register.value(Key::DrillTerm).and_then(|term| term.parse().ok()));

@@ -3,6 +3,7 @@
 use crate::common::{PATIENCE, holds_vip, lab, seconds, start, wait_other, wait_problem, wait_status};
 use crate::failover::holds::wait_unit;
 use crate::failover::takeover::{settled, wait_gone, with_pbx};
+use holdfast_replicator::runtime::register_file;
 use holdfast_tests::clock::wait_for;
 use holdfast_tests::lab::Node;
 use holdfast_tests::process::run_ok;
@@ -214,7 +215,48 @@ fn a_terminal_gets_the_short_status_and_a_moment_to_cancel_an_interruption() {
         assert!(said.contains(WARNING) && pbx.alive(), "{command}: {said}");
     }
     let standby = lab.others(first.name())[0].name();
-    assert!(!at_terminal(&format!("holdfast node drain {standby}")).contains(WARNING));
+    for harmless in [
+        format!("node drain {standby}"),
+        "switchover --to nosuch; true".to_owned(),
+    ] {
+        assert!(!at_terminal(&format!("holdfast {harmless}")).contains(WARNING));
+    }
     assert!(at_terminal("holdfast pbx restart").contains(WARNING));
     wait_gone(pbx);
+}
+
+#[test]
+fn a_drill_ends_with_its_daemon_even_if_the_machine_is_restored() {
+    let lab = lab(with_pbx());
+    let (first, _) = settled(&lab);
+    let peer = lab.others(first.name())[0];
+    let register = |node: &Node| node.dir().join("store/orders.json");
+    let is_announced = || {
+        let copy = register_file::read(register(peer).parent().unwrap()).unwrap();
+        copy.by_key
+            .get(&format!("drill/node/{}", first.name()))
+            .is_some_and(|order| order.on)
+    };
+    holdfast(&first, "clear").unwrap();
+    let before = fs::read(register(&first)).unwrap();
+
+    let mut drill = first
+        .command("holdfast")
+        .unwrap()
+        .args(["drill", "--yes"])
+        .spawn()
+        .unwrap();
+    wait_for(
+        "the drill's announcement",
+        PATIENCE,
+        || Ok(is_announced().then_some(())),
+    )
+    .unwrap();
+    first.kill().unwrap();
+    drill.wait().unwrap();
+    assert!(is_announced());
+
+    fs::write(register(&first), before).unwrap();
+    first.start().unwrap();
+    wait_for("the end of the drill", PATIENCE, || Ok((!is_announced()).then_some(()))).unwrap();
 }

@@ -18,9 +18,12 @@ pub trait Console: Observer {
     fn say(&self, line: &str);
     fn confirm(&self, question: &str) -> Result<bool>;
     fn show_drill(&self, result: &DrillResult);
-    /// Calls in progress are about to be interrupted. An operator at a terminal may still cancel that.
+    /// Calls in progress are about to be interrupted. An operator at a terminal may still cancel that. Returns true if
+    /// this has waited for the operator.
     #[doc(hidden)]
-    fn warn_of_interruption(&self, _socket: &std::path::Path) {}
+    fn warn_of_interruption(&self, _socket: &std::path::Path) -> bool {
+        false
+    }
 }
 
 pub struct Context<'a> {

@@ -191,8 +191,8 @@ impl System for Live<'_> {
         self.cx.say(line);
     }
 
-    fn warn_of_interruption(&mut self) {
-        self.cx.console.warn_of_interruption(&self.cx.socket);
+    fn warn_of_interruption(&mut self) -> bool {
+        self.cx.console.warn_of_interruption(&self.cx.socket)
     }
 }
 

@@ -29,8 +29,11 @@ pub(crate) trait System {
     fn now(&self) -> Duration;
     fn pause(&mut self, time: Duration);
     fn say(&mut self, line: &str);
-    /// Gives the operator a last chance to cancel, before the first step that interrupts calls.
-    fn warn_of_interruption(&mut self) {}
+    /// Gives the operator a last chance to cancel, before the first step that interrupts calls. Returns true if that
+    /// has taken time.
+    fn warn_of_interruption(&mut self) -> bool {
+        false
+    }
 }
 
 /// An action returns this if the rest of the work has passed to another node, so that nothing is left to do here.
@@ -247,12 +250,12 @@ impl<'a> Runner<'a> {
         let step = self.procedure.steps[index].clone();
         // What an earlier run has begun may come to its end while the guards are awaited.
         let is_done = self.is_evident(&step) || {
-            if step.interrupts() && !self.procedure.has_interrupted() {
-                self.system.warn_of_interruption();
-            }
             // The guards of the point of no return are the conditions for passing it, and hold up nothing afterwards.
             if !seen.is_committed || self.procedure.steps[index..].iter().all(|it| it.commits.is_none()) {
                 self.check_guards(&step)?;
+                if step.interrupts() && !self.procedure.has_interrupted() && self.system.warn_of_interruption() {
+                    self.check_guards(&step)?;
+                }
             }
             step.mark == Mark::Begun && self.is_evident(&step)
         };

@@ -16,6 +16,7 @@ use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, Change, NodeOutcome, 
 
 use super::{change_lines, connect};
 use crate::error::{Error, Result};
+use crate::idle::Interrupts;
 use crate::interruption;
 use crate::local::{Target, block_on};
 use crate::output::{complain, print};
@@ -61,7 +62,11 @@ impl Apply {
         let answer = block_on(async {
             let (daemon, mut client) = connect(&self.target).await?;
             let socket = self.target.resolve()?;
-            if !request.dry_run && interruption::calls_at_stake(&socket, None).await.is_some() {
+            if !request.dry_run
+                && interruption::calls_at_stake(&socket, Interrupts::Active)
+                    .await
+                    .is_some()
+            {
                 let trial = ApplyRequest {
                     dry_run: true,
                     ..request.clone()
@@ -69,7 +74,7 @@ impl Apply {
                 let tried = daemon.answer(WITHIN, client.apply(trial)).await?;
                 let mut prepared = tried.nodes.iter().flat_map(|node| &node.prepared);
                 if problems(&tried).is_empty() && prepared.any(|it| it.interrupts_calls) {
-                    interruption::warn(&socket, None).await;
+                    interruption::warn(&socket, Interrupts::Active).await;
                 }
             }
             daemon.answer(WITHIN, client.apply(request)).await

@@ -155,13 +155,19 @@ impl Journal {
         found
     }
 
-    /// Sorts a new event after the known ones, even if the clock is behind them. A revision keeps its place.
+    /// Sorts a new event after the known ones, even if the clock is behind them. It takes over the latest one's offset
+    /// from the clock, so that the nodes agree on the order of events that they have not exchanged yet. A revision keeps
+    /// its place.
     pub(crate) fn order(&self, event: &mut Event, now_unix_ms: u64) {
         let state = self.state();
-        let latest_ms = state.entries.values().map(|entry| entry.order_ms).max().unwrap_or(0);
+        let latest = state.entries.values().max_by_key(|entry| entry.order_ms);
         let order_ms = match state.get(&event.id) {
             Some(known) => Some(known.order_ms).filter(|ms| *ms != known.unix_ms),
-            None => (latest_ms > now_unix_ms).then(|| latest_ms.saturating_add(1)),
+            None => latest.filter(|it| it.order_ms > now_unix_ms).map(|latest| {
+                let inherited_ms = latest.order_ms.saturating_sub(latest.unix_ms);
+                let offset_ms = inherited_ms.max((latest.order_ms - now_unix_ms).saturating_add(1));
+                event.unix_ms.saturating_add(offset_ms)
+            }),
         };
         event
             .details
@@ -311,24 +317,31 @@ pub(crate) mod tests {
 
     #[test]
     fn events_keep_their_order_when_the_clock_is_set_back() {
-        let (journal, times) = (Journal::new(), [5000, 9000, 2000, 3000, 9001, 20_000]);
-        for now_ms in times {
-            let mut event = Event::new(
-                Draft::new(kind::PAUSE, Severity::Info, String::new()),
-                "pbx",
-                "n1",
-                now_ms,
-            );
+        let journal = Journal::new();
+        let times = [5000, 9000, 2000, 3000, 4000, 4500, 9001, 20_000];
+        let record = |now_ms: u64| {
+            let draft = Draft::new(kind::PAUSE, Severity::Info, String::new());
+            let mut event = Event::new(draft, "pbx", "n1", now_ms);
             journal.order(&mut event, now_ms);
-            let event = serde_json::to_string(&event).unwrap();
-            journal.merge(
-                vec![Record {
-                    event,
-                    ..Record::default()
-                }],
-                now_ms,
-            );
+            Record {
+                event: serde_json::to_string(&event).unwrap(),
+                ..Record::default()
+            }
+        };
+        // Two nodes record the events of a pair without knowing of each other's.
+        for batch in [
+            &times[..1],
+            &times[1..2],
+            &times[2..3],
+            &times[3..4],
+            &times[4..6],
+            &times[6..7],
+            &times[7..],
+        ] {
+            journal.merge(batch.iter().copied().map(record).collect(), batch[0]);
         }
+        let order = Vec::from_iter(journal.select(|_| true).iter().map(|it| it.order_ms));
+        assert!(order.is_sorted_by(|one, next| one < next), "{order:?}");
         assert_eq!(
             Vec::from_iter(journal.select(|_| true).iter().map(|it| it.unix_ms)),
             times

@@ -123,7 +123,8 @@ impl Notices<'_> {
             };
             let advice = format!(
                 "This happens to an active node that is isolated. Synced data is intact, but a write that waits for less \
-                 (see `holdfast classes`) may have been acknowledged. Affected files: {}.",
+                 (see `holdfast classes`) may have been acknowledged. Affected files: {}. This ends after a day, or \
+                 with `holdfast clear`.",
                 sources.changed_files.dropped_files(&dropped)
             );
             self.advise(Kind::UncommittedWritesDropped, what, advice).since_unix_ms = dropped.at_unix_ms;
