@@ -7,6 +7,7 @@ mod assess;
 pub mod catalog;
 #[doc(hidden)]
 pub mod compat;
+mod facts;
 mod headline;
 pub mod intended;
 pub mod jobs;

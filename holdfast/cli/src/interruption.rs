@@ -5,9 +5,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_admin::idle::Interrupts;
 use holdfast_daemon::report::view::Cluster;
 
-use crate::idle::Interrupts;
 use crate::local::Daemon;
 use crate::{output, words};
 

@@ -30,7 +30,7 @@ pub(crate) fn invited_node(name: &str) -> Option<&str> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("the token has expired, or its machine has joined already")]
+    #[error("the token has expired, its machine has joined already, or the node was replaced again")]
     Gone,
     #[error("the token has expired")]
     Expired,
