@@ -240,7 +240,7 @@ fn a_drill_ends_with_its_daemon_even_if_the_machine_is_restored() {
     holdfast(&first, "clear").unwrap();
     let before = fs::read(register(&first)).unwrap();
 
-    let mut drill = first
+    let mut drill = peer
         .command("holdfast")
         .unwrap()
         .args(["drill", "--yes"])
