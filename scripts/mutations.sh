@@ -36,26 +36,29 @@ if [[ -z ${SIMULATOR:-} ]]; then
 fi
 
 # Runs COUNT seeds from FIRST with a mutation. If one breaks a promise, this succeeds and sets `kind`, `seed` and `found`.
-# Usage: search NAME random|scenario|history FIRST COUNT
+# Usage: search NAME random|scenario|history FIRST COUNT, or search NAME actions SEED 1 ACTIONS
 search() {
-    kind=$2
+    local range=(--from "$3" --seeds "$4")
+    kind=$2 actions=${5:-}
     case $kind in
     random) mode=() ;;
     scenario) mode=(--scenarios) ;;
     history) mode=(--histories) ;;
+    actions) mode=(--actions "$actions") range=(--seed "$3") ;;
     esac
-    found=$(HOLDFAST_BUG=$1 "$SIMULATOR" --mutant-friendly "${mode[@]}" --from "$3" --seeds "$4" | grep --max-count=1 '^found: seed') || true
+    found=$(HOLDFAST_BUG=$1 "$SIMULATOR" --mutant-friendly "${mode[@]}" "${range[@]}" | grep --max-count=1 '^found: seed') || true
     [[ $found =~ ^found:\ seed\ ([0-9]+) ]] && seed=${BASH_REMATCH[1]}
 }
 
 search_known() {
-    local _name kind_known seed_known
-    read -r _name kind_known seed_known < <(grep "^$1 " "$known") && search "$1" "$kind_known" "$seed_known" 1
+    local _name kind_known seed_known actions_known
+    read -r _name kind_known seed_known actions_known < <(grep "^$1 " "$known") &&
+        search "$1" "$kind_known" "$seed_known" 1 "$actions_known"
 }
 
 remember() {
     local lines
-    lines=$(grep --invert-match "^$1 " "$known"; echo "$1 $kind $seed")
+    lines=$(grep --invert-match "^$1 " "$known"; echo "$1 $kind $seed${actions:+ $actions}")
     LC_ALL=C sort <<<"$lines" >"$known"
 }
 

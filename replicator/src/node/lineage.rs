@@ -326,7 +326,8 @@ impl Lineage {
         let of = |(peer, theirs): (&u64, _)| {
             let record = state.relations.of(*peer);
             let has_lost = match is_obsolete {
-                true => record.relation.is_conflict(),
+                // An obsolete store never rejoins, not even a side that was restored to a prefix of its log.
+                true => record.relation.is_conflict() || state.relations.heard[peer].serves,
                 false => record.relation.is_lasting_conflict() && own.leader == 0 && state.relations.heard[peer].serves,
             };
             has_lost.then(|| {
@@ -342,7 +343,7 @@ impl Lineage {
     pub(super) fn set_stranded(&self, peer: u64, writes: Option<Period>) {
         let mut state = self.state();
         let record = state.relations.records.get_mut(&peer);
-        if let Some(record) = record.filter(|it| it.relation.is_conflict()) {
+        if let Some(record) = record.filter(|it| it.relation.is_conflict() || self.outlived().is_some()) {
             record.own_stranded = writes;
         }
     }
@@ -370,8 +371,12 @@ impl Lineage {
     /// Publishes this node's state. If it serves alone, it also judges the peers that it has refused.
     pub(super) fn update(&self, update: Update) {
         let (state, now) = (&mut *self.state(), update.now);
-        let store = state.own.store;
-        (state.own, state.standing, state.now) = (Own { store, ..update.own }, update.standing, now);
+        state.own = Own {
+            store: state.own.store,
+            is_obsolete: self.outlived().is_some(),
+            ..update.own
+        };
+        (state.standing, state.now) = (update.standing, now);
         state.recorder.follow(state.own.history);
         if let Some(ago_ms) = update.served_ago_ms.filter(|_| state.own.history != 0) {
             state.recorder.note(Moment {
@@ -502,6 +507,22 @@ mod tests {
             now: Moment { boot_ms, unix_ms: 0 },
             served_ago_ms: None,
         });
+    }
+
+    #[test]
+    fn an_empty_store_takes_no_orders_from_a_side_of_a_fork_that_it_does_not_follow() {
+        let lineage = Lineage::new(0, Vec::new());
+        let mut peer = Summary {
+            id: 2,
+            store: 2,
+            leader: 2,
+            ..Summary::default()
+        };
+        assert!(lineage.may_adopt(2, &peer));
+        peer.forked = vec![3];
+        assert!(!lineage.may_adopt(2, &peer));
+        lineage.state().own.leader = 2;
+        assert!(lineage.may_adopt(2, &peer));
     }
 
     #[test]

@@ -4,7 +4,6 @@
 
 use super::contest::Origin;
 use super::lineage::Lineage;
-use super::relation::Relation;
 use super::relations::PeerRecord;
 use super::service::Service;
 use super::store_ids::print;
@@ -95,7 +94,7 @@ pub(crate) fn stored_relations(disk: &impl Disk, store_id: &str) -> Result<BTree
 /// end of its log, so all of it counts.
 pub fn never_rejoins(disk: &impl Disk, identity: &Identity) -> Result<bool, StoreError> {
     let relations = stored_relations(disk, &hex(&identity.store))?;
-    let is_left_out = |peer: &PeerRecord| peer.relation == Relation::Forked && peer.own_stranded.is_some();
+    let is_left_out = |peer: &PeerRecord| peer.relation.is_lasting_conflict() && peer.own_stranded.is_some();
     let has_lost = recover::outlived(disk)?.is_some() || relations.values().any(is_left_out);
     Ok(has_lost || recover::is_recovering(disk)?)
 }

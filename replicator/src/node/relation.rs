@@ -52,6 +52,8 @@ pub(super) struct Own {
     pub(super) stage: Stage,
     /// See `NodeState::alone`.
     pub(super) is_alone: bool,
+    /// The store has lost against another side, for good.
+    pub(super) is_obsolete: bool,
     /// The node that holds the lease, or zero.
     pub(super) leader: u64,
     /// All entries of the log and before it.

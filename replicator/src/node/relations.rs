@@ -60,6 +60,7 @@ impl Relations {
         if !relation.is_conflict() {
             record = PeerRecord {
                 store: record.store,
+                own_stranded: record.own_stranded.filter(|_| own.is_obsolete),
                 ..PeerRecord::default()
             };
         }

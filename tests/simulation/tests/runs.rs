@@ -140,6 +140,26 @@ fn known_sequences_of_an_operator_s_actions_end_well() {
     });
 }
 
+/// The first store is obsolete beside a side that was restored to a prefix of its log. The second is unrelated to the
+/// winner, and has lost its commit index in a power cut.
+#[test]
+fn the_export_that_status_advises_has_every_stranded_write() {
+    for (seed, actions) in [
+        (2522, "revert-others 3, recover 1, revert-others 2!"),
+        (
+            2755,
+            "revert-others 2, rehearse 2!, turn-over, confirm 1, others-off 3, confirm 3, others-on 3, swap 3, \
+             replace 1, revert-others 3",
+        ),
+    ] {
+        let options = Options {
+            seed,
+            ..Options::default()
+        };
+        assert_history_holds(&run_actions(&options, actions).unwrap());
+    }
+}
+
 /// `make histories` plays all enumerated sequences.
 #[test]
 fn a_sample_of_an_operator_s_actions_ends_well() {
