@@ -1,4 +1,4 @@
-.PHONY: help setup build demo evening failover-report stalls year soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim histories mutations fuzz properties catch-up digest archive-bench backup-bench package docs
+.PHONY: help setup build demo evening failover-report stalls year soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim histories mutations fuzz properties catch-up digest archive-bench backup-bench outage-bench package docs
 
 # The scripts use the optimised build unless a recipe says otherwise.
 export HOLDFAST_PROFILE := release
@@ -40,6 +40,7 @@ help:
 	@echo "make digest      Measure the cost of the replica digest (root)"
 	@echo "make archive-bench  Measure the reindex and the audit of a slow archive (root)"
 	@echo "make backup-bench  Measure an unchanged backup of 10,000 and 100,000 files (root)"
+	@echo "make outage-bench  Measure the outage of migrate and leave (root)"
 	@echo "make many        Measure memory and failover with ten million files (root)"
 	@echo
 	@echo "The other targets run this one when needed:"
@@ -123,6 +124,9 @@ archive-bench: setup
 
 backup-bench: setup
 	@$(quick) scripts/backup-bench.sh $(or $(FILES),10000)
+
+outage-bench: setup
+	@$(quick) scripts/outage-bench.sh
 
 bench: setup
 	@AGAINST=$(AGAINST) scripts/bench.sh $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS)) \

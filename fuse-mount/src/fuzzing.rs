@@ -1,8 +1,6 @@
 //! The fuzz target for the parser of the kernel's mount table, whose contents other programs control. `tests/fuzz/`
 //! runs it. This module is compiled only for tests and fuzzing.
 
-use crate::lifecycle::mount_table::{self, Entry};
-
 /// A fuzz target: a function that processes one input.
 pub type Target = fn(&[u8]);
 
@@ -10,12 +8,8 @@ pub type Target = fn(&[u8]);
 pub const TARGETS: [(&str, Target); 1] = [("mounts", mounts)];
 
 pub fn mounts(data: &[u8]) {
-    let Ok(text) = std::str::from_utf8(data) else { return };
-    for Entry {
-        point, kind, source, ..
-    } in text.lines().filter_map(mount_table::parse)
-    {
-        assert!(point.as_os_str().len() + kind.len() + source.len() <= text.len());
+    for mount in holdfast_system::mounts::parse(data) {
+        assert!(mount.root.as_os_str().len() + mount.point.as_os_str().len() <= data.len());
     }
 }
 

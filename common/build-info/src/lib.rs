@@ -29,6 +29,7 @@ pub fn commit(_: TokenStream) -> TokenStream {
 }
 
 /// Naming the Git directory keeps Git from finding an unrelated repository above an unpacked archive.
+#[expect(clippy::disallowed_methods, reason = "this runs during the build")]
 fn rev_parse(root: &Path, arguments: &[&str]) -> Option<String> {
     let output = Command::new("git")
         .current_dir(root)

@@ -1,13 +1,12 @@
 //! The units' `binds`: local directories over which the active node mounts the replicated ones. vip-agent creates these
 //! mounts. Both vip-agent and the daemon detach them, so that a crash of either leaves none behind.
 
-use std::ffi::OsString;
 use std::io;
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use holdfast_system::mounts::{self, Mount};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
@@ -15,37 +14,20 @@ use rustix::mount::{UnmountFlags, unmount};
 /// is alive.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
-/// A mount of Holdfast's file system.
-struct Mount {
-    device: Vec<u8>,
-    /// The directory within the file system that is mounted at `point`.
-    root: PathBuf,
-    point: PathBuf,
-}
-
 /// The mounts of Holdfast's file system that no other mount covers at the same path. They are read from the kernel's
 /// mount table, without accessing any mount.
 pub struct Mounts(Vec<Mount>);
 
 impl Mounts {
     pub fn read() -> io::Result<Self> {
-        Ok(Self::parse(&std::fs::read("/proc/self/mountinfo")?))
+        Ok(Self::of(mounts::own()?))
     }
 
-    fn parse(table: &[u8]) -> Self {
+    fn of(table: Vec<Mount>) -> Self {
         let mut mounts: Vec<Mount> = Vec::new();
-        for line in table.split(|byte| *byte == b'\n') {
-            let fields = Vec::from_iter(line.split(|byte| *byte == b' '));
-            let [_, _, device, root, point, rest @ ..] = fields.as_slice() else {
-                continue;
-            };
-            let point = unescape(point);
-            mounts.retain(|covered| covered.point != point);
-            let kind = rest.iter().skip_while(|field| **field != b"-").nth(1);
-            if kind.is_some_and(|kind| kind.ends_with(b".holdfast")) {
-                let (device, root) = (device.to_vec(), unescape(root));
-                mounts.push(Mount { device, root, point });
-            }
+        for mount in table {
+            mounts.retain(|covered| covered.point != mount.point);
+            mounts.extend(Some(mount).filter(|it| it.kind.ends_with(".holdfast")));
         }
         Self(mounts)
     }
@@ -63,7 +45,7 @@ impl Mounts {
         };
         at(directory)
             .zip(at(mount))
-            .is_some_and(|(bind, whole)| bind.device == whole.device && bind.root == directory)
+            .is_some_and(|(bind, whole)| bind.device() == whole.device() && bind.root == directory)
     }
 }
 
@@ -74,17 +56,6 @@ pub fn resolve_parent(path: &Path) -> PathBuf {
     parent
         .zip(path.file_name())
         .map_or_else(|| path.to_owned(), |(parent, name)| parent.join(name))
-}
-
-/// Decodes a path in the mount table, where spaces, tabs, newlines and backslashes are escaped as three octal digits.
-fn unescape(field: &[u8]) -> PathBuf {
-    let mut parts = field.split(|byte| *byte == b'\\');
-    let mut bytes = parts.next().unwrap_or_default().to_vec();
-    for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
-        bytes.push(digits.iter().fold(0, |value: u8, digit| value << 3 | (digit & 7)));
-        bytes.extend(rest);
-    }
-    OsString::from_vec(bytes).into()
 }
 
 /// Detaches each bind whose file system has ended, which makes the local directory visible again. A mount counts as a
@@ -130,7 +101,7 @@ mod tests {
     fn only_the_uppermost_bind_of_the_present_mount_counts() {
         let is_bound = |binds: &str| {
             let table = format!("30 1 0:50 / /srv/my\\040data rw shared:7 - fuseblk.holdfast holdfast rw\n{binds}");
-            Mounts::parse(table.as_bytes()).is_bound(Path::new("/etc/pbx"), Path::new("/srv/my data"))
+            Mounts::of(mounts::parse(table.as_bytes())).is_bound(Path::new("/etc/pbx"), Path::new("/srv/my data"))
         };
         let bind = "31 1 0:50 /etc/pbx /etc/pbx rw - fuseblk.holdfast holdfast rw\n";
         assert!(is_bound(bind));

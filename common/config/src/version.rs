@@ -47,7 +47,6 @@ pub fn is_replaced() -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
     use std::{env, fs};
 
     #[test]
@@ -61,7 +60,7 @@ mod tests {
         let original = env::current_exe().unwrap();
         let link = original.with_extension(std::process::id().to_string());
         fs::hard_link(original, &link).unwrap();
-        let output = Command::new(&link)
+        let output = holdfast_system::program::unlimited(&link)
             .env(PATH, &link)
             .arg("the_installed_path")
             .output()

@@ -118,6 +118,10 @@ pub struct Orders {
     /// outlasts a failover.
     #[serde(default)]
     pub is_stopped_by_hand: bool,
+    /// A procedure keeps the PBX down and makes progress.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub is_held_by_procedure: bool,
     /// True while a command with `--when-idle` waits. That command acts when the calls have ended.
     pub is_waiting: bool,
     /// How long a node with a higher priority must have been ready for a failback. `None` means that failback is off.

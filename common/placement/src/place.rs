@@ -1,7 +1,8 @@
 //! The rules, in the order of their precedence. The first that applies decides.
 //!
 //! 1. An active node without a quorum holds its PBX. If no node has the role, the best one above `Unable` starts.
-//! 2. A switchover, a shutdown or a drain is obeyed, or refused with a reason.
+//! 2. A switchover, a shutdown or a drain is obeyed, or refused with a reason. Unless it is forced, it waits for a
+//!    procedure that keeps the PBX down.
 //! 3. A restore, a stop, maintenance or an intervention by hand keeps the role in place while the node has its mount and
 //!    its agent.
 //! 4. A strictly better node takes over when a finding has outlasted its patience.
@@ -78,6 +79,9 @@ pub enum Reason {
     /// A switchover or a drain waits for the package update on this node, whose scripts would stop a PBX that has just
     /// moved there.
     AwaitsUpdate(Node),
+    /// A switchover or a drain waits for a procedure that keeps the PBX down, such as a restore.
+    #[doc(hidden)]
+    AwaitsProcedure,
     /// No order moves the role to this target.
     Refused(Node),
     Drained,
@@ -268,7 +272,7 @@ impl Rules<'_> {
             .candidates()
             .find(|to| self.grade(*to) <= self.lasting_grade(holder));
         let drain = as_good
-            .filter(|_| is_drained)
+            .filter(|_| is_drained && !orders.is_held_by_procedure)
             .map(|to| self.after(0, to, Reason::Drained));
         let cure = self.cure(holder, |finding| pin.is_none() || finding.ends_pin());
         if let Some(outcome) = [drain, cure].into_iter().flatten().min_by_key(delay_ms) {
@@ -278,6 +282,7 @@ impl Rules<'_> {
         let is_veto = |finding: &Finding| self.facts.vetoes.incurable.contains(*finding);
         let has_better = |finding: &Finding| self.candidates().any(|to| self.grade(to) < finding.grade());
         let reason = match (pin, findings.iter().filter(is_veto).find(has_better), findings.worst()) {
+            _ if is_drained && orders.is_held_by_procedure => Reason::AwaitsProcedure,
             _ if is_drained => {
                 let updating = self.candidates().find(|to| self.is_only_updating(*to, holder));
                 updating.map_or(Reason::DrainWaits, Reason::AwaitsUpdate)
@@ -298,6 +303,8 @@ impl Rules<'_> {
         };
         if self.facts.findings(to).iter().any(Finding::refuses_force) {
             (Action::Stay, Reason::Refused(to))
+        } else if !force && self.facts.orders.is_held_by_procedure {
+            (Action::Stay, Reason::AwaitsProcedure)
         } else if force || self.grade(to) <= self.lasting_grade(holder) {
             (Action::Move { to }, Reason::Switchover)
         } else if self.is_only_updating(to, holder) {

@@ -64,6 +64,7 @@ fn standing_orders() -> Vec<Orders> {
                 maintenance,
                 is_restoring,
                 is_stopped_by_hand: false,
+                is_held_by_procedure: false,
                 is_waiting,
                 failback_after_ms: Some(1000),
             });
@@ -424,4 +425,20 @@ fn an_order_waits_for_an_update_only_if_nothing_else_is_in_its_way() {
             Reason::DrainWaits | Reason::NeedsForce(B)
         ));
     }
+}
+
+#[test]
+fn an_order_waits_for_a_procedure_that_keeps_the_pbx_down_unless_it_is_forced() {
+    let mut facts = facts(Role::Active(A), [None; 3]);
+    (facts.orders.drain, facts.orders.is_held_by_procedure) = (Some(1), true);
+    for switchover in [None, Some(Switchover::default())] {
+        facts.orders.switchover = switchover;
+        assert_eq!(place(&facts).reason, Reason::AwaitsProcedure);
+        assert_eq!(target(&place(&facts)), None);
+    }
+    facts.orders.switchover = Some(Switchover {
+        to: Some(B),
+        force: true,
+    });
+    assert_eq!(target(&place(&facts)), Some(B));
 }

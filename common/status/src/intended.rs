@@ -66,7 +66,7 @@ pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
 
 pub fn json(cluster: &Cluster<'_>) -> Value {
     json!({
-        "pbx_stopped": cluster.in_force(Key::Stop).is_some(),
+        "pbx_stopped": cluster.in_force(Key::Stop).is_some() || cluster.is_restoring(),
         "maintenance": cluster.in_force(Key::Maintenance).is_some(),
         "waiting": cluster.waiting().map(|order| json!({
             "command": order.value,

@@ -78,6 +78,8 @@ keys! {
         Proven(&'a str) = "proven/",
         /// The value is a JSON array with the progress of the node's procedures.
         Procedures(&'a str) = "procedures/",
+        /// The field is a node and the name of a procedure. The value is the `End` of the last one that has ended there.
+        Ended(Pair<'a>) = "ended/",
         /// The field is a job that runs once per cluster. The key records when it last succeeded, and where.
         JobSuccess(&'a str) = "snapshot/",
         /// The field is a node and a job.

@@ -17,6 +17,7 @@ pub mod leadership;
 mod network;
 mod node;
 pub mod orders;
+mod ownership;
 mod planned;
 mod problem;
 pub mod procedures;
@@ -43,9 +44,10 @@ pub use readiness::correct_readiness;
 /// The items that only other Holdfast crates use. The compatibility promise excludes them.
 #[doc(hidden)]
 pub mod internal {
-    pub use holdfast_catalog::{Alarm, Fault, Mark};
+    pub use holdfast_catalog::{Alarm, Fault, Finding, Findings, Mark};
     pub use holdfast_proto::internal::UnitState;
 
     pub use crate::agent_report::{findings_of, report_of, sentences_of};
     pub use crate::keys::{Key, Pair, Record};
+    pub use crate::ownership::{End, Owner, leaving_node};
 }

@@ -29,10 +29,13 @@ pub fn cancelled_by(orders: &Orders, revision: u64) -> Option<(&str, &Order)> {
 
 /// Returns the order that keeps the PBX stopped on this node, if there is one.
 pub fn stop_on<'a>(orders: &'a Orders, node: &str) -> Option<&'a Order> {
-    let is_current = |local: &&Order| local.value == Key::Stop.revision(orders).to_string();
-    Key::Stop
-        .in_force(orders)
-        .or_else(|| Key::LocalStop(node).in_force(orders).filter(is_current))
+    Key::Stop.in_force(orders).or_else(|| local_stop_on(orders, node))
+}
+
+/// A stop of one node counts only until the next `holdfast pbx stop` or `start`.
+pub(crate) fn local_stop_on<'a>(orders: &'a Orders, node: &str) -> Option<&'a Order> {
+    let revision = Key::Stop.revision(orders).to_string();
+    (Key::LocalStop(node).in_force(orders)).filter(|local| local.value.split(' ').next() == Some(&revision))
 }
 
 /// Returns true if the last `holdfast clear`, of which this node learned at `heard_unix_ms`, covers an event. The clock

@@ -27,7 +27,13 @@ pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
             continue;
         }
         if it.reconfigures {
-            problems.retain(|problem| !(problem.has(Mark::OfChange) || (it.is_down && problem.has(Mark::OfCutOver))));
+            // A node stays drained until it has had its turn.
+            let is_due = |problem: &Problem| {
+                let mut keys = it.orders.iter().filter_map(|key| Key::parse(key));
+                it.is_down || keys.any(|key| matches!(key, Key::Drain(node) if problem.is_on(node)))
+            };
+            problems
+                .retain(|problem| !(problem.has(Mark::OfChange) || (problem.has(Mark::OfCutOver) && is_due(problem))));
         }
         running.push(Work {
             absent: Vec::from_iter(it.absent.iter().filter_map(|at| Some(cluster.nodes.get(*at)?.name))),

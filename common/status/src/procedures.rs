@@ -15,6 +15,9 @@ const RESTART_WITHIN_MS: u64 = 20_000;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {
+    /// It is 0 for a procedure that release 0.3.0 has begun.
+    #[doc(hidden)]
+    pub id: u64,
     /// The command, without the program's name.
     pub command: String,
     pub step: String,
@@ -47,6 +50,13 @@ impl Progress {
             progress: Progress,
         }
         serde_json::from_slice::<Record>(bytes).map(|record| record.progress)
+    }
+
+    /// Returns true while an operator's switchover or drain must wait. Every action has a deadline, so a procedure that
+    /// has not failed is making progress.
+    #[doc(hidden)]
+    pub fn holds_role(&self) -> bool {
+        self.is_down && self.failure.is_none()
     }
 
     pub fn position(&self) -> String {
@@ -92,6 +102,17 @@ impl<'a> Cluster<'a> {
             .any(|(node, progress)| !self.is_lost(node) && progress.orders.iter().any(|held| held == key))
     }
 
+    /// Returns true if the marker of a restore keeps the PBX stopped.
+    #[doc(hidden)]
+    pub fn is_restoring(&self) -> bool {
+        (self.active()).is_some_and(|node| node.notices().any(|it| it.id == Kind::RestoreUnfinished))
+    }
+
+    /// Returns true if an order or a restore keeps the PBX stopped, and a problem of its own says so.
+    pub(crate) fn is_stopped_on_purpose(&self) -> bool {
+        self.in_force(Key::Stop).is_some() || (self.is_restoring() && self.procedures().any(|(_, it)| it.is_down))
+    }
+
     /// Returns true if the node that serves has no units. Without a report of its agent, that may be unknown.
     pub(crate) fn has_no_pbx(&self) -> bool {
         let agent = self.active().and_then(Node::agent);
@@ -128,7 +149,7 @@ pub(crate) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
             )),
         };
         // If the cluster has the PBX's units, their own problems tell whether it serves.
-        let is_outage = progress.is_down && (cluster.in_force(Key::Stop).is_some() || cluster.has_no_pbx());
+        let is_outage = progress.is_down && (cluster.is_stopped_on_purpose() || cluster.has_no_pbx());
         let severity = if is_outage {
             Severity::Critical
         } else {

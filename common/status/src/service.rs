@@ -152,7 +152,7 @@ impl Review<'_> {
     fn unit(&mut self, agent: &AgentReport, unit: &UnitStatus) {
         let has_notice = |id: Kind| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
         self.name_versions(agent, unit);
-        let is_stopped_by_order = self.cluster.in_force(Key::Stop).is_some();
+        let is_stopped_by_order = self.cluster.is_stopped_on_purpose();
         if unit.state() == UnitState::Healthy
             || (is_stopped_by_order
                 && matches!(

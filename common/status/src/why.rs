@@ -197,6 +197,9 @@ impl Explanation {
                     self.name(to)
                 )
             }
+            Reason::AwaitsProcedure => {
+                format!("{holder} hands over when the procedure that keeps its PBX down has ended.")
+            }
             Reason::Drained => format!("{holder} hands over, because it is drained."),
             Reason::DrainWaits => format!("{holder} is drained but stays active, because no standby is as good."),
             Reason::Pinned(pin) => {

@@ -9,7 +9,7 @@ use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::convert::Infallible;
 use std::io;
 use std::mem::MaybeUninit;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use tracing::warn;
@@ -44,7 +44,7 @@ impl Guard {
 fn keep(connection: u32, ended: &Receiver<Infallible>) -> io::Result<()> {
     // With a private descriptor table, the pipe closes when this thread dies, even if other threads are stuck.
     own_descriptors()?;
-    let mut guard = Command::new("/bin/sh")
+    let mut guard = holdfast_system::program::unlimited("/bin/sh")
         .args(["-c", SCRIPT, "holdfast-guard"])
         .stdin(Stdio::piped())
         .stdout(connection::abort_file(connection)?)

@@ -193,7 +193,7 @@ impl Mounted {
         }
         // Another file system may have been mounted on the path in the meantime. That mount must stay.
         match mount_table::on(&self.path) {
-            Ok(Some(entry)) if entry.connection() == self.connection => {
+            Ok(Some(entry)) if entry.device() == self.connection => {
                 if let Err(error) = connection::detach(&self.path) {
                     warn!(path = %self.path.display(), %error, "cannot detach the mount");
                 }
@@ -234,7 +234,7 @@ pub(crate) fn begin_on(
     let Some(entry) = mount_table::on(&path)?.filter(is_ours) else {
         return Err(MountError::Vanished { path });
     };
-    let connection = entry.connection();
+    let connection = entry.device();
     connection::ensure_control(connection);
     let begun = device
         .try_clone()

@@ -100,7 +100,7 @@ pub(crate) fn remove_dead(path: &Path) -> Result<(), MountError> {
         }
         info!(path = %path.display(), "removing the stale mount of an earlier daemon");
         // Ignore a failure. The connection may already be aborted, and only the detach must succeed.
-        let _ = connection::abort(entry.connection());
+        let _ = connection::abort(entry.device());
         connection::detach(path).map_err(|source| MountError::Dead {
             path: path.to_owned(),
             source,

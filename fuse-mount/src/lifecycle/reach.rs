@@ -14,13 +14,13 @@ pub enum Reach {
 }
 
 pub(crate) fn of(table: &[Entry], connection: u32, path: &Path) -> Reach {
-    let is_ours = |entry: &&Entry| entry.connection() == connection && entry.point == path && entry.is_whole;
+    let is_ours = |entry: &&Entry| entry.device() == connection && entry.point == path && entry.is_whole();
     let Some(ours) = table.iter().filter(is_ours).find(|ours| !is_covered(table, ours)) else {
         return Reach::Lost;
     };
     let below = table
         .iter()
-        .filter(|entry| entry.parent == ours.id && entry.connection() != connection);
+        .filter(|entry| entry.parent == ours.id && entry.device() != connection);
     Reach::Reached {
         foreign: below.map(|entry| entry.point.clone()).collect(),
     }
@@ -52,13 +52,12 @@ fn is_covered(table: &[Entry], ours: &Entry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lifecycle::mount_table::parse;
 
     /// Each row is a mount's id, its parent's id, its device, the directory that it shows, and its mount point.
     fn reach(rows: &[&str]) -> Reach {
         let base = ["1 1 8:1 / /", "2 1 8:2 / /var/lib", "3 1 8:3 / /var"];
         let lines = base.iter().chain(rows).map(|row| format!("{row} rw - kind source rw"));
-        let table: Vec<Entry> = lines.map(|line| parse(&line).unwrap()).collect();
+        let table: Vec<Entry> = lines.map(|line| Entry::parse(line.as_bytes()).unwrap()).collect();
         of(&table, 58, Path::new("/var/lib/pbx"))
     }
 

@@ -1,6 +1,8 @@
 //! Tests real system calls on a real mount, backed by the real planner and an in-memory store. The tests need root and
 //! /dev/fuse.
 
+#![allow(clippy::disallowed_methods, reason = "tests start programs directly")]
+
 mod attributes;
 mod classes;
 mod data;

@@ -76,12 +76,17 @@ impl Daemon {
             .await
     }
 
-    /// Stores orders on a quorum.
+    /// Stores orders on a quorum, and gives them a moment to take effect.
     pub async fn give(&self, request: OrderRequest) -> Result<OrderAnswer> {
-        let mut client = OperatorClient::new(self.channel());
-        let answer = self.answer(ORDER_WITHIN, client.give(request)).await?;
+        let answer = self.store(request).await?;
         tokio::time::sleep(TAKES_EFFECT_WITHIN).await;
         Ok(answer)
+    }
+
+    /// Stores orders on a quorum.
+    pub(crate) async fn store(&self, request: OrderRequest) -> Result<OrderAnswer> {
+        self.answer(ORDER_WITHIN, OperatorClient::new(self.channel()).give(request))
+            .await
     }
 
     /// Moves the role, passes each step to `show`, and returns the new active node.

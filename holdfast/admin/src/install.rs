@@ -10,6 +10,7 @@ use holdfast_host::preflight::find_program;
 use holdfast_host::preflight::network::connect;
 use holdfast_host::{equipment, files, firewall, run, survey};
 use holdfast_proto::control::SharedFile;
+use holdfast_system::systemctl;
 
 use crate::client::block_on;
 use crate::doctor::{self, Status};
@@ -160,7 +161,7 @@ pub fn start(config: &Config, with_backups: bool, by_hand: bool, say: Show<'_>) 
             &mut Vec::new(),
         )?;
     }
-    run(&words).map_err(|error| anyhow!("{error:#}\nThe configuration is installed. See `journalctl -u holdfast -u vip-agent`, fix the cause and run `{line}`."))
+    systemctl::control(&words[1..3], &words[3..]).map_err(|error| anyhow!("{error}\nThe configuration is installed. See `journalctl -u holdfast -u vip-agent`, fix the cause and run `{line}`."))
 }
 
 /// Returns true if a host accepts or refuses a connection to the address.

@@ -24,10 +24,18 @@ pub mod migrate;
 pub mod nodes;
 mod observer;
 pub mod outcome;
+mod pbx;
 pub mod procedures;
 pub mod recordings;
+mod recover;
 pub mod restore;
 mod runner;
+
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::pbx::{is_working, obstacle_to_start, wait_until_running, wait_until_stopped};
+    pub use crate::recover::{Dialogue, Recovery, describe_last_heard};
+}
 
 #[doc(hidden)]
 pub use crate::compat::restart;

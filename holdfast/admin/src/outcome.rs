@@ -76,10 +76,20 @@ impl Waiter {
     }
 
     /// Waits for as long as something is starting, and otherwise for `patience`.
-    pub(crate) fn for_start(patience: Duration) -> Self {
+    #[doc(hidden)]
+    pub fn for_start(patience: Duration) -> Self {
         Self {
             stalled_max: patience,
             ..Self::new(START_WITHIN.max(patience))
+        }
+    }
+
+    /// Does what `for_start` does, without any limit while something is under way.
+    #[doc(hidden)]
+    pub fn for_move(patience: Duration) -> Self {
+        Self {
+            stalled_max: patience,
+            ..Self::new(Duration::MAX)
         }
     }
 

@@ -230,6 +230,20 @@ impl Command {
         Ok(ExitCode::SUCCESS)
     }
 
+    /// Returns true if the command belongs in a process that can leave its terminal.
+    #[doc(hidden)]
+    pub fn may_run_procedure(&self) -> bool {
+        use crate::backup::Backup;
+        match self {
+            Self::Setup(_) | Self::Join(_) | Self::Migrate(_) | Self::Leave(_) | Self::Cluster(_) => true,
+            Self::Backup(backup) => matches!(backup, Backup::Setup(_) | Backup::Restore(_)),
+            Self::Drill(drill) => drill.all,
+            Self::Pbx(pbx) => matches!(pbx, operate::Pbx::RestartWhen { name: None, .. }),
+            Self::Procedure(command) => !command.is_unattended(),
+            _ => false,
+        }
+    }
+
     /// For `status`, `check` and `scrub`, 1 is an answer: not to have got one is 2.
     pub fn failure_code(&self) -> u8 {
         match self {

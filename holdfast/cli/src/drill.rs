@@ -25,7 +25,7 @@ use crate::procedure::{Flags, Screen};
 pub struct Drill {
     /// Drill every node in turn, then return to the first. This interrupts calls three to five times
     #[arg(long)]
-    all: bool,
+    pub(crate) all: bool,
     /// Only check whether the drill can begin, and show its steps
     #[arg(long, conflicts_with = "json")]
     dry_run: bool,

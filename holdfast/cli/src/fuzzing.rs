@@ -2,7 +2,6 @@
 
 use crate::clock::Clock;
 use crate::node::token;
-use crate::recover;
 use crate::status;
 #[cfg(fuzzing)]
 pub use holdfast_daemon::fuzzing::answers;
@@ -36,7 +35,7 @@ pub fn notes(data: &[u8]) {
     #[cfg(fuzzing)]
     holdfast_daemon::fuzzing::scrub_record(data);
     if let Ok(heard) = serde_json::from_slice(data) {
-        assert!(!recover::last_heard("n1", Some(heard)).is_empty());
+        assert!(!holdfast_admin::internal::describe_last_heard("n1", Some(heard)).is_empty());
     }
 }
 

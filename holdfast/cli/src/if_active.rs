@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
@@ -38,8 +38,10 @@ pub struct IfActive {
 impl IfActive {
     pub fn run(self) -> Result<ExitCode> {
         match (self.command.split_first(), self.is_active()?) {
-            (Some((program, arguments)), true) => Err(Command::new(program).args(arguments).exec())
-                .with_context(|| format!("starting {}", escape::path(program))),
+            (Some((program, arguments)), true) => {
+                Err(holdfast_system::program::unlimited(program).args(arguments).exec())
+                    .with_context(|| format!("starting {}", escape::path(program)))
+            }
             (Some(_), false) | (None, true) => Ok(ExitCode::SUCCESS),
             (None, false) => Ok(ExitCode::FAILURE),
         }

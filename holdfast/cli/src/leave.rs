@@ -7,9 +7,12 @@ use clap::Args;
 use holdfast_admin::procedures::{Ended, leave};
 use holdfast_config::defaults;
 use holdfast_daemon::host::services::ADDRESS;
+use holdfast_host::leaving::replaced_names;
+use holdfast_host::migration::{binds, links};
 
 use crate::output::say;
 use crate::procedure::{Flags, Screen, ensure_session_survives};
+use crate::{escape, words};
 
 /// End the cluster, and keep the PBX on this server with its current data and its address. This interrupts calls once
 ///
@@ -62,6 +65,14 @@ impl Leave {
             say(
                 "This server now has the PBX and its data, without Holdfast. Make a test call, and set up backups for it.",
             )?;
+            let directories = links(&config.units).into_iter().chain(binds(&config.units));
+            let kept = directories.flat_map(|it| Vec::from_iter(replaced_names(&it).take_while(|it| it.exists())));
+            if let kept @ [_, ..] = &Vec::from_iter(kept.map(escape::path))[..] {
+                say(&format!(
+                    "What this server had as a standby is not used any more. Once the PBX works, delete {}.",
+                    words::list(kept)
+                ))?;
+            }
             if let Some(vip) = &config.vip {
                 say(&format!(
                     "{ADDRESS} keeps {}. Disable it once that is the first address in the network files.",

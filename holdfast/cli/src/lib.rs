@@ -6,6 +6,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
 mod alerts;
+mod background;
 mod backup;
 pub mod check;
 pub mod classes;
@@ -52,9 +53,14 @@ pub mod validate;
 mod wait;
 mod why;
 
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::background::{become_worker, follow};
+}
+
 pub use command::generate;
 #[doc(hidden)]
 pub use compat::bar;
 pub use holdfast_admin::{authority, error};
+use holdfast_daemon::escape;
 pub use holdfast_daemon::{clock, words};
-use holdfast_daemon::{escape, last_heard, paths};

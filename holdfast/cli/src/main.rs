@@ -6,11 +6,14 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches as _;
 use holdfast::command::{Arguments, groups};
+use holdfast::internal::{become_worker, follow};
 use holdfast_daemon::escape::printable;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 fn main() -> ExitCode {
     holdfast_config::version::init(holdfast_commit::commit!());
+    // SAFETY: the process has only just started.
+    let is_worker = unsafe { become_worker() };
     let matches = groups::grouped().try_get_matches();
     let Arguments { command } = matches
         .and_then(|it| Arguments::from_arg_matches(&it))
@@ -24,7 +27,11 @@ fn main() -> ExitCode {
         });
     allow_open_files();
     let failure = command.failure_code();
-    command.run().unwrap_or_else(|error| {
+    let ended = match command.may_run_procedure() && !is_worker {
+        true => follow(),
+        false => command.run(),
+    };
+    ended.unwrap_or_else(|error| {
         holdfast::output::progress("");
         // An error can quote a peer or an argument, and neither may control the terminal.
         for line in format!("holdfast: {error:#}").lines() {

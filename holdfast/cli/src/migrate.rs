@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_admin::import;
 use holdfast_admin::migrate::{Data, asterisk, freepbx, jobs, projects};
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::migrate::{Migration, NAME, convert_links};
@@ -13,9 +14,12 @@ use holdfast_config::preflight::files::resolve_parent;
 use holdfast_config::{Config, Unit, UnitControl, defaults, edit, text};
 use holdfast_daemon::host::migration::{aside, binds, links};
 use holdfast_daemon::host::mounts;
+use holdfast_host::procedures::OLD_MIGRATION_MARKER;
+use holdfast_host::shell_line;
 use holdfast_proto::setup::MigrateRequest;
+use holdfast_system::mounts::Mount;
 
-use crate::init::{Placeholders, Profile, parse};
+use crate::init::{Placeholders, Profile, addresses, parse};
 use crate::output::say;
 use crate::procedure::{Flags, Screen, ensure_session_survives};
 use crate::{cluster, escape, local, question};
@@ -23,12 +27,11 @@ use crate::{cluster, escape, local, question};
 /// Take a running PBX into the cluster, on the server where it runs. This interrupts calls once
 ///
 /// The command checks all nodes, imports the data while the PBX runs, estimates the downtime and asks. It then stops the
-/// PBX, imports the rest, mounts the cluster's file system at DIR, adds the VIP and starts the PBX on this node. The old
-/// data is kept as DIR.before-holdfast. A failure before that starts the old PBX again. If the terminal is lost once
-/// the PBX has been stopped, the daemon goes on.
+/// PBX, imports the rest, adds the VIP and starts the PBX on this node. The old data is kept as DIR.before-holdfast. A
+/// failure before that starts the old PBX again. Once confirmed, the migration goes on without its terminal.
 ///
-/// With several directories, or with units that have `binds`, the mount stays where it is. The active node then binds
-/// each replicated directory over the local one.
+/// The active node binds each replicated directory over the local one. With one directory and units from a profile or
+/// a file that have no `binds`, the cluster's file system is mounted at DIR instead.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -90,6 +93,34 @@ fn replicated(units: &[Unit]) -> BTreeSet<PathBuf> {
     links(units).into_iter().chain(binds(units)).collect()
 }
 
+/// Tells the operator when and how to delete the directories that were set aside.
+fn old_data_advice(data: &Data) -> String {
+    let kept = Vec::from_iter(data.directories().iter().map(|it| aside(it)));
+    // The command must not empty another volume, such as that of DRBD.
+    let mounts = holdfast_system::mounts::own();
+    let is_plain = |path: &&PathBuf| {
+        let has_no_mount = |all: &Vec<Mount>| all.iter().all(|it| !it.point.starts_with(path));
+        path.is_dir() && !path.is_symlink() && mounts.as_ref().is_ok_and(has_no_mount)
+    };
+    let (plain, others): (Vec<_>, Vec<_>) = kept.iter().filter(|it| it.exists()).partition(is_plain);
+    let mut text = "Its old data stays as a way back until a drill has passed and you have a backup.".to_owned();
+    if !plain.is_empty() {
+        let command = ["rm", "-r", "--one-file-system"].map(str::to_owned).into_iter();
+        let words = Vec::from_iter(command.chain(plain.into_iter().map(escape::path)));
+        text += &format!(
+            " Then delete it, also on other servers that have it:\n  {}",
+            shell_line(&words)
+        );
+    }
+    for path in others {
+        text += &format!(
+            "\n{} is a link or has a mount, so delete its data yourself.",
+            escape::path(path)
+        );
+    }
+    text
+}
+
 impl Migrate {
     pub fn run(self) -> Result<()> {
         ensure!(
@@ -145,10 +176,8 @@ impl Migrate {
             ),
             mounted => mounted.clone(),
         };
-        let kept = data.names(aside);
-        say(&format!(
-            "The PBX is in the cluster. The old data stays in {kept} until you delete it."
-        ))?;
+        say("The PBX is in the cluster.")?;
+        say(&old_data_advice(data))?;
         let mut volumes = data
             .directories()
             .iter()
@@ -222,11 +251,18 @@ impl Migrate {
             !all.is_empty(),
             "expected the PBX's data directory, such as /var/lib/pbx; got none"
         );
-        Ok(if has_directories || all.len() > 1 {
-            Data::Linked(all)
-        } else {
-            Data::Mounted(all.remove(0))
-        })
+        // A service's package updates need its directory on a standby too. What an earlier release has begun or done
+        // keeps its mount point.
+        let is_begun = config.mount.path == all[0]
+            || config.file.with_file_name(OLD_MIGRATION_MARKER).exists()
+            || import::is_unfinished(&config.mount.path);
+        Ok(
+            if has_directories || all.len() > 1 || (!self.pbx.service.is_empty() && !is_begun) {
+                Data::Linked(all)
+            } else {
+                Data::Mounted(all.remove(0))
+            },
+        )
     }
 
     /// Returns this node's future configuration and the profile's files.
@@ -234,12 +270,17 @@ impl Migrate {
         let is_ipv6 = config.cluster.nodes[config.this].address.is_ipv6();
         let present = config.vip.as_ref().map(|vip| (vip.address, vip.prefix));
         let (vip, prefix) = match (&self.vip, present) {
-            (Some(text), _) => parse::vip(text, is_ipv6)?,
+            (Some(text), _) => parse::vip_here(text, is_ipv6)?,
             (None, Some(present)) => present,
-            (None, None) => parse::vip(
-                &question::require("Address that phones use, such as 10.0.0.130/24:", "--vip")?,
-                is_ipv6,
-            )?,
+            (None, None) => {
+                let is_free = |address: &IpAddr| config.cluster.nodes.iter().all(|node| node.address != *address);
+                let others = addresses::offer(&Vec::from_iter(addresses::own().into_iter().filter(is_free)));
+                question::require(&format!("Address that phones use{others}:"), "--vip", |answer| {
+                    let (vip, prefix) = parse::vip_here(answer, is_ipv6)?;
+                    ensure!(is_free(&vip), "{vip} is the address of a node");
+                    Ok((vip, prefix))
+                })?
+            }
         };
         ensure!(
             present.is_none_or(|present| present == (vip, prefix)),

@@ -5,10 +5,15 @@ mod sync;
 mod versions;
 pub(crate) mod vip;
 
+use std::path::Path;
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
-use holdfast_admin::outcome::{POLL, is_healthy};
+use holdfast_admin::internal::{is_working, obstacle_to_start, wait_until_running, wait_until_stopped};
+use holdfast_admin::outcome::{State, Waiter};
+use holdfast_admin::procedures::upgrade;
 use holdfast_daemon::report::Kind;
-use holdfast_daemon::report::internal::{Key, UnitState};
+use holdfast_daemon::report::internal::Key;
 use holdfast_daemon::report::view::Cluster;
 use holdfast_placement::{Reason, place};
 use holdfast_proto::control::{AgentReport, ClusterStatus, NodeStatus, Notice, OrderRequest, Orders, Role};
@@ -21,10 +26,8 @@ use crate::local::{Daemon, Target, block_on};
 use crate::outcome::WaitForPbx;
 use crate::output::say;
 
-/// A command gives up waiting when nothing has been under way for this many polls in a row.
-const IDLE_POLLS_MAX: u32 = 50;
 /// A node waits up to 30 s between two attempts to give the role away.
-const DRAIN_IDLE_POLLS_MAX: u32 = 200;
+const DRAIN_PATIENCE: Duration = Duration::from_secs(40);
 
 #[derive(Subcommand)]
 pub enum Pbx {
@@ -82,47 +85,47 @@ pub struct Drain {
 
 impl Pbx {
     pub fn run(self) -> Result<()> {
-        block_on(async {
-            match self {
-                Self::Accept(accept) => accept.run().await,
-                Self::Sync(sync) => sync.run().await.map_err(|error| Error::Failed {
-                    why: format!("{error:#}"),
-                }),
-                Self::Stop(target) => {
-                    interruption::warn(&target.resolve()?, Interrupts::Active).await;
-                    let (daemon, given) = give(&target, &[(Key::Stop, true)]).await?;
-                    let done = if Key::Stop.in_force(&given).is_some() {
-                        "The PBX is stopped. It stays stopped until `holdfast pbx start`."
-                    } else {
-                        "The PBX is stopped on this node only, because there is no quorum. Another node may run it. If \
-                         this node becomes active again instead, it stays stopped until `holdfast pbx start`."
-                    };
-                    wait_for_pbx(&daemon, done, |agent| {
-                        agent.units.iter().all(|unit| unit.state() == UnitState::Stopped)
-                    })
-                    .await
-                }
-                Self::Start(target) => {
-                    let (daemon, _) = give(&target, &[(Key::Stop, false)]).await?;
-                    wait_for_pbx(&daemon, "The PBX is running.", is_healthy).await
-                }
-                Self::RestartWhen {
-                    name: Some(name),
-                    idle,
-                    target,
-                } => restart_part::run(&target, &name, &idle).await,
-                Self::RestartWhen {
-                    name: None,
-                    idle,
-                    target,
-                } => {
-                    idle.wait(&target, "pbx restart", Interrupts::Active).await?;
-                    restart(&target).await
-                }
-                Self::Restart(target) => restart(&target).await,
-            }
-        })
+        match self {
+            Self::Accept(accept) => block_on(accept.run()),
+            Self::Sync(sync) => block_on(async { sync.run().await.map_err(|error| failed(&error)) }),
+            Self::Stop(target) => block_on(stop(&target)),
+            Self::Start(target) => block_on(start(&target)),
+            Self::RestartWhen {
+                name: Some(name),
+                idle,
+                target,
+            } => block_on(restart_part::run(&target, &name, &idle)),
+            Self::RestartWhen {
+                name: None,
+                idle,
+                target,
+            } => block_on(idle.wait(&target, "pbx restart", Interrupts::Active)).and_then(|()| restart(&target)),
+            Self::Restart(target) => restart(&target),
+        }
     }
+}
+
+fn failed(error: &anyhow::Error) -> Error {
+    Error::Failed {
+        why: format!("{error:#}"),
+    }
+}
+
+async fn stop(target: &Target) -> Result<()> {
+    interruption::warn(&target.resolve()?, Interrupts::Active).await;
+    let done = match Key::Stop.in_force(&give(target, &[(Key::Stop, true)]).await?.1) {
+        Some(_) => "The PBX is stopped. It stays stopped until `holdfast pbx start`.",
+        None => {
+            "The PBX is stopped on this node only, because there is no quorum. Another node may run it. If this node \
+             becomes active again instead, it stays stopped until `holdfast pbx start`."
+        }
+    };
+    wait_until_stopped(&target.resolve()?, &say, done).await
+}
+
+async fn start(target: &Target) -> Result<()> {
+    give(target, &[(Key::Stop, false)]).await?;
+    wait_until_running(&target.resolve()?, 0, &say, "The PBX is running.").await
 }
 
 fn active_agent(status: &ClusterStatus) -> Option<&AgentReport> {
@@ -153,14 +156,34 @@ pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
     })
 }
 
-async fn restart(target: &Target) -> Result<()> {
-    let status = Daemon::connect(target.resolve()?).await?.cluster().await?;
+fn restart(target: &Target) -> Result<()> {
+    const DONE: &str = "The PBX was restarted and is running.";
+    let socket = target.resolve()?;
+    let look = || block_on(async { Daemon::connect(socket.clone()).await?.cluster().await });
+    let status = look()?;
     check_images(&status, "")?;
-    versions::accept_edits(target, &status).await?;
-    let (daemon, given) = give(target, &[(Key::Stop, false), (Key::Restart, true)]).await?;
-    let revision = Key::Restart.revision(&given);
-    let is_done = |agent: &AgentReport| agent.restart_revision >= revision && is_healthy(agent);
-    wait_for_pbx(&daemon, "The PBX was restarted and is running.", is_done).await
+    let edits = versions::edits(&status)?;
+    if let Some(why) = obstacle_to_start(&Cluster::of(&status)) {
+        return Err(Error::NotRestarted { why: printable(&why) });
+    }
+    if !edits.is_empty() && Cluster::of(&status).in_force(Key::Stop).is_none() {
+        versions::upgrade(target, edits).map_err(|error| failed(&error))?;
+        let status = look()?;
+        return match Cluster::of(&status) {
+            cluster if is_working(&cluster) => say(DONE),
+            // The procedure has said that somebody has stopped it meanwhile.
+            cluster if cluster.in_force(Key::Stop).is_some() => Ok(()),
+            // Only an operator's order starts what was stopped through systemd or Docker.
+            _ => block_on(start(target)),
+        };
+    }
+    block_on(async {
+        for edit in edits {
+            upgrade::accept(&Daemon::connect(socket.clone()).await?, edit, false).await?;
+        }
+        let (_, given) = give(target, &[(Key::Stop, false), (Key::Restart, true)]).await?;
+        wait_until_running(&socket, Key::Restart.revision(&given), &say, DONE).await
+    })
 }
 
 impl Maintenance {
@@ -198,7 +221,7 @@ impl Drain {
             if before.active != *node && daemon.cluster().await?.active != *node {
                 return Ok(());
             }
-            let successor = wait_for_switchover(&daemon, node).await?;
+            let successor = wait_for_switchover(&socket, node).await?;
             wait.on(&socket, &successor).await.map_err(|error| match error {
                 Error::NotReached { why } => Error::NotReached {
                     why: format!("{why}. {node} stays drained until `holdfast node undrain {node}`"),
@@ -226,7 +249,7 @@ pub(crate) async fn give(target: &Target, set: &[(Key<'_>, bool)]) -> Result<(Da
     let daemon = Daemon::connect(target.resolve()?).await?;
     let request = OrderRequest {
         set: set.iter().map(|(key, on)| (key.to_string(), *on)).collect(),
-        of_procedure: false,
+        ..OrderRequest::default()
     };
     let answer = daemon.give(request).await?;
     let stored = answer.orders.unwrap_or_default();
@@ -245,73 +268,29 @@ fn reachable(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
     views.filter_map(|view| view.status.as_ref())
 }
 
-/// Prints what the active node's agent does until `is_done`. The agent's own timeouts bound the wait.
-async fn wait_for_pbx(daemon: &Daemon, done: &str, is_done: impl Fn(&AgentReport) -> bool) -> Result<()> {
-    let (mut idle_polls, mut shown) = (0, String::new());
-    loop {
-        let cluster = daemon.cluster().await?;
-        let active = reachable(&cluster).find(|node| node.name == cluster.active);
-        let agent = active.and_then(|node| node.agent.as_ref());
-        let units = agent.map_or(&[][..], |agent| &agent.units);
-        if !cluster.needs_agent || agent.is_some_and(|agent| agent.units.is_empty()) {
-            return say("The command is recorded, but the configuration has no [[unit]].");
-        }
-        // A stop during a hold leaves no node active.
-        let is_done_everywhere = reachable(&cluster).all(|node| node.agent.as_ref().is_some_and(&is_done));
-        if agent.is_some_and(&is_done) || (cluster.active.is_empty() && is_done_everywhere) {
-            return say(done);
-        }
-        let is_busy = units.iter().any(|unit| unit.state().is_starting_or_stopping());
-        idle_polls = if is_busy { 0 } else { idle_polls + 1 };
-        let phase = match agent {
-            Some(agent) => format!("{}: {}", cluster.active, agent.phase),
-            None if active.is_some() => format!("vip-agent is not running on {}", cluster.active),
-            None => "no node is active".to_owned(),
-        };
-        if idle_polls > IDLE_POLLS_MAX || agent.is_some_and(|agent| agent.pbx_failed || is_stuck(agent)) {
-            return Err(Error::NotCarriedOut { why: phase });
-        }
-        if is_busy && phase != shown {
-            say(&phase)?;
-            shown = phase;
-        }
-        tokio::time::sleep(POLL).await;
-    }
-}
-
-/// A unit that cannot be killed, or that starts during maintenance, has no timeout in the agent.
-fn is_stuck(agent: &AgentReport) -> bool {
-    const LONGEST_MS: u64 = 20 * 60 * 1000;
-    let now_ms = holdfast_replicator::runtime::clock::unix_ms();
-    let mut busy = agent.units.iter().filter(|unit| unit.state().is_starting_or_stopping());
-    busy.any(|unit| now_ms.saturating_sub(unit.since_unix_ms) > LONGEST_MS)
-}
-
-/// Returns the node that takes over.
-async fn wait_for_switchover(daemon: &Daemon, node: &str) -> Result<String> {
-    let mut status = daemon.cluster().await?;
+/// Returns the node that takes over from a drained one.
+async fn wait_for_switchover(socket: &Path, node: &str) -> Result<String> {
     say(&format!("{node} is active, so the PBX moves to a standby."))?;
-    let (mut idle_polls, mut has_told) = (0, false);
-    while status.active == node || status.active.is_empty() {
-        let is_moving = reachable(&status).any(|node| node.role() == Role::Handover);
-        let reason = Cluster::of(&status).placement().map(|facts| place(&facts).reason);
-        let awaits_update = !is_moving && matches!(reason, Some(Reason::AwaitsUpdate(_)));
-        if awaits_update && !std::mem::replace(&mut has_told, true) {
-            say("Waiting: a package update is running on a standby")?;
+    let stays = format!("no standby has taken over, and {node} stays active until one can");
+    let mut active = String::new();
+    let judge = |cluster: &Cluster<'_>| {
+        active.clone_from(&cluster.status.active);
+        let mut nodes = reachable(cluster.status);
+        match cluster.placement().map(|facts| place(&facts).reason) {
+            _ if !active.is_empty() && active != node => State::Settled(String::new()),
+            _ if reachable(cluster.status).any(|it| it.role() == Role::Handover) => {
+                State::Starting(format!("{node} is handing over"))
+            }
+            _ if active.is_empty() => State::Stalled("no node is active".to_owned()),
+            Some(Reason::AwaitsUpdate(_)) => State::Starting("a package update is running on a standby".to_owned()),
+            Some(Reason::AwaitsProcedure) => State::Starting("a procedure keeps the PBX down".to_owned()),
+            Some(Reason::DrainWaits) => State::Failed(stays.clone()),
+            None if !nodes.any(|it| it.could_take_over) => State::Failed(stays.clone()),
+            _ => State::Stalled(format!("{node} is still active")),
         }
-        let is_moving = is_moving || awaits_update;
-        let has_successor = match reason {
-            _ if status.active.is_empty() => true,
-            Some(reason) => reason != Reason::DrainWaits,
-            None => reachable(&status).any(|node| node.could_take_over),
-        };
-        idle_polls += u32::from(!is_moving);
-        if idle_polls > DRAIN_IDLE_POLLS_MAX || !(is_moving || has_successor) {
-            let why = format!("no standby has taken over, and {node} stays active until one can");
-            return Err(Error::NotCarriedOut { why });
-        }
-        tokio::time::sleep(POLL).await;
-        status = daemon.cluster().await?;
+    };
+    match Waiter::for_move(DRAIN_PATIENCE).run(socket, &say, judge).await {
+        Err(Error::NotReached { .. }) => Err(Error::NotCarriedOut { why: stays }),
+        waited => waited.map(|()| active),
     }
-    Ok(status.active)
 }

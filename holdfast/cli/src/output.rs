@@ -36,7 +36,7 @@ pub fn progress(line: &str) {
 
 /// Whether `progress` shows anything.
 pub fn is_progress_shown() -> bool {
-    io::stderr().is_terminal()
+    crate::background::detached().map_or_else(|| io::stderr().is_terminal(), |follower| follower.shows_progress)
 }
 
 pub fn is_terminal() -> bool {

@@ -15,7 +15,7 @@ use crate::escape::printable;
 use crate::idle::Interrupts;
 use crate::local::{self, Daemon, Target, block_on};
 use crate::output::{Terminal, complain, say};
-use crate::{drill_report, interruption, question};
+use crate::{background, drill_report, interruption, question};
 
 /// The exit code of a program that Ctrl-C has ended.
 const INTERRUPTED: i32 = 130;
@@ -24,7 +24,7 @@ const INTERRUPTED: i32 = 130;
 pub enum Command {
     /// Follow the procedure that was begun on this node, and do what is left of it
     ///
-    /// The daemon does this automatically when a procedure has lost its command, and at least once a minute after a failure.
+    /// The daemon does this automatically when a procedure has lost its process, and at least once a minute after a failure.
     #[command(after_help = "Example:\n  holdfast procedure continue")]
     Continue {
         #[command(flatten)]
@@ -35,7 +35,8 @@ pub enum Command {
     },
     /// Undo the procedure that was begun on this node, or give up its remaining steps
     ///
-    /// After its point of no return, nothing is undone, and the command is refused while the procedure keeps the PBX down.
+    /// It interrupts a step that hangs. After the point of no return, nothing is undone, and the command is refused while the
+    /// procedure keeps the PBX down.
     #[command(after_help = "Example:\n  holdfast procedure abort")]
     Abort {
         #[command(flatten)]
@@ -49,18 +50,23 @@ pub enum Command {
 #[derive(Args)]
 pub struct Which {
     /// The procedure, if a restore is unfinished beside another [default: the restore]
-    #[arg(value_parser = ["backup", "drill", "leave", "migrate", "restart", "restore", "setup"])]
+    #[arg(value_parser = ["backup", "drill", "join", "leave", "migrate", "restart", "restore", "setup", "upgrade"])]
     name: Option<String>,
     #[command(flatten)]
     target: Target,
 }
 
 impl Command {
+    pub(crate) fn is_unattended(&self) -> bool {
+        matches!(self, Self::Continue { unattended: true, .. })
+    }
+
     pub(crate) fn run(self) -> Result<()> {
         let (Self::Continue { which, .. } | Self::Abort { which, .. }) = &self;
         let (screen, name) = (Screen::default(), which.name.as_deref());
         let socket = which.target.resolve()?;
         let context = screen.bare_context(config_file(&which.target, &socket), socket, Flags::default())?;
+        on_interrupt(|| ());
         match self {
             Self::Continue { unattended, .. } => procedures::resume(
                 &Context {
@@ -103,13 +109,10 @@ impl Screen {
     ) -> Result<Context<'_>> {
         let context = self.bare_context(file, socket, flags)?;
         let file = context.config_file.clone();
-        std::thread::spawn(move || {
-            if local::run(async { anyhow::Ok(tokio::signal::ctrl_c().await?) }).is_ok() {
-                if !flags.dry_run && procedures::cancel(&file, name) {
-                    Terminal.clear_progress();
-                    complain("\nThe daemon undoes what was begun, or completes it if it must. See `holdfast status`.");
-                }
-                std::process::exit(INTERRUPTED);
+        on_interrupt(move || {
+            if !flags.dry_run && procedures::cancel(&file, name) {
+                Terminal.clear_progress();
+                complain("\nThe daemon undoes what was begun, or completes it if it must. See `holdfast status`.");
             }
         });
         Ok(context)
@@ -125,6 +128,22 @@ impl Screen {
             is_unattended: false,
         })
     }
+}
+
+/// Makes Ctrl-C call `before` and end the process.
+fn on_interrupt(before: impl FnOnce() + Send + 'static) {
+    std::thread::spawn(move || {
+        if local::run(async { anyhow::Ok(tokio::signal::ctrl_c().await?) }).is_ok() {
+            before();
+            exit(INTERRUPTED);
+        }
+    });
+}
+
+/// The programs that a step has started have sessions of their own, and must not go on while it is undone.
+fn exit(code: i32) -> ! {
+    holdfast_system::program::kill_all();
+    std::process::exit(code)
 }
 
 pub(crate) fn ensure_session_survives(vip: std::net::IpAddr) -> Result<()> {
@@ -172,6 +191,20 @@ impl Console for Screen {
 
     fn confirm(&self, question: &str) -> Result<bool> {
         question::confirm(question)
+    }
+
+    fn detach(&self) {
+        if let Err(error) = background::detach() {
+            complain(&format!(
+                "WARNING: keep this terminal open, because the command cannot leave it: {error}."
+            ));
+        }
+    }
+
+    fn exit(&self, why: &str) {
+        self.clear_progress();
+        complain(&format!("\nholdfast: {why}"));
+        exit(1);
     }
 
     fn warn_of_interruption(&self, socket: &Path) -> bool {

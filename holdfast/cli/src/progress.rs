@@ -4,11 +4,16 @@ use std::sync::{Mutex, PoisonError};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
+use crate::background::{Message, detached};
+
 /// The line that is on the screen. There is at most one in a process.
 static SHOWN: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
 /// Shows a bar with the estimated time left, followed by `text`. If `total` is 0, only the text is shown.
 pub(crate) fn show(done: u64, total: u64, text: String) {
+    if let Some(follower) = detached() {
+        return follower.tell(&Message::Progress { done, total, text });
+    }
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
     let bar = shown.get_or_insert_with(|| ProgressBar::no_length().with_style(style(0)));
     if bar.length() != Some(total) {
@@ -21,6 +26,9 @@ pub(crate) fn show(done: u64, total: u64, text: String) {
 
 /// Removes the line. Call it before printing anything else.
 pub(crate) fn clear() {
+    if let Some(follower) = detached() {
+        return follower.tell(&Message::ClearProgress);
+    }
     if let Some(bar) = SHOWN.lock().unwrap_or_else(PoisonError::into_inner).take() {
         bar.finish_and_clear();
     }

@@ -1,31 +1,62 @@
 //! Asks the operator. The end of the input counts as an empty answer.
+//!
+//! At a terminal, a bad answer is explained and the question is asked again. A script's next line is meant for the next
+//! question, so its bad answer counts as it is.
 
-use std::io::{self, BufRead as _, Write as _};
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use anyhow::{Context as _, Result, ensure};
+
+use crate::background::detached;
+use crate::error::Error;
+use crate::escape::printable;
+use crate::output::complain;
+
+pub(crate) fn is_at_terminal() -> bool {
+    detached().map_or_else(|| io::stdin().is_terminal(), |follower| follower.reads_terminal)
+}
 
 pub(crate) fn ask(question: &str) -> Result<String> {
     let _ = write!(io::stderr(), "{question} ");
     let mut line = Vec::new();
-    io::stdin()
-        .lock()
-        .read_until(b'\n', &mut line)
-        .context("reading the answer")?;
+    match detached().filter(|follower| follower.reads_terminal) {
+        Some(follower) => line = follower.read_line(),
+        None => drop((io::stdin().lock().read_until(b'\n', &mut line)).context("reading the answer")?),
+    }
     Ok(String::from_utf8_lossy(&line).trim().to_owned())
 }
 
-pub(crate) fn require(question: &str, flag: &str) -> Result<String> {
-    let answer = ask(question)?;
-    ensure!(
-        !answer.is_empty(),
-        "expected an answer, or the option {flag}. Nothing was changed"
-    );
-    Ok(answer)
+/// Returns what `parse` makes of the answer, or `None` if that is empty.
+pub(crate) fn ask_for<T>(question: &str, parse: impl Fn(&str) -> Result<T>) -> Result<Option<T>> {
+    loop {
+        let answer = ask(question)?;
+        let why = match (!answer.is_empty()).then(|| parse(&answer)).transpose() {
+            Ok(parsed) => return Ok(parsed),
+            Err(error) => match error.downcast_ref() {
+                // The operator has not typed the option that this names.
+                Some(Error::Plan { problem, right, .. }) => format!("{problem}; {right}"),
+                _ => format!("{error:#}"),
+            },
+        };
+        ensure!(is_at_terminal(), "{why}. Nothing was changed");
+        complain(&printable(&format!("That does not work: {why}.")));
+    }
+}
+
+/// Does what `ask_for` does, but fails without an answer. `flag` is the option that replaces the question.
+pub(crate) fn require<T>(question: &str, flag: &str, parse: impl Fn(&str) -> Result<T>) -> Result<T> {
+    ask_for(question, parse)?.with_context(|| format!("expected an answer, or the option {flag}. Nothing was changed"))
 }
 
 pub(crate) fn confirm(question: &str) -> Result<bool> {
-    Ok(matches!(
-        ask(&format!("{question} [y/N]"))?.to_lowercase().as_str(),
-        "y" | "yes"
-    ))
+    let parse = |answer: &str| {
+        let answer = answer.to_lowercase();
+        let is_yes = ["y", "yes"].contains(&answer.as_str());
+        ensure!(
+            is_yes || ["n", "no"].contains(&answer.as_str()) || !is_at_terminal(),
+            "expected yes or no"
+        );
+        Ok(is_yes)
+    };
+    Ok(ask_for(&format!("{question} [y/N]"), parse)? == Some(true))
 }

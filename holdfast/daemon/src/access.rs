@@ -70,7 +70,7 @@ fn share(socket: &Path, gid: u32) -> io::Result<()> {
 }
 
 fn group_id(name: &str) -> Option<u32> {
-    Some(nix::unistd::Group::from_name(name).ok()??.gid.as_raw())
+    holdfast_system::accounts::Account::Group.id(name).ok()?
 }
 
 #[cfg(test)]

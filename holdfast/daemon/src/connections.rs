@@ -45,7 +45,7 @@ impl ConnectionsService {
             inherited: Arc::default(),
         };
         let others = local.config.cluster.nodes.iter();
-        for peer in others.filter(|peer| local.config.vip.is_some() && peer.name != local.node().name) {
+        for peer in others.filter(|peer| peer.name != local.node().name) {
             let (service, peers, name) = (service.clone(), peers.clone(), peer.name.clone());
             tokio::spawn(restarting(move || service.clone().follow(peers.clone(), name.clone())));
         }
@@ -53,6 +53,10 @@ impl ConnectionsService {
     }
 
     async fn follow(self, peers: Arc<Peers>, name: String) {
+        let mut changes = self.local.live.changes();
+        if changes.wait_for(|current| current.config.vip.is_some()).await.is_err() {
+            return;
+        }
         loop {
             let is_older = matches!(self.receive(&peers, &name).await, Err(PeerError::Unsupported));
             tokio::time::sleep(if is_older { RETRY_OLDER } else { RETRY }).await;

@@ -1,6 +1,6 @@
 //! The parts of the configuration that the daemon reloads while it runs: the nodes' addresses and priorities, the
 //! certificates, and the settings for recordings. The rest of `Current::config` keeps the values from the daemon's
-//! start.
+//! start, except that a daemon without a VIP and units can adopt them once.
 
 use anyhow::{Context as _, bail};
 use holdfast_config::tls_files::{End, first_end};
@@ -16,7 +16,7 @@ use holdfast_replicator::runtime::register_file;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -36,6 +36,7 @@ pub(crate) struct Live {
     adopting: AtomicBool,
     /// The fingerprint of the key with which each peer has called from its configured address, by its name.
     callers: Mutex<BTreeMap<String, String>>,
+    adopted: OnceLock<Arc<Config>>,
 }
 
 /// The configuration and the certificates that the daemon currently uses.
@@ -164,11 +165,33 @@ impl Live {
             deaf: Mutex::default(),
             adopting: AtomicBool::new(false),
             callers: Mutex::default(),
+            adopted: OnceLock::new(),
         })
     }
 
     pub(crate) fn now(&self) -> Arc<Current> {
         self.now.borrow().clone()
+    }
+
+    /// Returns the configuration that `adopt_vip_and_units` has put into effect.
+    pub(crate) fn adopted(&self) -> Option<Arc<Config>> {
+        self.adopted.get().cloned()
+    }
+
+    /// Puts the file's VIP and units into effect in a daemon that has started without either.
+    pub(crate) fn adopt_vip_and_units(&self, file: &Config) -> anyhow::Result<()> {
+        let _one_at_a_time = self.seen();
+        let before = self.now();
+        let config = Config {
+            vip: file.vip.clone(),
+            units: file.units.clone(),
+            ..before.config.clone()
+        };
+        let mut next = Current::load(config.clone(), before.cluster.clone(), before.tls.retired.clone())?;
+        next.edited = Some(file.clone());
+        self.adopted.get_or_init(|| config.into());
+        self.now.send_replace(Arc::new(next));
+        Ok(())
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<Current>> {

@@ -27,8 +27,14 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
+    /// Returns `config`, with the VIP and the units that the daemon has adopted since its start.
+    pub(crate) fn running(&self) -> Arc<Config> {
+        self.live.adopted().unwrap_or_else(|| self.config.clone())
+    }
+
     pub(crate) fn needs_agent(&self) -> bool {
-        self.config.vip.is_some() || !self.config.units.is_empty()
+        let config = self.running();
+        config.vip.is_some() || !config.units.is_empty()
     }
 
     /// Updates the relation with a peer from its status. If the two conflict, clears the membership, the configuration id

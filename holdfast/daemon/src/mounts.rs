@@ -119,7 +119,7 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
                 mounts
                     .monitor
                     .roles
-                    .describe(&mounts.local.config, now.failover.as_ref()?),
+                    .describe(&mounts.local.running(), now.failover.as_ref()?),
             )
         };
         mounts.recordings.follow(&now, files, failover);

@@ -8,7 +8,8 @@ use holdfast_proto::control::operator_server::Operator;
 use holdfast_proto::control::{Order, OrderAnswer, OrderRequest, Orders};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment as _, WriteError};
-use holdfast_status::internal::{Key, Record};
+use holdfast_replicator::runtime::clock::unix_ms;
+use holdfast_status::internal::{Key, Owner, Record, leaving_node};
 use holdfast_status::procedures;
 use tonic::{Request, Response, Status};
 
@@ -33,13 +34,23 @@ impl Operator for OperatorService {
                 "operator commands are accepted only on a node's local socket",
             ));
         }
-        let (register, OrderRequest { set, of_procedure }) = (&*self.register, request.into_inner());
-        self.refuse_older_release()?;
+        let (register, request) = (&*self.register, request.into_inner());
+        let (set, of_procedure) = (request.set, request.of_procedure);
+        let owner = Owner::parse(&request.owner).filter(|_| of_procedure);
+        if request.records_ends {
+            let recorded = crate::procedures::record_ends(&self.local, register).await;
+            recorded.map_err(|error| Status::unavailable(format!("{error:#}")))?;
+        }
+        // A procedure gives no order when it only reads the register from a quorum.
+        if !(of_procedure && set.is_empty()) {
+            self.refuse_older_release()?;
+        }
         if set.get(&Key::Stop.to_string()) == Some(&false) {
             crate::backup::refuse_during_restore(&self.local)?;
         }
         if !of_procedure {
             self.refuse_to_end_held_order(&set).await?;
+            self.refuse_while_leaving(&set)?;
         }
 
         // A node that holds its PBX frozen has no quorum, but its operator must still be able to stop the PBX.
@@ -48,11 +59,13 @@ impl Operator for OperatorService {
         let is_held = view.hold_ms > 0 && matches!(view.role, Role::Suspended { .. });
         let not_stored = match register::reserve(register).await {
             Ok(reserved) => {
-                let mut changes = self.changes(set, &reserved)?;
-                if !of_procedure {
+                let mut changes = self.changes(set, &reserved, owner)?;
+                if of_procedure {
+                    register::write(register, &changes).await
+                } else {
                     end_stops(&register.current(), &mut changes, &reserved);
+                    self.write_for_operator(changes, reserved.revision).await
                 }
-                register::write(register, &changes).await
             }
             Err(WriteError::NoQuorum(missing)) if is_stop && is_held => {
                 register.is_stored(&register::stop_without_quorum(register)).await;
@@ -90,7 +103,40 @@ fn end_stops(given: &Orders, changes: &mut Orders, reserved: &Order) {
     }
 }
 
+/// How often an operator's stop or drain is written again because of another writer.
+const REWRITES_MAX: usize = 3;
+
 impl OperatorService {
+    /// Writes an operator's orders. A procedure that has reserved a later revision meanwhile may not have seen a stop
+    /// or a drain, and would replace or end it as its own. These are then written again.
+    async fn write_for_operator(&self, mut changes: Orders, mut revision: u64) -> Result<Vec<String>, WriteError> {
+        let register = &*self.register;
+        let mut not_stored = register::write(register, &changes).await?;
+        let is_shared = |key: &str| matches!(Key::parse(key), Some(Key::Stop | Key::Drain(_)));
+        changes.by_key.retain(|key, order| order.on && is_shared(key));
+        for _ in 0..REWRITES_MAX {
+            if changes.by_key.is_empty() || Key::Reserved.revision(&register.current()) <= revision {
+                break;
+            }
+            revision = register::reserve(register).await?.revision;
+            changes.by_key.values_mut().for_each(|order| order.revision = revision);
+            not_stored = register::write(register, &changes).await?;
+        }
+        Ok(not_stored)
+    }
+
+    fn refuse_while_leaving(&self, set: &HashMap<String, bool>) -> Result<(), Status> {
+        let given = self.register.current();
+        let mut wishes = set.iter().filter_map(|(key, on)| Some((Key::parse(key)?, *on)));
+        match wishes.find_map(|(key, on)| leaving_node(&given, key, on, unix_ms())) {
+            Some(node) => Err(Status::failed_precondition(format!(
+                "`holdfast leave` is giving the PBX to {node} alone. If {node} is lost, try again in two minutes. \
+                 Nothing was changed"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Fails if a peer runs a release without the register, because that peer would ignore the order if it became
     /// active.
     fn refuse_older_release(&self) -> Result<(), Status> {
@@ -118,7 +164,7 @@ impl OperatorService {
                 && (*node == self.local.node().name || self.peers.fresh(node).await.is_some())
             {
                 return Err(Status::failed_precondition(format!(
-                    "`holdfast {}` is unfinished and has given that order. Run `holdfast procedure continue` on {node}",
+                    "`holdfast {}` is unfinished and needs that order. Run `holdfast procedure continue` on {node}",
                     holder.command
                 )));
             }
@@ -126,8 +172,14 @@ impl OperatorService {
         Ok(())
     }
 
-    /// Checks the requested orders, and returns them with the reserved revision.
-    fn changes(&self, set: HashMap<String, bool>, reserved: &Order) -> Result<Orders, Status> {
+    /// Checks the requested orders, and returns them with the reserved revision. With an `owner`, they are that
+    /// procedure's, and the orders of others are left alone.
+    fn changes(
+        &self,
+        set: HashMap<String, bool>,
+        reserved: &Order,
+        owner: Option<Owner<'_>>,
+    ) -> Result<Orders, Status> {
         let mut changes = Orders::default();
         let nodes: Vec<&str> = self
             .local
@@ -156,6 +208,12 @@ impl OperatorService {
                     order.value = Key::Stop.revision(&self.register.current()).to_string();
                 }
                 _ => return Err(Status::invalid_argument(format!("there is no order {key:?}"))),
+            }
+            if let Some((owner, key)) = owner.zip(Key::parse(&key)) {
+                if !owner.may_set(&self.register.current(), key, on) {
+                    continue;
+                }
+                order.value = format!("{} {owner}", order.value).trim_start().to_owned();
             }
             changes.by_key.insert(key, order);
         }

@@ -1,28 +1,34 @@
 //! Publishes the progress of this node's procedures, which are administrative commands with several steps, such as a
-//! migration. It also continues each unfinished procedure whose command is no longer running.
+//! migration. It also continues each unfinished procedure whose command is no longer running, completes a restore
+//! whose node has lost the active role, and records the ends of procedures on a quorum.
 //!
 //! The work is done by `holdfast procedure continue` in a process of its own, because a step may restart the daemon.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_host::internal::RESTORE;
 use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
 use holdfast_monitoring::Monitor;
+use holdfast_proto::control::{Order, Orders};
+use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
-use holdfast_status::internal::Key;
+use holdfast_status::internal::{End, Key, Pair};
 use holdfast_status::procedures::{self, Progress};
 
 use crate::escape;
 use crate::local::LocalNode;
 use crate::orders::Register;
+use crate::sync::blocking;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The delay between two attempts starts at the first value and doubles up to the second.
 const RETRY_MS: (u64, u64) = (4_000, 60_000);
+const RECORD_ENDS_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct Worker {
@@ -35,12 +41,59 @@ struct Worker {
 }
 
 struct Supervisor {
+    local: Arc<LocalNode>,
+    register: Arc<Register>,
     config_file: PathBuf,
     workers: BTreeMap<String, Worker>,
 }
 
 pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Monitor>) {
+    let record_later = async {
+        loop {
+            tokio::time::sleep(RECORD_ENDS_EVERY).await;
+            if let Err(error) = record_ends(&local, &register).await {
+                tracing::debug!("the end of a procedure is not on a quorum yet: {error:#}");
+            }
+        }
+    };
+    tokio::select! {
+        () = record_later => {}
+        () = publish(local.clone(), register.clone(), monitor) => {}
+    }
+}
+
+/// Stores the ends of this node's procedures on a quorum, unless the register has them.
+pub(crate) async fn record_ends(local: &LocalNode, register: &Register) -> anyhow::Result<()> {
+    let (file, node) = (local.config.file.clone(), &local.node().name);
+    let mut ends = blocking(move || Files::ends(&file)).await??;
+    let is_news = |(name, end): &(String, End)| End::recorded(&register.current(), node, name) < Some(*end);
+    if !ends.iter().any(is_news) {
+        return Ok(());
+    }
+    // This also reads the register from a quorum, which knows later ends than a restored disk does.
+    let reserved = register::reserve(register).await?;
+    ends.retain(is_news);
+    let order = |(name, end): &(String, End)| {
+        let value = end.to_string();
+        (
+            Key::Ended(Pair(node, name)).to_string(),
+            Order {
+                value,
+                ..reserved.clone()
+            },
+        )
+    };
+    let changes = Orders {
+        by_key: ends.iter().map(order).collect(),
+        ..Orders::default()
+    };
+    Ok(register::write(register, &changes).await.map(drop)?)
+}
+
+async fn publish(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Monitor>) {
     let mut supervisor = Supervisor {
+        local: local.clone(),
+        register: register.clone(),
         config_file: local.config.file.clone(),
         workers: BTreeMap::new(),
     };
@@ -112,13 +165,32 @@ fn unreadable(command: &str, path: &Path, error: &io::Error) -> Progress {
 }
 
 impl Supervisor {
+    /// Returns true if this node is active and has the marker of a restore that nobody has told it to forget.
+    fn inherits_restore(&self) -> bool {
+        let is_active = self.local.is_active() && self.register.is_confirmed_in(self.local.view().role.term());
+        let origin = is_active.then(|| crate::backup::unfinished_restore(&self.local));
+        let own = &self.local.node().name;
+        (origin.flatten()).is_some_and(|it| !it.is_forgotten(&self.register.current(), own, &self.config_file))
+    }
+
     fn look(&mut self) -> Vec<Progress> {
         let unfinished = match Files::unfinished(&self.config_file) {
             Ok(unfinished) => unfinished,
             Err(error) => return vec![unreadable("procedure", &self.config_file.with_file_name(""), &error)],
         };
+        let is_stranded = unfinished.iter().all(|it| it.name != RESTORE) && self.inherits_restore();
+        let is_needed =
+            |name: &String| (is_stranded && name == RESTORE) || unfinished.iter().any(|it| it.name == *name);
         self.workers
-            .retain(|name, worker| worker.is_running() || unfinished.iter().any(|it| it.name == *name));
+            .retain(|name, worker| worker.is_running() || is_needed(name));
+        if is_stranded {
+            let progress = Progress {
+                command: "backup restore".to_owned(),
+                ..Progress::default()
+            };
+            let worker = self.workers.entry(RESTORE.to_owned()).or_default();
+            worker.keep_running(&Files::new(&self.config_file, RESTORE), &progress, &self.config_file);
+        }
         let mut all = Vec::new();
         for files in &unfinished {
             match files.progress() {
@@ -127,7 +199,9 @@ impl Supervisor {
                     let worker = self.workers.entry(files.name.clone()).or_default();
                     worker.keep_running(files, &progress, &self.config_file);
                     progress.failure = progress.failure.or(worker.fault.clone());
-                    all.push(progress);
+                    // The worker removes a record whose end is known.
+                    let end = End::recorded(&self.register.current(), &self.local.node().name, &files.name);
+                    all.extend(Some(progress).filter(|it| !end.is_some_and(|end| end.covers(it.id))));
                 }
                 Err(error) => all.push(unreadable(&files.name, &files.record(), &error)),
             }
@@ -189,7 +263,7 @@ impl Worker {
 }
 
 fn start(files: &Files, config_file: &Path) -> io::Result<Child> {
-    Command::new(holdfast_config::version::installed_path()?)
+    holdfast_system::program::unlimited(holdfast_config::version::installed_path()?)
         .args(["procedure", "continue", &files.name, "--unattended", "--config"])
         .arg(config_file)
         .env_remove("NOTIFY_SOCKET")

@@ -47,7 +47,7 @@ pub(crate) async fn run(
     request: SwitchoverRequest,
     events: Events,
 ) {
-    if !request.force && !await_update(&local, &request.to, &events).await {
+    if !request.force && !await_turn(&local, &request.to, &events).await {
         return;
     }
     peers.refresh().await;
@@ -88,18 +88,22 @@ async fn await_next_view(local: &LocalNode) {
     }
 }
 
-/// Waits while a package update runs on the target, because the package's scripts would stop a PBX that has just moved
-/// there. Returns false if the operator has given up waiting.
-async fn await_update(local: &LocalNode, to: &str, events: &Events) -> bool {
-    let updating = || match decide(local, to)? {
-        (Reason::AwaitsUpdate(node), _) => Some(local.config.cluster.nodes[node.index()].name.clone()),
+/// Waits while a procedure keeps the PBX down, and while a package update runs on the target, because the package's
+/// scripts would stop a PBX that has just moved there. Returns false if the operator has given up waiting.
+async fn await_turn(local: &LocalNode, to: &str, events: &Events) -> bool {
+    let (began_ms, mut told_ms) = (boottime_ms(), None);
+    let obstacle = || match decide(local, to)?.0 {
+        Reason::AwaitsUpdate(node) if boottime_ms() < began_ms + UPDATE_WITHIN_MS => {
+            let name = &local.config.cluster.nodes[node.index()].name;
+            Some(format!("a package update is running on {name}"))
+        }
+        Reason::AwaitsProcedure => Some("a procedure keeps the PBX down; see `holdfast status`".to_owned()),
         _ => None,
     };
-    let (began_ms, mut told_ms) = (boottime_ms(), None);
-    while let Some(name) = updating().filter(|_| boottime_ms() < began_ms + UPDATE_WITHIN_MS) {
+    while let Some(why) = obstacle() {
         if told_ms.is_none_or(|told_ms| boottime_ms() >= told_ms + REPEAT_WAIT_MS) {
             told_ms = Some(boottime_ms());
-            report_step(events, format!("Waiting: a package update is running on {name}")).await;
+            report_step(events, format!("Waiting: {why}")).await;
         }
         tokio::time::sleep(LOOK_EVERY).await;
         if events.is_closed() {
@@ -230,7 +234,8 @@ async fn serving(local: &LocalNode, peers: &Peers, outcome: Outcome) -> Result<S
     let active = outcome.map_err(|why| Status::failed_precondition(why.to_string()))?;
     let until_ms = boottime_ms() + SERVING_MS_MAX;
     let is_serving = |status: &NodeStatus| {
-        status.writable && (local.config.vip.is_none() || status.agent.as_ref().is_some_and(|report| report.vip_held))
+        status.writable
+            && (local.running().vip.is_none() || status.agent.as_ref().is_some_and(|report| report.vip_held))
     };
     while boottime_ms() < until_ms {
         if peers.fresh(&active).await.as_ref().is_some_and(is_serving) {

@@ -134,6 +134,8 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
         || parts.register.clone(),
     );
     let host = HostService {
+        agent: parts.agent.clone(),
+        monitor: parts.monitor.clone(),
         local: local(),
         peers: peers(),
         register: register(),
@@ -264,7 +266,7 @@ impl Tasks {
             report_drills(it.local.clone(), it.register.clone(), it.monitor.clone())
         });
         tasks.keep(parts, |it| async move {
-            role_events::follow(&it.monitor, &it.local.config, &it.local.handle).await;
+            role_events::follow_with(&it.monitor, || it.local.running(), &it.local.handle).await;
         });
         tasks.keep(parts, |it| async move {
             it.peers.poll(&|from, status| hear(&it, from, status)).await;

@@ -2,16 +2,16 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::preflight::files::find_program;
 use holdfast_proto::setup::backup_settings::Stage;
 use holdfast_proto::setup::{BackupSettings, BackupsSetUp};
+use holdfast_system::{Limit, Program, systemctl};
 
 use crate::files::SYSTEMD;
 use crate::services::write_file;
-use crate::{SETTINGS_FILE, escape, run};
+use crate::{ANSWER_WITHIN, SETTINGS_FILE, escape};
 
 pub const PASSWORD_FILE: &str = "backup.password";
 const TIMER: &str = "holdfast-backup.timer";
@@ -30,27 +30,20 @@ pub fn assignment(name: &str, value: &str) -> Result<String> {
 
 /// Runs restic with only these settings, as the timer's job would.
 pub fn restic(settings: &BackupSettings, arguments: &[&str]) -> Result<String> {
-    let script = r#"set -a; eval "$SETTINGS" >&2; exec timeout --signal=INT --kill-after=5 60 restic --no-cache "$@""#;
-    let mut command = Command::new("/bin/sh");
-    command
-        .args(["-c", script, "holdfast"])
+    let mut program = Program::new("/bin/sh", Limit::Total(ANSWER_WITHIN));
+    program
+        .named(format!("restic {}", arguments[0]))
+        .args([
+            "-c",
+            r#"set -a; eval "$SETTINGS" >&2; exec restic --no-cache "$@""#,
+            "holdfast",
+        ])
         .args(arguments)
         .env_clear()
-        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    let output = command
+        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
         .env("SETTINGS", &settings.text)
-        .env("RESTIC_PASSWORD", &settings.password)
-        .stdin(Stdio::null())
-        .output();
-    let output = output.context("starting restic")?;
-    ensure!(
-        output.status.success(),
-        "`restic {}` failed ({}): {}",
-        arguments[0],
-        output.status,
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        .env("RESTIC_PASSWORD", &settings.password);
+    Ok(program.output()?)
 }
 
 /// Writes the file, and returns the numbered name under which its previous contents are kept, if they differ. They are
@@ -122,8 +115,8 @@ pub fn set_up(config_file: &Path, settings: &BackupSettings) -> Result<BackupsSe
                 settings.calendar
             );
             write_file(&Path::new(SYSTEMD).join(format!("{TIMER}.d/setup.conf")), &text, 0o644)?;
-            run(&["systemctl", "enable", TIMER])?;
-            run(&["systemctl", "restart", TIMER])?;
+            systemctl::run(&["enable", TIMER])?;
+            systemctl::run(&["restart", TIMER])?;
         }
     }
     Ok(answer)

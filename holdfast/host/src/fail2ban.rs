@@ -10,9 +10,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{Config, Vip, atomic_file};
+use holdfast_system::systemctl;
 
 use crate::files::entries;
-use crate::{escape, is_in_servers_network, mounts, output, run, shares_network, words};
+use crate::{escape, is_in_servers_network, mounts, output, shares_network, words};
 
 const DIRECTORY: &str = "/etc/fail2ban";
 const CLIENT: &str = "fail2ban-client";
@@ -173,13 +174,7 @@ impl Fail2ban {
     }
 
     fn client(&self, arguments: &[&str]) -> Result<String> {
-        output(
-            &[
-                &["timeout", "60", CLIENT, "-c", &self.directory.to_string_lossy()],
-                arguments,
-            ]
-            .concat(),
-        )
+        output(&[&[CLIENT, "-c", &self.directory.to_string_lossy()], arguments].concat())
     }
 
     /// Returns the enabled jails. A log that does not exist at the moment is not listed.
@@ -265,8 +260,8 @@ impl Fail2ban {
 }
 
 fn start_if_failed() -> Result<()> {
-    match run(&["systemctl", "is-failed", "fail2ban"]) {
-        Ok(()) => run(&["systemctl", "start", "fail2ban"]),
+    match systemctl::run(&["is-failed", "fail2ban"]) {
+        Ok(_) => Ok(systemctl::control(&["start"], &["fail2ban"])?),
         Err(_) => Ok(()),
     }
 }

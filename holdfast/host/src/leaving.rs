@@ -7,16 +7,18 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Config, Vip};
 use holdfast_fuse_mount::{occupant, unseal};
+use holdfast_system::systemctl;
 
 use crate::equipment::PASSWORD_FILES;
 use crate::migration::{aside, binds, is_occupied, links};
-use crate::preflight::network::{interfaces, vip_interface};
-use crate::{escape, firewall, is_in_servers_network, local_directories, run, services};
+use crate::preflight::network::{find_vip_interface, interfaces};
+use crate::{escape, firewall, is_in_servers_network, local_directories, services};
 
 /// Holdfast's services do not start while this file lies next to the configuration.
 const MARKER: &str = "left";
 /// The service that continues `holdfast leave` after the daemon has stopped, even across a reboot.
 const SERVICE: &str = "holdfast-leave.service";
+const OWN_SERVICES: [&str; 3] = ["holdfast-backup.service", "vip-agent.service", "holdfast.service"];
 const ADDRESS_SCRIPT: &str = "/usr/local/sbin/pbx-address";
 /// The mount point from before a migration. The migration leaves it behind as an immutable directory.
 const FIRST_MOUNT: &str = "/srv/holdfast";
@@ -56,7 +58,7 @@ pub fn start_service(arguments: &str) -> Result<()> {
          [Install]\nWantedBy=multi-user.target\n"
     );
     services::install(SERVICE, &text)?;
-    run(&["systemctl", "start", "--no-block", SERVICE])
+    Ok(systemctl::run(&["start", "--no-block", SERVICE]).map(drop)?)
 }
 
 pub fn is_unfinished() -> bool {
@@ -77,9 +79,24 @@ pub fn mark(config: &Config, left: Left) -> Result<()> {
 
 /// Stops and disables Holdfast's services, detaches its mounts, and removes its empty mount points.
 pub fn stop_holdfast(config: &Config) -> Result<()> {
-    for service in ["holdfast-backup.service", "vip-agent.service", "holdfast.service"] {
-        services::disable(service)?;
-    }
+    disable_holdfast()?;
+    remove_mounts(config)
+}
+
+/// Does what `stop_holdfast` does, but leaves the slow `disable_holdfast` for later. The marker keeps the services down.
+#[doc(hidden)]
+pub fn halt_holdfast(config: &Config) -> Result<()> {
+    let all = ["holdfast-backup.timer"].into_iter().chain(OWN_SERVICES);
+    systemctl::control(&["stop"], &Vec::from_iter(all.filter(|it| services::exists(it))))?;
+    remove_mounts(config)
+}
+
+#[doc(hidden)]
+pub fn disable_holdfast() -> Result<()> {
+    OWN_SERVICES.into_iter().try_for_each(services::disable)
+}
+
+fn remove_mounts(config: &Config) -> Result<()> {
     for directory in binds(&config.units).iter().chain([&config.mount.path]) {
         holdfast_config::binds::detach(directory).with_context(|| format!("detaching {}", escape::path(directory)))?;
     }
@@ -125,6 +142,12 @@ pub fn retire_standby(config: &Config) -> Result<()> {
     remove_service()
 }
 
+/// Returns the names under which `place` keeps what a directory held while the node was a standby.
+#[doc(hidden)]
+pub fn replaced_names(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..).map(move |number: u32| format!("{}.standby-{number}", directory.display()).into())
+}
+
 /// Replaces `directory` with `copy`, by a rename or by a symbolic link. The replaced directory is kept under another
 /// name unless it is empty.
 pub fn place(copy: &Path, directory: &Path, as_link: bool) -> Result<()> {
@@ -139,8 +162,12 @@ pub fn place(copy: &Path, directory: &Path, as_link: bool) -> Result<()> {
     if directory.is_symlink() {
         fs::remove_file(directory)?;
     } else if directory.exists() && fs::remove_dir(directory).is_err() {
-        let mut names = (1..).map(|number: u32| PathBuf::from(format!("{}.standby-{number}", directory.display())));
-        rename(directory, &names.find(|it| !it.exists()).context("no name is free")?)?;
+        rename(
+            directory,
+            &replaced_names(directory)
+                .find(|it| !it.exists())
+                .context("no name is free")?,
+        )?;
     }
     if !as_link {
         return rename(copy, directory);
@@ -159,15 +186,24 @@ pub fn addresses(config: &Config) -> Result<Vec<String>> {
         };
         let holder = all.iter().find(|interface| interface.addresses.contains(&it.address));
         let interface = holder
-            .map_or_else(|| vip_interface(&configured, &all), Ok)
+            .map_or_else(|| find_vip_interface(&configured), |it| Ok(it.name.clone()))
             .map_err(anyhow::Error::msg)?;
-        words.extend([format!("{}/{}", it.address, it.prefix), interface.name.clone()]);
+        words.extend([format!("{}/{}", it.address, it.prefix), interface]);
     }
     Ok(words)
 }
 
 /// Installs a service that assigns the `addresses` to this server, now and at every boot.
 pub fn keep_addresses(config: &Config, addresses: &[String]) -> Result<()> {
+    write_address_service(config, addresses)?;
+    systemctl::run(&["enable", services::ADDRESS])?;
+    services::sync()?;
+    Ok(systemctl::control(&["restart"], &[services::ADDRESS])?)
+}
+
+/// Writes the service of `keep_addresses`, but neither enables nor starts it.
+#[doc(hidden)]
+pub fn write_address_service(config: &Config, addresses: &[String]) -> Result<()> {
     let (arguments, before) = (
         addresses.join(" "),
         Vec::from_iter(services::of(&config.units)).join(" "),
@@ -179,8 +215,7 @@ pub fn keep_addresses(config: &Config, addresses: &[String]) -> Result<()> {
          [Service]\nExecStartPre={ADDRESS_SCRIPT} once {arguments}\nExecStart={ADDRESS_SCRIPT} always {arguments}\nRestart=always\n\
          [Install]\nWantedBy=multi-user.target\n"
     );
-    services::install(services::ADDRESS, &text)?;
-    run(&["systemctl", "restart", services::ADDRESS])
+    services::write_unit(services::ADDRESS, &text)
 }
 
 #[cfg(test)]

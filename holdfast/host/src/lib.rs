@@ -2,10 +2,13 @@
 
 pub mod backups;
 pub mod compared;
+#[doc(hidden)]
+pub mod compat;
 pub mod equipment;
 pub mod fail2ban;
 pub mod files;
 pub mod firewall;
+mod last_heard;
 pub mod leaving;
 pub mod likeness;
 mod local_directories;
@@ -16,15 +19,22 @@ mod old_data;
 pub mod paths;
 pub mod preflight;
 pub mod procedures;
+mod restore_marker;
 pub mod services;
 pub mod survey;
 
-use std::path::Path;
-use std::process::{Command, Stdio};
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::last_heard::LastHeard;
+    pub use crate::restore_marker::{Origin, RESTORE};
+}
 
-use anyhow::{Context as _, ensure};
+use std::path::Path;
+use std::time::Duration;
+
 use holdfast_logging::escape;
 use holdfast_status::words;
+use holdfast_system::{Limit, Program};
 
 /// The backup job's settings. The file lies next to the configuration.
 pub const SETTINGS_FILE: &str = "backup.env";
@@ -65,27 +75,16 @@ pub fn shell_line(words: &[impl AsRef<str>]) -> String {
     Vec::from_iter(words.iter().map(|word| quote(word.as_ref()))).join(" ")
 }
 
-/// Runs a program without a shell. The error quotes the command and its standard error.
+/// The limit for a program that asks or changes the server, and waits for no service.
+#[doc(hidden)]
+pub const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+/// Runs a program without a shell, for at most a minute. The error names it and quotes its standard error.
 pub fn run(words: &[impl AsRef<str>]) -> anyhow::Result<()> {
     output(words).map(drop)
 }
 
 /// Runs a program like `run`, and returns its standard output.
 pub fn output(words: &[impl AsRef<str>]) -> anyhow::Result<String> {
-    let words = Vec::from_iter(words.iter().map(AsRef::as_ref));
-    let output = Command::new(words[0])
-        .args(&words[1..])
-        .env_remove("NOTIFY_SOCKET")
-        .stdin(Stdio::null())
-        .output();
-    let output = output.with_context(|| format!("starting {}", words[0]))?;
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "`{}` failed ({}): {}",
-        words.join(" "),
-        output.status,
-        complaint.trim()
-    );
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(Program::from_words(words, Limit::Total(ANSWER_WITHIN)).output()?)
 }

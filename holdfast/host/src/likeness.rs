@@ -10,8 +10,8 @@ use holdfast_config::{Compose, Unit, UnitControl};
 use holdfast_proto::control::Account;
 use holdfast_proto::setup::Image;
 use holdfast_status::requirements::differing_account;
-use nix::errno::Errno;
-use nix::unistd::{Group, User};
+use holdfast_system::accounts;
+use holdfast_system::docker::ImageContent;
 
 use crate::{escape, output};
 
@@ -21,11 +21,6 @@ const ENTRIES_MAX: usize = 5000;
 const PER_DIRECTORY: usize = 100;
 /// Accounts from this id on belong to people, whose files the PBX does not own.
 const FIRST_PERSON: u32 = 1000;
-
-/// Some name services report an unknown name as an error.
-fn if_known<T>(lookup: nix::Result<Option<T>>) -> nix::Result<Option<T>> {
-    lookup.or_else(|error| if error == Errno::ENOENT { Ok(None) } else { Err(error) })
-}
 
 /// Returns the owners of the directories, and the system accounts that own something in them. Root and ids without a
 /// name are left out.
@@ -58,10 +53,7 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
     }
     let mut named = Vec::new();
     for (id, group) in ids {
-        let name = match group {
-            true => if_known(Group::from_gid(id.into())).map(|found| found.map(|it| it.name)),
-            false => if_known(User::from_uid(id.into())).map(|found| found.map(|it| it.name)),
-        };
+        let name = accounts::Account::of(group).name(id);
         let name = name.with_context(|| format!("looking up the id {id}"))?;
         named.extend(name.map(|name| Account { group, id, name }));
     }
@@ -72,11 +64,7 @@ pub fn owners(directories: &[PathBuf]) -> Result<Vec<Account>> {
 /// only if a critical unit runs outside a container, because a container has its own users.
 pub(crate) fn compare_account(account: &Account, units: &[Unit], source: &str) -> Option<String> {
     let is_needed = |unit: &Unit| unit.critical && !matches!(unit.control, UnitControl::Compose(_));
-    let here = match account.group {
-        true => if_known(Group::from_name(&account.name)).map(|found| found.map(|it| it.gid.as_raw())),
-        false => if_known(User::from_name(&account.name)).map(|found| found.map(|it| it.uid.as_raw())),
-    };
-    match here {
+    match accounts::Account::of(account.group).id(&account.name) {
         Ok(None) if !units.iter().any(is_needed) => None,
         Ok(here) => differing_account(account, here, source)
             .map(|notice| format!("{}. {}", notice.what, notice.advice.trim_end_matches('.'))),
@@ -91,16 +79,26 @@ pub fn with_engine(compose: &Compose, program: &[&str]) -> Vec<String> {
     prefix.chain(program.iter().map(|word| (*word).to_owned())).collect()
 }
 
+fn inspect(compose: &Compose, image: &str) -> Result<ImageContent> {
+    let words = ["docker", "image", "inspect", "--format={{json .}}", "--", image];
+    ImageContent::parse(&output(&with_engine(compose, &words))?).context("reading Docker's answer")
+}
+
+/// Returns the layers as `docker image inspect` lists them.
 pub fn image_layers(compose: &Compose, image: &str) -> Result<String> {
-    let inspect = [
-        "docker",
-        "image",
-        "inspect",
-        "--format={{json .RootFS.Layers}}",
-        "--",
-        image,
-    ];
-    Ok(output(&with_engine(compose, &inspect))?.trim().to_owned())
+    Ok(describe_image("", compose, image)?.layers)
+}
+
+/// Describes an image on this server, so that another node can compare its own.
+#[doc(hidden)]
+pub fn describe_image(unit: &str, compose: &Compose, name: &str) -> Result<Image> {
+    let content = inspect(compose, name)?;
+    Ok(Image {
+        unit: unit.to_owned(),
+        name: name.to_owned(),
+        layers: format!("{:?}", content.layers).replace(' ', ""),
+        content: content.digest(),
+    })
 }
 
 /// Returns what is wrong with this machine's image of the same name.
@@ -109,8 +107,9 @@ pub(crate) fn compare_image(image: &Image, units: &[Unit], source: &str) -> Opti
         return None;
     };
     let name = &image.name;
-    let problem = match image_layers(compose, name) {
-        Ok(layers) if layers == image.layers => return None,
+    let problem = match describe_image(&image.unit, compose, name) {
+        // An older release sends only the layers.
+        Ok(own) if own == *image || (image.content.is_empty() && own.layers == image.layers) => return None,
         Ok(_) => format!("its image {name} differs from that of {source}"),
         Err(error) => format!("it lacks the image {name} ({error:#})"),
     };

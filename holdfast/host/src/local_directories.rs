@@ -10,10 +10,11 @@ use holdfast_beneath::RootedPath;
 use holdfast_config::preflight::files::is_linked;
 use holdfast_fuse_mount::{Occupant, occupant};
 use holdfast_proto::control::SharedFile;
+use holdfast_system::{Limit, Program};
 use rustix::fs::RenameFlags;
 
 use crate::old_data::{aside, is_vacated, move_aside};
-use crate::{escape, files, run};
+use crate::{ANSWER_WITHIN, escape, files};
 
 /// A local directory below these paths starts as a copy of the original. Packages keep their files there, and their
 /// scripts expect to find them.
@@ -55,15 +56,9 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     new.create_directories(&mut |created| created.set_directory_access((0, 0), 0o755))?;
     if let Ok(original) = fs::metadata(&old) {
         if COPIED.iter().any(|it| directory.starts_with(it)) {
-            let text = |path: PathBuf| path.to_string_lossy().into_owned();
-            run(&[
-                "cp",
-                "--archive",
-                "--one-file-system",
-                "--",
-                &text(old),
-                &text(new.path_for_child()),
-            ])?;
+            let mut copy = Program::new("cp", Limit::Idle(ANSWER_WITHIN));
+            copy.args(["--archive", "--one-file-system", "--"]);
+            copy.args([old, new.path_for_child()]).output()?;
         }
         new.set_directory_access((original.uid(), original.gid()), original.mode())?;
     }

@@ -15,7 +15,7 @@ use crate::escape;
 pub use crate::local_directories::list;
 pub use crate::old_data::{aside, is_occupied};
 use crate::old_data::{is_vacated, move_aside, set_aside};
-use crate::preflight::network::{interfaces, vip_interface};
+use crate::preflight::network::{find_vip_interface, interfaces};
 pub use crate::services::with_triggers;
 
 /// Returns the links of all units, in the order in which a migration creates them.
@@ -230,7 +230,7 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
         found.push(format!("it has the VIP. If the PBX runs there, migrate there. Otherwise run `ip address flush dev {interface} to {vip}`"));
     }
     if let Some(vip) = future.vip.as_ref().filter(|_| running.vip.is_none()) {
-        found.extend(vip_interface(vip, &interfaces()?).err());
+        found.extend(find_vip_interface(vip).err());
     }
     for unit in own_units(running, future) {
         if let UnitControl::Systemd { unit } = &unit.control

@@ -30,16 +30,12 @@ pub fn of(process: &Path) -> Vec<Mount> {
 }
 
 pub fn read(process: &Path) -> std::io::Result<Vec<Mount>> {
-    let table = std::fs::read(process.join("mountinfo"))?;
-    let parse = |line: &str| {
-        let mut fields = line.split(' ').skip(2).map(|field| field.replace("\\040", " "));
-        Some(Mount {
-            device: fields.next()?,
-            root: fields.next()?.into(),
-            point: fields.next()?.into(),
-        })
+    let convert = |it: holdfast_system::mounts::Mount| Mount {
+        device: format!("{}:{}", it.major, it.minor),
+        root: it.root,
+        point: it.point,
     };
-    Ok(String::from_utf8_lossy(&table).lines().filter_map(parse).collect())
+    Ok(holdfast_system::mounts::of(process)?.into_iter().map(convert).collect())
 }
 
 /// Returns the mount that contains `path`, which must have no symbolic links.

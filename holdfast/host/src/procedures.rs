@@ -5,8 +5,10 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use holdfast_config::atomic_file;
+use holdfast_status::internal::End;
 use holdfast_status::procedures::Progress;
 use rustix::fs::{FlockOperation, flock};
 
@@ -21,6 +23,21 @@ pub enum Request {
     Undo,
     /// Undo the procedure if possible, and otherwise give up its remaining steps.
     Abort,
+    /// Stop at once, undo nothing and remove the record.
+    Forget,
+}
+
+impl Request {
+    /// The strongest comes first.
+    const ALL: [Self; 3] = [Self::Forget, Self::Abort, Self::Undo];
+
+    fn extension(self) -> &'static str {
+        match self {
+            Self::Undo => "undo",
+            Self::Abort => "abort",
+            Self::Forget => "forget",
+        }
+    }
 }
 
 /// The files of one kind of procedure.
@@ -47,13 +64,27 @@ impl Files {
 
     /// Returns the procedures that have begun and not ended.
     pub fn unfinished(config_file: &Path) -> io::Result<Vec<Self>> {
+        Self::with(config_file, ".json")
+    }
+
+    /// Returns the name of each kind of procedure that has ended on this node, with its last end.
+    #[doc(hidden)]
+    pub fn ends(config_file: &Path) -> io::Result<Vec<(String, End)>> {
+        let mut ends = Vec::new();
+        for files in Self::with(config_file, ".ended")? {
+            ends.extend(files.end()?.map(|end| (files.name, end)));
+        }
+        Ok(ends)
+    }
+
+    fn with(config_file: &Path, suffix: &str) -> io::Result<Vec<Self>> {
         let mut found = Vec::new();
         for entry in unless_missing(fs::read_dir(Self::new(config_file, "").directory))?
             .into_iter()
             .flatten()
         {
             let name = entry?.file_name();
-            let name = name.to_str().and_then(|name| name.strip_suffix(".json"));
+            let name = name.to_str().and_then(|name| name.strip_suffix(suffix));
             found.extend(name.map(|name| Self::new(config_file, name)));
         }
         found.sort_by(|one, other| one.name.cmp(&other.name));
@@ -81,6 +112,20 @@ impl Files {
         atomic_file::write(&self.record(), record, 0o600)
     }
 
+    /// Returns the last end of a procedure of this kind, as far as this disk knows.
+    #[doc(hidden)]
+    pub fn end(&self) -> io::Result<Option<End>> {
+        let bytes = unless_missing(fs::read(self.path("ended")))?;
+        Ok(bytes.and_then(|it| End::parse(&String::from_utf8_lossy(&it))))
+    }
+
+    /// Notes an end, which the daemon then stores on a quorum. Call this before `remove`.
+    #[doc(hidden)]
+    pub fn note_end(&self, end: End) -> io::Result<()> {
+        let end = self.end()?.map_or(end, |known| known.max(end));
+        atomic_file::write(&self.path("ended"), format!("{end}\n").as_bytes(), 0o600)
+    }
+
     pub fn remove(&self) -> io::Result<()> {
         unless_missing(fs::remove_file(self.record()))?;
         File::open(&self.directory)?.sync_all()?;
@@ -102,20 +147,26 @@ impl Files {
     }
 
     pub fn request(&self) -> Option<Request> {
-        let is_asked = |extension| self.path(extension).exists();
-        (is_asked("abort").then_some(Request::Abort)).or(is_asked("undo").then_some(Request::Undo))
+        self.last_request().map(|(request, _)| request)
+    }
+
+    /// Returns the request with the time at which it was made last.
+    #[doc(hidden)]
+    pub fn last_request(&self) -> Option<(Request, SystemTime)> {
+        let made = |it: Request| Some((it, self.path(it.extension()).metadata().ok()?.modified().ok()?));
+        Request::ALL.into_iter().find_map(made)
     }
 
     pub fn ask(&self, request: Request) -> io::Result<()> {
-        let extension = match request {
-            Request::Undo => "undo",
-            Request::Abort => "abort",
-        };
-        File::create(self.path(extension)).map(drop)
+        File::create(self.path(request.extension())).map(drop)
     }
 
     pub fn withdraw_request(&self) -> io::Result<()> {
-        let remove = |extension| unless_missing(fs::remove_file(self.path(extension))).map(drop);
-        remove("abort").and(remove("undo"))
+        Request::ALL.into_iter().try_for_each(|request| self.withdraw(request))
+    }
+
+    #[doc(hidden)]
+    pub fn withdraw(&self, request: Request) -> io::Result<()> {
+        unless_missing(fs::remove_file(self.path(request.extension()))).map(drop)
     }
 }

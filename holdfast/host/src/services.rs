@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use holdfast_config::{Unit, UnitControl, atomic_file};
+use holdfast_system::systemctl;
 
+use crate::escape;
 use crate::files::{SYSTEMD, entries};
-use crate::{escape, output, run};
 
 pub const FREEPBX: &str = "freepbx.service";
 /// The service that keeps the PBX's address on a server that has left its cluster.
@@ -22,15 +23,7 @@ ExecStopPost=-/usr/bin/pkill -KILL --ns 1 --nslist pid --exact safe_asterisk|ast
 
 /// Returns these properties of a systemd unit, as words.
 pub fn properties(unit: &str, names: &str) -> Result<Vec<String>> {
-    let shown = output(&[
-        "systemctl",
-        "show",
-        &format!("--property={names}"),
-        "--value",
-        "--",
-        unit,
-    ])?;
-    Ok(shown.split_whitespace().map(str::to_owned).collect())
+    Ok(systemctl::properties(unit, names)?)
 }
 
 pub fn exists(unit: &str) -> bool {
@@ -47,7 +40,7 @@ fn path(name: &str) -> PathBuf {
 }
 
 fn reload() -> Result<()> {
-    run(&["systemctl", "daemon-reload"])
+    Ok(systemctl::run(&["daemon-reload"]).map(drop)?)
 }
 
 pub(crate) fn write_file(file: &Path, text: &str, mode: u32) -> Result<()> {
@@ -56,10 +49,14 @@ pub(crate) fn write_file(file: &Path, text: &str, mode: u32) -> Result<()> {
         .with_context(|| format!("writing {}", escape::path(file)))
 }
 
+pub(crate) fn write_unit(name: &str, text: &str) -> Result<()> {
+    write_file(&path(name), text, 0o644)
+}
+
 /// Writes a unit, and enables it durably.
 pub(crate) fn install(name: &str, text: &str) -> Result<()> {
-    write_file(&path(name), text, 0o644)?;
-    run(&["systemctl", "enable", name])?;
+    write_unit(name, text)?;
+    systemctl::run(&["enable", name])?;
     sync()
 }
 
@@ -72,17 +69,21 @@ pub fn sync() -> Result<()> {
 /// Undoes `install`, without stopping the unit.
 pub(crate) fn remove(name: &str) -> Result<()> {
     if path(name).exists() {
-        run(&["systemctl", "disable", "--no-reload", name])?;
+        systemctl::run(&["disable", "--no-reload", name])?;
         fs::remove_file(path(name)).with_context(|| format!("removing {name}"))?;
         reload()?;
     }
     Ok(())
 }
 
+/// Stops and disables a service with its triggers. That reloads systemd, so it is left out where it changes nothing.
 pub(crate) fn disable(service: &str) -> Result<()> {
     if exists(service) {
         for name in with_triggers(service)? {
-            run(&["systemctl", "disable", "--now", "--", &name])?;
+            let is_off = |state: &String| ["inactive", "failed", "disabled", "static"].contains(&state.as_str());
+            if !properties(&name, "ActiveState,UnitFileState")?.iter().all(is_off) {
+                systemctl::control(&["disable", "--now"], &[&name])?;
+            }
         }
     }
     Ok(())

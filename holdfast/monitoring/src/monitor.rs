@@ -72,7 +72,7 @@ pub(crate) struct Peer {
 }
 
 pub struct Monitor {
-    pub(crate) vip: Option<Vip>,
+    pub(crate) vip: std::sync::OnceLock<Vip>,
     pub(crate) certificate_end_unix_s: watch::Sender<Option<i64>>,
     pub(crate) node: String,
     pub(crate) cluster: String,
@@ -103,7 +103,7 @@ impl Monitor {
         let monitor = Self {
             node: config.cluster.nodes[config.this].name.clone(),
             cluster: config.cluster.name.clone(),
-            vip: config.vip.clone(),
+            vip: config.vip.clone().map(Into::into).unwrap_or_default(),
             certificate_end_unix_s: watch::Sender::default(),
             started_unix_ms: unix_ms(),
             journal,
@@ -121,6 +121,12 @@ impl Monitor {
         let message = format!("the daemon on {} started, version {version}", monitor.node);
         monitor.record(Draft::new(kind::DAEMON_STARTED, Severity::Info, message).with("version", version));
         monitor
+    }
+
+    /// Notes the VIP of a daemon that has started without one.
+    #[doc(hidden)]
+    pub fn adopt_vip(&self, vip: &Vip) {
+        self.vip.get_or_init(|| vip.clone());
     }
 
     /// Records a graceful stop and gives the history a moment to reach the disk.

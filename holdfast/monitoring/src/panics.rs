@@ -68,7 +68,7 @@ mod tests {
     fn a_side_task_is_restarted_and_reported_and_any_other_panic_aborts() {
         let Ok(thread) = std::env::var("PANIC_ON") else {
             let run = |thread| {
-                let mut copy = std::process::Command::new(std::env::current_exe().unwrap());
+                let mut copy = holdfast_system::program::unlimited(std::env::current_exe().unwrap());
                 copy.arg("a_side_task_is_restarted")
                     .env("PANIC_ON", thread)
                     .output()

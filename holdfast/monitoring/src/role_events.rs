@@ -1,5 +1,7 @@
 //! Records this node's changes of role.
 
+use std::sync::Arc;
+
 use crate::events::{Draft, kind};
 use crate::monitor::Monitor;
 use holdfast_config::Config;
@@ -25,11 +27,18 @@ struct Recorded {
 }
 
 pub async fn follow(monitor: &Monitor, config: &Config, handle: &Handle) {
+    let config = Arc::new(config.clone());
+    follow_with(monitor, || config.clone(), handle).await;
+}
+
+/// Does what [`follow`] does, with a configuration that may change.
+#[doc(hidden)]
+pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, handle: &Handle) {
     let mut views = handle.view();
     let mut before = views.take();
     let mut recorded = None;
     while views.changed().await {
-        let view = views.take();
+        let (view, config) = (views.take(), &*config());
         monitor.roles.observe(&before, &view);
         if view.handover.is_some() && before.handover.is_none() {
             monitor.journal.wake_readers();

@@ -142,10 +142,18 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     fn on_agent(&mut self, facts: AgentFacts) {
         self.core.stop_order = facts.stop_order;
-        if facts.vip_held && !self.agent.vip_held {
+        if let Some(wait_ms) = facts.adopted_vip_wait_ms {
+            if let Some(failover) = self.failover.as_mut().filter(|_| !self.config.has_vip) {
+                failover.precedes_pbx = true;
+            }
+            (self.config.needs_agent, self.config.has_vip, self.config.vip_wait_ms) = (true, true, wait_ms);
+            self.core.set_vip_after_lease(wait_ms);
+        }
+        let is_timed = self.failover.as_ref().is_some_and(|failover| !failover.precedes_pbx);
+        if is_timed && facts.vip_held && !self.agent.vip_held {
             self.mark_failover(|failover| &mut failover.vip_ms);
         }
-        if facts.units_healthy && !self.agent.units_healthy {
+        if is_timed && facts.units_healthy && !self.agent.units_healthy {
             self.mark_failover(|failover| &mut failover.units_ms);
         }
         if !self.config.never_serves {

@@ -23,7 +23,6 @@ pub(super) fn prepare() -> Result<PathBuf> {
         return Ok(image);
     }
     fs::create_dir_all(SHARED)?;
-    // Another test may be building the image too. The first one to finish renames its copy to the final name.
     let fresh = tempfile::Builder::new().prefix("machine-new-").tempdir_in(SHARED)?;
     let root = fresh.path().join("root");
     eprintln!(
@@ -33,7 +32,12 @@ pub(super) fn prepare() -> Result<PathBuf> {
     let mut command = Command::new("debootstrap");
     command.args(["--variant=minbase", &format!("--include={PACKAGES}"), &suite]);
     run_ok(command.arg(&root), LIMIT).context("is the package debootstrap installed (`make setup`)?")?;
-    match fs::rename(&root, &image) {
+    publish(&root, image)
+}
+
+/// Another test may be building the image too. The first one to finish renames its copy to the final name.
+fn publish(root: &Path, image: PathBuf) -> Result<PathBuf> {
+    match fs::rename(root, &image) {
         Err(error) if !image.exists() => Err(error).context("renaming the system image"),
         _ => Ok(image),
     }
@@ -68,7 +72,7 @@ fn extend(name: &str, script: &str) -> Result<PathBuf> {
             Command::new("sh").args(["-c", script, "sh"]).args([&base, &root]),
             LIMIT,
         )?;
-        fs::rename(root, &image).context("renaming the system image")?;
+        return publish(&root, image);
     }
     Ok(image)
 }

@@ -58,11 +58,9 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
         );
     }
     lab.heal().unwrap();
-    assert!(text(&interrupted.within(seconds(120)).unwrap().stderr).contains("To resume"));
-    wait_for("the first node to give its restore up", seconds(120), || {
-        Ok((lab.status()?["procedures"] == serde_json::json!([])).then_some(()))
-    })
-    .unwrap();
+    assert!(text(&interrupted.within(seconds(120)).unwrap().stderr).contains("completes the restore"));
+    // The daemons have no settings for the repository.
+    wait_problem(&second, "procedure-unfinished", &["lacks the backup"]);
 
     // The PBX stays stopped even if all nodes have lost the stop order, which is stored in `orders.json`.
     for node in lab.nodes() {
@@ -75,7 +73,10 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
     let third = lab.node(&lab.wait_active(PATIENCE).unwrap());
     wait_problem(third, "restore-unfinished", &[]);
     pause(seconds(5));
-    wait_problem(third, "unit-not-running", &["stopped"]);
+    wait_problem(third, "procedure-unfinished", &["lacks the backup"]);
+    for node in lab.status().unwrap()["nodes"].as_array().unwrap() {
+        assert_eq!(node["units"][0]["state"], "stopped");
+    }
 
     assert!(sh(third, work, &restore).contains("Resuming"));
     assert_eq!(
@@ -89,6 +90,46 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
     );
     assert_eq!(copied(third), 900);
     assert_same(&lab);
+}
+
+#[test]
+fn the_next_active_node_completes_a_restore_and_an_operators_stop_outlasts_it() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (work, restic) = (work.path(), settings(work.path()));
+    let lab = lab(without_agent());
+    let first = ready(&lab);
+    for node in lab.nodes() {
+        let file = node.files().config().with_file_name("backup.env");
+        let script = format!("{restic} umask 077; env | grep ^RESTIC_ >{}", file.display());
+        sh(node, work, &script);
+    }
+    sh(
+        &first,
+        &first.mnt(),
+        "mkdir many; for n in $(seq 500); do echo $n >many/$n; done",
+    );
+    sh(&first, work, &format!("{restic} restic init; {}", script()));
+    sh(&first, &first.mnt(), "rm -r many");
+
+    let (node, directory) = (first.clone(), work.to_owned());
+    let command = format!("{restic} holdfast backup restore --yes --work-dir .");
+    let interrupted = start(move || try_sh(&node, &directory, &command));
+    let copied = |node: &Node| fs::read_dir(node.mnt().join("many")).map_or(0, Iterator::count);
+    wait_for("the copy to begin", seconds(120), || {
+        Ok((copied(&first) > 0).then_some(()))
+    })
+    .unwrap();
+    sh(&first, work, "holdfast pbx stop");
+    lab.cut(first.name()).unwrap();
+    let second = wait_other(&lab, &first);
+    lab.heal().unwrap();
+    assert!(!interrupted.within(seconds(120)).unwrap().status.success());
+    wait_for("the restore to end", seconds(120), || {
+        Ok((copied(&second) == 500 && lab.status()?["procedures"] == serde_json::json!([])).then_some(()))
+    })
+    .unwrap();
+    assert_eq!(lab.status().unwrap()["intended"]["pbx_stopped"], true);
+    sh(&second, work, "holdfast pbx start");
 }
 
 #[test]

@@ -145,7 +145,8 @@ impl Track {
             Goal::Run | Goal::Leave | Goal::Hold => (episode.seen, episode.failures) = (None, 0),
             Goal::Stop | Goal::Kill => {
                 self.exhausted = None;
-                self.start_due = true;
+                // A unit that somebody has stopped during maintenance stays stopped after a restore.
+                self.start_due |= self.state != State::Stopped;
                 self.is_restart_ordered = false;
                 self.interventions.forget_under_way();
             }

@@ -6,6 +6,7 @@
 
 use std::net::IpAddr;
 
+pub(super) use holdfast_system::interfaces::address_of;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo};
 use tracing::{info, warn};
 
@@ -149,18 +150,6 @@ fn promote_secondaries(index: u32) -> std::io::Result<()> {
 }
 
 /// The local one: on a point-to-point link the other is the peer's.
-pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
-    let mut found = None;
-    for attribute in &message.attributes {
-        match attribute {
-            AddressAttribute::Local(address) => return Some(*address),
-            AddressAttribute::Address(address) => found = Some(*address),
-            _ => {}
-        }
-    }
-    found
-}
-
 pub(super) fn host_prefix(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }

@@ -1,17 +1,13 @@
-//! Finds the VIP's interface: the configured one, or the one with a static address in the VIP's network. If that is a
-//! port of a bridge or bond, the VIP belongs on the bridge or bond, because a port passes all that it receives to them.
+//! Looks up the VIP's interface, which `holdfast_system::interfaces` chooses, and classifies the others.
 
 use std::net::IpAddr;
 
-use rtnetlink::packet_route::link::{InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
+use holdfast_system::interfaces::{Carrier, Link, carrier_of, choose};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 
-use super::address::address_of;
 use super::lookup::bounds;
 use super::{Netlink, list};
 use crate::error::{Error, Result};
-
-/// A bond in a bridge needs two steps. The limit only guards against a dump that changed while it was read.
-const CONTROLLERS_MAX: usize = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interface {
@@ -55,7 +51,7 @@ impl Netlink {
     pub(crate) async fn classify_links(&self) -> Result<Links> {
         let mut links = Links::default();
         for link in self.links().await? {
-            let is_port = controller_of(&link).is_some() && port_kind(&link) != Some(&InfoPortKind::Vrf);
+            let is_port = Link::of(&link, &[]).controller.is_some();
             if is_port || link.header.flags.contains(LinkFlags::Loopback) {
                 links.ports.push(link.header.index);
             } else {
@@ -93,22 +89,20 @@ impl Netlink {
     }
 
     pub(super) async fn configured_attachment(&self, links: &[LinkMessage]) -> Result<Attachment> {
-        if let Some(name) = &self.wanted_interface {
-            let named = links.iter().find(|link| is_named(link, name));
-            let attachment = named.and_then(|link| attachment_of(links, link.header.index));
-            return attachment.ok_or_else(|| Error::NoSuchInterface { name: name.clone() });
-        }
-        let addresses = self.addresses().await?;
-        let attachments = addresses
-            .iter()
-            .filter(|message| address_of(message).is_some_and(|address| self.is_neighbour(address)))
-            .filter_map(|message| attachment_of(links, message.header.index));
-        attachments
-            .min_by_key(|attachment| !attachment.interface.has_link)
-            .ok_or(Error::NoInterfaceInNetwork {
+        let addresses = match self.wanted_interface {
+            Some(_) => Vec::new(),
+            None => self.addresses().await?,
+        };
+        let all = Vec::from_iter(links.iter().map(|link| Link::of(link, &addresses)));
+        let chosen = choose(&all, self.wanted_interface.as_deref(), |it| self.is_neighbour(it));
+        let missing = || match self.wanted_interface.clone() {
+            Some(name) => Error::NoSuchInterface { name },
+            None => Error::NoInterfaceInNetwork {
                 address: self.vip,
                 prefix: self.prefix,
-            })
+            },
+        };
+        chosen.and_then(|it| attachment(links, it)).ok_or_else(missing)
     }
 
     pub(super) fn is_neighbour(&self, address: IpAddr) -> bool {
@@ -117,22 +111,19 @@ impl Netlink {
 }
 
 pub(super) fn attachment_of(links: &[LinkMessage], index: u32) -> Option<Attachment> {
-    let find = |index| links.iter().find(|link| link.header.index == index);
-    let (mut link, mut ports) = (find(index)?, Vec::new());
-    // A bridge keeps its carrier as long as any port has one, such as that of a container.
-    let port_has_link = interface_of(link).has_link || port_kind(link) != Some(&InfoPortKind::Bridge);
-    while let Some(controller) = controller_of(link).and_then(find)
-        && port_kind(link) != Some(&InfoPortKind::Vrf)
-        && ports.len() < CONTROLLERS_MAX
-    {
-        ports.push(link.header.index);
-        link = controller;
-    }
-    let (mut interface, flags) = (interface_of(link), link.header.flags);
-    interface.has_link &= port_has_link;
+    let all = Vec::from_iter(links.iter().map(|link| Link::of(link, &[])));
+    attachment(links, carrier_of(&all, index)?)
+}
+
+fn attachment(links: &[LinkMessage], carrier: Carrier<'_>) -> Option<Attachment> {
+    let link = links.iter().find(|link| link.header.index == carrier.link.index)?;
+    let flags = link.header.flags;
     Some(Attachment {
-        interface,
-        ports,
+        interface: Interface {
+            has_link: carrier.has_link,
+            ..interface_of(link)
+        },
+        ports: carrier.ports,
         manages_routes: flags.contains(LinkFlags::Up)
             && !flags.intersects(LinkFlags::Loopback | LinkFlags::Noarp)
             && controller_of(link).is_none(),
@@ -160,28 +151,9 @@ fn mac_of(link: &LinkMessage) -> Option<[u8; 6]> {
     })
 }
 
-fn is_named(link: &LinkMessage, wanted: &str) -> bool {
-    link.attributes.iter().any(|attribute| match attribute {
-        LinkAttribute::IfName(name) => name == wanted,
-        LinkAttribute::PropList(properties) => properties.contains(&Prop::AltIfName(wanted.to_owned())),
-        _ => false,
-    })
-}
-
 pub(super) fn controller_of(link: &LinkMessage) -> Option<u32> {
     link.attributes.iter().find_map(|attribute| match attribute {
         LinkAttribute::Controller(index) => Some(*index),
-        _ => None,
-    })
-}
-
-fn port_kind(link: &LinkMessage) -> Option<&InfoPortKind> {
-    let infos = link.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::LinkInfo(infos) => Some(infos),
-        _ => None,
-    })?;
-    infos.iter().find_map(|info| match info {
-        LinkInfo::PortKind(kind) => Some(kind),
         _ => None,
     })
 }

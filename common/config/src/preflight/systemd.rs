@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use nix::unistd::{Group, User};
+use holdfast_system::accounts::Account;
 
 use super::{Checked, regular_file};
 
@@ -123,11 +123,11 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
     let missing = [
         (
             "user",
-            name("User").filter(|name| matches!(User::from_name(name), Ok(None))),
+            name("User").filter(|name| matches!(Account::User.id(name), Ok(None))),
         ),
         (
             "group",
-            name("Group").filter(|name| matches!(Group::from_name(name), Ok(None))),
+            name("Group").filter(|name| matches!(Account::Group.id(name), Ok(None))),
         ),
     ];
     for (kind, name) in missing {

@@ -1,5 +1,7 @@
 //! Tests of the configuration file through the public API: which files are accepted, and how the others are refused.
 
+#![allow(clippy::disallowed_methods, reason = "tests start programs directly")]
+
 mod bad_input;
 mod documented;
 mod findings;

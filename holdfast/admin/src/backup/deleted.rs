@@ -108,11 +108,13 @@ fn fetch_list(repository: &Repository, backup: &Backup, work: &RootedPath, name:
     }
     let file = work.join(name).create_new()?;
     let mut dump = site::dump(repository, backup, name)?.with_context(|| format!("it has no list of {name}"))?;
-    repository.finish(dump.stdout(file.try_clone()?)).or_else(|error| {
-        // A line that was cut short could name another recording.
-        file.set_len(0)?;
-        Err(error)
-    })
+    repository
+        .finish(dump.output_to(holdfast_system::program::Output::File(file.try_clone()?)))
+        .or_else(|error| {
+            // A line that was cut short could name another recording.
+            file.set_len(0)?;
+            Err(error)
+        })
 }
 
 /// Returns the last element, and those 1, 3, 7 and so on before it. restic needs a minute to give up on a damaged backup.

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::Stdio;
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_beneath::RootedPath;
+use holdfast_system::program::Output;
 use rustix::fs::RenameFlags;
 
 use super::repository::Entry;
@@ -159,7 +159,7 @@ fn fetch(
         restore
             .arg("--target")
             .arg(partial.path_for_child())
-            .stdout(Stdio::null());
+            .output_to(Output::Discarded);
         repository.finish(restore.args(paths.iter().flat_map(|path| [option.to_owned(), pattern(path)])))?;
     }
     let top = partial.join(SNAPSHOT);

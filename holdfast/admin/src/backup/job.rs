@@ -47,12 +47,9 @@ fn wait_for_access(repository: &Repository) -> Result<()> {
     for _ in 0..LOCK_ATTEMPTS {
         // A node that crashed during a backup leaves a stale lock. Locks that are in use are kept.
         repository.finish(&mut repository.restic(&["unlock"]))?;
-        if repository
-            .reader(&["list", "locks", "--quiet"])
-            .output()?
-            .stdout
-            .is_empty()
-            || repository.restic(&["cat", "config"]).output()?.status.success()
+        let ask = |mut restic: holdfast_system::Program| restic.output_to(super::repository::ANSWER).capture();
+        if ask(repository.reader(&["list", "locks", "--quiet"]))?.output.is_empty()
+            || ask(repository.restic(&["cat", "config"]))?.status.success()
         {
             break;
         }

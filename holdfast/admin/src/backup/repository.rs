@@ -3,15 +3,18 @@
 use std::collections::{BTreeSet, HashMap};
 use std::env;
 use std::ffi::{OsStr, OsString};
-use std::io::{BufRead as _, BufReader, ErrorKind};
+use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use holdfast_host::ANSWER_WITHIN;
+use holdfast_system::program::{self, Ended, Output};
+use holdfast_system::{Limit, Program};
 use jiff::Timestamp;
-use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -20,9 +23,13 @@ use super::origin::{Backup, COMPLETE, INCOMPLETE, Listed, classify, is_since, rf
 use crate::escape;
 
 const LOCATIONS: [&str; 2] = ["RESTIC_REPOSITORY", "RESTIC_REPOSITORY_FILE"];
+/// restic itself gives up on a repository that does not answer after 15 minutes, with a better message.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(20 * 60);
+/// The list of all backups takes about 1 KiB for each.
+pub(super) const ANSWER: Output = Output::Returned(256 << 20);
 
 #[derive(Debug, thiserror::Error)]
-#[error("`restic {command}` failed ({status}); see its message")]
+#[error("`{command}` failed ({status}); see its message")]
 pub struct Failed {
     command: String,
     status: ExitStatus,
@@ -61,18 +68,17 @@ pub struct Repository {
 
 /// Returns the environment after a shell has read the file.
 fn read_settings(file: &Path) -> Result<HashMap<OsString, OsString>> {
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", r#"set -a; . "$1" >&2; exec env -0"#, "holdfast"]);
-    let output = shell
+    let output = Program::new("/bin/sh", Limit::Total(ANSWER_WITHIN))
+        .args(["-c", r#"set -a; . "$1" >&2; exec env -0"#, "holdfast"])
         .arg(std::fs::canonicalize(file)?)
-        .stderr(Stdio::inherit())
-        .output()?;
-    ensure!(output.status.success(), "the shell failed ({})", output.status);
+        .interactive()
+        .capture()?
+        .success()?;
     let pair = |variable: &[u8]| {
         let (name, value) = variable.split_at(variable.iter().position(|byte| *byte == b'=')?);
         Some((OsStr::from_bytes(name).into(), OsStr::from_bytes(&value[1..]).into()))
     };
-    Ok(output.stdout.split(|byte| *byte == 0).filter_map(pair).collect())
+    Ok(output.split(|byte| *byte == 0).filter_map(pair).collect())
 }
 
 impl Repository {
@@ -111,7 +117,7 @@ impl Repository {
 
     /// Fails if restic cannot be started.
     pub fn check_program(&self) -> Result<()> {
-        self.finish(self.restic(&["version"]).stdout(Stdio::null()))
+        self.finish(self.restic(&["version"]).output_to(Output::Discarded))
     }
 
     pub(crate) fn setting(&self, name: &str) -> Option<String> {
@@ -127,47 +133,39 @@ impl Repository {
             .collect()
     }
 
-    pub(super) fn restic(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new("restic");
-        command
-            .args(arguments)
-            .env_clear()
-            .envs(&self.environment)
-            .stderr(Stdio::inherit());
-        // If this process is killed, restic must end too. SIGINT lets it remove its lock.
-        // SAFETY: between fork and exec, the closure makes one system call and allocates nothing.
-        unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::INT))?)) };
-        command
+    /// Prepares restic, whose output is this process's own.
+    pub(super) fn restic(&self, arguments: &[&str]) -> Program {
+        let mut program = Program::new("restic", Limit::Idle(PROGRESS_WITHIN));
+        program.named(format!("restic {}", arguments[0])).args(arguments);
+        // restic may ask for a password, and removes its lock when it is interrupted.
+        program.env_clear().envs(&self.environment).interactive();
+        program.output_to(Output::Inherited);
+        program
     }
 
     /// A reader takes no lock, because neither a dead node's lock nor a read-only repository may prevent a restore.
-    pub(super) fn reader(&self, arguments: &[&str]) -> Command {
+    pub(super) fn reader(&self, arguments: &[&str]) -> Program {
         self.restic(&[arguments, &["--no-lock"]].concat())
     }
 
-    fn start(command: &mut Command) -> Result<std::process::Child> {
-        command.spawn().map_err(|error| match error.kind() {
-            ErrorKind::NotFound => anyhow!("restic is not installed; run: apt install restic"),
-            _ => anyhow!(error).context("starting restic"),
+    fn judge(ended: program::Result<Ended>) -> Result<Vec<u8>> {
+        ended.and_then(Ended::success).map_err(|error| match error {
+            program::Error::Start { cause, .. } if cause.kind() == ErrorKind::NotFound => {
+                anyhow!("restic is not installed; run: apt install restic")
+            }
+            program::Error::Failed { name, status, .. } => Failed { command: name, status }.into(),
+            error => error.into(),
         })
     }
 
-    fn judge(command: &Command, status: ExitStatus) -> Result<()> {
-        let command = command.get_args().next().unwrap_or_default().display().to_string();
-        ensure!(status.success(), Failed { command, status });
-        Ok(())
-    }
-
-    pub(super) fn finish(&self, command: &mut Command) -> Result<()> {
-        let status = Self::start(command)?.wait()?;
-        Self::judge(command, status)
+    pub(super) fn finish(&self, program: &mut Program) -> Result<()> {
+        Self::judge(program.capture()).map(drop)
     }
 
     /// An empty answer and `null` give the default.
-    pub(super) fn query<T: DeserializeOwned + Default>(&self, command: &mut Command) -> Result<T> {
-        let output = Self::start(command.arg("--json").stdout(Stdio::piped()))?.wait_with_output()?;
-        Self::judge(command, output.status)?;
-        let first = serde_json::Deserializer::from_slice(&output.stdout)
+    pub(super) fn query<T: DeserializeOwned + Default>(&self, program: &mut Program) -> Result<T> {
+        let output = Self::judge(program.arg("--json").output_to(ANSWER).capture())?;
+        let first = serde_json::Deserializer::from_slice(&output)
             .into_iter::<Option<T>>()
             .next();
         Ok(first
@@ -179,19 +177,15 @@ impl Repository {
 
     /// Calls `each` for the entries of a backup, or only for those directly in `directory`.
     pub(super) fn walk(&self, backup: &Backup, directory: Option<&str>, mut each: impl FnMut(Entry)) -> Result<()> {
-        let mut command = self.reader(&["ls", "--json", &backup.id]);
-        let mut child = Self::start(command.args(directory).stdout(Stdio::piped()))?;
-        let mut lines = child
-            .stdout
-            .take()
-            .into_iter()
-            .flat_map(|out| BufReader::new(out).lines())
-            .skip(1);
-        let read = lines.try_for_each(|line| anyhow::Ok(serde_json::from_str(&line?)?).map(&mut each));
-        drop(lines);
-        let status = child.wait()?;
-        read.context("reading restic's list of files")?;
-        Self::judge(&command, status)
+        let (mut is_first, mut read) = (true, Ok(()));
+        let mut program = self.reader(&["ls", "--json", &backup.id]);
+        let ended = program.args(directory).output_to(ANSWER).capture_lines(|line| {
+            if !std::mem::take(&mut is_first) && read.is_ok() {
+                read = serde_json::from_slice(line).map(&mut each);
+            }
+        });
+        Self::judge(ended)?;
+        read.context("reading restic's list of files")
     }
 
     /// Returns the backups that the shipped job has made under this host name, complete or not.

@@ -36,7 +36,7 @@ pub(crate) struct Site {
 }
 
 /// Returns the command that prints a file of the backup's directory, if it has that file.
-pub(super) fn dump(repository: &Repository, backup: &Backup, name: &str) -> Result<Option<std::process::Command>> {
+pub(super) fn dump(repository: &Repository, backup: &Backup, name: &str) -> Result<Option<holdfast_system::Program>> {
     let (path, mut exists) = (format!("/{DIRECTORY}/{name}"), false);
     repository.walk(backup, Some(&format!("/{DIRECTORY}")), |entry| {
         exists |= entry.path == path;

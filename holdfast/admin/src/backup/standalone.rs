@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::RootedPath;
+use holdfast_system::program::Output;
 use rustix::fs::{FlockOperation, RenameFlags};
 
 use super::deleted::Filter;
@@ -251,7 +251,7 @@ impl Standalone<'_> {
                     .finish(
                         repository
                             .reader(&["check", "--with-cache", "--quiet"])
-                            .stdout(Stdio::null()),
+                            .output_to(Output::Discarded),
                     )
                     .is_err()
             {
@@ -328,7 +328,7 @@ impl Standalone<'_> {
                 restore
                     .arg("--target")
                     .arg(directory.path_for_child())
-                    .stdout(Stdio::null()),
+                    .output_to(Output::Discarded),
             )
             .context(DAMAGED)?;
         (self.say)(&format!(

@@ -1,21 +1,23 @@
 //! Writes the support bundle: a tar.gz file that only its owner can read. Everything in it passes through the redactor.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use holdfast_config::text;
 use holdfast_host::preflight::find_program;
 use holdfast_logging::escape;
+use holdfast_system::program::Output;
+use holdfast_system::{Limit, Program};
 use tempfile::NamedTempFile;
-use tokio::process::Command;
 
 use super::finding::Report;
 use super::node::Node;
-use super::program;
 use super::redact::Redactor;
 use crate::clock::Clock;
 use crate::error::{Error, Result};
@@ -164,11 +166,8 @@ impl Contents {
             ("--socket", &node.socket)
         };
         for name in ["status", "events"] {
-            self.capture(
-                &format!("{name}.json"),
-                Command::new(&holdfast).args([name, "--json", flag]).arg(target),
-            )
-            .await;
+            let arguments = [name.as_ref(), "--json".as_ref(), flag.as_ref(), target.as_os_str()];
+            self.capture(&format!("{name}.json"), &holdfast, &arguments).await;
         }
     }
 
@@ -219,18 +218,20 @@ impl Contents {
 
     async fn capture_installed(&mut self, name: &str, program: &str, arguments: &[&str]) {
         match find_program(program) {
-            Some(path) => self.capture(name, Command::new(path).args(arguments)).await,
+            Some(path) => self.capture(name, &path, arguments).await,
             None => self.missing.push(format!("{name}: {program} is not installed")),
         }
     }
 
     /// `status` exits with other codes than 0 when it has the most to say, so only the output counts.
-    async fn capture(&mut self, name: &str, command: &mut Command) {
-        match program::run(command).await {
-            Ok(output) if !output.stdout.is_empty() => self.add(name, &String::from_utf8_lossy(&output.stdout)),
-            Ok(output) => self
+    async fn capture(&mut self, name: &str, path: &Path, arguments: &[impl AsRef<OsStr>]) {
+        let mut program = Program::new(path, Limit::Total(Duration::from_secs(20)));
+        program.args(arguments).output_to(Output::Returned(256 << 20));
+        match program.capture_async().await {
+            Ok(ended) if !ended.output.is_empty() => self.add(name, &String::from_utf8_lossy(&ended.output)),
+            Ok(ended) => self
                 .missing
-                .push(format!("{name}: {}", String::from_utf8_lossy(&output.stderr).trim())),
+                .push(format!("{name}: {}", String::from_utf8_lossy(&ended.errors).trim())),
             Err(why) => self.missing.push(format!("{name}: {why}")),
         }
     }

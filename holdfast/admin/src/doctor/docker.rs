@@ -8,12 +8,11 @@ use std::time::Duration;
 use holdfast_config::{Config, UnitControl};
 use holdfast_host::preflight::{docker_socket, find_program};
 use holdfast_logging::escape;
+use holdfast_system::docker::Compose;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
-use tokio::process::Command;
 
 use super::finding::{Check, Finding};
-use super::program;
 
 const DOCKER: Check = Check("docker");
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -26,7 +25,7 @@ pub(super) async fn check(config: Option<&Config>) -> Vec<Finding> {
         _ => None,
     });
     let sockets: BTreeSet<PathBuf> = sockets.collect();
-    let Some(first) = sockets.first() else {
+    if sockets.is_empty() {
         let state = if find_program("docker").is_some() {
             "installed"
         } else {
@@ -36,7 +35,7 @@ pub(super) async fn check(config: Option<&Config>) -> Vec<Finding> {
             format!("Docker is {state}. Only compose units need it, and there are none."),
             "",
         )];
-    };
+    }
     let mut findings = Vec::new();
     for socket in &sockets {
         let name = escape::path(socket);
@@ -49,7 +48,7 @@ pub(super) async fn check(config: Option<&Config>) -> Vec<Finding> {
             ),
         });
     }
-    findings.push(compose(first).await);
+    findings.push(compose().await);
     findings
 }
 
@@ -67,31 +66,12 @@ async fn engine_version(socket: &Path) -> io::Result<String> {
     version.ok_or_else(|| io::Error::other("the answer is not that of a Docker engine"))
 }
 
-/// Tries the two programs in the order in which vip-agent does.
-async fn compose(socket: &Path) -> Finding {
-    for (name, arguments) in [
-        ("docker", &["compose", "version"][..]),
-        ("docker-compose", &["version"]),
-    ] {
-        let Some(path) = find_program(name) else { continue };
-        let mut command = Command::new(path);
-        command
-            .args(arguments)
-            .env("DOCKER_HOST", format!("unix://{}", socket.display()));
-        if let Some(output) = program::run(&mut command)
-            .await
-            .ok()
-            .filter(|output| output.status.success())
-        {
-            let version = String::from_utf8_lossy(&output.stdout);
-            return DOCKER.ok(format!(
-                "Compose is installed: {}.",
-                version.lines().next().unwrap_or(name)
-            ));
-        }
+async fn compose() -> Finding {
+    match tokio::task::spawn_blocking(Compose::find).await {
+        Ok(Ok(found)) => DOCKER.ok(format!("Compose is installed: {}.", found.version)),
+        _ => DOCKER.failed(
+            "Neither `docker compose` nor `docker-compose` works.",
+            "Install the package docker-compose-plugin, docker-compose-v2 or docker-compose.",
+        ),
     }
-    DOCKER.failed(
-        "Neither `docker compose` nor `docker-compose` works.",
-        "Install the package docker-compose-plugin, docker-compose-v2 or docker-compose.",
-    )
 }

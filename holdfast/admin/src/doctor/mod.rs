@@ -10,7 +10,6 @@ mod finding;
 mod mtu;
 mod network;
 mod node;
-mod program;
 mod redact;
 mod system;
 mod timers;

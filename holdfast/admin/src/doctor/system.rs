@@ -58,8 +58,7 @@ pub(super) fn fuse() -> Finding {
 
 pub(super) fn cgroups() -> Finding {
     let check = Check("cgroups");
-    let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
-    if String::from_utf8_lossy(&mounts).contains(" - cgroup2 ") {
+    if holdfast_system::mounts::cgroups().is_some() {
         return check.ok("cgroup v2 is mounted.");
     }
     check.warning(

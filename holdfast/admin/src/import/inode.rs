@@ -65,7 +65,8 @@ impl Pass<'_> {
         let is_here = [self.plan.source, self.plan.into]
             .iter()
             .any(|tree| leads.starts_with(tree.path()));
-        if !is_here && !EVERYWHERE.iter().any(|tree| leads.starts_with(tree)) {
+        let is_imported = (self.plan.others.iter().flat_map(fs::canonicalize)).any(|tree| leads.starts_with(tree));
+        if !is_here && !is_imported && !EVERYWHERE.iter().any(|tree| leads.starts_with(tree)) {
             let what = format!(
                 "points to {}, which is outside the import and must exist on the other nodes too",
                 escape::path(target)

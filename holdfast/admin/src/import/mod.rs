@@ -15,7 +15,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use holdfast_beneath::RootedPath;
 use rustix::fs::{FlockOperation, OFlags};
@@ -72,20 +72,21 @@ impl Import<'_> {
         observer: &dyn Observer,
         retire_source: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<Imported> {
-        self.pass(observer, |into, volumes| {
+        self.pass(&[], observer, |into, volumes| {
             retire_source()?;
             Ok(finish(into, volumes)?)
         })
     }
 
     /// Like `run`, but even a complete final pass can be repeated until `unmark_with_volumes` has been called. It adds
-    /// the paths that this needs to `volumes`.
-    pub(crate) fn run_repeatably(
+    /// the paths that this needs to `volumes`. A link may lead into the `others`, which are imported too.
+    pub(crate) fn run_among(
         &self,
+        others: &[PathBuf],
         observer: &dyn Observer,
         volumes: &mut Vec<OsString>,
     ) -> anyhow::Result<Imported> {
-        self.pass(observer, |_, found| {
+        self.pass(others, observer, |_, found| {
             volumes.extend(found.iter().map(|it| it.relative().into()));
             Ok(())
         })
@@ -94,6 +95,7 @@ impl Import<'_> {
     /// A complete final pass ends with `conclude`, which gets the target and the copies of volumes in it.
     fn pass(
         &self,
+        others: &[PathBuf],
         observer: &dyn Observer,
         conclude: impl FnOnce(&RootedPath, &[RootedPath]) -> anyhow::Result<()>,
     ) -> anyhow::Result<Imported> {
@@ -111,6 +113,7 @@ impl Import<'_> {
             thorough: self.thorough,
             accept: self.accept,
             spared: &Spared::default(),
+            others,
         };
         let (report, outcome) = pass::run(&plan, observer)?;
         if let (Some(mut file), Some(path)) = (file, &self.report) {
@@ -170,6 +173,7 @@ pub(crate) fn copy_tree(
         thorough: false,
         accept: false,
         spared,
+        others: &[],
     };
     let (report, outcome) = pass::run(&plan, observer)?;
     // The pass's advice is meant for `holdfast import`.
@@ -197,6 +201,7 @@ pub(crate) fn copy_out(
         thorough: false,
         accept: false,
         spared,
+        others: &[],
     };
     let (report, outcome) = pass::run(&plan, observer)?;
     outcome.map_err(|error| anyhow::anyhow!("copying to {}: {}", escape::path(into.path()), error.root_cause()))?;
@@ -235,6 +240,12 @@ fn create_report(path: &Path) -> Result<File> {
 fn mark(path: &RootedPath) -> Result<Option<Vec<u8>>> {
     let mark = path.node().and_then(|node| node.attribute(MARK));
     mark.map_err(|error| failed("reading the attributes of", &path.path(), error))
+}
+
+/// Returns true if an import into this directory is unfinished.
+#[doc(hidden)]
+pub fn is_unfinished(directory: &Path) -> bool {
+    RootedPath::open_root(directory).is_ok_and(|it| matches!(mark(&it), Ok(Some(_))))
 }
 
 /// Marks the target as this source's, unless it holds anything else. Returns it as a root, and its lock.

@@ -44,6 +44,8 @@ pub(super) struct Plan<'a> {
     /// What can't be read stays away, and this is the end of it.
     pub(super) accept: bool,
     pub(super) spared: &'a Spared<'a>,
+    /// The directories that are imported together with this one.
+    pub(super) others: &'a [PathBuf],
 }
 
 /// Takes a file out of the target.
@@ -520,6 +522,7 @@ mod tests {
             thorough: false,
             accept: false,
             spared: &Spared::default(),
+            others: &[],
         };
         for round in 0..20 {
             fs::write(source.path().join("file"), format!("{round}")).unwrap();

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_config::preflight::files::resolve_parent;
 use holdfast_host::migration::aside;
-use holdfast_host::output;
+use holdfast_system::{Limit, Program};
 
 use crate::escape;
 
@@ -33,7 +34,9 @@ const FOLLOWED: [&str; 2] = ["/usr/local", "/var/lib"];
 
 /// The expected parts of the data directory are included even if they do not exist yet.
 pub fn directories() -> Result<Vec<PathBuf>> {
-    let shown = output(&["timeout", "10", "asterisk", "-rx", "core show settings"]);
+    let shown = Program::new("asterisk", Limit::Total(Duration::from_secs(10)))
+        .args(["-rx", "core show settings"])
+        .output();
     let file = match (fs::read(CONFIGURATION), &shown) {
         (Err(error), Err(_)) => {
             bail!(

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Seek as _};
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_config::{Compose, Unit, UnitControl};
-use holdfast_host::likeness::{image_layers, with_engine};
-use holdfast_host::services::{FREEPBX, properties, with_triggers};
-use holdfast_host::{output, run};
+use holdfast_host::likeness::{describe_image, with_engine};
+use holdfast_host::services::{self, FREEPBX, properties, with_triggers};
+use holdfast_host::{ANSWER_WITHIN, output, run};
 use holdfast_proto::setup::Image;
+use holdfast_system::program::Output;
+use holdfast_system::{Limit, Program, docker, systemctl};
 use serde::{Deserialize, Serialize};
 
 use super::users::{self, User};
@@ -22,7 +23,21 @@ use crate::{escape, words};
 /// After `fwconsole restart` these run outside FreePBX's service, which still stops them.
 const STARTED_BY_FWCONSOLE: [&str; 4] = ["asterisk", "safe_asterisk", "node", "PM2"];
 
+/// The limit for a stop or a start in the record of release 0.3.0, which has none.
+const CONTROL_WITHIN: Duration = Duration::from_secs(30 * 60);
+
 type Command = Vec<String>;
+
+/// Returns how long a command may take that stops or starts these units, whose own timeouts apply.
+pub(crate) fn control_limit(units: &[Unit]) -> Duration {
+    let configured: Duration = units.iter().map(|unit| unit.stop_timeout + unit.start_timeout).sum();
+    ANSWER_WITHIN + configured
+}
+
+pub(crate) fn run_within(words: &[String], within: Duration) -> Result<()> {
+    let mut program = Program::from_words(words, Limit::Total(within));
+    Ok(program.output_to(Output::Discarded).output().map(drop)?)
+}
 
 pub(crate) fn command(first: &[impl AsRef<str>], rest: impl IntoIterator<Item = impl AsRef<str>>) -> Command {
     let rest = rest.into_iter().map(|word| word.as_ref().to_owned());
@@ -51,10 +66,9 @@ pub fn stop_commands(units: &[Unit]) -> Result<Vec<Vec<String>>> {
 
 /// Returns the beginning of a Compose command for this project.
 pub(crate) fn compose_words(compose: &Compose) -> Command {
-    let mut words = match run(&["docker", "compose", "version"]) {
-        Ok(()) => with_engine(compose, &["docker", "compose"]),
-        Err(_) => with_engine(compose, &["docker-compose"]),
-    };
+    // Without Compose, running the command reports that.
+    let program = docker::Compose::find().map_or(&["docker", "compose"][..], |it| it.words);
+    let mut words = with_engine(compose, program);
     words.extend(compose.files().iter().map(|file| format!("--file={}", file.display())));
     words.extend(compose.project.iter().map(|name| format!("--project-name={name}")));
     words
@@ -81,21 +95,16 @@ fn boot_id() -> Result<String> {
 }
 
 /// Runs a command that may leave the PBX running behind it, which must outlive the terminal and must not be waited for.
-pub(crate) fn run_detached(words: &[String]) -> Result<()> {
+pub(crate) fn run_detached(words: &[String], within: Duration) -> Result<()> {
     let mut complaint = tempfile::tempfile().context("creating a temporary file")?;
-    let mut child = std::process::Command::new(&words[0]);
-    child
-        .args(&words[1..])
-        .process_group(0)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null());
-    let status = child
-        .stderr(complaint.try_clone()?)
-        .status()
-        .context("running the command of --start")?;
+    let mut program = Program::from_words(words, Limit::Total(within));
+    program.output_to(Output::Discarded).errors_to(complaint.try_clone()?);
+    let status = program.capture().context("running the command of --start")?.status;
     let mut text = Vec::new();
     if !status.success() {
-        complaint.rewind().and_then(|()| complaint.read_to_end(&mut text))?;
+        complaint
+            .rewind()
+            .and_then(|()| complaint.take(4096).read_to_end(&mut text))?;
         bail!(
             "the command of --start failed ({status}): {}",
             String::from_utf8_lossy(&text).trim()
@@ -149,6 +158,8 @@ pub(crate) struct OldPbx {
     may_be_stopping: bool,
     /// The boot in which the PBX was surveyed.
     boot: String,
+    /// How long one command may take to stop or start it.
+    control_within: Option<Duration>,
     #[serde(skip)]
     pub(crate) images: Vec<Image>,
 }
@@ -194,6 +205,7 @@ impl OldPbx {
                 _ => {}
             }
         }
+        self.allow_for_timeouts(units)?;
         let is_dependent = |name: &&String| name.ends_with(".service") && !own.contains(name);
         if !self.is_custom {
             self.dependents = self.active.iter().filter(is_dependent).cloned().collect();
@@ -208,7 +220,7 @@ impl OldPbx {
                         self.single_containers.push(id.to_owned());
                     }
                     // The cgroups may be those of a host on which this machine is a container.
-                    (None, Some(service)) if run(&["systemctl", "is-active", "--", service]).is_ok() => {
+                    (None, Some(service)) if systemctl::run(&["is-active", "--", service]).is_ok() => {
                         self.add_service(service, false)?;
                     }
                     (None, _) => {}
@@ -216,7 +228,22 @@ impl OldPbx {
                 self.programs.insert(user.program);
             }
         }
+        self.allow_for_timeouts(units)
+    }
+
+    fn allow_for_timeouts(&mut self, units: &[Unit]) -> Result<()> {
+        let of_systemd = match Vec::from_iter(self.active.iter().map(String::as_str)) {
+            names if names.is_empty() => Duration::ZERO,
+            names => systemctl::timeouts(&names)?,
+        };
+        // Compose gives each container the whole timeout, and stops those that depend on each other in turn.
+        let of_containers = units.iter().map(|unit| unit.stop_timeout).max().unwrap_or_default();
+        self.control_within = Some(control_limit(units) + of_systemd + of_containers * self.containers.len() as u32);
         Ok(())
+    }
+
+    fn control(&self, words: &[String]) -> Result<()> {
+        run_within(words, self.control_within.unwrap_or(CONTROL_WITHIN))
     }
 
     /// Returns a PBX of which nothing is known, so that none of its processes is taken for another user.
@@ -276,17 +303,14 @@ impl OldPbx {
             let inspect = command(&self.docker, ["inspect", "--format={{.Config.Image}} {{.Image}}"]);
             let shown = output(&command(&inspect, &ids))?;
             for (name, id) in BTreeSet::from_iter(shown.lines().filter_map(|line| line.split_once(' '))) {
-                let layers = image_layers(compose, name)?;
+                let image = describe_image(&unit.name, compose, name)?;
                 ensure!(
-                    !unit.critical || image_layers(compose, id).is_ok_and(|running| running == layers),
+                    !unit.critical
+                        || describe_image(&unit.name, compose, id).is_ok_and(|it| it.content == image.content),
                     "the tag {name} has moved since the PBX was started, so the cluster would start another version. Run \
                      `docker tag {id} {name}`, or upgrade the PBX first"
                 );
-                self.images.push(Image {
-                    unit: unit.name.clone(),
-                    layers,
-                    name: name.to_owned(),
-                });
+                self.images.push(image);
             }
         }
         self.containers.extend(ids);
@@ -375,8 +399,27 @@ impl OldPbx {
         }
     }
 
+    /// Disables those of the units' services and triggers that `start` would enable again.
+    pub(crate) fn disable(&self, units: &[Unit]) -> Result<()> {
+        let mut names = Vec::new();
+        for service in services::of(units) {
+            names.extend(
+                with_triggers(service)?
+                    .into_iter()
+                    .filter(|it| self.enabled.contains(it)),
+            );
+        }
+        if !names.is_empty() {
+            systemctl::run(&Vec::from_iter(
+                ["disable", "--"].into_iter().chain(names.iter().map(String::as_str)),
+            ))?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn stop(&mut self) -> Result<()> {
-        let stopped = self.stop.iter().try_for_each(|words| run(words));
+        let stopped = self.stop.iter().try_for_each(|words| self.control(words));
+        let stopped = stopped.context("stopping the PBX");
         // The operator's command may fail when it finds nothing left to stop. The step's evidence decides then.
         if self.may_be_stopping || !self.is_custom {
             stopped?;
@@ -424,12 +467,12 @@ impl OldPbx {
             );
             all.push(with(command(&self.docker, ["start"]), &self.single_containers));
         }
-        let mut outcomes = Vec::from_iter(all.iter().flatten().map(|words| run(words)));
+        let mut outcomes = Vec::from_iter(all.iter().flatten().map(|words| self.control(words)));
         outcomes.extend(
             self.start
                 .iter()
                 .filter(|_| needs_start)
-                .map(|words| run_detached(words)),
+                .map(|words| run_detached(words, self.control_within.unwrap_or(CONTROL_WITHIN))),
         );
         outcomes.into_iter().collect()
     }

@@ -1,7 +1,6 @@
 //! `holdfast backup setup`: gives all nodes the settings of the backup job, and makes the first backup. It interrupts nothing.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -12,16 +11,18 @@ use holdfast_host::backups::{PASSWORD_FILE, assignment, keep_password, restic};
 use holdfast_host::migration::binds;
 use holdfast_proto::setup::BackupSettings;
 use holdfast_proto::setup::backup_settings::Stage;
+use holdfast_system::program::Output;
+use holdfast_system::{Limit, Program};
 use serde::{Deserialize, Serialize};
 
 use super::session::Session;
-use super::{Context, Ended, live};
+use super::{Context, Ended, record};
 use crate::backup::Repository;
 use crate::client::block_on;
 use crate::escape;
 use crate::nodes::Nodes;
 use crate::outcome::State;
-use crate::runner::{Action, Check, Procedure, Step};
+use crate::runner::{Action, Check, Procedure, Step, Superseded};
 
 pub const NAME: &str = "backup";
 const TEMPLATE: &str = include_str!("../../../../deploy/backup/backup.env");
@@ -38,6 +39,8 @@ const INHERITED: [&str; 9] = [
     "ST_",
 ];
 const HOUR_S: u64 = 3600;
+/// The first backup may wait for that of another node, and for a repository that is locked.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(2 * HOUR_S);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Job {
@@ -161,6 +164,12 @@ impl Job {
         }
     }
 
+    /// Returns false if the operator has replaced the settings while a step waited for another node.
+    fn is_installed(&self, config: &Config) -> bool {
+        let read = |name| text::read(&config.file.with_file_name(name)).unwrap_or_default();
+        read(SETTINGS_FILE).starts_with(&self.text) && read(PASSWORD_FILE).trim() == self.password
+    }
+
     /// Returns the repository if it exists and the password opens it.
     pub fn existing(&self) -> Result<Repository> {
         restic(&self.settings(Stage::Test), &["cat", "config", "--no-lock"])?;
@@ -175,7 +184,12 @@ impl Job {
     pub fn run(self, cx: &Context<'_>) -> Result<Ended> {
         let config = cx.config()?;
         let nodes = Vec::from_iter(members(&config).map(|node| (node, config.cluster.nodes[node].name.as_str())));
-        Session::open(cx, NAME)?.begin(procedure(&nodes), live::Job::Backups(self), Duration::ZERO, Vec::new())
+        Session::open(cx, NAME)?.begin(
+            procedure(&nodes),
+            record::Job::Backups(self),
+            Duration::ZERO,
+            Vec::new(),
+        )
     }
 
     pub(super) fn act(&self, cx: &Context<'_>, action: &Action) -> Result<()> {
@@ -209,6 +223,10 @@ impl Job {
                 );
                 Ok(())
             }
+            Action::InstallBackups(node) if *node != config.this && !self.is_installed(config) => Err(Superseded(
+                "this node's settings have been changed since. Repeat `holdfast backup setup`".into(),
+            )
+            .into()),
             Action::InstallBackups(node) => ask(*node, Stage::Install).map(drop),
             Action::ScheduleBackups(node) => ask(*node, Stage::Schedule).map(drop),
             Action::BackUp => {
@@ -232,19 +250,20 @@ fn members(config: &Config) -> impl Iterator<Item = usize> {
 
 /// Runs `holdfast backup` with the installed settings, whatever the operator's environment has.
 fn backup(cx: &Context<'_>, arguments: &[&str]) -> Result<()> {
-    let mut command = Command::new(holdfast_config::version::installed_path()?);
-    command
+    let mut program = Program::new(
+        holdfast_config::version::installed_path()?,
+        Limit::Idle(PROGRESS_WITHIN),
+    );
+    program
+        .named(format!("holdfast backup {}", arguments[0]))
         .arg("backup")
         .args(arguments)
         .arg("--config")
         .arg(&cx.config_file)
-        .env_clear();
-    command.env("RESTIC_CACHE_DIR", "/var/cache/holdfast-backup");
-    let status = command
-        .envs(std::env::vars_os().filter(|(name, _)| !is_replaced(&name.to_string_lossy())))
-        .status()?;
-    ensure!(status.success(), "`holdfast backup {}` failed ({status})", arguments[0]);
-    Ok(())
+        .env_clear()
+        .env("RESTIC_CACHE_DIR", "/var/cache/holdfast-backup")
+        .envs(std::env::vars_os().filter(|(name, _)| !is_replaced(&name.to_string_lossy())));
+    Ok(program.interactive().output_to(Output::Inherited).output().map(drop)?)
 }
 
 pub(super) fn check(cx: &Context<'_>, check: &Check) -> Result<State> {

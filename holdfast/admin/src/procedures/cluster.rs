@@ -7,17 +7,17 @@ use holdfast_config::settings;
 use holdfast_host::procedures::Files;
 use holdfast_proto::configure::coordinator_client::CoordinatorClient;
 use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, DiffRequest};
-use holdfast_proto::control::{OrderRequest, Role, SwitchoverRequest};
+use holdfast_proto::control::{OrderRequest, Orders, Role, SwitchoverRequest};
 use holdfast_proto::setup::RestartRequest;
 use holdfast_status::Kind;
-use holdfast_status::internal::{Key, UnitState};
+use holdfast_status::internal::{Key, Owner};
 use holdfast_status::view::{Cluster, is_up};
 
 use super::Context;
 use crate::client::block_on;
-use crate::configure;
 use crate::nodes::Nodes;
-use crate::outcome::{State, Waiter, readiness, service};
+use crate::outcome::{State, Waiter, readiness};
+use crate::{configure, pbx};
 
 const DIFF_WITHIN: Duration = Duration::from_secs(20);
 /// The answer has all settings of all nodes.
@@ -45,10 +45,20 @@ pub(super) fn no_other_procedure(cx: &Context<'_>, own: &str) -> Result<State> {
     {
         bail!("`holdfast {}` is unfinished on {}. {advice}", other.command, node.name);
     }
-    let is_restoring = cluster
-        .active()
-        .is_some_and(|node| node.notices().any(|it| it.id == Kind::RestoreUnfinished));
-    Ok(State::once(!is_restoring, format!("a restore is unfinished. {advice}")))
+    Ok(State::once(
+        !cluster.is_restoring(),
+        format!("a restore is unfinished. {advice}"),
+    ))
+}
+
+pub(super) fn no_other_outage(cluster: &Cluster<'_>, own: u64) -> State {
+    match cluster
+        .procedures()
+        .find(|(node, it)| node.reachable && it.is_down && it.id != own)
+    {
+        Some((node, it)) => State::Failed(format!("`holdfast {}` on {} keeps the PBX down", it.command, node.name)),
+        None => State::once(!cluster.is_restoring(), "a restore is unfinished"),
+    }
 }
 
 /// Unlike `no_other_procedure`, this accepts one that has failed and keeps nothing down.
@@ -112,48 +122,61 @@ pub(super) fn active_is(cluster: &Cluster<'_>, wanted: impl Fn(&str) -> bool) ->
     }
 }
 
-pub(super) fn pbx_stopped(cluster: &Cluster<'_>) -> State {
-    let Some(node) = cluster.active() else {
-        return State::Stalled("no node is active".to_owned());
-    };
-    match node.agent() {
-        Some(agent) if agent.units.iter().any(|unit| unit.state() == UnitState::Stopping) => {
-            State::Starting(format!("{}: {}", node.name, agent.phase))
-        }
-        Some(agent) => State::once(
-            agent.units.iter().all(|unit| unit.state() == UnitState::Stopped),
-            format!("the PBX still runs on {}", node.name),
-        ),
-        None => State::once(
-            !cluster.status.needs_agent,
-            format!("vip-agent is not running on {}", node.name),
-        ),
+pub(super) fn works(cluster: &Cluster<'_>) -> State {
+    match pbx::is_working(cluster) {
+        true => State::MET,
+        false => State::Failed("the PBX does not work".to_owned()),
     }
 }
 
-/// A PBX that fails on one node may yet serve on another.
-pub(super) fn serving(cluster: &Cluster<'_>) -> State {
-    match service(cluster) {
-        State::Failed(why) => State::Stalled(why),
-        state => state,
+pub(super) fn can_start(cluster: &Cluster<'_>) -> State {
+    pbx::obstacle_to_start(cluster).map_or(State::MET, State::Failed)
+}
+
+/// Unlike `pbx::serves`, this needs no standby that sees the PBX.
+pub(super) fn has_started(cluster: &Cluster<'_>) -> State {
+    match pbx::serves(cluster) {
+        state @ (State::Starting(_) | State::Stalled(_)) if !pbx::is_working(cluster) => state,
+        _ => State::MET,
     }
 }
 
-pub(super) fn set_orders(cx: &Context<'_>, keys: &[String], on: bool) -> Result<()> {
+/// Returns true if the order to stop the PBX is in force, and is known not to be that of `owner`.
+pub(super) fn is_stopped_by_another(cluster: &Cluster<'_>, owner: Option<Owner<'_>>) -> bool {
+    (cluster.in_force(Key::Stop).zip(owner)).is_some_and(|(order, owner)| Owner::of(order) != Some(owner))
+}
+
+/// Gives or ends a procedure's orders. Giving none still makes the daemon look for the marker of a restore.
+pub(super) fn set_orders(cx: &Context<'_>, owner: Option<Owner<'_>>, keys: &[String], on: bool) -> Result<()> {
     block_on(async {
         let daemon = cx.daemon().await?;
-        let status = daemon.cluster().await?;
-        let cluster = Cluster::of(&status);
-        let is_own = |key: &&String| on || cluster.order(key).is_some_and(|order| order.node == status.asked);
-        let request = OrderRequest {
-            set: keys.iter().filter(is_own).map(|key| (key.clone(), on)).collect(),
-            of_procedure: true,
-        };
-        if !request.set.is_empty() {
-            daemon.give(request).await?;
+        let mut keys = keys.to_vec();
+        if owner.is_none() && !on {
+            let status = daemon.cluster().await?;
+            let cluster = Cluster::of(&status);
+            keys.retain(|key| cluster.order(key).is_some_and(|order| order.node == status.asked));
+        }
+        if on || !keys.is_empty() {
+            let request = OrderRequest {
+                set: keys.into_iter().map(|key| (key, on)).collect(),
+                of_procedure: true,
+                owner: owner.map(|it| it.to_string()).unwrap_or_default(),
+                records_ends: false,
+            };
+            daemon.store(request).await?;
         }
         Ok(())
     })
+}
+
+/// Stores the ends of this node's procedures on a quorum, and returns the register as that quorum has it.
+pub(super) fn exchange_ends(cx: &Context<'_>) -> Result<Orders> {
+    let request = OrderRequest {
+        of_procedure: true,
+        records_ends: true,
+        ..OrderRequest::default()
+    };
+    block_on(async { Ok(cx.daemon().await?.store(request).await?.orders.unwrap_or_default()) })
 }
 
 /// Switches over, to the best standby if `to` is empty, unless `wanted` accepts the node that is active.

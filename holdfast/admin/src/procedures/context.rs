@@ -10,6 +10,8 @@ use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::failover::DrillResult;
 
 use crate::client::{Daemon, block_on};
+use crate::clock::Stopwatch;
+use crate::outcome::{POLL, State, Waiter};
 use crate::runner::ABORTED;
 use crate::{Observer, error};
 
@@ -24,6 +26,12 @@ pub trait Console: Observer {
     fn warn_of_interruption(&self, _socket: &std::path::Path) -> bool {
         false
     }
+    /// The procedure is confirmed, so nothing that happens to the terminal may affect this process any more.
+    #[doc(hidden)]
+    fn detach(&self) {}
+    /// Ends the process with this error, because a step hangs. It is called on another thread than that step's.
+    #[doc(hidden)]
+    fn exit(&self, _why: &str) {}
 }
 
 pub struct Context<'a> {
@@ -75,6 +83,20 @@ impl Context<'_> {
     pub(super) fn confirm(&self, question: &str, otherwise: &str) -> Result<()> {
         ensure!(self.agrees(question)?, "{otherwise}");
         Ok(())
+    }
+
+    /// Repeats `look` until the waiter ends the wait. Returns the obstacle that remains then, if there is one.
+    pub(super) fn wait(&self, mut waiter: Waiter, mut look: impl FnMut() -> Result<State>) -> Result<Option<String>> {
+        let began = Stopwatch::start();
+        loop {
+            let state = look()?;
+            let (news, obstacle) = (waiter.news(&state), state.obstacle().map(str::to_owned));
+            if waiter.step(began.elapsed(), state).is_some() {
+                return Ok(obstacle);
+            }
+            news.iter().for_each(|line| self.say(line));
+            std::thread::park_timeout(POLL);
+        }
     }
 
     /// Runs a wait that has no short limit, until it ends or the procedure of this name is aborted.

@@ -12,7 +12,7 @@ use holdfast_status::internal::Key;
 use holdfast_status::view::{Cluster, Node};
 use serde::{Deserialize, Serialize};
 
-use super::live::Job;
+use super::record::Job;
 use super::session::{AfterInterruption, Session};
 use super::{Context, Ended, cluster};
 use crate::client::block_on;

@@ -1,59 +1,41 @@
-//! Connects the runner to the real cluster, and stores a procedure with the data that its steps need.
+//! Connects the runner to the real cluster.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_host::procedures::{Files, Request};
+use holdfast_proto::control::Orders;
 use holdfast_proto::snapshot::backups_client::BackupsClient;
 use holdfast_proto::snapshot::record_request::Fact;
 use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
-use holdfast_status::procedures::Progress;
-use serde::{Deserialize, Serialize};
+use holdfast_status::internal::{End, Owner};
+use holdfast_status::view::Cluster;
 
-use super::{Context, backups, cluster, drill, leave, migrate, restart, restore, setup};
+use super::record::{Job, Process, Record};
+use super::watchdog::Watchdog;
+use super::{Context, backups, cluster, migrate};
 use crate::client::{ANSWER_WITHIN, block_on};
-use crate::clock::Stopwatch;
-use crate::escape;
+use crate::clock::{Clock, Stopwatch};
 use crate::nodes::Nodes;
-use crate::outcome::{State, every_node_ready};
-use crate::runner::{Action, Check, Procedure, System};
+use crate::outcome::{POLL, State, every_node_ready};
+use crate::runner::{Action, Check, KnownEnd, Procedure, System};
+use crate::{escape, pbx};
 
-#[derive(Serialize, Deserialize)]
-pub(super) enum Job {
-    Backups(backups::Job),
-    Drill(drill::Tour),
-    Leave(Box<leave::Job>),
-    Migrate(Box<migrate::Job>),
-    Restart(restart::Job),
-    Restore(Box<restore::Job>),
-    Setup(setup::Job),
-}
-
-/// The contents of a procedure's file.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Record<P = Procedure, J = Job> {
-    /// The daemon reads only this.
-    pub progress: Progress,
-    /// The daemon has started the process that wrote this.
-    pub is_unattended: bool,
-    pub procedure: P,
-    pub job: J,
-}
-
-impl Record {
-    pub(super) fn read(files: &Files) -> Result<Option<Self>> {
-        let read = || anyhow::Ok(files.read()?.as_deref().map(serde_json::from_slice).transpose()?);
-        read().with_context(|| {
-            let path = escape::path(files.record());
-            format!("reading {path}. If it is damaged, `holdfast procedure abort --force` deletes it")
-        })
-    }
-}
+/// A daemon that has just started needs a moment to reach its peers.
+const QUORUM_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Live<'a> {
     cx: &'a Context<'a>,
     files: &'a Files,
+    watchdog: &'a Watchdog,
+    id: u64,
+    /// It is `None` if the procedure does not mark its orders.
+    owner: Option<Owner<'a>>,
+    process: Process,
     pub job: Job,
+    /// When the PBX was told to stop, or 0, and how long it was down once it is known to run again.
+    pub down_since_unix_ms: u64,
+    pub outage: Option<Duration>,
     clock: Stopwatch,
     pub has_interrupted: bool,
     /// The event history has the beginning of this procedure, which it gets when the PBX is stopped.
@@ -61,10 +43,23 @@ pub(super) struct Live<'a> {
 }
 
 impl<'a> Live<'a> {
-    pub(super) fn new(cx: &'a Context<'a>, files: &'a Files, job: Job) -> Self {
+    pub(super) fn new(
+        cx: &'a Context<'a>,
+        files: &'a Files,
+        watchdog: &'a Watchdog,
+        procedure: &Procedure,
+        job: Job,
+    ) -> Self {
+        let (name, id) = (files.name.as_str(), procedure.id);
         Self {
             cx,
             files,
+            watchdog,
+            id,
+            owner: procedure.marks_orders.then_some(Owner { name, id }),
+            process: Process::own(),
+            down_since_unix_ms: 0,
+            outage: None,
             job,
             clock: Stopwatch::start(),
             has_interrupted: false,
@@ -85,11 +80,32 @@ impl<'a> Live<'a> {
         });
     }
 
+    /// Notes the end of the outage. Until the PBX is stopped, its last start lies before the outage's beginning.
+    fn note_start(&mut self, unix_ms: u64) {
+        if self.down_since_unix_ms > 0 && unix_ms >= self.down_since_unix_ms {
+            self.outage
+                .get_or_insert(Duration::from_millis(unix_ms - self.down_since_unix_ms));
+        }
+    }
+
+    fn observe_start(&mut self, judge: fn(&Cluster<'_>) -> State) -> Result<State> {
+        let status = self.cx.status()?;
+        let cluster = Cluster::of(&status);
+        let own = cluster
+            .active()
+            .filter(|node| node.name == status.asked && pbx::is_working(&cluster));
+        if let Some(agent) = own.and_then(|node| node.agent()) {
+            self.note_start(agent.units_healthy_unix_ms);
+        }
+        Ok(judge(&cluster))
+    }
+
     fn observe(&mut self, check: &Check) -> Result<State> {
         let cx = self.cx;
         match (check, &mut self.job) {
             (Check::Always, _) => Ok(State::MET),
             (Check::NoOtherProcedure, _) => cluster::no_other_procedure(cx, &self.files.name),
+            (Check::NoOtherOutage, _) => cluster::judge(cx, |it| cluster::no_other_outage(it, self.id)),
             (Check::NoMaintenance, _) => cluster::judge(cx, cluster::no_maintenance),
             (Check::FilesAgree, _) => cluster::files_agree(cx),
             (Check::Answers(node), _) => Ok(match block_on(Nodes(&cx.config()?).status(*node)) {
@@ -101,8 +117,21 @@ impl<'a> Live<'a> {
             (Check::Restarted(node, before), _) => cluster::restarted(cx, *node, *before),
             (Check::IsActive(name), _) => cluster::judge(cx, |it| cluster::active_is(it, |active| active == name)),
             (Check::IsStandby(name), _) => cluster::judge(cx, |it| cluster::active_is(it, |active| active != name)),
-            (Check::PbxStopped, _) => cluster::judge(cx, cluster::pbx_stopped),
-            (Check::Serving, _) => cluster::judge(cx, cluster::serving),
+            (Check::PbxStopped, _) => cluster::judge(cx, pbx::has_stopped),
+            (Check::Working | Check::CanStart, Job::Migrate(job)) if job.has_old_pbx() => {
+                job.check_old_pbx(cx, check, self.owner)
+            }
+            (Check::Working, _) => cluster::judge(cx, cluster::works),
+            (Check::CanStart, _) => cluster::judge(cx, cluster::can_start),
+            (Check::HasStarted, _) => self.observe_start(cluster::has_started),
+            (Check::Serving, _) => self.observe_start(pbx::serves),
+            (Check::ServesAlone, Job::Leave(job)) => job.check(cx, check).inspect(|state| {
+                if matches!(state, State::Good(_)) {
+                    self.note_start(Clock::read().now_unix_ms);
+                }
+            }),
+            (_, Job::Join(_)) => super::join::check(cx, check),
+            (_, Job::Upgrade(job)) => job.check(cx, check),
             (_, Job::Backups(_)) => backups::check(cx, check),
             (_, Job::Drill(tour)) => tour.check(cx, check),
             (_, Job::Leave(job)) => job.check(cx, check),
@@ -121,41 +150,52 @@ impl System for Live<'_> {
 
     fn act(&mut self, action: &Action) -> Result<()> {
         let cx = self.cx;
+        if let (Action::StopOldPbx, _) | (Action::Give(_), Job::Leave(_)) = (action, &self.job)
+            && self.down_since_unix_ms == 0
+        {
+            self.down_since_unix_ms = Clock::read().now_unix_ms;
+        }
+        self.watchdog.set_waiting(action.waits());
         let done = match (action, &mut self.job) {
-            (Action::Give(keys), _) => cluster::set_orders(cx, keys, true),
-            (Action::Release(keys), _) => cluster::set_orders(cx, keys, false),
+            (Action::Give(keys), _) => cluster::set_orders(cx, self.owner, keys, true),
+            (Action::Release(keys), _) => cluster::set_orders(cx, self.owner, keys, false),
             (Action::SwitchTo(name), _) => cluster::switch(cx, name, |active| active == name),
             (Action::SwitchFrom(name), _) => cluster::switch(cx, "", |active| active != name),
             (_, Job::Backups(job)) => job.act(cx, action),
             (_, Job::Drill(tour)) => tour.act(cx, action),
-            (_, Job::Leave(job)) => job.act(cx, action),
+            (_, Job::Join(job)) => job.act(cx, action),
+            (_, Job::Leave(job)) => job.act(cx, action, self.owner),
             (_, Job::Migrate(job)) => job.act(cx, action),
             (_, Job::Restart(job)) => job.act(cx, action),
             (_, Job::Restore(job)) => job.act(cx, action),
             (_, Job::Setup(job)) => job.act(cx, action),
+            (_, Job::Upgrade(job)) => job.act(cx, action),
         };
+        self.watchdog.set_waiting(false);
         cx.console.clear_progress();
+        if *action == Action::Confirm && done.is_ok() {
+            cx.console.detach();
+        }
         done
     }
 
     fn save(&mut self, procedure: Option<&Procedure>) -> Result<()> {
-        let path = escape::path(self.files.record());
         let Some(procedure) = procedure else {
-            self.files.remove().with_context(|| format!("removing {path}"))?;
-            return if matches!(self.job, Job::Leave(_)) {
-                holdfast_host::leaving::remove_service()
-            } else {
-                Ok(())
+            let end = End {
+                id: self.id,
+                is_forgotten: false,
             };
+            return remove(self.files, end);
         };
         let record = Record {
             progress: procedure.progress(),
             is_unattended: self.cx.is_unattended,
+            process: self.process,
+            down_since_unix_ms: self.down_since_unix_ms,
             procedure,
             job: &self.job,
         };
-        let written = self.files.write(&serde_json::to_vec(&record)?);
-        written.with_context(|| format!("writing {path}"))?;
+        record.write(self.files)?;
         if matches!(self.job, Job::Migrate(_)) {
             migrate::remove_old_marker(self.cx)?;
         }
@@ -170,13 +210,34 @@ impl System for Live<'_> {
         Ok(())
     }
 
+    fn known_end(&mut self) -> KnownEnd {
+        let (cx, began, name) = (self.cx, Stopwatch::start(), &self.files.name);
+        let own = self.files.end().ok().flatten();
+        let has_left = holdfast_host::leaving::state(&cx.config_file).is_some();
+        loop {
+            let (read, status) = (cluster::exchange_ends(cx), cx.status().unwrap_or_default());
+            let recorded = |given: &Orders| End::recorded(given, &status.asked, name);
+            // The status has what any peer that answers knows.
+            let heard = recorded(&Cluster::of(&status).orders);
+            let end = own.max(heard).max(read.as_ref().ok().and_then(recorded));
+            let no_quorum = match read {
+                Ok(_) if status.asked.is_empty() => Some("the daemon does not answer".to_owned()),
+                read => read.err().map(|error| format!("{error:#}")),
+            };
+            if no_quorum.is_none() || has_left || began.elapsed() >= QUORUM_WITHIN {
+                return KnownEnd { end, no_quorum };
+            }
+            pause(POLL);
+        }
+    }
+
     fn request(&mut self) -> Option<Request> {
-        self.files.request()
+        self.watchdog.take_request()
     }
 
     fn withdraw_request(&mut self) {
         // It is withdrawn again before every step.
-        let _ = self.files.withdraw_request();
+        let _ = (self.files.withdraw(Request::Abort), self.files.withdraw(Request::Undo));
     }
 
     fn now(&self) -> Duration {
@@ -194,6 +255,18 @@ impl System for Live<'_> {
     fn warn_of_interruption(&mut self) -> bool {
         self.cx.console.warn_of_interruption(&self.cx.socket)
     }
+}
+
+/// Removes a procedure's record, and leaves its end for the daemon.
+pub(super) fn remove(files: &Files, end: End) -> Result<()> {
+    let noted = files.note_end(end);
+    (files.remove()).with_context(|| format!("removing {}", escape::path(files.record())))?;
+    // Removing the record has made room on a disk that was full.
+    (noted.or_else(|_| files.note_end(end))).context("noting the end of the procedure")?;
+    if files.name == super::leave::NAME {
+        holdfast_host::leaving::remove_service()?;
+    }
+    Ok(())
 }
 
 #[expect(

@@ -9,12 +9,11 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::live::{self, pause};
+use super::record;
 use super::session::Session;
 use super::{Context, Ended, cluster};
-use crate::clock::Stopwatch;
 use crate::idle::{self, Interrupts};
-use crate::outcome::{POLL, State};
+use crate::outcome::{State, Waiter};
 use crate::runner::{Action, Check, Effect, Procedure, Step};
 
 pub const NAME: &str = "restart";
@@ -47,25 +46,18 @@ impl Restart {
         let is_refused = [cluster::files_agree(cx), cluster::judge(cx, cluster::no_maintenance)]
             .iter()
             .any(|state| matches!(state, Ok(State::Failed(_))));
-        let (began, mut shown) = (Stopwatch::start(), String::new());
-        let nodes = loop {
-            let nodes = cluster::observe_all(cx)?;
-            let mut lacking = Vec::from_iter(nodes.iter().filter_map(|node| node.unavailable.clone())).join("; ");
-            if lacking.is_empty() && nodes.iter().all(|node| !node.is_active) {
-                "no node is active".clone_into(&mut lacking);
-            }
-            if lacking.is_empty() {
-                break nodes;
-            }
-            if is_refused || cx.is_dry_run || !found.is_empty() || began.elapsed() >= self.timeout {
-                found.push(lacking);
-                break nodes;
-            }
-            if std::mem::replace(&mut shown, lacking.clone()) != lacking {
-                cx.say(&format!("Waiting: {lacking}"));
-            }
-            pause(POLL);
+        let is_hopeless = is_refused || cx.is_dry_run || !found.is_empty();
+        let waiter = Waiter::new(if is_hopeless { Duration::ZERO } else { self.timeout });
+        let mut nodes = cluster::observe_all(cx)?;
+        let are_up = || {
+            nodes = cluster::observe_all(cx)?;
+            let lacking = Vec::from_iter(nodes.iter().filter_map(|node| node.unavailable.clone()));
+            anyhow::Ok(match lacking.is_empty() {
+                true => State::once(nodes.iter().any(|node| node.is_active), "no node is active"),
+                false => State::Stalled(lacking.join("; ")),
+            })
         };
+        found.extend(cx.wait(waiter, are_up)?);
         let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
         let due = (0..)
             .zip(&nodes)
@@ -78,7 +70,7 @@ impl Restart {
         };
         session.begin(
             self.procedure(&names, &due, active),
-            live::Job::Restart(job),
+            record::Job::Restart(job),
             self.timeout,
             found,
         )

@@ -1,20 +1,23 @@
-//! Begins, continues and aborts a procedure, while holding its lock.
+//! Runs a procedure while holding its lock.
 
 use std::fs::File;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
+use anyhow::{Context as _, Result, anyhow, ensure};
+use holdfast_host::procedures::{Files, Request};
 use holdfast_proto::snapshot::FinishedCommand;
+use holdfast_status::internal::End;
 use holdfast_status::view::Cluster;
 
-use super::Context;
-use super::live::{Job, Live, Record, pause};
+use super::live::{Live, pause};
+use super::record::{Job, Record};
+use super::watchdog::Watchdog;
+use super::{Context, cluster};
 use crate::client::on_behalf_of;
-use crate::clock::Stopwatch;
-use crate::escape;
+use crate::clock::{Clock, Stopwatch};
 use crate::outcome::POLL;
-use crate::runner::{Effect, Mark, Outcome, Procedure, Runner, obstacles};
+use crate::runner::{Effect, Mark, Outcome, Procedure, Runner, System as _, obstacles};
+use crate::{escape, words};
 
 /// The daemon tests the lock now and then, and its process needs a moment until the record shows that it has it.
 const LOCK_WITHIN: Duration = Duration::from_secs(3);
@@ -37,21 +40,23 @@ pub(super) struct Session<'a> {
     cx: &'a Context<'a>,
     files: Files,
     lock: Option<File>,
+    watchdog: Watchdog,
     /// Another process had the procedure at first.
     pub has_waited: bool,
 }
 
 impl<'a> Session<'a> {
-    /// Waits while the daemon works on the procedure of this name, and refuses while a command does.
+    /// Waits while the procedure of this name runs without a terminal, and refuses while a command follows it.
     pub(super) fn open(cx: &'a Context<'a>, name: &str) -> Result<Self> {
         Self::acquire(cx, name, false)
     }
 
-    fn acquire(cx: &'a Context<'a>, name: &str, follows_commands: bool) -> Result<Self> {
+    pub(super) fn acquire(cx: &'a Context<'a>, name: &str, follows_commands: bool) -> Result<Self> {
         let mut this = Self {
             cx,
             files: cx.files(name),
             lock: None,
+            watchdog: Watchdog::new(&cx.files(name)),
             has_waited: false,
         };
         let (mut since, mut shown) = (Stopwatch::start(), String::new());
@@ -68,8 +73,14 @@ impl<'a> Session<'a> {
                 .earlier()
                 .ok()
                 .flatten()
-                .filter(|it| it.is_unattended || follows_commands)
+                .filter(|it| it.is_unattended || follows_commands || it.process.has_lost_terminal())
             {
+                ensure!(
+                    !record.process.is_suspended(),
+                    "`holdfast {}` is suspended. Resume it in its terminal, or end process {}",
+                    record.progress.command,
+                    record.process.id
+                );
                 let line = format!(
                     "`holdfast {}` is {}.",
                     record.progress.command,
@@ -94,6 +105,7 @@ impl<'a> Session<'a> {
             cx,
             files: self.files,
             lock: self.lock,
+            watchdog: self.watchdog,
             has_waited: self.has_waited,
         }
     }
@@ -103,22 +115,47 @@ impl<'a> Session<'a> {
         Record::read(&self.files)
     }
 
+    fn live<'b>(&'b self, procedure: &Procedure, job: Job) -> Live<'b> {
+        Live::new(self.cx, &self.files, &self.watchdog, procedure, job)
+    }
+
+    /// Returns the id of a new procedure, and whether the daemon can mark orders as that procedure's. The time serves
+    /// as the id while the cluster cannot be asked, as during a setup.
+    pub(super) fn identify(&self) -> (u64, bool) {
+        let status = self.cx.status().unwrap_or_default();
+        let cluster = Cluster::of(&status);
+        let ends = [
+            End::recorded(&cluster.orders, &status.asked, &self.files.name),
+            self.files.end().ok().flatten(),
+        ];
+        let unfinished = self.files.progress().ok().flatten().map(|it| it.id);
+        let earlier = ends.into_iter().flatten().map(|end| end.id).chain(unfinished);
+        (
+            earlier.fold(Clock::read().now_unix_ms, |id, earlier| {
+                id.max(earlier.saturating_add(1))
+            }),
+            cluster.asked().is_some_and(|node| node.status.marks_orders),
+        )
+    }
+
     /// Undoes what an earlier command has left, if the daemon would. It returns a procedure that would go on instead.
     pub(super) fn undo_earlier(&self) -> Result<Option<Record>> {
-        let Some(mut record) = self.earlier()? else {
+        let Some(record) = self.earlier()? else {
             return Ok(None);
         };
-        let is_undone = |it: &Procedure| it.undo_because.is_some() || !it.has_interrupted();
-        if self.cx.is_dry_run || record.progress.is_committed || !is_undone(&record.procedure) {
+        if self.cx.is_dry_run {
             return Ok(Some(record));
         }
+        let Record { mut procedure, job, .. } = record;
+        let is_undone = procedure.undo_because.is_some() || !procedure.has_interrupted();
+        let mut live = self.live(&procedure, job);
+        let has_ended = live.known_end().end.is_some_and(|end| end.covers(procedure.id));
         // The last step may have passed the point of no return just before the command ended.
-        let mut live = Live::new(self.cx, &self.files, record.job);
-        if Runner::new(&mut live, &mut record.procedure).is_committed() {
+        if !has_ended && (!is_undone || Runner::new(&mut live, &mut procedure).is_committed()) {
             return self.earlier();
         }
-        match self.drive(&mut live, &mut record.procedure, true) {
-            outcome @ Outcome::Unfinished(_) => self.conclude(&live, &record.procedure, outcome).map(|_| None),
+        match self.drive(&mut live, &mut procedure, true) {
+            outcome @ Outcome::Unfinished(_) => self.conclude(&live, &procedure, outcome).map(|_| None),
             _ => Ok(None),
         }
     }
@@ -131,7 +168,12 @@ impl<'a> Session<'a> {
         patience: Duration,
         mut found: Vec<String>,
     ) -> Result<Ended> {
-        let mut live = Live::new(self.cx, &self.files, job);
+        if procedure.id == 0 {
+            let (id, marks_orders) = self.identify();
+            // An earlier release has given the orders of a procedure that has already begun.
+            (procedure.id, procedure.marks_orders) = (id, marks_orders && !procedure.has_interrupted());
+        }
+        let mut live = self.live(&procedure, job);
         let is_hopeless = self.cx.is_dry_run || !found.is_empty();
         for obstacle in obstacles(
             &mut live,
@@ -168,15 +210,36 @@ impl<'a> Session<'a> {
             return Ok(Ended::Unchanged);
         }
         self.files.withdraw_request()?;
+        if let Ok(Some(replaced)) = self.files.progress() {
+            self.files.note_end(End {
+                id: replaced.id,
+                is_forgotten: false,
+            })?;
+        }
         let outcome = self.drive(&mut live, &mut procedure, false);
         self.conclude(&live, &procedure, outcome)
     }
 
     pub(super) fn resume(&self, record: Record) -> Result<Ended> {
         let Record { mut procedure, job, .. } = record;
-        let mut live = Live::new(self.cx, &self.files, job);
+        let mut live = self.live(&procedure, job);
+        live.down_since_unix_ms = record.down_since_unix_ms;
         let outcome = self.drive(&mut live, &mut procedure, true);
         self.conclude(&live, &procedure, outcome)
+    }
+
+    /// Undoes the procedure, or gives up its remaining steps.
+    pub(super) fn abort(&self, record: Record) -> Result<()> {
+        let Record { mut procedure, job, .. } = record;
+        // The process that has just left may have found the request too late.
+        self.files.ask(Request::Abort).context("asking for the abort")?;
+        let mut live = self.live(&procedure, job);
+        let outcome = self.drive(&mut live, &mut procedure, true);
+        self.files.withdraw_request()?;
+        match outcome {
+            Outcome::Unfinished(_) | Outcome::Postponed(_) => self.conclude(&live, &procedure, outcome).map(drop),
+            _ => Ok(()),
+        }
     }
 
     fn drive(&self, live: &mut Live<'_>, procedure: &mut Procedure, is_earlier: bool) -> Outcome {
@@ -187,11 +250,17 @@ impl<'a> Session<'a> {
                 .any(|it| it.effect == Effect::Stops && it.mark != Mark::New)
         };
         live.is_in_history = is_earlier && has_stopped(procedure);
-        let outcome = on_behalf_of(&procedure.command.clone(), || {
-            let runner = Runner::new(live, procedure);
-            if is_earlier { runner.take_over() } else { runner }.run()
-        });
+        if self.cx.is_confirmed || !procedure.will_ask() {
+            self.cx.console.detach();
+        }
+        let command = procedure.command.clone();
+        let run = || match Runner::new(live, procedure) {
+            runner if is_earlier => runner.take_over(),
+            runner => runner.run(),
+        };
+        let outcome = on_behalf_of(&command, || self.watchdog.watch(self.cx.console, run));
         let error = match &outcome {
+            Outcome::Outdated => None,
             Outcome::Unfinished(_) | Outcome::Postponed(_) if had_failed => None,
             Outcome::Finished | Outcome::Postponed(_) => Some(String::new()),
             Outcome::Undone(why) | Outcome::GivenUp(why) | Outcome::Unfinished(why) => Some(why.clone()),
@@ -204,13 +273,15 @@ impl<'a> Session<'a> {
             });
         }
         if !matches!(outcome, Outcome::Unfinished(_) | Outcome::Postponed(_)) {
-            self.wait_until_unlisted(&procedure.command);
+            self.publish_end(&procedure.command);
         }
         outcome
     }
 
-    /// The operator's next command must not find this procedure in the status.
-    fn wait_until_unlisted(&self, command: &str) {
+    /// Stores the end on a quorum, and waits until the operator's next command would not find this procedure.
+    pub(super) fn publish_end(&self, command: &str) {
+        // If this fails, the daemon stores the end when it has a quorum.
+        let _ = cluster::exchange_ends(self.cx);
         let began = Stopwatch::start();
         while let Ok(status) = self.cx.status()
             && Cluster::of(&status)
@@ -224,8 +295,19 @@ impl<'a> Session<'a> {
 
     fn conclude(&self, live: &Live<'_>, procedure: &Procedure, outcome: Outcome) -> Result<Ended> {
         let command = &procedure.command;
+        if let (Outcome::Finished | Outcome::Postponed(_), Some(outage)) = (&outcome, live.outage) {
+            let seconds = outage.as_secs_f64().round() as u64;
+            self.cx
+                .say(&format!("The PBX was down for {}.", words::duration(seconds)));
+        }
         let message = match outcome {
             Outcome::Finished => return Ok(Ended::Done),
+            Outcome::Outdated => {
+                self.cx.say(&format!(
+                    "`holdfast {command}` has ended before, so its record was removed. Nothing else was changed."
+                ));
+                return Ok(Ended::Unchanged);
+            }
             Outcome::Postponed(why) => {
                 self.cx.say(&format!(
                     "One node is not done ({why}). The daemon completes it when it can."
@@ -248,7 +330,7 @@ impl<'a> Session<'a> {
     }
 }
 
-fn advice(job: &Job, is_undoing: bool) -> String {
+pub(super) fn advice(job: &Job, is_undoing: bool) -> String {
     let retry = "Fix the cause. The daemon keeps trying, and `holdfast procedure continue` tries now.";
     match job {
         Job::Migrate(job) if !is_undoing => format!("{retry}\n{}", job.way_back()),
@@ -256,106 +338,4 @@ fn advice(job: &Job, is_undoing: bool) -> String {
         Job::Restore(job) => format!("{retry}\n{}", job.how_to_resume()),
         _ => retry.to_owned(),
     }
-}
-
-/// Returns the files of the procedure that is meant, if there is one. A restore goes before the others.
-fn choose(cx: &Context<'_>, name: Option<&str>) -> Result<Option<Files>> {
-    let mut all = Files::unfinished(&cx.config_file).context("looking for unfinished procedures")?;
-    all.retain(|files| name.is_none_or(|name| files.name == name));
-    all.sort_by_key(|files| files.name != super::restore::NAME);
-    if all.is_empty() {
-        ensure!(
-            !cx.config_file.with_file_name(OLD_MIGRATION_MARKER).exists(),
-            "an earlier release has begun `holdfast migrate`. Repeat that command, or forget it with `holdfast procedure \
-             abort --force`"
-        );
-        let status = cx.status().unwrap_or_default();
-        if let Some((node, other)) = Cluster::of(&status)
-            .procedures()
-            .find(|(node, _)| node.name != status.asked)
-        {
-            bail!(
-                "`holdfast {}` was begun on {}. Run this command there",
-                other.command,
-                node.name
-            );
-        }
-        cx.say("No procedure is unfinished.");
-    }
-    Ok(all.into_iter().next())
-}
-
-/// Follows a procedure while another process runs it, and then does what is left.
-pub fn resume(cx: &Context<'_>, name: Option<&str>) -> Result<()> {
-    let Some(files) = choose(cx, name)? else { return Ok(()) };
-    let session = Session::acquire(cx, &files.name, true)?;
-    let Some(record) = session.earlier()? else {
-        bail_unless_serving(cx)?;
-        cx.say("The procedure has ended. `holdfast events` and `holdfast status` show how.");
-        return Ok(());
-    };
-    let command = record.progress.command.clone();
-    session.resume(record)?;
-    if session.earlier()?.is_none() {
-        cx.say(&format!("`holdfast {command}` is complete."));
-    }
-    Ok(())
-}
-
-fn bail_unless_serving(cx: &Context<'_>) -> Result<()> {
-    if holdfast_host::leaving::state(&cx.config_file).is_some() {
-        return Ok(());
-    }
-    match super::cluster::judge(cx, super::cluster::serving)?.obstacle() {
-        Some(why) => bail!("the procedure has ended, but {why}; see `holdfast status`"),
-        None => Ok(()),
-    }
-}
-
-/// Undoes a procedure, or gives up its remaining steps. With `force`, it only forgets it.
-pub fn abort(cx: &Context<'_>, name: Option<&str>, force: bool) -> Result<()> {
-    if force {
-        super::migrate::remove_old_marker(cx)?;
-    }
-    let Some(files) = choose(cx, name)? else { return Ok(()) };
-    if !force
-        && let Some(record) = Record::read(&files)?
-        && record.progress.is_committed
-        && record.progress.is_down
-    {
-        bail!(
-            "`holdfast {}` has passed its point of no return, and the PBX is down. {}",
-            record.progress.command,
-            advice(&record.job, false)
-        );
-    }
-    files.ask(Request::Abort).context("asking for the abort")?;
-    let session = Session::acquire(cx, &files.name, true)?;
-    if force {
-        let command = files.progress().ok().flatten().map(|it| it.command);
-        files.remove().context("removing the progress")?;
-        session.wait_until_unlisted(command.as_deref().unwrap_or(&files.name));
-        cx.say("The procedure is forgotten. Nothing was undone, and its orders stay; see `holdfast status`.");
-        return Ok(());
-    }
-    if let Some(Record { mut procedure, job, .. }) = session.earlier()? {
-        // The process that has just left may have found the request too late.
-        files.ask(Request::Abort).context("asking for the abort")?;
-        let mut live = Live::new(cx, &files, job);
-        let outcome = session.drive(&mut live, &mut procedure, true);
-        files.withdraw_request()?;
-        if matches!(outcome, Outcome::Unfinished(_) | Outcome::Postponed(_)) {
-            return session.conclude(&live, &procedure, outcome).map(drop);
-        }
-    }
-    files.withdraw_request()?;
-    cx.say("The procedure has ended. See `holdfast status`.");
-    Ok(())
-}
-
-/// Asks that the procedure of this name be undone, because its operator has pressed Ctrl-C. It returns true if the
-/// procedure has done something that the daemon will now undo or complete.
-pub fn cancel(config_file: &std::path::Path, name: &str) -> bool {
-    let files = Files::new(config_file, name);
-    matches!(files.progress(), Ok(Some(_))) && files.ask(Request::Undo).is_ok()
 }

@@ -5,12 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use holdfast_host::procedures::Request;
 use holdfast_proto::control::SharedFile;
 use holdfast_status::view::Cluster;
 use serde::{Deserialize, Serialize};
 
+use super::record::Record;
 use super::session::Session;
-use super::{Context, Ended, cluster, live};
+use super::{Context, Ended, cluster, record};
 use crate::authority::Authority;
 use crate::clock::Clock;
 use crate::enrolment::Server;
@@ -40,12 +42,17 @@ pub fn run(
     draft: impl FnOnce() -> Result<(Vec<SharedFile>, PathBuf)>,
 ) -> Result<Ended> {
     let into = cx.config_file.with_file_name("");
+    // A setup that has lost its terminal still waits for tokens that nobody can read any more.
+    let earlier = Record::read(&cx.files(NAME)).ok().flatten();
+    if !cx.is_dry_run && earlier.is_some_and(|it| it.progress.is_committed && it.process.has_lost_terminal()) {
+        cx.files(NAME).ask(Request::Abort)?;
+        drop(Session::open(cx, NAME)?);
+    }
     let (_keeps_join_out, session) = (install::lock(&into)?, Session::open(cx, NAME)?);
     session.undo_earlier()?;
     let (files, socket) = draft()?;
-    let paths = files.iter().map(|file| into.join(&file.path));
     let job = Job {
-        created: paths.filter(|path| !path.exists()).map(OsString::from).collect(),
+        created: missing(cx, &files),
         files,
         expires,
     };
@@ -56,7 +63,7 @@ pub fn run(
     };
     session
         .with(&cx)
-        .begin(procedure(), live::Job::Setup(job), Duration::ZERO, Vec::new())
+        .begin(procedure(), record::Job::Setup(job), Duration::ZERO, Vec::new())
 }
 
 pub(super) fn procedure() -> Procedure {
@@ -85,7 +92,7 @@ impl Job {
             // The doctor examines the files in their place. Otherwise, writing them includes this.
             Check::MachineIsReady if cx.is_dry_run => {
                 let examined = self.write_files(cx);
-                self.remove_files(cx)?;
+                remove_files(cx, &self.created)?;
                 examined.map(|()| State::MET)
             }
             Check::MachineIsReady => Ok(State::MET),
@@ -98,7 +105,7 @@ impl Job {
     pub(super) fn act(&self, cx: &Context<'_>, action: &Action) -> Result<()> {
         match action {
             Action::WriteFiles => self.write_files(cx),
-            Action::RemoveFiles => self.remove_files(cx),
+            Action::RemoveFiles => remove_files(cx, &self.created),
             Action::StartServices => {
                 install::offer_ports(&cx.config()?, |question| cx.agrees(question), &cx.show())?;
                 install::start(&cx.config()?, false, false, &cx.show())
@@ -111,23 +118,6 @@ impl Job {
     fn write_files(&self, cx: &Context<'_>) -> Result<()> {
         let check = |config: &_| install::check_machine(config, &cx.show());
         install::write(&cx.config_file.with_file_name(""), &self.files, check).map(drop)
-    }
-
-    #[expect(clippy::disallowed_methods, reason = "they are in root's configuration")]
-    fn remove_files(&self, cx: &Context<'_>) -> Result<()> {
-        let into = cx.config_file.with_file_name("");
-        for path in self
-            .created
-            .iter()
-            .rev()
-            .map(PathBuf::from)
-            .filter(|path| path.exists())
-        {
-            std::fs::remove_file(&path).with_context(|| format!("removing {}", escape::path(&path)))?;
-            // This succeeds for the last file of a directory that was created for them.
-            let _ = path.parent().filter(|it| *it != into).map(std::fs::remove_dir);
-        }
-        Ok(())
     }
 
     /// Invites the nodes that do not answer, and waits until they do.
@@ -169,6 +159,25 @@ impl Job {
             }
         }
     }
+}
+
+/// Returns the paths of those files that do not exist next to the configuration.
+pub(super) fn missing(cx: &Context<'_>, files: &[SharedFile]) -> Vec<OsString> {
+    let paths = files
+        .iter()
+        .map(|file| cx.config_file.with_file_name("").join(&file.path));
+    paths.filter(|path| !path.exists()).map(OsString::from).collect()
+}
+
+#[expect(clippy::disallowed_methods, reason = "they are in root's configuration")]
+pub(super) fn remove_files(cx: &Context<'_>, created: &[OsString]) -> Result<()> {
+    let into = cx.config_file.with_file_name("");
+    for path in created.iter().rev().map(PathBuf::from).filter(|path| path.exists()) {
+        std::fs::remove_file(&path).with_context(|| format!("removing {}", escape::path(&path)))?;
+        // This succeeds for the last file of a directory that was created for them.
+        let _ = path.parent().filter(|it| *it != into).map(std::fs::remove_dir);
+    }
+    Ok(())
 }
 
 fn have_joined(cluster: &Cluster<'_>) -> State {

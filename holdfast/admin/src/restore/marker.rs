@@ -1,11 +1,13 @@
 //! The marker that keeps every node from starting the PBX during a restore, and the lock that keeps a second one out.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use holdfast_beneath::RootedPath;
 use holdfast_host::RESTORE_MARKER;
+use holdfast_host::internal::Origin;
 use holdfast_proto::control::{ClusterStatus, NodeStatus};
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
@@ -29,6 +31,13 @@ pub struct Marker {
     /// The name of this restore's directory in [`holdfast_host::SET_ASIDE`].
     #[serde(default = "name_by_time")]
     pub(crate) set_aside: String,
+    /// The procedure that has written this. Without one, only an operator resumes the restore.
+    pub(crate) procedure: Option<Origin>,
+    /// Whether the PBX worked before the restore.
+    pub(crate) was_working: Option<bool>,
+    pub(crate) work_dir: Option<OsString>,
+    #[serde(default)]
+    pub(crate) without_archive: bool,
 }
 
 pub(crate) fn name_by_time() -> String {

@@ -1,7 +1,10 @@
-//! Runs a procedure, which is a list of steps. `next` has the rules, and a `System` does the work.
+//! Runs a procedure, which is a list of steps. `next`, `takeover` and `hang` have the rules, and a `System` does the
+//! work.
 
+pub(crate) mod hang;
 mod next;
 mod step;
+mod takeover;
 
 use std::time::Duration;
 
@@ -10,6 +13,8 @@ use holdfast_host::procedures::Request;
 
 use self::next::{Next, Seen, next};
 pub(crate) use self::step::{Action, Check, Effect, Mark, Procedure, Step};
+pub(crate) use self::takeover::KnownEnd;
+use self::takeover::Takeover;
 use crate::outcome::{State, Waiter};
 
 const RETRY_AFTER: Duration = Duration::from_secs(2);
@@ -22,8 +27,9 @@ pub(crate) trait System {
     /// Whatever cannot be read gives `State::Stalled` or `State::Failed`.
     fn check(&mut self, check: &Check) -> State;
     fn act(&mut self, action: &Action) -> Result<()>;
-    /// Makes the progress durable. `None` removes it.
+    /// Makes the progress durable. `None` removes it, and records the procedure's end.
     fn save(&mut self, procedure: Option<&Procedure>) -> Result<()>;
+    fn known_end(&mut self) -> KnownEnd;
     fn request(&mut self) -> Option<Request>;
     fn withdraw_request(&mut self);
     fn now(&self) -> Duration;
@@ -44,6 +50,8 @@ pub(crate) struct Superseded(pub(crate) String);
 #[derive(Debug, PartialEq)]
 pub(crate) enum Outcome {
     Finished,
+    /// It had ended before, so nothing was done.
+    Outdated,
     /// The service is as it should be. Some steps wait for a node, for this reason.
     Postponed(String),
     Undone(String),
@@ -107,9 +115,21 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Prepares to go on with a procedure that another process has left.
-    pub(crate) fn take_over(mut self) -> Self {
-        if !self.is_committed() {
+    /// Goes on with a procedure that another process has left.
+    pub(crate) fn take_over(mut self) -> Outcome {
+        let (known, is_committed) = (self.system.known_end(), self.is_committed());
+        match takeover::decide(self.procedure.id, known, self.procedure.without_quorum(), is_committed) {
+            Takeover::Drop => return self.end(Outcome::Outdated),
+            Takeover::Continue => {}
+            Takeover::Undo(why) => self.undo_because(&why),
+            // Giving up does nothing, so it needs no quorum.
+            Takeover::Wait(_) if next(&self.procedure.steps.clone(), &self.observe()) == Next::GiveUp => {}
+            Takeover::Wait(why) => {
+                let why = format!("only a quorum can tell whether it has ended already, but {why}");
+                return self.end(Outcome::Unfinished(why));
+            }
+        }
+        if !is_committed {
             if !self.procedure.has_interrupted() {
                 self.undo_because("its command has ended before it interrupted anything");
             }
@@ -118,7 +138,7 @@ impl<'a> Runner<'a> {
                 step.mark = Mark::Begun;
             }
         }
-        self
+        self.run()
     }
 
     pub(crate) fn run(mut self) -> Outcome {
@@ -260,6 +280,9 @@ impl<'a> Runner<'a> {
             step.mark == Mark::Begun && self.is_evident(&step)
         };
         if !is_done {
+            if step.interrupts() && !self.procedure.has_interrupted() && self.procedure.was_working.is_none() {
+                self.procedure.was_working = Some(!matches!(self.system.check(&Check::Working), State::Failed(_)));
+            }
             self.procedure.steps[index].mark = Mark::Begun;
             // Before the point of no return, nothing is done that a later run would not know of.
             if let (Err(error), false) = (self.system.save(Some(self.procedure)), seen.is_committed) {
@@ -271,7 +294,14 @@ impl<'a> Runner<'a> {
                 .say(&format!("{} (step {} of {total}).", step.title, index + 1));
             step.actions.iter().try_for_each(|action| self.system.act(action))?;
             if let Some(evidence) = &step.evidence {
-                self.wait_for(evidence, step.patience(), Some(index))?;
+                match self.wait_for(evidence, step.patience(), Some(index)) {
+                    Err(error) if self.is_withdrawn(index) => return Err(error),
+                    Err(_) if step.is_optional => {}
+                    Err(error) if self.may_stay_down(evidence) => self.system.say(&format!(
+                        "WARNING: the PBX did not work before, and does not work now: {error:#}."
+                    )),
+                    waited => waited?,
+                }
             }
         }
         self.procedure.steps[index].mark = Mark::Done;
@@ -283,6 +313,11 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
+    /// Success and undo mean that the PBX is at least as it was before.
+    fn may_stay_down(&self, evidence: &Check) -> bool {
+        *evidence == Check::Serving && self.procedure.was_working == Some(false)
+    }
+
     /// The undoing goes on even if the progress cannot be saved.
     fn undo(&mut self, index: usize) -> Result<()> {
         self.undo_because(ABORTED);
@@ -292,7 +327,7 @@ impl<'a> Runner<'a> {
             self.system.say(&format!("Undoing step {}: {}.", index + 1, step.title));
             step.undo.iter().try_for_each(|action| self.system.act(action))?;
         }
-        if let Some(evidence) = &step.undo_evidence {
+        if let Some(evidence) = step.undo_evidence.as_ref().filter(|it| !self.may_stay_down(it)) {
             self.wait_for(evidence, Step::PATIENCE, None)?;
         }
         self.procedure.steps[index].mark = Mark::New;

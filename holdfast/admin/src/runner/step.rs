@@ -6,6 +6,8 @@ use holdfast_status::internal::Key;
 use holdfast_status::procedures::Progress;
 use serde::{Deserialize, Serialize};
 
+use super::takeover::WithoutQuorum;
+
 /// A change, which can be repeated. A number is a node's position in the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Action {
@@ -13,7 +15,7 @@ pub(crate) enum Action {
     Confirm,
     /// Gives the orders with these keys.
     Give(Vec<String>),
-    /// Ends those of these orders that were given on this node.
+    /// Ends those of these orders that are the procedure's own.
     Release(Vec<String>),
     Restart(usize),
     SwitchTo(String),
@@ -27,6 +29,8 @@ pub(crate) enum Action {
     Import,
     /// Notes again what the old PBX consists of and which parts run.
     SurveyOldPbx,
+    /// Keeps the old PBX's services from starting at boot. That is slow, so it is done while they still run.
+    DisableOldPbx,
     StopOldPbx,
     StartOldPbx,
     FinalPass,
@@ -42,6 +46,8 @@ pub(crate) enum Action {
 
     MarkRestore,
     UnmarkRestore,
+    /// Downloads the backup of a restore that another node has begun.
+    Download,
     CopyBackup,
     DeleteDownload,
 
@@ -49,12 +55,19 @@ pub(crate) enum Action {
     RemoveFiles,
     StartServices,
     Enrol,
+    /// Removes the secret with which this machine could repeat its `holdfast join`.
+    RemoveJoinKey,
+
+    /// Records the images that the edited compose files name as those of the data.
+    AcceptEdits,
 
     /// Copies the data out of the mount. With `true`, this is the final pass, which leaves the mount read-only.
     CopyOut(bool),
     AllowWrites,
     DeleteCopy,
     /// Starts the service that continues the procedure once the daemon has gone.
+    StartStandIn,
+    /// Does what `StartStandIn` does unless that has been done, and checks that the copy is still current.
     InstallStandIn,
     /// Keeps Holdfast from ever starting on this server again.
     MarkAsLeft,
@@ -63,6 +76,8 @@ pub(crate) enum Action {
     StopHoldfast,
     PlaceCopy,
     /// Gives this server the address, and starts the PBX without Holdfast.
+    StartHere,
+    /// Does what `StartHere` does unless that has been done, and makes it last beyond a reboot.
     StartAlone,
 
     /// Creates the repository unless it exists, and opens it from every node.
@@ -72,11 +87,24 @@ pub(crate) enum Action {
     BackUp,
 }
 
+impl Action {
+    /// Returns true if it waits for a person or for the cluster, which may rightly take long.
+    pub(crate) fn waits(&self) -> bool {
+        use Action::*;
+        matches!(
+            self,
+            Confirm | SwitchTo(_) | SwitchFrom(_) | AwaitIdle | Equip(_) | Drill | StartServices | Enrol
+        )
+    }
+}
+
 /// An observation, which serves as a guard or as evidence.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Check {
     Always,
     NoOtherProcedure,
+    /// No other procedure keeps the PBX down.
+    NoOtherOutage,
     NoMaintenance,
     FilesAgree,
     Answers(usize),
@@ -89,8 +117,15 @@ pub(crate) enum Check {
     /// Another node is active.
     IsStandby(String),
     PbxStopped,
-    /// The definition of success: the PBX serves at the VIP, unless it is kept stopped or there is none.
+    /// The PBX works now. Only `State::Failed` shows that it does not.
+    Working,
+    /// The PBX could start again after a stop, or does not work anyway.
+    CanStart,
+    /// The PBX has become healthy, or an operator keeps it stopped.
+    HasStarted,
+    /// The definition of success: the PBX serves at the VIP, unless an operator keeps it stopped or there is none.
     Serving,
+    EditsAreAccepted,
 
     AcceptsMigration(usize),
     AcceptsConfiguration,
@@ -156,6 +191,8 @@ pub(crate) struct Step {
     pub node: Option<usize>,
     /// The evidence alone shows that nothing needs to be done.
     pub is_skipped_if_evident: bool,
+    /// The evidence is awaited, but the procedure also goes on without it.
+    pub is_optional: bool,
     /// What the step has achieved may be lost while nobody watches, so a later run repeats it.
     pub is_volatile: bool,
     /// After the point of no return, a failure is left to the daemon only after this many further attempts.
@@ -194,6 +231,16 @@ impl Step {
         }
     }
 
+    /// Returns a step that lets the PBX start before the procedure goes on with work that can wait.
+    pub(crate) fn await_start(evidence: Check) -> Self {
+        Self {
+            evidence: Some(evidence),
+            is_optional: true,
+            patience_s: 10,
+            ..Self::new("Waiting for the PBX", [])
+        }
+    }
+
     pub(super) fn patience(&self) -> Duration {
         Duration::from_secs(self.patience_s)
     }
@@ -206,6 +253,13 @@ impl Step {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Procedure {
+    /// It is higher than that of every earlier procedure of this kind on this node. Release 0.3.0 has none, which is 0.
+    pub id: u64,
+    /// The orders that it gives name it as their owner. Otherwise an earlier release is involved, and every order that
+    /// was given on this node counts as its own.
+    pub marks_orders: bool,
+    /// Whether the PBX worked before the procedure interrupted it. If that is unknown, it counts as having worked.
+    pub was_working: Option<bool>,
     /// The command, without the program's name.
     pub command: String,
     pub steps: Vec<Step>,
@@ -215,11 +269,15 @@ pub(crate) struct Procedure {
 }
 
 impl Procedure {
-    /// Every step gets these guards until the point of no return, in addition to its own.
+    /// Every step gets these guards until the point of no return, in addition to its own. A step that stops the PBX
+    /// also asks whether it could start again.
     pub(crate) fn new(command: impl Into<String>, guards: &[Check], mut steps: Vec<Step>) -> Self {
         let last = steps.iter().position(|step| step.commits.is_some());
         for step in steps.iter_mut().take(last.map_or(usize::MAX, |last| last + 1)) {
             step.guards.splice(0..0, guards.iter().cloned());
+        }
+        for step in steps.iter_mut().filter(|step| step.effect == Effect::Stops) {
+            step.guards.push(Check::CanStart);
         }
         Self {
             command: command.into(),
@@ -230,6 +288,26 @@ impl Procedure {
 
     fn begun(&self) -> impl Iterator<Item = &Step> {
         self.steps.iter().filter(|step| step.mark != Mark::New)
+    }
+
+    fn has(&self, action: &Action) -> bool {
+        (self.steps.iter()).any(|step| step.actions.contains(action) || step.undo.contains(action))
+    }
+
+    /// Returns what may be done with this procedure's record while no quorum can tell whether it has ended.
+    pub(super) fn without_quorum(&self) -> WithoutQuorum {
+        if self.has(&Action::WriteFiles) || self.has(&Action::MarkAsLeft) {
+            WithoutQuorum::Continue
+        } else if self.has(&Action::StartOldPbx) {
+            WithoutQuorum::Undo
+        } else {
+            WithoutQuorum::Wait
+        }
+    }
+
+    /// Returns true if the operator has yet to be asked.
+    pub(crate) fn will_ask(&self) -> bool {
+        (self.steps.iter()).any(|step| step.mark != Mark::Done && step.actions.contains(&Action::Confirm))
     }
 
     pub(crate) fn has_interrupted(&self) -> bool {
@@ -257,10 +335,13 @@ impl Procedure {
             .flat_map(|step| step.actions.iter().map(|it| (step.mark, it)));
         let absent = actions.filter_map(|(mark, action)| match action {
             Action::Restart(node) if mark == Mark::Begun => Some(*node),
-            Action::Dismiss(node) => Some(*node),
             _ => None,
         });
-        absent.collect()
+        // A node that leaves stops its daemon before it has told its peers.
+        match self.begun().any(|step| step.actions.contains(&Action::MarkAsLeft)) {
+            true => Vec::from_iter(0..3),
+            false => absent.collect(),
+        }
     }
 
     /// Returns what status shows.
@@ -298,6 +379,7 @@ impl Procedure {
             orders.retain(|key| Key::parse(key) != Some(Key::Stop));
         }
         Progress {
+            id: self.id,
             command: self.command.clone(),
             step: self.steps.get(at).map(|step| step.title.clone()).unwrap_or_default(),
             number: at + 1,
@@ -315,7 +397,7 @@ impl Procedure {
                 .take(2)
                 .any(|it| it.mark != Mark::New && it.interrupts()),
             absent: self.absent_nodes(),
-            reconfigures: self.steps.iter().any(|step| step.actions.contains(&Action::Configure)),
+            reconfigures: self.has(&Action::Configure),
             orders,
             failure: self.failure.clone(),
         }

@@ -62,8 +62,8 @@ pub enum Backup {
     /// Newer recordings and voicemail stay in place. Every other file that must go is moved to .holdfast-before-restore in
     /// the mount, until `holdfast backup discard`.
     ///
-    /// No node starts the PBX until the restore is complete. If this command is lost, the daemon continues it. If
-    /// another node has become active, repeat the command there.
+    /// No node starts the PBX until the restore is complete. Once confirmed, it goes on without its terminal. If
+    /// another node becomes active, that node completes it.
     #[command(
         after_help = "Examples:\n  holdfast backup restore --dry-run\n  holdfast backup restore 4f2a91c0\n  holdfast backup restore --only postgresql\n  holdfast backup restore --to /var/lib/portsip --repository /mnt/pbx --password-file /root/password"
     )]

@@ -1,7 +1,6 @@
 //! `holdfast backup restore`: its arguments, and the choice of the backup.
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
@@ -154,11 +153,15 @@ impl Restore {
                     super::describe(newest.values().copied())
                 );
                 ensure!(
-                    !self.yes && std::io::stdin().is_terminal(),
+                    !self.yes && question::is_at_terminal(),
                     "{choices}Repeat the command with the id of one. Nothing was changed"
                 );
-                let id = question::require(&format!("Note: {choices}Which id do you want to restore?"), "BACKUP")?;
-                return self.choose(listed, &id, host);
+                let choose = |id: &str| self.choose(listed.clone(), id, host);
+                return question::require(
+                    &format!("Note: {choices}Which id do you want to restore?"),
+                    "BACKUP",
+                    choose,
+                );
             }
         } else if listed.iter().any(|it| it.backup.kept_as() == Some(wanted)) {
             listed.retain(|it| it.backup.kept_as() == Some(wanted));

@@ -1,5 +1,6 @@
 //! `holdfast init`: the configuration directories of a new cluster. It creates all of them or none.
 
+pub(crate) mod addresses;
 pub mod folders;
 pub mod parse;
 mod profile;

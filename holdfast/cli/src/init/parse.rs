@@ -74,6 +74,12 @@ pub(crate) fn vip(text: &str, prefers_ipv6: bool) -> Result<(IpAddr, u8)> {
     Ok((address("--vip", host, prefers_ipv6)?.ok_or_else(wrong)?, prefix))
 }
 
+/// Does what `vip` does. If the prefix is missing, it is that of this server's network with the address.
+pub(crate) fn vip_here(text: &str, prefers_ipv6: bool) -> Result<(IpAddr, u8)> {
+    let known = |address| Some((address, super::addresses::prefix_of(address)?));
+    (text.trim().parse().ok().and_then(known)).map_or_else(|| vip(text, prefers_ipv6), Ok)
+}
+
 /// `None` if the text is neither an IP address nor a host name.
 fn address(flag: &str, host: &str, prefers_ipv6: bool) -> Result<Option<IpAddr>> {
     if let Ok(address) = host.trim_start_matches('[').trim_end_matches(']').parse() {

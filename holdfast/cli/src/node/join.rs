@@ -8,11 +8,12 @@ use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use holdfast_admin::enrolment::{self, Token};
 use holdfast_admin::install::{self, file};
+use holdfast_admin::procedures::join;
 use holdfast_config::Config;
 use holdfast_config::edit::{self, Elsewhere};
 use holdfast_config::limits::FILE_BYTES_MAX;
 use holdfast_config::text::read_pem;
-use holdfast_daemon::host::{files, migration};
+use holdfast_daemon::host::files;
 use holdfast_daemon::preflight::network::is_local;
 use holdfast_proto::control::{Configuration, JoinToken, SharedFile};
 use holdfast_replicator::runtime::member_file;
@@ -20,8 +21,9 @@ use holdfast_replicator::runtime::member_file;
 use super::redeem::{self, Identity};
 use super::token;
 use crate::local::{self, block_on};
-use crate::output::say;
-use crate::{escape, question};
+use crate::output::{complain, say};
+use crate::procedure::{Flags, Screen};
+use crate::question;
 
 #[derive(Args)]
 pub struct Join {
@@ -72,7 +74,7 @@ impl Join {
             "this token is for the server with the address {}. Use the line that `holdfast setup` printed for this one",
             token.node
         );
-        let (_lock, key_file) = (install::lock(into)?, into.join("join.key"));
+        let (_lock, key_file) = (install::lock(into)?, into.join(join::KEY_FILE));
         if read_pem(&into.join("ca.pem")).is_ok_and(|ca| token.pins(&ca)) {
             ensure!(
                 key_file.exists(),
@@ -85,7 +87,11 @@ impl Join {
         let config = if into.join(install::CONFIG).exists() {
             install::write(into, &[], |config| install::check_machine(config, &say))?
         } else {
-            files::install(into, &[file("join.key", 0o600, enrolment::new_key()?)], &mut Vec::new())?;
+            files::install(
+                into,
+                &[file(join::KEY_FILE, 0o600, enrolment::new_key()?)],
+                &mut Vec::new(),
+            )?;
             let key = read_pem(&key_file).context("reading join.key")?;
             let (ca, answer) = local::run(enrolment::enrol(token, &key))?;
             with_backups = answer.configuration.as_ref().is_some_and(|it| it.backup_timer);
@@ -107,7 +113,7 @@ impl Join {
         reason = "it is in the configuration or the installation"
     )]
     fn replace(&self, token: &JoinToken, into: &Path) -> anyhow::Result<()> {
-        let (_lock, key_file) = (install::lock(into)?, into.join("join.key"));
+        let (_lock, key_file) = (install::lock(into)?, into.join(join::KEY_FILE));
         let [ca, ..] = redeem::identity(token);
         let is_repeated = key_file.exists() && read_pem(&into.join("ca.pem")).is_ok_and(|known| known == ca);
         if !is_repeated {
@@ -119,7 +125,11 @@ impl Join {
             .context("the token has no valid address for this machine")?;
         is_here(&token.node, own)?;
         let was_begun = key_file.exists();
-        files::install(into, &[file("join.key", 0o600, enrolment::new_key()?)], &mut Vec::new())?;
+        files::install(
+            into,
+            &[file(join::KEY_FILE, 0o600, enrolment::new_key()?)],
+            &mut Vec::new(),
+        )?;
         let secret = read_pem(&key_file).context("reading join.key")?;
         let identity = match into.join(install::CONFIG).exists() {
             true => Ok(installed_identity(into)?),
@@ -130,25 +140,15 @@ impl Join {
         }
         let identity = identity?;
         let theirs = block_on(async { Ok(redeem::configuration(token, own, &identity).await) })??;
-        let with_backups = theirs.backup_timer;
-        let all = match into.join(install::CONFIG).exists() {
-            true => Vec::new(),
+        let (with_backups, file) = (theirs.backup_timer, into.join(install::CONFIG));
+        let (all, config) = match file.exists() {
+            true => (Vec::new(), holdfast_config::load_without_keys(&file)?),
             false => self.replacement_files(into, token, identity, theirs)?,
         };
-        let config = install::write(into, &all, |config| {
-            let found = &config.cluster.nodes[config.this].name;
-            ensure!(
-                *found == token.node,
-                "{} has the files of {found}. Move them away first",
-                into.display()
-            );
-            migration::adopt(config)
-        })?;
-        for note in install::equip(&config, true) {
-            say(&escape::printable(&note))?;
-        }
-        self.start(&config, with_backups)?;
-        std::fs::remove_file(key_file).context("removing join.key")?;
+        let mut job = join::Job::new(&token.node, all);
+        (job.with_backups, job.no_start) = (with_backups, self.no_start);
+        let (screen, yes) = (Screen::default(), self.open_ports);
+        job.run(&screen.context_at(join::NAME, file, config.socket, Flags { dry_run: false, yes })?)?;
         Ok(say(
             "The resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.",
         )?)
@@ -160,7 +160,7 @@ impl Join {
         token: &JoinToken,
         identity: Identity,
         theirs: Configuration,
-    ) -> anyhow::Result<Vec<SharedFile>> {
+    ) -> anyhow::Result<(Vec<SharedFile>, Config)> {
         let (mut all, config) = self.files(into, &token.node, identity, theirs)?;
         let (node, own, found) = (&token.node, &token.address, config.cluster.nodes[config.this].address);
         ensure!(
@@ -170,7 +170,7 @@ impl Join {
         // The cluster has data, so this node must not help to create an empty file system.
         let member = file(member_file::NAME, 0o644, member_file::contents(&config.cluster.id));
         all.insert(0, member);
-        Ok(all)
+        Ok((all, config))
     }
 
     /// Turns another node's files into this node's. The configuration comes last, so it exists only with all others.
@@ -206,6 +206,9 @@ impl Join {
             return Ok(self.token.clone().unwrap_or_default());
         };
         let read = if file == Path::new("-") {
+            if question::is_at_terminal() {
+                complain("Paste the token:");
+            }
             pasted(&mut std::io::stdin().lock())
         } else {
             holdfast_config::text::read(file)

@@ -2,20 +2,19 @@
 
 use std::time::Duration;
 
+use holdfast_admin::outcome::{State, Waiter};
 use holdfast_daemon::report::internal::{Key, UnitState};
 use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::{AgentReport, UnitStatus};
 
-use super::{POLL, check_images, give};
+use super::{check_images, give};
 use crate::error::{Error, Result};
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target};
 use crate::output::say;
 
-/// The agent's own timeouts usually end the wait much earlier, but they do not apply during maintenance.
-const HEALTHY_WITHIN: Duration = Duration::from_secs(20 * 60);
-/// The command gives up when the part has been neither healthy nor on its way for this many polls in a row.
-const IDLE_POLLS_MAX: u32 = 50;
+/// The command gives up when the part has been neither healthy nor on its way for this long.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<()> {
     let daemon = Daemon::connect(target.resolve()?).await?;
@@ -40,12 +39,11 @@ pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
     }
     let key = Key::RestartPart(&path);
     let (_, given) = give(target, &[(key, true)]).await?;
-    let waited = tokio::time::timeout(HEALTHY_WITHIN, wait(&daemon, &path, key.revision(&given))).await;
-    waited.unwrap_or_else(|_| {
-        Err(Error::NotCarriedOut {
-            why: format!("{path} is still not healthy"),
-        })
-    })
+    let judge = |cluster: &Cluster<'_>| has_restarted(cluster, &path, key.revision(&given));
+    match Waiter::for_start(PATIENCE).run(&target.resolve()?, &say, judge).await {
+        Err(Error::NotReached { why }) => Err(Error::NotCarriedOut { why }),
+        waited => waited,
+    }
 }
 
 /// Returns every unit, and every service as `UNIT/SERVICE`.
@@ -78,31 +76,19 @@ fn resolve(agent: &AgentReport, name: &str) -> std::result::Result<String, Strin
     }
 }
 
-async fn wait(daemon: &Daemon, path: &str, revision: u64) -> Result<()> {
-    let mut idle_polls = 0;
-    loop {
-        let status = daemon.cluster().await?;
-        let view = Cluster::of(&status);
-        let agent = view
-            .active()
-            .and_then(|node| node.agent())
-            .filter(|agent| agent.part_restarts.get(path) >= Some(&revision));
-        let part = agent.and_then(|agent| parts(agent).find(|(other, _)| other == path));
-        let (state, detail) = part.map_or((UnitState::Unknown, "the active node does not report it"), |(_, it)| {
-            (it.state(), it.detail.as_str())
-        });
-        match state {
-            UnitState::Healthy => return say(&format!("{path} was restarted and is running.")),
-            _ if state.is_starting_or_stopping() => idle_polls = 0,
-            _ if state != UnitState::Failed && idle_polls < IDLE_POLLS_MAX => idle_polls += 1,
-            _ => {
-                let why = if detail.is_empty() { state.name() } else { detail };
-                return Err(Error::NotCarriedOut {
-                    why: format!("{path} is not healthy: {why}"),
-                });
-            }
-        }
-        tokio::time::sleep(POLL).await;
+fn has_restarted(cluster: &Cluster<'_>, path: &str, revision: u64) -> State {
+    let agent = (cluster.active().and_then(|node| node.agent()))
+        .filter(|agent| agent.part_restarts.get(path) >= Some(&revision));
+    let Some((_, part)) = agent.and_then(|agent| parts(agent).find(|(other, _)| other == path)) else {
+        return State::Stalled(format!("the active node has not restarted {path}"));
+    };
+    let detail = Some(part.detail.as_str()).filter(|it| !it.is_empty());
+    let why = format!("{path} is not healthy: {}", detail.unwrap_or(part.state().name()));
+    match part.state() {
+        UnitState::Healthy => State::Good(format!("{path} was restarted and is running.")),
+        UnitState::Failed => State::Failed(why),
+        state if state.is_starting_or_stopping() => State::Starting(format!("{path} is {}", state.name())),
+        _ => State::Stalled(why),
     }
 }
 

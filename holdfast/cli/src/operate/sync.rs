@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_admin::nodes::Nodes;
 use holdfast_daemon::host::compared::is_equal;
+use holdfast_host::ANSWER_WITHIN;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::software::{Entry, Files, Tree};
+use holdfast_system::{Limit, Program};
 
 use super::reachable;
 use crate::local::Target;
@@ -147,11 +148,11 @@ fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>) -> Result<()>
     for (file, entry) in [("before", before), ("after", after)] {
         std::fs::write(directory.path().join(file), entry.map_or(&[][..], |it| &it.contents))?;
     }
-    let output = Command::new("diff")
+    let ended = Program::new("diff", Limit::Total(ANSWER_WITHIN))
         .args(["--unified", "before", "after"])
-        .current_dir(&directory)
-        .output();
-    let text = String::from_utf8_lossy(&output.context("starting diff")?.stdout).into_owned();
+        .current_dir(directory.path())
+        .capture()?;
+    let text = String::from_utf8_lossy(&ended.output);
     // The first two lines name the temporary files.
     Ok(text
         .lines()

@@ -1,24 +1,20 @@
 //! `holdfast pbx accept`: names the version that the data has.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use clap::Args;
-use holdfast_admin::outcome::is_healthy;
+use holdfast_admin::procedures::upgrade::{self, accept};
 use holdfast_daemon::report::Kind;
-use holdfast_daemon::report::internal::{Key, UnitState};
+use holdfast_daemon::report::internal::Key;
 use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::control::ClusterStatus;
-use holdfast_proto::software::AcceptRequest;
-use holdfast_proto::software::software_client::SoftwareClient;
 
-use super::{active_agent, give, reachable, wait_for_pbx};
+use super::{active_agent, reachable, start};
 use crate::error::{Error, Result};
 use crate::escape::printable;
 use crate::local::{Daemon, Target};
 use crate::output::say;
-
-const RECORDED_WITHIN: Duration = Duration::from_secs(30);
+use crate::procedure::{Flags, Screen};
 
 #[derive(Args)]
 pub struct Accept {
@@ -48,20 +44,11 @@ impl Accept {
             say("The PBX stays stopped until `holdfast pbx start`.")
         } else if was_unfinished {
             // This also starts it during maintenance.
-            give(&self.target, &[(Key::Stop, false)]).await?;
-            wait_for_pbx(&daemon, "The PBX is running.", is_healthy).await
+            start(&self.target).await
         } else {
             say("A node with another version cannot take over. `holdfast status` shows which.")
         }
     }
-}
-
-async fn accept(daemon: &Daemon, name: String, force: bool) -> Result<()> {
-    let mut client = SoftwareClient::new(daemon.channel());
-    daemon
-        .answer(RECORDED_WITHIN, client.accept(AcceptRequest { name, force }))
-        .await
-        .map(drop)
 }
 
 fn list(status: &ClusterStatus) -> Result<()> {
@@ -80,8 +67,9 @@ fn list(status: &ClusterStatus) -> Result<()> {
     lines.iter().try_for_each(|line| say(&printable(line)))
 }
 
-/// Editing a compose file's `image:` and then restarting the PBX names the version too. This leaves the PBX stopped.
-pub(super) async fn accept_edits(target: &Target, status: &ClusterStatus) -> Result<()> {
+/// Returns the versions that edits of `image:` in the compose files name, each as `UNIT/VERSION`. A restart of the PBX
+/// makes them those of the data.
+pub(super) fn edits(status: &ClusterStatus) -> Result<Vec<String>> {
     let versions = active_agent(status).into_iter().flat_map(|agent| &agent.versions);
     let edits = Vec::from_iter(versions.filter(|it| it.is_edit));
     if let Some(edit) = edits.iter().find(|it| !it.lacking_image.is_empty()) {
@@ -92,25 +80,13 @@ pub(super) async fn accept_edits(target: &Target, status: &ClusterStatus) -> Res
         );
         return Err(Error::NotRestarted { why });
     }
-    if edits.is_empty() {
-        return Ok(());
-    }
-    let (daemon, _) = give(target, &[(Key::Stop, true)]).await?;
-    let is_stopped = |agent: &holdfast_proto::control::AgentReport| {
-        agent.units.iter().all(|unit| unit.state() == UnitState::Stopped)
-    };
-    wait_for_pbx(
-        &daemon,
-        "The PBX is stopped, and changes to the images that its file names.",
-        is_stopped,
-    )
-    .await?;
-    for edit in edits {
-        accept(&daemon, format!("{}/{}", edit.unit, edit.name), false)
-            .await
-            .map_err(|error| Error::Failed {
-                why: format!("{error}. The PBX stays stopped until `holdfast pbx start`"),
-            })?;
-    }
-    Ok(())
+    Ok(edits
+        .iter()
+        .map(|edit| format!("{}/{}", edit.unit, edit.name))
+        .collect())
+}
+
+pub(super) fn upgrade(target: &Target, edits: Vec<String>) -> anyhow::Result<()> {
+    let screen = Screen::default();
+    upgrade::run(&screen.context(upgrade::NAME, target, Flags::default())?, edits).map(drop)
 }

@@ -1,7 +1,7 @@
 //! Completes the options of `holdfast setup` by detection and questions, and drafts the first node's files.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::io::IsTerminal as _;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
@@ -16,13 +16,13 @@ use holdfast_daemon::preflight::network::is_local;
 use holdfast_proto::control::SharedFile;
 
 use crate::clock::Clock;
-use crate::init::{Init, Placeholders, Profile, parse};
+use crate::init::{Init, Placeholders, Profile, addresses, parse};
 use crate::output::say;
 use crate::{escape, question};
 
 #[derive(Args)]
 pub(super) struct Options {
-    /// A server's static address. Give the other two, or all three [default names: n1, n2 and n3]
+    /// A server's static address. Give the other two, or all three [default names: n1, n2 and n3, or the host names if you are asked for all]
     #[arg(long = "node", value_name = "[NAME=]ADDR")]
     nodes: Vec<String>,
     /// The virtual IP address (VIP) of a new PBX. It must not be in use
@@ -151,15 +151,9 @@ impl Options {
 
     /// The phones' address is to become the VIP, so it cannot be the node's own.
     fn ensure_phones_use_another(&self, own: IpAddr) -> Result<()> {
-        let ask = |question: &str| match &*question::ask(question)? {
-            "" => Ok(None),
-            answer => answer
-                .split('/')
-                .next()
-                .unwrap_or_default()
-                .parse::<IpAddr>()
-                .map(Some)
-                .with_context(|| format!("expected an IP address; got {answer:?}. Nothing was changed")),
+        let parse = |answer: &str| {
+            let address = without_prefix(answer).parse::<IpAddr>().ok();
+            address.with_context(|| format!("expected an IP address; got {answer:?}"))
         };
         let mut phones = self.phones_use;
         if phones.is_none() && survey::is_used_by_phones(own) {
@@ -167,19 +161,22 @@ impl Options {
                 "A PBX answers at {own}, which is this server's only address. The node's own address cannot become the VIP."
             ))?;
             // A script that names this server's address has made its choice.
-            if self.nodes.len() < 3 || std::io::stdin().is_terminal() {
-                phones = ask(&format!("Address that phones use [{own}]:"))?.or(Some(own));
+            if self.nodes.len() < 3 || question::is_at_terminal() {
+                phones = question::ask_for(&format!("Address that phones use [{own}]:"), parse)?.or(Some(own));
             }
         }
         if phones != Some(own) {
             return Ok(());
         }
-        let new = match ask("Unused address in the same network, for this server itself:")? {
-            Some(new) if install::is_in_use(new)? => {
-                bail!("{new} is in use. Repeat the command with another one. Nothing was changed")
-            }
-            new => new.map_or("NEW_ADDRESS".to_owned(), |new| new.to_string()),
-        };
+        let new = question::ask_for(
+            "Unused address in the same network, for this server itself:",
+            |answer| {
+                let new = parse(answer)?;
+                ensure!(!install::is_in_use(new)?, "{new} is in use");
+                Ok(new.to_string())
+            },
+        )?;
+        let new = new.unwrap_or("NEW_ADDRESS".to_owned());
         say("\nThese commands add that address:")?;
         for line in network_files::commands_to_add(own, &new)? {
             say(&format!("  {}", escape::printable(&line)))?;
@@ -217,35 +214,99 @@ impl Options {
             nodes.len()
         );
         for which in ["second", "third"].iter().skip(nodes.len()) {
-            nodes.push(question::require(
-                &format!("Static address of the {which} server:"),
-                "--node",
-            )?);
+            let question = format!("Static address of the {which} server:");
+            nodes.push(question::require(&question, "--node", |it| {
+                parse_answer(it, &nodes, false)
+            })?);
         }
         if nodes.len() == 2 {
             let own = match own_address(parse::nodes(&named(&nodes))?[0].control()) {
                 Some(address) => address.to_string(),
-                None => question::require(
-                    "Static address of this server (not the address that phones use):",
-                    "--node",
-                )?,
+                None => {
+                    let offer = addresses::offer(&addresses::own());
+                    let question = format!("Static address of this server, not the one that phones use{offer}:");
+                    question::require(&question, "--node", |it| parse_answer(it, &nodes, true))?
+                }
             };
             nodes.insert(0, own);
         }
-        Ok(named(&nodes))
+        // Scripts and --priority rely on the default names.
+        let is_free_to_name = self.nodes.is_empty() && self.priorities.is_empty() && question::is_at_terminal();
+        Ok((is_free_to_name.then(|| with_host_names(&nodes)).flatten()).unwrap_or_else(|| named(&nodes)))
     }
 
     fn vip(&self) -> Result<Option<String>> {
         const QUESTION: &str = "Unused address for the VIP, such as 10.0.0.130/24";
-        Ok(match self.profile {
-            _ if self.no_vip || self.vip.is_some() => self.vip.clone(),
-            Some(_) => Some(question::require(&format!("{QUESTION}:"), "--vip")?),
-            None => Some(question::ask(&format!(
-                "{QUESTION} (leave it empty if the PBX already runs):"
-            ))?)
-            .filter(|vip| !vip.is_empty()),
-        })
+        let parse = |answer: &str| {
+            let (address, prefix) = parse::vip_here(answer, answer.contains(':'))?;
+            let is_name = without_prefix(answer).parse::<IpAddr>().is_err();
+            // A name is resolved later, in the family of the nodes' addresses.
+            Ok(if is_name {
+                answer.to_owned()
+            } else {
+                format!("{address}/{prefix}")
+            })
+        };
+        match self.profile {
+            _ if self.no_vip || self.vip.is_some() => Ok(self.vip.clone()),
+            Some(_) => question::require(&format!("{QUESTION}:"), "--vip", parse).map(Some),
+            None => question::ask_for(&format!("{QUESTION} (leave it empty if the PBX already runs):"), parse),
+        }
     }
+}
+
+fn without_prefix(answer: &str) -> &str {
+    answer.split_once('/').map_or(answer, |(address, _)| address)
+}
+
+/// Checks the answer that names a server. It may have a prefix length, as `ip address` shows it.
+fn parse_answer(answer: &str, earlier: &[String], is_this_server: bool) -> Result<String> {
+    let text = without_prefix(answer).to_owned();
+    let node = parse::nodes(&named(std::slice::from_ref(&text)));
+    let node = node.map_err(|error| match text.contains('=') || is_host_name(&text) {
+        true => anyhow::Error::from(error),
+        false => anyhow::anyhow!("expected an address such as 10.0.0.132, or NAME=ADDRESS; got {answer:?}"),
+    })?;
+    let address = node[0].address;
+    ensure!(
+        parse::nodes(&named(earlier))?
+            .iter()
+            .all(|it| it.control() != node[0].control()),
+        "{address} is the address of another of the three servers"
+    );
+    ensure!(
+        !is_this_server || is_local(address),
+        "this server does not have {address}"
+    );
+    Ok(text)
+}
+
+/// Names each server after its host. Returns `None` if that would give an invalid name, or two equal ones.
+fn with_host_names(nodes: &[String]) -> Option<Vec<String>> {
+    let mut parsed = parse::nodes(&named(nodes)).ok()?;
+    for (node, text) in parsed.iter_mut().zip(nodes).filter(|(_, text)| !text.contains('=')) {
+        let typed = text.split(['.', ':']).next().filter(|_| is_host_name(text));
+        if let Some(name) = typed
+            .map(str::to_ascii_lowercase)
+            .or_else(|| addresses::host_name(node.address))
+        {
+            node.name = name;
+        }
+    }
+    let is_valid = |name: &str| {
+        name.len() <= 32
+            && name.starts_with(|it: char| it.is_ascii_alphanumeric())
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
+    };
+    let names = BTreeSet::from_iter(parsed.iter().map(|node| node.name.as_str()).filter(|it| is_valid(it)));
+    let rename = |(node, text): (&holdfast_config::Node, &String)| {
+        format!("{}={}", node.name, text.rsplit('=').next().unwrap_or(text))
+    };
+    (names.len() == nodes.len()).then(|| parsed.iter().zip(nodes).map(rename).collect())
+}
+
+fn is_host_name(text: &str) -> bool {
+    text.starts_with(|it: char| it.is_ascii_alphabetic()) && text.matches(':').count() < 2
 }
 
 fn named(nodes: &[String]) -> Vec<String> {

@@ -22,7 +22,7 @@ use crate::{cluster, escape, question};
 /// Create a cluster on this server, and print the command that joins each of the other two
 ///
 /// The command asks for what is missing, checks the machine, starts the services and waits for both other servers. It
-/// does not touch a PBX that already runs. If it is interrupted, run it again: it keeps the configuration and prints new
+/// does not touch a PBX that already runs. If it is interrupted or loses its terminal, run it again: it keeps the configuration and prints new
 /// tokens.
 #[derive(Args)]
 #[command(after_help = "\

@@ -11,6 +11,7 @@ use clap::Args;
 use holdfast_proto::control::Snapshot;
 use holdfast_proto::snapshot::create_event::Event;
 use holdfast_proto::snapshot::{CreateEvent, CreateRequest, DeleteRequest, Ready};
+use holdfast_system::program::unlimited;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
@@ -125,10 +126,10 @@ impl Run {
     fn spawn(&self, ready: &Ready, snapshot: &Snapshot) -> io::Result<Child> {
         let program = Path::new(&self.command[0]);
         // `./backup.sh` is in the caller's directory, not in the snapshot.
-        let mut command = match program.as_os_str().as_encoded_bytes().contains(&b'/') {
-            true => Command::new(std::path::absolute(program)?),
-            false => Command::new(program),
-        };
+        let mut command = Command::from(match program.as_os_str().as_encoded_bytes().contains(&b'/') {
+            true => unlimited(std::path::absolute(program)?),
+            false => unlimited(program),
+        });
         command
             .args(&self.command[1..])
             .current_dir(&snapshot.path)

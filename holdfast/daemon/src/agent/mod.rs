@@ -19,6 +19,7 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_status::internal::{Key, Record};
+use holdfast_status::procedures::{self, Progress};
 use holdfast_status::software;
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -158,11 +159,19 @@ impl AgentLink {
             .is_some_and(|agent| agent.pbx_stable)
     }
 
+    /// Returns true if a procedure on a node that answers keeps the PBX down and makes progress.
+    fn is_held_by_procedure(&self, orders: &proto::Orders) -> bool {
+        let holds = |node: &String| procedures::of_node(orders, node).iter().any(Progress::holds_role);
+        let mut holders = self.local.members().into_iter().filter(holds);
+        holders.any(|node| !self.peers.state().silent.contains_key(&node))
+    }
+
     /// Sends the replicator the agent's findings, this node's differences from the active node, and the operator's
     /// orders.
-    fn tell_agent_facts(&self) {
+    pub(crate) fn tell_agent_facts(&self) {
         let (has_other_software, lacks_units) = (!self.software_differences().is_empty(), self.lacks_units());
         let (is_forced, orders, config) = (self.is_forced(), self.register.current(), self.local.live.now());
+        let is_held_by_procedure = self.is_held_by_procedure(&orders);
         let state = self.state();
         let mut facts = AgentFacts::of(state.agent.as_ref(), state.is_mountable);
         // An agent of an older release reports its obstacles only as text, without findings.
@@ -176,7 +185,14 @@ impl AgentLink {
         }
         facts.differences = facts.differences.with_if(lacks_units, Finding::AgentWithoutUnits);
         facts.priority = config.config.priority();
+        let adopted = self
+            .local
+            .live
+            .adopted()
+            .and_then(|it| Some(it.vip.as_ref()?.wait_after_lease()));
+        facts.adopted_vip_wait_ms = adopted.map(|wait| wait.as_millis() as u64);
         facts.orders.is_restoring = state.is_restoring;
+        facts.orders.is_held_by_procedure = is_held_by_procedure;
         facts.orders.is_stopped_by_hand = is_stopped_by_hand(&orders, &config.config.units);
         facts.orders.failback_after_ms = config
             .config

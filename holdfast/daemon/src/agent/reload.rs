@@ -48,7 +48,7 @@ impl super::AgentLink {
 
     /// Returns the settings in effect that must be equal on all nodes.
     pub(crate) fn settings(&self) -> HashMap<String, String> {
-        let mut settings = summary::settings(&self.local.config);
+        let mut settings = summary::settings(&self.local.running());
         let write_behind = self.local.live.now().config.recordings.write_behind;
         settings.insert("recordings.write_behind".to_owned(), write_behind.to_string());
         let keep_for = self
@@ -74,7 +74,7 @@ impl super::AgentLink {
     pub(crate) fn units_stop_timeout(&self) -> Duration {
         match self.units_config() {
             Some(units) => Duration::from_millis(units.stop_timeout_ms),
-            None => crate::options::units_stop(&self.local.config),
+            None => crate::options::units_stop(&self.local.running()),
         }
     }
 }

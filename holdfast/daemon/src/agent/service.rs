@@ -9,6 +9,7 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_status::internal::Key;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -149,7 +150,8 @@ fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> Lea
         ..view.lease_facts()
     };
     let orders = link.register.current();
-    restore.refresh(&link.local, &facts, register::stop_revision(&orders, &facts.node));
+    let revision = register::stop_revision(&orders, &facts.node) + Key::Reserved.revision(&orders);
+    restore.refresh(&link.local, &facts, revision);
     register::with_intent(facts, &orders, restore.is_unfinished)
 }
 

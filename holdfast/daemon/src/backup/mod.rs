@@ -5,7 +5,7 @@ mod restore;
 
 pub(crate) use health::{record_outcome, server};
 pub use holdfast_host::{RESTORE_MARKER, SET_ASIDE, SETTINGS_FILE};
-pub(crate) use restore::{RestoreGuard, refuse_during_restore};
+pub(crate) use restore::{RestoreGuard, refuse_during_restore, unfinished_restore};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -5,6 +5,7 @@ mod watch;
 
 use std::sync::Arc;
 
+use holdfast_monitoring::Monitor;
 use holdfast_proto::setup::host_server::Host;
 use holdfast_proto::setup::machine_server::Machine;
 use holdfast_proto::setup::{
@@ -12,6 +13,7 @@ use holdfast_proto::setup::{
 };
 use tonic::{Request, Response, Status};
 
+use crate::agent::AgentLink;
 use crate::local::LocalNode;
 use crate::orders::Register;
 use crate::peers::{Peers, admit};
@@ -30,6 +32,8 @@ pub(crate) struct HostService {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) register: Arc<Register>,
+    pub(crate) agent: Arc<AgentLink>,
+    pub(crate) monitor: Arc<Monitor>,
 }
 
 #[tonic::async_trait]
@@ -43,7 +47,18 @@ impl Host for HostService {
 
     async fn migrate(&self, request: Request<MigrateRequest>) -> Result<Response<Done>, Status> {
         admit(&self.local.live, &request)?;
-        let running = self.local.config.clone();
+        let running = self.local.running();
+        // Preparing a node stops its services. The request may come from the record of a migration that has long ended.
+        let MigrateRequest {
+            check_only,
+            only_unlink,
+            ..
+        } = *request.get_ref();
+        if !check_only && !only_unlink && self.local.is_active() && self.local.needs_agent() {
+            return Err(Status::failed_precondition(
+                "it runs the PBX, so it is not prepared now",
+            ));
+        }
         answer(blocking(move || migration::prepare(&running, request.get_ref())).await?)
     }
 }
@@ -52,7 +67,7 @@ impl Host for HostService {
 impl Machine for HostService {
     async fn equip(&self, request: Request<MigrateRequest>) -> Result<Response<Equipped>, Status> {
         admit(&self.local.live, &request)?;
-        let running = self.local.config.clone();
+        let running = self.local.running();
         let equipped = blocking(move || migration::equip(&running, request.get_ref())).await?;
         let (mut notes, images, source) = equipped.map_err(|error| refusal(&error))?;
         for image in images {
@@ -80,7 +95,7 @@ impl Machine for HostService {
 
     async fn dismiss(&self, request: Request<DismissRequest>) -> Result<Response<Done>, Status> {
         admit(&self.local.live, &request)?;
-        let running = self.local.config.clone();
+        let running = self.local.running();
         let dismiss = move || {
             leaving::ensure_possible(&running)?;
             if !request.get_ref().check_only {

@@ -8,11 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use holdfast_config::ConfigError;
+use holdfast_config::monitoring::Monitoring;
+use holdfast_config::{Config, ConfigError, settings, version};
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatusRequest, RestartState, Role};
 use holdfast_proto::setup::RestartRequest;
 use holdfast_status::internal::Key;
+use holdfast_system::systemctl;
 
 use super::{HostService, is_up};
 use crate::local::LocalNode;
@@ -42,16 +44,55 @@ pub(super) async fn run(host: HostService, request: RestartRequest) -> Result<()
         return Ok(());
     }
     let outcome = check_and_restart(host, request.in_place).await;
-    UNDER_WAY.store(outcome.is_ok(), Ordering::SeqCst);
-    outcome
+    UNDER_WAY.store(matches!(outcome, Ok(Restarted::Both)), Ordering::SeqCst);
+    outcome.map(drop)
 }
 
-async fn check_and_restart(host: HostService, in_place: bool) -> Result<()> {
+enum Restarted {
+    Agent,
+    Both,
+}
+
+async fn check_and_restart(host: HostService, in_place: bool) -> Result<Restarted> {
+    let file = host.local.config.file.clone();
+    let next = blocking(move || holdfast_config::load(&file).map_err(ConfigError::without_secrets)).await??;
+    if in_place && only_adds_vip_and_units(&host.local, &next) {
+        blocking(move || adopt(&host, &next)).await??;
+        return Ok(Restarted::Agent);
+    }
     // While the PBX is stopped, a brief loss of the quorum is harmless.
     if !(in_place && host.register.is_on(Key::Stop)) {
         check_is_dispensable(&host).await?;
     }
-    blocking(move || restart(&host.local)).await?
+    blocking(move || restart(&host.local, &next)).await??;
+    Ok(Restarted::Both)
+}
+
+/// Returns true if the daemon needs no restart, so that a migration causes no election.
+fn only_adds_vip_and_units(local: &LocalNode, next: &Config) -> bool {
+    let without = Config {
+        vip: None,
+        units: Vec::new(),
+        ..next.clone()
+    };
+    let flatten = |config: &Config| settings::of(config, &Monitoring::default());
+    !local.needs_agent()
+        && next.vip.is_some()
+        && !version::is_replaced()
+        && flatten(&without) == flatten(&local.live.now().config)
+}
+
+fn adopt(host: &HostService, next: &Config) -> Result<()> {
+    // Enabling a service reloads systemd, which takes a second or more.
+    if systemctl::properties("vip-agent", "UnitFileState")? != ["enabled"] {
+        systemctl::run(&["enable", "vip-agent"])?;
+    }
+    tracing::info!("adopting the VIP and the units, and restarting vip-agent");
+    host.local.live.adopt_vip_and_units(next)?;
+    next.vip.iter().for_each(|vip| host.monitor.adopt_vip(vip));
+    // The replicator must expect the VIP before an agent can add it.
+    host.agent.tell_agent_facts();
+    Ok(systemctl::run(&["--no-block", "restart", "vip-agent"]).map(drop)?)
 }
 
 async fn check_is_dispensable(host: &HostService) -> Result<()> {
@@ -76,18 +117,12 @@ async fn check_is_dispensable(host: &HostService) -> Result<()> {
     Ok(())
 }
 
-fn restart(local: &LocalNode) -> Result<()> {
-    let next = holdfast_config::load(&local.config.file).map_err(ConfigError::without_secrets)?;
+fn restart(local: &LocalNode, next: &Config) -> Result<()> {
     let needs_agent = next.vip.is_some() || !next.units.is_empty();
     if needs_agent && !local.needs_agent() {
-        super::run(&["systemctl", "enable", "vip-agent"])?;
+        systemctl::run(&["enable", "vip-agent"])?;
     }
     tracing::info!("restarting both services at an operator's request");
-    super::run(&[
-        "systemctl",
-        "--no-block",
-        if needs_agent { "restart" } else { "try-restart" },
-        "vip-agent",
-        "holdfast",
-    ])
+    let verb = if needs_agent { "restart" } else { "try-restart" };
+    Ok(systemctl::run(&["--no-block", verb, "vip-agent", "holdfast"]).map(drop)?)
 }

@@ -7,7 +7,7 @@ use holdfast_proto::control::{Account, NodeStatus, Notice};
 use holdfast_status::requirements::differing_account;
 use holdfast_storage::RealStore;
 use holdfast_storage::types::{Ino, LogIndex};
-use nix::unistd::{Group, User};
+use holdfast_system::accounts;
 
 /// The tree may have millions of files, so only its top is sampled, breadth first.
 const INODES_MAX: usize = 500;
@@ -25,11 +25,7 @@ impl Owners {
             *self = Self(store.applied(), sample(store));
         }
         let account = |&(id, group): &(u32, bool)| {
-            let name = if group {
-                Group::from_gid(id.into()).ok()??.name
-            } else {
-                User::from_uid(id.into()).ok()??.name
-            };
+            let name = accounts::Account::of(group).name(id).ok()??;
             Some(Account { group, id, name })
         };
         self.1
@@ -62,16 +58,7 @@ fn sample(store: &RealStore) -> BTreeSet<(u32, bool)> {
 /// as a difference.
 pub(super) fn differences(active: &NodeStatus) -> Vec<Notice> {
     let compare = |account: &Account| {
-        let here = match account.group {
-            true => Group::from_name(&account.name).map(|found| found.map(|group| group.gid.as_raw())),
-            false => User::from_name(&account.name).map(|found| found.map(|user| user.uid.as_raw())),
-        };
-        // Some name services report an unknown name as an error.
-        let here = if here == Err(nix::errno::Errno::ENOENT) {
-            None
-        } else {
-            here.ok()?
-        };
+        let here = accounts::Account::of(account.group).id(&account.name).ok()?;
         differing_account(account, here, &active.name)
     };
     active.accounts.iter().filter_map(compare).collect()

@@ -2,16 +2,15 @@
 //!
 //! TLS and Docker's own digests protect the transfer. vip-agent uses an image only if its contents match the record.
 
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow};
 use holdfast_proto::control::{RecordedImage, Role};
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{Chunk, ImageRequest};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::process::{Child, Command};
+use holdfast_system::program::Piped;
+use holdfast_system::{Limit, Program};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -34,30 +33,11 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 
 pub(crate) type Chunks = ReceiverStream<Result<Chunk, Status>>;
 
-fn docker(socket: &str, arguments: &[&str], input: Stdio) -> Result<Child> {
-    let mut command = Command::new("docker");
-    command
-        .arg(format!("--host=unix://{socket}"))
-        .args(arguments)
-        .env_remove("NOTIFY_SOCKET");
-    command
-        .stdin(input)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
-    command.spawn().context("starting docker")
-}
-
-async fn finish(child: Child, command: &str) -> Result<()> {
-    let output = timeout(PROGRESS_WITHIN, child.wait_with_output()).await;
-    let output = output.map_err(|_| anyhow!("`docker {command}` does not end"))??;
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "`docker {command}` failed: {}",
-        complaint.trim()
-    );
-    Ok(())
+fn docker(socket: &str, arguments: &[&str]) -> Result<Piped> {
+    let mut program = Program::new("docker", Limit::Idle(PROGRESS_WITHIN));
+    program.named(format!("docker {}", arguments[0]));
+    program.arg(format!("--host=unix://{socket}")).args(arguments);
+    Ok(program.pipe()?)
 }
 
 /// Streams the output of `docker save`. Loading that output moves a tag on the receiver only if `image.id` is a name.
@@ -66,13 +46,12 @@ pub(super) fn save(image: RecordedImage, sending: Arc<Semaphore>) -> Chunks {
     tokio::spawn(async move {
         let send = async {
             let _turn = sending.acquire().await?;
-            let mut child = docker(&image.docker_socket, &["save", "--", &image.id], Stdio::null())?;
-            let mut output = child.stdout.take().context("docker has no output")?;
+            let mut docker = docker(&image.docker_socket, &["save", "--", &image.id])?;
             loop {
-                let mut data = Vec::new();
-                let bytes = (&mut output).take(CHUNK_BYTES).read_to_end(&mut data).await?;
+                let data = docker.read(CHUNK_BYTES).await?;
+                let bytes = data.len();
                 if bytes == 0 {
-                    return finish(child, "save").await;
+                    return anyhow::Ok(docker.finish().await?);
                 }
                 let pause = sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND));
                 chunks.send(Ok(Chunk { data })).await?;
@@ -161,14 +140,12 @@ async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage) -> Resul
 pub(crate) async fn load_image(peers: &Peers, source: &str, request: ImageRequest, socket: &str) -> Result<()> {
     let mut client = SoftwareClient::new(peers.client.bulk_channel(source)?);
     let mut chunks = within(PROGRESS_WITHIN, client.save_image(request)).await?.into_inner();
-    let mut child = docker(socket, &["load", "--quiet"], Stdio::piped())?;
-    let mut input = child.stdin.take().context("docker has no input")?;
+    let mut docker = docker(socket, &["load", "--quiet"])?;
     while let Some(chunk) = within(PROGRESS_WITHIN, chunks.message()).await? {
         // If Docker stops reading, `finish` reports Docker's own error message.
-        if !matches!(timeout(PROGRESS_WITHIN, input.write_all(&chunk.data)).await, Ok(Ok(()))) {
+        if docker.write(&chunk.data).await.is_err() {
             break;
         }
     }
-    drop(input);
-    finish(child, "load").await
+    Ok(docker.finish().await?)
 }

@@ -118,7 +118,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         last_failover: view
             .failover
             .as_ref()
-            .map(|failover| sources.monitor.roles.describe(&sources.local.config, failover)),
+            .map(|failover| sources.monitor.roles.describe(&sources.local.running(), failover)),
         notices: notices::of(sources, &view, agent.as_ref(), mount_fault, agent_gone, now),
         // Only a standby can be ready, because a node without a leader does not know which changes it lacks.
         could_take_over: findings.is_ready() && role == Role::Standby,
@@ -138,6 +138,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         resident_bytes: resident_bytes(),
         unix_ms: unix_ms(),
         guards_restores: true,
+        marks_orders: true,
         config_file: sources.local.config.file.to_string_lossy().into_owned(),
         file_system_created_ns: sources.backup.file_system_created_ns.load(Ordering::Relaxed),
         priority: Some(sources.local.live.now().config.priority()),
@@ -260,5 +261,5 @@ fn gather(sources: &Sources) -> ClusterStatus {
         nodes.push(view);
     }
     drop(state);
-    cluster_status(&sources.local.config, nodes)
+    cluster_status(&sources.local.running(), nodes)
 }

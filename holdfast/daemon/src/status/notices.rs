@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn a_survived_panic_is_reported_without_its_message() {
         if std::env::var_os("IS_COPY").is_none() {
-            let mut copy = std::process::Command::new(std::env::current_exe().unwrap());
+            let mut copy = holdfast_system::program::unlimited(std::env::current_exe().unwrap());
             let output = copy.arg("a_survived_panic").env("IS_COPY", "1").output().unwrap();
             return assert!(output.status.success(), "{output:?}");
         }

@@ -2,6 +2,7 @@
 
 use holdfast_config::compose::{Remarks, review};
 use holdfast_config::{Config, Unit, UnitControl};
+use holdfast_system::docker::Compose;
 
 use crate::likeness::with_engine;
 use crate::output;
@@ -33,16 +34,14 @@ pub fn remarks(config: &Config, unit: &Unit) -> Option<Remarks> {
             .into_iter()
             .map(|file| format!("--file={}", file.display())),
     );
-    let resolve = |program: &[&str]| {
-        let words = [
-            &["timeout", "30", "env"].map(str::to_owned)[..],
-            &variables,
-            &with_engine(compose, program),
-            &files,
-            &["config".to_owned()],
-        ];
-        output(&words.concat()).ok()
-    };
-    let text = resolve(&["docker", "compose"]).or_else(|| resolve(&["docker-compose"]))?;
+    let program = with_engine(compose, Compose::find().ok()?.words);
+    let words = [
+        &["env".to_owned()][..],
+        &variables,
+        &program,
+        &files,
+        &["config".to_owned()],
+    ];
+    let text = output(&words.concat()).ok()?;
     Some(review(&text, unit, mount, &replicated))
 }

@@ -1,17 +1,19 @@
 //! Checks this node's address, its ports and the interface of the VIP.
 
-use std::ffi::CStr;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use holdfast_config::{Vip, VipAddress, same_network};
+use holdfast_system::interfaces::{self, Link};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 
 use tokio::net::TcpSocket;
 
 use super::{Daemon, Machine};
+#[doc(hidden)]
+pub use crate::compat::vip_interface;
 
 /// The timeout for a connection. It allows for one lost SYN packet.
 const CONNECT_WITHIN: Duration = Duration::from_millis(2500);
@@ -65,14 +67,14 @@ impl Machine<'_> {
                 self.report(&key, Err(message));
             }
         }
-        if let Some((vip, interfaces)) = config.vip.as_ref().zip(interfaces().ok()) {
+        if let Some((vip, interfaces)) = config.vip.as_ref().zip(interfaces::list().ok()) {
             let key = if vip.interface.is_some() {
                 "vip.interface"
             } else {
                 "vip.address"
             };
             if vip.interface.is_some() || self.review.is_valid("vip.interface") {
-                self.report(key, vip_interface(vip, &interfaces).map(drop));
+                self.report(key, choose(vip, &interfaces).map(drop));
             }
             for address in &vip.additional {
                 self.report("vip.additional_addresses", additional_interface(address, &interfaces));
@@ -131,12 +133,12 @@ pub fn route_mtu(from: IpAddr, to: IpAddr) -> io::Result<u32> {
 }
 
 /// Checks that vip-agent would find an interface for an additional address.
-fn additional_interface(address: &VipAddress, interfaces: &[Interface]) -> Result<(), String> {
+fn additional_interface(address: &VipAddress, interfaces: &[Link]) -> Result<(), String> {
     let vip = Vip {
         interface: address.interface.clone(),
         ..Vip::new(address.address, address.prefix)
     };
-    vip_interface(&vip, interfaces).map(drop).map_err(|error| match address.interface {
+    choose(&vip, interfaces).map(drop).map_err(|error| match address.interface {
         Some(_) => error,
         None => format!(
             "expected a network in which this machine has a static address; got {address}. Name its interface, as in \
@@ -145,76 +147,38 @@ fn additional_interface(address: &VipAddress, interfaces: &[Interface]) -> Resul
     })
 }
 
-/// The interface on which vip-agent would add the VIP.
-pub fn vip_interface<'a>(vip: &Vip, interfaces: &'a [Interface]) -> Result<&'a Interface, String> {
-    if let Some(name) = &vip.interface {
-        return interfaces.iter().find(|found| found.name == *name).ok_or_else(|| {
-            let names: Vec<&str> = interfaces.iter().map(|found| found.name.as_str()).collect();
-            format!(
-                "expected an interface of this machine ({}); got {name:?}",
-                names.join(", ")
-            )
-        });
-    }
-    let is_neighbor = |address: &IpAddr| *address != vip.address && same_network(vip.address, vip.prefix, *address);
-    let found = interfaces.iter().find(|found| found.addresses.iter().any(is_neighbor));
-    found.ok_or_else(|| {
-        format!(
+/// Returns the name of the interface on which vip-agent would add the VIP.
+#[doc(hidden)]
+pub fn find_vip_interface(vip: &Vip) -> Result<String, String> {
+    let links = interfaces::list().map_err(|error| format!("cannot list the network interfaces: {error}"))?;
+    Ok(choose(vip, &links)?.name.clone())
+}
+
+pub(crate) fn choose<'a>(vip: &Vip, links: &'a [Link]) -> Result<&'a Link, String> {
+    let is_neighbour = |address| address != vip.address && same_network(vip.address, vip.prefix, address);
+    match (
+        interfaces::choose(links, vip.interface.as_deref(), is_neighbour),
+        &vip.interface,
+    ) {
+        (Some(carrier), _) => Ok(carrier.link),
+        (None, Some(name)) => {
+            let names = Vec::from_iter(links.iter().map(|link| link.name.as_str())).join(", ");
+            Err(format!("expected an interface of this machine ({names}); got {name:?}"))
+        }
+        (None, None) => Err(format!(
             "expected an interface with a static address in the network of {}/{}; got none. Configure one, or set \
              vip.interface",
             vip.address, vip.prefix
-        )
-    })
+        )),
+    }
 }
 
 /// The network interfaces of this machine.
 pub fn interfaces() -> io::Result<Vec<Interface>> {
-    let mut first = std::ptr::null_mut();
-    // SAFETY: the pointer is valid for the call, which stores the head of a new list in it.
-    if unsafe { libc::getifaddrs(&raw mut first) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    let mut interfaces: Vec<Interface> = Vec::new();
-    let mut next = first;
-    // SAFETY: each link of the list is null or valid until `freeifaddrs`.
-    while let Some(entry) = unsafe { next.as_ref() } {
-        next = entry.ifa_next;
-        // SAFETY: `ifa_name` is a terminated string in the list.
-        let label = unsafe { CStr::from_ptr(entry.ifa_name) }.to_string_lossy();
-        // An address may have a label such as `eth0:1`.
-        let name = label.split(':').next().unwrap_or_default();
-        // SAFETY: `ifa_addr` is null or points to an address in the list.
-        let address = unsafe { ip_address(entry.ifa_addr) };
-        let up = (libc::IFF_UP | libc::IFF_LOWER_UP).cast_unsigned();
-        match interfaces.iter_mut().find(|known| known.name == name) {
-            Some(known) => known.addresses.extend(address),
-            None => interfaces.push(Interface {
-                name: name.to_owned(),
-                addresses: address.into_iter().collect(),
-                has_link: entry.ifa_flags & up == up,
-            }),
-        }
-    }
-    // SAFETY: the list came from `getifaddrs`, and nothing refers to it any more.
-    unsafe { libc::freeifaddrs(first) };
-    Ok(interfaces)
-}
-
-/// # Safety
-/// `address` must be null or point to a socket address of the size that its family implies.
-unsafe fn ip_address(address: *const libc::sockaddr) -> Option<IpAddr> {
-    // SAFETY: the caller guarantees the pointer, and each read uses the type of the address's family.
-    unsafe {
-        match i32::from(address.as_ref()?.sa_family) {
-            libc::AF_INET => {
-                let bits = address.cast::<libc::sockaddr_in>().read_unaligned().sin_addr.s_addr;
-                Some(Ipv4Addr::from(bits.to_ne_bytes()).into())
-            }
-            libc::AF_INET6 => {
-                let bytes = address.cast::<libc::sockaddr_in6>().read_unaligned().sin6_addr.s6_addr;
-                Some(Ipv6Addr::from(bytes).into())
-            }
-            _ => None,
-        }
-    }
+    let convert = |link: Link| Interface {
+        name: link.name,
+        addresses: link.addresses,
+        has_link: link.has_link,
+    };
+    Ok(interfaces::list()?.into_iter().map(convert).collect())
 }

@@ -86,7 +86,9 @@ async fn send(target: Target, alerts: &Alerts, event: &Event, sender: &str) -> a
     let attempt = async {
         let gone = "it is no longer configured";
         let hook = match target {
-            Target::Command => return command::run(alerts.command.as_ref().context(gone)?, event, sender).await,
+            Target::Command => {
+                return command::run(alerts.command.as_ref().context(gone)?, event, sender, alerts.timeout).await;
+            }
             Target::Webhook => alerts.webhook.as_ref(),
             Target::MoreWebhook(position) => alerts.more_webhooks.get(position),
         };

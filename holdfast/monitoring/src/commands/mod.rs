@@ -218,6 +218,6 @@ fn login_uid(pid: i32) -> Option<u32> {
 }
 
 fn user_name(uid: u32) -> String {
-    let user = nix::unistd::User::from_uid(uid.into()).ok().flatten();
-    user.map_or_else(|| format!("uid {uid}"), |user| escape::printable(&user.name))
+    let user = holdfast_system::accounts::Account::User.name(uid).ok().flatten();
+    user.map_or_else(|| format!("uid {uid}"), |user| escape::printable(&user))
 }

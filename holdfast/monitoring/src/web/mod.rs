@@ -97,7 +97,7 @@ async fn refresh(monitor: &Arc<Monitor>, web: &Web, server: &mut Option<Server>)
         server.credentials.send_replace(next);
         return Ok(());
     }
-    let is_vip = monitor.vip.as_ref().is_some_and(|vip| vip.has_address(web.listen.ip()));
+    let is_vip = monitor.vip.get().is_some_and(|vip| vip.has_address(web.listen.ip()));
     let listener = listen(web.listen, is_vip);
     let listener = listener.with_context(|| format!("cannot listen on {}", web.listen))?;
     let scheme = if next.tls.is_some() { "https" } else { "http" };

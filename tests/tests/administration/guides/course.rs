@@ -57,8 +57,8 @@ fn five_commands_lead_to_a_passed_drill_and_one_upgrades() {
             .lines()
             .all(|call| calls.contains(call))
     );
+    assert_eq!(sh(n1, "cat /var/lib/pbx.before-holdfast/starts"), "n1");
     for machine in [n1, n2] {
-        assert_eq!(sh(machine, "cat /var/lib/pbx.before-holdfast/starts"), machine.name());
         refused(machine, "systemctl is-enabled pbx", "disabled");
     }
     assert!(sh(n1, &migrate).contains("Nothing was changed"));

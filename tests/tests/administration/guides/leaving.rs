@@ -2,6 +2,16 @@
 
 use super::*;
 
+/// Starts `holdfast leave` with a final pass that has many files to copy. They appear when it enables its service, which
+/// it does just before it stops the PBX.
+fn leave_slowly(machine: &Machine) -> Terminal<'_> {
+    let wrapper = "#!/bin/sh\n[ $1 != enable ] || (cd $(mktemp -d -p /var/lib/pbx) && seq 300 | xargs touch)\n\
+                   exec /bin/systemctl \"$@\"\n";
+    write(machine, "/root/systemctl", wrapper);
+    sh(machine, "chmod +x /root/systemctl");
+    Terminal::start(machine, "env PATH=/root:$PATH holdfast leave --yes", "")
+}
+
 #[test]
 fn leaving_is_undone_or_completed_and_the_server_can_begin_again() {
     let mut machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
@@ -18,12 +28,11 @@ fn leaving_is_undone_or_completed_and_the_server_can_begin_again() {
     sh(n1, "mkdir /small; mount -t tmpfs -o size=4k none /small");
     refused(n1, "holdfast leave --yes --to /small", "is free");
     refused(n1, "holdfast leave --yes --to /home", "cannot see /home");
-    // A failure after the final copy pass makes the data writable again.
-    sh(
-        n1,
-        r#"printf '#!/bin/sh\ntest $1 != enable && /bin/systemctl "$@"' >/root/systemctl; chmod +x /root/systemctl"#,
-    );
-    refused(n1, "PATH=/root:$PATH holdfast leave --yes", "was undone");
+    // Ctrl-C during the final copy pass makes the data writable again.
+    let terminal = leave_slowly(n1);
+    terminal.signal_at("Making the final pass", "INT", "$command");
+    terminal.finish(130);
+    sh(n1, "holdfast procedure continue || true; holdfast wait");
     sh(n1, "touch /etc/pbx/file; holdfast wait");
     refused(n1, "holdfast leave", "not confirmed");
     sh(
@@ -38,12 +47,12 @@ fn leaving_is_undone_or_completed_and_the_server_can_begin_again() {
 
     machines.set_link("n3", false).unwrap();
     wait_output(n1, "holdfast status || true", "DEGRADED");
-    let output = Terminal::start(n1, "holdfast leave --yes", "").wait("Stopping Holdfast");
-    assert!(output.contains("leave --standby"));
+    Terminal::start(n1, "holdfast leave --yes", "").signal_at("Stopping Holdfast", "STOP", "$worker");
     machines.boot_again("n1").unwrap();
-    machines.set_link("n3", true).unwrap();
     let [n1, n2, n3] = machines.all() else { unreachable!() };
     [n1, n2].into_iter().for_each(wait_left);
+    wait_output(n1, "journalctl --unit holdfast-leave", "leave --standby");
+    machines.set_link("n3", true).unwrap();
     machines.ping_vip().unwrap();
     sh(
         n1,
@@ -109,23 +118,18 @@ fn a_lost_node_fails_over_while_leaving_and_restored_standbys_leave_the_address_
         n1,
         &format!("holdfast migrate /var/lib/pbx --service pbx --vip {VIP}/24 --yes; holdfast wait"),
     );
-    // This wrapper for `systemctl` blocks `holdfast leave` after its final copy pass, until another node has taken
-    // over.
-    let slow = "#!/bin/sh\n[ $1 != enable ] || until [ -e /root/go ]; do sleep 1; done\nexec /bin/systemctl \"$@\"\n";
-    write(n1, "/root/systemctl", slow);
-    sh(n1, "chmod +x /root/systemctl");
-    let terminal = Terminal::start(n1, "env PATH=/root:$PATH holdfast leave --yes", "");
-    terminal.wait("Leaving the cluster");
+    let terminal = leave_slowly(n1);
+    terminal.signal_at("Making the final pass", "STOP", "$worker");
     machines.set_link("n1", false).unwrap();
     let next = machines.wait_active_other_than("n1").unwrap();
     wait_output(next, "tail -n 1 /var/lib/pbx/starts", next.name());
     machines.set_link("n1", true).unwrap();
-    wait_output(n1, "ls /var/lib/pbx", "NOT-ACTIVE-HERE");
+    wait_output(n1, "ls /srv/holdfast", "NOT-ACTIVE-HERE");
     let process = next.main_process("pbx").unwrap();
-    sh(n1, "touch /root/go");
+    terminal.signal_at("", "CONT", "$worker");
     assert!(terminal.finish(1).contains("was undone"));
     assert_eq!(next.main_process("pbx").unwrap(), process);
-    sh(n1, "findmnt --options ro /var/lib/pbx");
+    sh(n1, "findmnt --options ro /srv/holdfast");
     sh(n1, "holdfast wait; holdfast switchover n1; holdfast wait");
 
     for standby in [n2, n3] {

@@ -25,7 +25,7 @@ fn bad_tokens_are_refused_and_a_bad_package_reaches_one_node() {
     sh(n2, &joins[0]);
     refused(n2, &joins[0], "has used its token");
     refused(n2, &format!("{} --into /root/other", joins[0]), "was used already");
-    setup.kill_at("no answer from n3");
+    setup.lose_at("no answer from n3");
     let setup = Terminal::start(n1, "holdfast setup", "");
     let [join] = setup.joins().try_into().unwrap();
     sh(n3, &join);

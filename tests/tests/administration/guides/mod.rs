@@ -6,6 +6,8 @@ mod freepbx;
 mod leaving;
 mod mistakes;
 mod ordinary;
+mod outage;
+mod ownership;
 mod pacemaker;
 mod portsip;
 mod profiles;
@@ -118,10 +120,27 @@ impl<'a> Terminal<'a> {
         output
     }
 
+    /// Sends a signal to the command, or to the process that it follows, as soon as it has printed these words.
+    #[track_caller]
+    fn signal_at(&self, words: &str, signal: &str, target: &str) {
+        let script = format!(
+            "until grep -qF -e '{words}' -e '[exit ' /root/out; do sleep 0.01; done
+            command=$(cat /root/pid); worker=$(pgrep --parent $command); kill -{signal} {target}"
+        );
+        sh(self.0, &script);
+    }
+
+    /// Kills the process that runs the procedure.
     #[track_caller]
     fn kill_at(self, words: &str) {
-        self.wait(words);
-        sh(self.0, "kill -KILL $(cat /root/pid)");
+        self.signal_at(words, "KILL", "$worker");
+        self.finish(137);
+    }
+
+    /// Kills only the command, as a lost connection does.
+    #[track_caller]
+    fn lose_at(self, words: &str) {
+        self.signal_at(words, "KILL", "$command");
         self.finish(137);
     }
 
@@ -176,10 +195,9 @@ fn active(machines: &Machines) -> &Machine {
     machines.wait_active_other_than("nobody").unwrap()
 }
 
-/// Waits until a SIP request to the VIP is answered. Like a real phone, the test accepts an answer only from the VIP.
-#[track_caller]
-fn wait_phone(machines: &Machines) {
-    let ask = || {
+/// Sends a SIP request to the VIP. Like a real phone, the test accepts an answer only from the VIP.
+fn ask_phone(machines: &Machines, timeout: Duration) -> anyhow::Result<()> {
+    machines.switch_netns().run(|| {
         let socket = std::net::UdpSocket::bind("10.0.0.254:0")?;
         let own = socket.local_addr()?;
         let request = format!(
@@ -188,12 +206,19 @@ fn wait_phone(machines: &Machines) {
             own.port()
         );
         socket.connect((VIP, 5060))?;
-        socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+        socket.set_read_timeout(Some(timeout))?;
         socket.send(request.as_bytes())?;
-        Ok(Some(socket.recv(&mut [0; 4096])?))
-    };
+        let mut answer = [0; 4096];
+        socket.recv(&mut answer)?;
+        anyhow::ensure!(!answer.starts_with(b"SIP/2.0 503"), "the PBX is starting");
+        Ok(())
+    })
+}
+
+#[track_caller]
+fn wait_phone(machines: &Machines) {
     wait_for("an answer to a phone", Duration::from_secs(30), || {
-        machines.switch_netns().run(ask)
+        ask_phone(machines, Duration::from_secs(1)).map(Some)
     })
     .unwrap();
 }

@@ -173,7 +173,7 @@ impl Binds {
         // A restore replaces a directory, and the bind of the previous one would stay underneath.
         detach(path)?;
         let local = RootedPath::anywhere(&path.with_file_name(""))?.join(path.file_name().unwrap_or_default());
-        local.create_directories(&mut |new| new.set_directory_access((0, 0), 0o755))?;
+        holdfast_system::directories::create_like(&local, &link_target(&self.mount, path))?;
         let target = local.open_directory()?;
         let name = |file: &fs::File| format!("/proc/self/fd/{}", file.as_raw_fd());
         rustix::mount::mount_bind(name(&source), name(&target))?;

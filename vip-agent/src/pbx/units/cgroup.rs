@@ -191,14 +191,7 @@ pub(super) fn own_cgroup() -> Option<PathBuf> {
 
 /// Returns the directory of the cgroup v2 with this absolute name.
 pub(super) fn directory(name: &str) -> Option<PathBuf> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let mount = mounts.lines().find_map(|line| {
-        let (before, after) = line.split_once(" - ")?;
-        let mut fields = before.split(' ');
-        let (root, point) = (fields.nth(3)?, fields.next()?);
-        (after.starts_with("cgroup2 ") && root == "/").then(|| PathBuf::from(point))
-    })?;
-    Some(mount.join(name.strip_prefix('/')?))
+    Some(holdfast_system::mounts::cgroups()?.join(name.strip_prefix('/')?))
 }
 
 /// The process of that number, if it is one and still there, and its session.

@@ -3,8 +3,10 @@
 use std::io;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use holdfast_config::Config;
+use holdfast_system::{Limit, Program, program};
 use tokio::process::Command;
 
 use crate::error::{Error, Result};
@@ -51,11 +53,21 @@ impl Environment {
         std::fs::write(file, self.variables.iter().map(line).collect::<String>())
     }
 
-    /// Prepares a command that runs in `/`, with nothing to read and in a session of its own. It therefore holds nothing
+    /// Prepares a command that is no part of the unit itself, such as a probe. It runs in `/`, so that it holds nothing
+    /// open on the mount.
+    pub(crate) fn program(&self, words: &[String], within: Duration) -> Result<Program> {
+        let (name, arguments) = words.split_first().ok_or(Error::EmptyCommand)?;
+        let mut program = Program::new(name, Limit::Total(within));
+        program.args(arguments).current_dir("/");
+        program.envs(self.variables.iter().cloned());
+        Ok(program)
+    }
+
+    /// Prepares a unit's own command, whose timeout is the caller's concern. It runs in `/`, with nothing to read and in a session of its own. It therefore holds nothing
     /// open on the mount, has no terminal, and receives no signal that is meant for this agent.
     pub(crate) fn command(&self, words: &[String]) -> Result<Command> {
         let (program, arguments) = words.split_first().ok_or(Error::EmptyCommand)?;
-        let mut command = Command::new(program);
+        let mut command = Command::from(program::unlimited(program));
         command.args(arguments).current_dir("/").stdin(Stdio::null());
         command.envs(self.variables.iter().cloned());
         // systemd set these for this agent, not for what it starts.

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
 use holdfast_config::{Config, defaults};
-use holdfast_host::preflight::network::{interfaces, is_local, vip_interface};
+use holdfast_host::preflight::network::{find_vip_interface, interfaces, is_local};
 
 use super::finding::{Check, Finding};
 use super::node::Node;
@@ -95,7 +95,8 @@ fn vip(config: &Config, node: &Node) -> Option<Finding> {
         return Some(VIP.skipped("No VIP is configured.", ""));
     };
     let interfaces = interfaces().ok().filter(|_| node.is_valid("vip"))?;
-    let interface = vip_interface(vip, &interfaces).ok()?;
+    let chosen = find_vip_interface(vip).ok()?;
+    let interface = interfaces.iter().find(|it| it.name == chosen)?;
     let (name, address) = (&interface.name, vip.address);
     let holder = interfaces
         .iter()

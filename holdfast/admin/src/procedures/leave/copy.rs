@@ -145,7 +145,7 @@ impl LocalCopy {
         for directory in self.all() {
             let copy = || {
                 let target = RootedPath::anywhere(&self.target(directory))?;
-                target.create_directories(&mut |new| new.set_directory_access((0, 0), 0o755))?;
+                holdfast_system::directories::create_like(&target, directory)?;
                 let separate = self.directories.iter().filter(|_| *directory == self.mount);
                 let spared = Spared {
                     paths: separate.map(|it| self.source(it)).collect(),

@@ -1,6 +1,7 @@
 //! The checks and actions of `holdfast leave`, and what they need to remember.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_config::{Config, Vip};
@@ -9,20 +10,26 @@ use holdfast_host::leaving::{self, Left};
 use holdfast_host::preflight::network::is_local;
 use holdfast_host::{firewall, run, services};
 use holdfast_status::Kind;
-use holdfast_status::internal::Key;
+use holdfast_status::internal::{Key, Owner};
 use holdfast_status::view::Cluster;
+use holdfast_system::systemctl;
 use serde::{Deserialize, Serialize};
 
 use super::copy::LocalCopy;
 use super::pbx;
 use super::read_only::{self, ReadOnly};
 use crate::client::block_on;
-use crate::migrate::old_pbx::{command, run_detached, shell};
+use crate::clock::Stopwatch;
+use crate::migrate::old_pbx::{command, control_limit, run_detached, run_within, shell};
 use crate::migrate::users;
 use crate::nodes::Nodes;
 use crate::outcome::State;
 use crate::procedures::{Context, cluster};
 use crate::runner::{Action, Check};
+use crate::words;
+
+/// The stop of both services cannot be timed in advance.
+const HOLDFAST_STOP: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
 pub(in crate::procedures) struct Job {
@@ -36,6 +43,10 @@ pub(in crate::procedures) struct Job {
     starts_pbx: bool,
     /// The units that have been given back. A repetition must not recreate their containers.
     enabled: Vec<String>,
+    #[serde(default)]
+    has_stand_in: bool,
+    #[serde(skip)]
+    pass_time: Duration,
     #[serde(skip)]
     read_only: Option<ReadOnly>,
 }
@@ -60,6 +71,8 @@ impl Job {
                 start,
                 starts_pbx,
                 enabled: Vec::new(),
+                has_stand_in: false,
+                pass_time: Duration::ZERO,
                 read_only: None,
             },
             found,
@@ -94,13 +107,38 @@ impl Job {
         }
     }
 
-    pub(in crate::procedures) fn act(&mut self, cx: &Context<'_>, action: &Action) -> Result<()> {
+    pub(in crate::procedures) fn act(
+        &mut self,
+        cx: &Context<'_>,
+        action: &Action,
+        owner: Option<Owner<'_>>,
+    ) -> Result<()> {
         let (config, has_left) = (&cx.config()?, leaving::state(&cx.config_file).is_some());
+        // The operator may have stopped or started the PBX since the command began. The daemons refuse that from now on.
+        if *action == Action::MarkAsLeft && owner.is_some() {
+            self.starts_pbx = !cluster::is_stopped_by_another(&Cluster::of(&cx.status()?), owner);
+        }
+        let done = self.perform(cx, config, action, has_left);
+        // The other servers must not remain a quorum that could serve beside this one.
+        if done.is_err() && has_left {
+            (0..3)
+                .filter(|node| *node != config.this)
+                .for_each(|node| dismiss(cx, config, node));
+        }
+        done
+    }
+
+    fn perform(&mut self, cx: &Context<'_>, config: &Config, action: &Action, has_left: bool) -> Result<()> {
         match action {
             Action::CopyOut(_) | Action::DeleteCopy if has_left => {
                 bail!("this server has left, so the copy is the valid data")
             }
-            Action::CopyOut(false) => self.copy.pass(false, cx.console),
+            Action::CopyOut(false) => {
+                let began = Stopwatch::start();
+                self.copy.pass(false, cx.console)?;
+                self.pass_time = began.elapsed();
+                Ok(())
+            }
             Action::CopyOut(true) => {
                 ensure_at_rest(cx, config)?;
                 self.read_only = None;
@@ -112,29 +150,34 @@ impl Job {
             Action::DeleteCopy => self.copy.delete(),
             Action::Confirm => {
                 cx.say("\nThis ends the cluster, with its backups, alerts and archiving. Recordings that are only in the archive stay there.");
+                cx.say(&format!(
+                    "The PBX will be down for about {}, plus the time that it needs to stop and start.",
+                    words::duration(self.estimate(config).as_secs() + 1)
+                ));
                 cx.confirm(
                     "It restarts the PBX on this server alone, and ends all calls. Continue?",
                     "leaving was not confirmed",
                 )
             }
+            Action::StartStandIn => self.start_stand_in(),
             Action::InstallStandIn => {
-                leaving::start_service("procedure continue leave --unattended")?;
+                self.start_stand_in()?;
                 // The orders that follow must not stop the PBX of a node that has taken over.
                 ensure_copy_is_current(cx, config)
             }
             Action::MarkAsLeft => {
                 ensure_copy_is_current(cx, config).and_then(|()| leaving::mark(config, Left::WithPbx))
             }
-            Action::Dismiss(node) if config.cluster.nodes[*node].removed => Ok(()),
             Action::Dismiss(node) => {
-                if let Err(error) = block_on(Nodes(config).dismiss(*node, false)) {
-                    cx.say(&format!("WARNING: {error:#}. Run `holdfast leave --standby` there."));
-                }
+                dismiss(cx, config, *node);
                 Ok(())
             }
-            Action::StopHoldfast => leaving::stop_holdfast(config),
+            Action::StopHoldfast => leaving::halt_holdfast(config),
             Action::PlaceCopy => self.copy.install().and_then(|()| services::remove_drop_ins()),
-            Action::StartAlone => self.start_alone(cx, config),
+            Action::StartHere => self.start_here(cx, config),
+            Action::StartAlone => self
+                .start_here(cx, config)
+                .and_then(|()| enable(cx, config, &self.addresses)),
             _ => bail!("leaving has no action {action:?}"),
         }
     }
@@ -216,40 +259,85 @@ impl Job {
         Ok(found)
     }
 
-    fn start_alone(&mut self, cx: &Context<'_>, config: &Config) -> Result<()> {
-        let warn = |outcome: Result<()>| outcome.unwrap_or_else(|error| cx.say(&format!("WARNING: {error:#}.")));
+    fn start_stand_in(&mut self) -> Result<()> {
+        if !self.has_stand_in {
+            leaving::start_service("procedure continue leave --unattended")?;
+        }
+        self.has_stand_in = true;
+        Ok(())
+    }
+
+    /// Estimates the outage without the PBX's own stop and start. Beside the final pass, it consists of searches for
+    /// the data's users and of requests to systemd, which are timed here, and of stopping Holdfast.
+    fn estimate(&self, config: &Config) -> Duration {
+        let began = Stopwatch::start();
+        // The steps judge the answers.
+        let _ = (users::of(&config.mount.path), leaving::ensure_possible(config));
+        self.pass_time + 10 * began.elapsed() + HOLDFAST_STOP
+    }
+
+    /// A repetition starts only what a reboot has stopped.
+    fn start_here(&mut self, cx: &Context<'_>, config: &Config) -> Result<()> {
         if let Some(vip) = &config.vip {
             // vip-agent has released the address when it stopped.
             if !vip.commands.acquire.is_empty() {
-                run(&pbx::with_variables(
-                    config,
-                    command(&["HOLDFAST_VIP_ACTION=acquire"], &vip.commands.acquire),
-                ))?;
+                let words = command(&["HOLDFAST_VIP_ACTION=acquire"], &vip.commands.acquire);
+                run_within(&pbx::with_variables(config, words), vip.commands.timeout)?;
             }
-            leaving::keep_addresses(config, &self.addresses)?;
+            leaving::write_address_service(config, &self.addresses)?;
+            systemctl::control(&["start"], &[services::ADDRESS])?;
         }
         self.tags.iter().try_for_each(|words| run(words))?;
         for unit in &config.units {
-            if !self.enabled.contains(&unit.name) {
-                match pbx::enable(config, unit, self.starts_pbx) {
-                    Err(error) if unit.critical => return Err(error),
-                    Ok(false) => cx.say(&format!(
-                        "WARNING: make sure that something starts unit {} at boot.",
-                        unit.name
-                    )),
-                    outcome => warn(outcome.map(drop)),
-                }
-                self.enabled.push(unit.name.clone());
+            let is_repeated = self.enabled.contains(&unit.name);
+            match pbx::give_back(config, unit, self.starts_pbx, is_repeated) {
+                Err(error) if unit.critical => return Err(error),
+                outcome => warn(cx, outcome),
             }
+            self.enabled.extend((!is_repeated).then(|| unit.name.clone()));
         }
         if let Some(start) = self.start.as_ref().filter(|_| self.starts_pbx) {
-            run_detached(&pbx::with_variables(config, start))?;
+            run_detached(&pbx::with_variables(config, start), control_limit(&config.units))?;
             self.start = None;
         }
-        warn(Fail2ban::find().map_or(Ok(()), |it| it.reopen(&it.jails()?.of_pbx(config))));
-        warn(firewall::close(config));
-        services::sync()
+        Ok(())
     }
+}
+
+fn dismiss(cx: &Context<'_>, config: &Config, node: usize) {
+    if !config.cluster.nodes[node].removed
+        && let Err(error) = block_on(Nodes(config).dismiss(node, false))
+    {
+        cx.say(&format!("WARNING: {error:#}. Run `holdfast leave --standby` there."));
+    }
+}
+
+fn warn(cx: &Context<'_>, outcome: Result<()>) {
+    outcome.unwrap_or_else(|error| cx.say(&format!("WARNING: {error:#}.")));
+}
+
+/// Makes the server start the PBX at boot, in place of Holdfast.
+fn enable(cx: &Context<'_>, config: &Config, addresses: &[String]) -> Result<()> {
+    if config.vip.is_some() {
+        leaving::keep_addresses(config, addresses)?;
+    }
+    for unit in &config.units {
+        match pbx::enable(unit) {
+            Err(error) if unit.critical => return Err(error),
+            Ok(false) => cx.say(&format!(
+                "WARNING: make sure that something starts unit {} at boot.",
+                unit.name
+            )),
+            outcome => warn(cx, outcome.map(drop)),
+        }
+    }
+    leaving::disable_holdfast()?;
+    warn(
+        cx,
+        Fail2ban::find().map_or(Ok(()), |it| it.reopen(&it.jails()?.of_pbx(config))),
+    );
+    warn(cx, firewall::close(config));
+    services::sync()
 }
 
 /// Fails unless this node shows the current data, and nothing can change that.
@@ -258,7 +346,7 @@ fn ensure_at_rest(cx: &Context<'_>, config: &Config) -> Result<()> {
     let cluster = Cluster::of(&status);
     ensure!(status.active == status.asked, "this node is no longer active");
     ensure!(
-        cluster.in_force(Key::Stop).is_some() && cluster::pbx_stopped(&cluster).obstacle().is_none(),
+        cluster.in_force(Key::Stop).is_some() && crate::pbx::has_stopped(&cluster).obstacle().is_none(),
         "the PBX has been started meanwhile"
     );
     match users::of(&config.mount.path)?.first() {

@@ -3,7 +3,9 @@
 //! 1. The cluster has the valid data until this server is marked as having left. That is the point of no return.
 //! 2. During the final pass, the PBX is stopped on this node alone, so a standby takes over if this node is lost.
 //! 3. The standbys are drained and stopped by order at the point of no return, so one that is not reached serves nothing.
-//! 4. Afterwards a systemd service stands in for the daemon, and completes the procedure if its command dies.
+//! 4. Afterwards a systemd service stands in for the daemon, and completes the procedure if its process dies.
+//! 5. The PBX starts before the other servers are taken out, and before anything is enabled or disabled. If a step fails
+//!    on the way there, they are taken out at once.
 
 mod copy;
 mod job;
@@ -22,7 +24,7 @@ use holdfast_status::view::Cluster;
 
 pub(super) use self::job::Job;
 use super::session::Session;
-use super::{Context, Ended, live};
+use super::{Context, Ended, record};
 use crate::client::block_on;
 use crate::nodes::Nodes;
 use crate::runner::{Action, Check, Effect, Procedure, Step};
@@ -48,21 +50,31 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<E
     }
     let (config, status) = (cx.config()?, cx.status()?);
     leaving::ensure_possible(&config)?;
-    ensure!(
-        status.active == status.asked,
-        "this node is not active. Run the command on the active node, which keeps the PBX; see `holdfast status`"
-    );
+    match status.active.as_str() {
+        "" => bail!("no node is active; see `holdfast status`"),
+        active => ensure!(
+            active == status.asked,
+            "this node is not active. Run the command on {active}, which keeps the PBX"
+        ),
+    }
     let cluster = Cluster::of(&status);
     let peers = [1, 2].map(|step| (config.this + step) % 3);
     let mut held = Vec::from(peers.map(|node| Key::Drain(&config.cluster.nodes[node].name).to_string()));
     held.push(Key::Stop.to_string());
-    // An undo must not end the operator's own orders.
-    held.retain(|key| cluster.order(key).is_none());
-    let (job, found) = Job::plan(cx, &config, to, start, cluster.in_force(Key::Stop).is_none())?;
+    // The daemon of an earlier release would let an undo end the operator's own orders.
+    let (_, marks_orders) = session.identify();
+    held.retain(|key| marks_orders || cluster.order(key).is_none());
+    let starts_pbx = cluster.in_force(Key::Stop).is_none();
+    let (job, mut found) = Job::plan(cx, &config, to, start, starts_pbx)?;
+    if starts_pbx && !crate::pbx::is_working(&cluster) {
+        found.push(
+            "the PBX does not work. Repair it, or run `holdfast pbx stop` to leave with a stopped PBX".to_owned(),
+        );
+    }
     let patience = config.units.iter().map(|unit| unit.start_timeout).sum();
     session.begin(
         procedure(&status.asked, peers, held, patience),
-        live::Job::Leave(job.into()),
+        record::Job::Leave(job.into()),
         GUARDS_WITHIN,
         found,
     )
@@ -112,9 +124,11 @@ pub(super) fn procedure(own: &str, peers: [usize; 2], held: Vec<String>, start_w
             undo: vec![Action::DeleteCopy],
             ..Step::new(
                 "Copying the data while the PBX runs",
-                [Action::CopyOut(false), Action::Confirm],
+                // The second pass shows how long the final one will take.
+                [Action::CopyOut(false), Action::CopyOut(false), Action::Confirm],
             )
         },
+        Step::new("Installing the service that completes this", [Action::StartStandIn]),
         Step {
             guards,
             evidence: Some(Check::PbxStopped),
@@ -136,12 +150,17 @@ pub(super) fn procedure(own: &str, peers: [usize; 2], held: Vec<String>, start_w
                 Check::HasLeft,
             )
         },
-        needed(Step::new("Taking the other servers out", peers.map(Action::Dismiss))),
         needed(Step::new("Stopping Holdfast", [Action::StopHoldfast])),
         needed(Step::new("Putting the data in its place", [Action::PlaceCopy])),
+        needed(Step::new(
+            "Giving the address and the PBX to this server",
+            [Action::StartHere],
+        )),
+        Step::await_start(Check::ServesAlone),
+        needed(Step::new("Taking the other servers out", peers.map(Action::Dismiss))),
         needed(Step {
             effect: Effect::Starts,
-            ..Step::new("Giving the address and the PBX to this server", [Action::StartAlone])
+            ..Step::new("Enabling the PBX at boot", [Action::StartAlone])
         }),
         Step {
             evidence: Some(Check::ServesAlone),

@@ -4,8 +4,9 @@ use anyhow::{Result, ensure};
 use holdfast_config::{Compose, Config, Unit, UnitControl};
 use holdfast_host::services::{self, properties};
 use holdfast_host::{output, run};
+use holdfast_system::systemctl;
 
-use crate::migrate::old_pbx::{command, compose_words, words_of};
+use crate::migrate::old_pbx::{command, compose_words, control_limit, run_within, words_of};
 
 /// Returns the command with the variables that vip-agent would give it.
 pub(super) fn with_variables(config: &Config, words: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
@@ -56,17 +57,11 @@ pub(super) fn ensure_independent(config: &Config, unit: &Unit, has_start: bool) 
     Ok(())
 }
 
-/// Returns false if nothing will start the unit at the next boot.
-pub(super) fn enable(config: &Config, unit: &Unit, starts: bool) -> Result<bool> {
+/// Lets the unit run without Holdfast. With `is_repeated`, its containers are kept.
+pub(super) fn give_back(config: &Config, unit: &Unit, starts: bool, is_repeated: bool) -> Result<()> {
     match &unit.control {
-        UnitControl::Systemd { unit } => {
-            run(&["systemctl", "enable", "--", unit])?;
-            if starts {
-                run(&["systemctl", "start", "--", unit])?;
-            }
-            Ok(properties(unit, "UnitFileState")? != ["static"])
-        }
-        UnitControl::Compose(project) => {
+        UnitControl::Systemd { unit } if starts => Ok(systemctl::control(&["start"], &[unit])?),
+        UnitControl::Compose(project) if !is_repeated => {
             // New containers have the file's restart policy again. Compose 1 lacks --pull, and pulls only what is missing.
             let mut arguments = vec!["up", "--force-recreate", if starts { "--detach" } else { "--no-start" }];
             arguments.extend(
@@ -74,9 +69,20 @@ pub(super) fn enable(config: &Config, unit: &Unit, starts: bool) -> Result<bool>
                     .contains("--pull ")
                     .then_some("--pull=never"),
             );
-            run(&compose(config, project, &arguments)).map(|()| true)
+            run_within(&compose(config, project, &arguments), control_limit(&config.units))
         }
-        _ => Ok(false),
+        _ => Ok(()),
+    }
+}
+
+/// Returns false if nothing will start the unit at the next boot.
+pub(super) fn enable(unit: &Unit) -> Result<bool> {
+    match &unit.control {
+        UnitControl::Systemd { unit } => {
+            systemctl::run(&["enable", "--", unit])?;
+            Ok(properties(unit, "UnitFileState")? != ["static"])
+        }
+        control => Ok(matches!(control, UnitControl::Compose(_))),
     }
 }
 

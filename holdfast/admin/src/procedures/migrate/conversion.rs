@@ -14,7 +14,7 @@ use holdfast_status::view::Cluster;
 use super::{GUARDS_WITHIN, Job, NAME};
 use crate::migrate::{Data, jobs};
 use crate::procedures::session::Session;
-use crate::procedures::{Context, Ended, live};
+use crate::procedures::{Context, Ended, record};
 use crate::runner::{Action, Check, Effect, Procedure, Step};
 
 const RETRIES: usize = 5;
@@ -33,7 +33,8 @@ pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -
     let added = Data::Linked(Vec::from_iter(
         all.directories().iter().filter(|it| !present.contains(it)).cloned(),
     ));
-    let was_running = Cluster::of(&cx.status()?).in_force(Key::Stop).is_none();
+    // Ending a stop that has an owner leaves that of the operator alone, whenever it was given.
+    let ends_stop = session.identify().1 || Cluster::of(&cx.status()?).in_force(Key::Stop).is_none();
     if present.is_empty() || (!present.iter().any(|it| it.is_symlink()) && links(&config.units).is_empty()) {
         cx.say("The cluster has no links. Nothing was changed.");
         return Ok(Ended::Unchanged);
@@ -52,13 +53,13 @@ pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -
     job.discovered = job.data.directories().to_vec();
     (job.accept, job.is_conversion) = (accept, true);
     let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
-    let procedure = procedure(&names, config.this, was_running);
-    session.begin(procedure, live::Job::Migrate(job.into()), GUARDS_WITHIN, Vec::new())
+    let procedure = procedure(&names, config.this, ends_stop);
+    session.begin(procedure, record::Job::Migrate(job.into()), GUARDS_WITHIN, Vec::new())
 }
 
-pub(in crate::procedures) fn procedure(names: &[&str], this: usize, was_running: bool) -> Procedure {
+pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: bool) -> Procedure {
     let (stop, is_active) = (vec![Key::Stop.to_string()], Check::IsActive(names[this].to_owned()));
-    let start = Action::Release(if was_running { stop.clone() } else { Vec::new() });
+    let start = Action::Release(if ends_stop { stop.clone() } else { Vec::new() });
     let needed = |step| Step {
         retries: RETRIES,
         ..step
@@ -99,7 +100,7 @@ pub(in crate::procedures) fn procedure(names: &[&str], this: usize, was_running:
         needed(Step {
             effect: Effect::Starts,
             ..Step::new(
-                if was_running {
+                if ends_stop {
                     "Starting the PBX"
                 } else {
                     "Leaving the PBX stopped, as it was"

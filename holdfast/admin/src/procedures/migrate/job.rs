@@ -13,6 +13,7 @@ use holdfast_host::migration::{self, aside};
 use holdfast_host::preflight::network::is_local;
 use holdfast_proto::control::{Account, SharedFile};
 use holdfast_proto::setup::MigrateRequest;
+use holdfast_status::internal::Owner;
 use holdfast_status::view::{Cluster, is_up};
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +28,9 @@ use crate::procedures::{Context, cluster};
 use crate::runner::{Action, Check};
 use crate::{escape, install, words};
 
-/// The estimate allows this long for configuring and restarting the three nodes.
-const CUT_OVER: Duration = Duration::from_secs(20);
+/// These restarts cannot be timed in advance.
+const AGENT_RESTART: Duration = Duration::from_secs(2);
+const DAEMON_RESTART: Duration = Duration::from_secs(5);
 /// Once this node has the new configuration, a peer that has died meanwhile is awaited no longer than this.
 const PEERS_WITHIN: Duration = Duration::from_secs(3);
 
@@ -93,6 +95,27 @@ impl Job {
             true => "A node that still has its links can serve with them.".to_owned(),
             false => self.data.way_back(),
         }
+    }
+
+    /// Returns true if the PBX runs outside the cluster, so that the cluster's status tells nothing about it.
+    pub(in crate::procedures) fn has_old_pbx(&self) -> bool {
+        !self.is_conversion
+    }
+
+    /// Answers `Check::Working` and `Check::CanStart`.
+    pub(in crate::procedures) fn check_old_pbx(
+        &self,
+        cx: &Context<'_>,
+        check: &Check,
+        owner: Option<Owner<'_>>,
+    ) -> Result<State> {
+        Ok(match (check, self.old.was_running()) {
+            (Check::Working, false) => State::Failed("the PBX does not run".to_owned()),
+            (Check::CanStart, true) if cluster::is_stopped_by_another(&Cluster::of(&cx.status()?), owner) => State::Failed(
+                "`holdfast pbx stop` is in force, so the cluster would not start the PBX. Run `holdfast pbx start` first".to_owned(),
+            ),
+            _ => State::MET,
+        })
     }
 
     pub(in crate::procedures) fn check(&self, cx: &Context<'_>, check: &Check) -> Result<State> {
@@ -167,6 +190,7 @@ impl Job {
                 );
                 Ok(())
             }
+            Action::DisableOldPbx => self.old.disable(&self.future(cx)?.units),
             Action::StopOldPbx => self.old.stop(),
             Action::StartOldPbx => {
                 // The runner also undoes a migration if it could not see whether the directory has been renamed.
@@ -235,7 +259,7 @@ impl Job {
         Ok(holdfast_config::parse_without_keys(&cx.config_file, &self.text)?)
     }
 
-    /// Returns whether the node's daemon has started with the new configuration, and whether the node is up with it.
+    /// Returns whether the node has the new configuration in effect, and whether the node is up with it.
     pub(super) fn migration_of(&self, cx: &Context<'_>, index: usize) -> Result<(bool, State)> {
         let config = cx.config()?;
         let (nodes, mount) = (Nodes(&config), self.future(cx)?.mount.path);
@@ -299,7 +323,9 @@ impl Job {
             let began = Stopwatch::start();
             findings.clear();
             for directory in &self.existing() {
-                let imported = self.pass(directory, false).run(cx.console)?;
+                let imported =
+                    self.pass(directory, false)
+                        .run_among(self.data.directories(), cx.console, &mut Vec::new())?;
                 ensure!(
                     self.accept || !imported.has_problems,
                     "{}Fix these files, or leave them out with --accept.",
@@ -313,8 +339,27 @@ impl Job {
         Ok(())
     }
 
+    /// Estimates the outage without the PBX's own stop and start. The steps of the cut-over repeat the checks that are
+    /// timed here, and make about as many changes. Moving the mount point also takes a restart and an election.
+    fn estimate(&self, cx: &Context<'_>) -> Result<Duration> {
+        let (config, began) = (cx.config()?, Stopwatch::start());
+        for check in [
+            Check::OnlyPbxUsesData,
+            Check::AcceptsMigration(config.this),
+            Check::AcceptsConfiguration,
+        ] {
+            // The guards judge the answers.
+            let _ = self.check(cx, &check);
+        }
+        let election = match self.data {
+            Data::Mounted(_) => 2 * config.timers.tick * config.timers.election_ticks + DAEMON_RESTART,
+            Data::Linked(_) => Duration::ZERO,
+        };
+        Ok(self.pass_time + 3 * began.elapsed() + AGENT_RESTART + election)
+    }
+
     fn confirm(&mut self, cx: &Context<'_>) -> Result<()> {
-        let downtime = words::duration((self.pass_time + CUT_OVER).as_secs());
+        let downtime = words::duration(self.estimate(cx)?.as_secs() + 1);
         cx.say(&format!(
             "\nThe PBX will be down for about {downtime}, plus the time that it needs to stop and start.\nIt is stopped with:"
         ));
@@ -348,7 +393,9 @@ impl Job {
         }
         for directory in self.data.directories() {
             let mut volumes = Vec::new();
-            let imported = self.pass(directory, true).run_repeatably(cx.console, &mut volumes)?;
+            let imported = self
+                .pass(directory, true)
+                .run_among(self.data.directories(), cx.console, &mut volumes)?;
             imported.findings.lines().for_each(|line| cx.say(line));
             ensure!(imported.is_whole, "the final pass is incomplete");
             self.volumes.insert(directory.clone(), volumes);

@@ -20,7 +20,7 @@ pub(super) use self::conversion::procedure as conversion;
 pub(super) use self::job::Job;
 pub(super) use self::steps::Plan;
 use super::session::Session;
-use super::{Context, Ended, cluster, live};
+use super::{Context, Ended, cluster, record};
 use crate::migrate::old_pbx::OldPbx;
 use crate::migrate::{Data, Stage, jobs};
 use crate::{escape, words};
@@ -48,7 +48,7 @@ impl Migration<'_> {
     pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
         let (session, data) = (Session::open(cx, NAME)?, self.data);
         if let Some(earlier) = session.undo_earlier()? {
-            if let live::Job::Migrate(job) = &earlier.job
+            if let record::Job::Migrate(job) = &earlier.job
                 && !job.is_conversion
             {
                 let named = job.data.directories().iter().filter(|it| !job.discovered.contains(it));
@@ -104,7 +104,7 @@ impl Migration<'_> {
             begun: is_begun.then_some(stage),
             is_restarted: stage == Stage::Start && job.migration_of(cx, config.this)?.0,
         };
-        session.begin(plan.procedure(), live::Job::Migrate(job.into()), GUARDS_WITHIN, found)
+        session.begin(plan.procedure(), record::Job::Migrate(job.into()), GUARDS_WITHIN, found)
     }
 
     /// Examines the PBX as it runs, and returns the obstacles that this shows.

@@ -3,7 +3,7 @@
 //! 1. The old directories are the valid copy until the first one is set aside. That is the point of no return.
 //! 2. Before it, a failure starts the old PBX again. A later run stops it and makes the final pass once more.
 //! 3. After it, nothing is imported, because a pass would delete what the PBX has written to the cluster.
-//! 4. A peer stays drained until it has been prepared and restarted, and the PBX starts without one that is down.
+//! 4. The PBX starts before the peers are prepared. Each stays drained until it has been, and has the new configuration.
 
 use crate::migrate::Stage;
 use crate::runner::{Action, Check, Effect, Mark, Procedure, Step};
@@ -48,18 +48,15 @@ impl Plan<'_> {
             let is_redone = |step: &Step| match step.actions[..] {
                 // The operator may have ended the orders, and this node may be prepared only in part.
                 [Action::Give(_)] => !self.is_restarted,
-                [Action::Prepare(_)] | [Action::Configure] => stage == Stage::Configure,
-                _ => false,
+                [Action::Prepare(_) | Action::Configure] => stage == Stage::Configure,
+                [Action::EndImport | Action::Restart(_) | Action::Release(_)] => true,
+                _ => step.actions.is_empty(),
             };
-            for step in old
-                .iter_mut()
-                .chain(&mut new)
-                .take_while(|it| it.actions != [Action::Restart(self.peers()[0])])
-            {
+            for step in old.iter_mut().chain(&mut new) {
                 if step.commits.is_some() {
                     (step.commits, step.mark, step.guards) = (Some(Check::Always), Mark::Begun, Vec::new());
                 }
-                if !is_redone(step) && step.actions != [Action::EndImport] {
+                if !is_redone(step) {
                     step.mark = Mark::Done;
                 }
             }
@@ -105,7 +102,12 @@ impl Plan<'_> {
     }
 
     fn on_old_data(&self) -> Vec<Step> {
-        let accepted = || Vec::from_iter((0..3).map(Check::AcceptsMigration));
+        let mut guards = vec![
+            Check::OnlyPbxUsesData,
+            Check::VipIsAvailable,
+            Check::AcceptsConfiguration,
+        ];
+        guards.extend((0..3).map(Check::AcceptsMigration));
         let drains = self.peers().map(|node| Key::Drain(self.names[node]).to_string());
         let held = [&[Key::Stop.to_string()], &drains[..]].concat();
         vec![
@@ -118,18 +120,14 @@ impl Plan<'_> {
                 ..Step::new("Keeping the role on this node", [Action::Give(held)])
             },
             Step {
-                guards: vec![
-                    Check::OnlyPbxUsesData,
-                    Check::VipIsAvailable,
-                    Check::AcceptsConfiguration,
-                ],
+                guards,
                 evidence: Some(Check::DataIsUnused),
                 undo: vec![Action::StartOldPbx],
                 undo_evidence: Some(Check::OldPbxRuns),
                 effect: Effect::Stops,
                 is_volatile: true,
                 patience_s: UNUSED_WITHIN_S,
-                ..Step::new("Stopping the PBX", [Action::StopOldPbx])
+                ..Step::new("Stopping the PBX", [Action::DisableOldPbx, Action::StopOldPbx])
             },
             Step {
                 evidence: Some(Check::DataIsUnused),
@@ -138,7 +136,7 @@ impl Plan<'_> {
                 ..Step::new("Making the final pass", [Action::FinalPass])
             },
             Step {
-                guards: accepted(),
+                guards: self.peers().map(Check::Answers).into(),
                 commits: Some(Check::DataIsSetAside),
                 retries: RETRIES,
                 patience_s: 0,
@@ -160,7 +158,7 @@ impl Plan<'_> {
         };
         let restart = |node| {
             Step::until(
-                format!("Restarting {}", name(node)),
+                format!("Putting the configuration into effect on {}", name(node)),
                 [Action::Restart(node)],
                 Check::Migrated(node),
             )
@@ -182,17 +180,12 @@ impl Plan<'_> {
             true => Step::new("Starting the PBX", [Action::Release(vec![Key::Stop.to_string()])]),
             false => Step::new("Leaving the PBX stopped, as it was", []),
         };
-        let [one, other] = self.peers();
-        vec![
+        let mut steps = vec![
             needed(Step::new("Ending the import", [Action::EndImport])),
-            prepare(one),
-            prepare(other),
             needed(Step::new(
                 "Configuring the mount, the VIP and the units",
                 [Action::Configure],
             )),
-            on_peer(one, restart(one)),
-            on_peer(other, restart(other)),
             needed(Step {
                 patience_s: RESTART_WITHIN_S,
                 ..restart(self.this)
@@ -201,9 +194,12 @@ impl Plan<'_> {
                 effect: Effect::Starts,
                 ..start
             }),
-            release(one),
-            release(other),
-            Step::check_service(),
-        ]
+            Step::await_start(Check::HasStarted),
+        ];
+        for node in self.peers() {
+            steps.extend([prepare(node), on_peer(node, restart(node)), release(node)]);
+        }
+        steps.push(Step::check_service());
+        steps
     }
 }

@@ -1,5 +1,8 @@
-//! Every action of every procedure fails, is killed and is repeated, and each node is lost at it.
+//! Every action of every procedure fails, hangs, is killed and is repeated. Each node is lost at it, the operator gives
+//! each order at it, and its record returns from a restored disk.
 
+mod cases;
+mod faults;
 mod model;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,187 +10,80 @@ use std::time::Duration;
 
 use holdfast_status::orders::{STOP, drain};
 
-use self::model::{Death, Fault, Model, Moment, NAMES};
-use super::drill::Tour;
-use super::{backups, leave, migrate, restart, restore, setup};
+use self::cases::{Case, case, cases, identified, migration, restore, serving_cluster};
+use self::faults::{Command, Death, Fault, Moment};
+use self::model::{Model, NAMES};
+use super::migrate;
+use super::restore::Begins;
 use crate::migrate::Stage;
-use crate::runner::{Action, Outcome, Procedure, Runner, obstacles};
+use crate::runner::{Action, Check, Effect, Outcome, Procedure, Runner, obstacles};
 
-struct Case {
-    name: &'static str,
-    procedure: Procedure,
-    model: Model,
-    /// The procedure has had its whole effect.
-    is_complete: fn(&Model) -> bool,
-}
+type Promise = Result<(), &'static str>;
 
-/// Returns a cluster whose first node serves.
-fn serving_cluster() -> Model {
-    let mut model = Model {
-        active: Some(0),
-        is_configured: true,
-        is_installed: true,
-        ..Model::default()
-    };
-    for node in &mut model.nodes {
-        (node.instance, node.is_prepared, node.has_units) = (1, true, true);
-    }
-    model
-}
-
-fn migration(name: &'static str, begun: Option<Stage>, starts_pbx: bool) -> Case {
-    let plan = migrate::Plan {
-        names: NAMES.to_vec(),
-        this: 0,
-        adds_classes: true,
-        outdated: Vec::new(),
-        starts_pbx,
-        begun,
-        is_restarted: false,
-    };
-    let mut model = Model {
-        active: Some(if begun.is_some() { 0 } else { 1 }),
-        old_runs: starts_pbx && begun.is_none(),
-        old_is_enabled: starts_pbx && begun.is_none_or(|stage| stage == Stage::Import),
-        is_set_aside: matches!(begun, Some(Stage::Configure | Stage::Start)),
-        is_configured: begun == Some(Stage::Start),
-        is_installed: true,
-        ..Model::default()
-    };
-    for node in &mut model.nodes {
-        (node.instance, node.is_prepared) = (1, begun == Some(Stage::Start));
-    }
-    if begun.is_some() {
-        model.orders = [STOP.to_owned(), drain("n2"), drain("n3")].into();
-    }
-    Case {
-        name,
-        procedure: plan.procedure(),
-        model,
-        is_complete: |model| model.nodes.iter().all(|node| node.is_prepared && node.has_units),
-    }
-}
-
-fn cases() -> Vec<Case> {
-    let rolling = restart::Restart {
-        all: false,
-        when_idle: true,
-        deadline: None,
-        timeout: Duration::from_secs(60),
-    };
-    let (mut outdated, mut new) = (serving_cluster(), serving_cluster());
-    outdated.nodes.iter_mut().for_each(|node| node.is_outdated = true);
-    (new.active, new.is_installed) = (None, false);
-    for node in &mut new.nodes[1..] {
-        (node.is_down, node.instance) = (true, 0);
-    }
-    let tour = Tour::new(NAMES.map(str::to_owned).to_vec());
-    let restore = |name, is_resumed| Case {
-        name,
-        procedure: restore::procedure("restore", true, is_resumed),
-        model: Model {
-            has_marker: is_resumed,
-            is_half_restored: is_resumed,
-            ..serving_cluster()
-        },
-        is_complete: |model| !model.has_marker && !model.is_half_restored,
-    };
-    vec![
-        migration("migrate", None, true),
-        migration("migrate, begun before the final pass", Some(Stage::Import), true),
-        migration("migrate, begun and set aside", Some(Stage::Configure), true),
-        migration("migrate, begun and configured", Some(Stage::Start), true),
-        Case {
-            name: "migrate --from-links",
-            procedure: migrate::conversion(&NAMES, 0, true),
-            model: serving_cluster(),
-            is_complete: |model| model.nodes.iter().all(|node| node.is_unlinked),
-        },
-        Case {
-            name: "leave",
-            procedure: leave::procedure(
-                "n1",
-                [1, 2],
-                vec![STOP.to_owned(), drain("n2"), drain("n3")],
-                Duration::ZERO,
-            ),
-            model: serving_cluster(),
-            is_complete: |model| model.runs_alone && model.nodes.iter().all(|node| node.is_out),
-        },
-        Case {
-            name: "backup setup",
-            procedure: backups::procedure(&[(0, "n1"), (1, "n2"), (2, "n3")]),
-            model: serving_cluster(),
-            is_complete: |model| model.nodes.iter().all(|node| node.backs_up),
-        },
-        restore("restore", false),
-        restore("restore, resumed", true),
-        Case {
-            name: "restart",
-            procedure: rolling.procedure(&NAMES, &[(0, 1), (1, 1), (2, 1)], 0),
-            model: outdated,
-            is_complete: |model| model.nodes.iter().all(|node| node.instance == 2),
-        },
-        Case {
-            name: "drill",
-            procedure: tour.procedure("n1"),
-            model: Model {
-                tour: Some(tour),
-                ..serving_cluster()
-            },
-            is_complete: |model| model.tour.as_ref().unwrap().passed == 3 && model.active == Some(0),
-        },
-        Case {
-            name: "setup",
-            procedure: setup::procedure(),
-            model: new,
-            is_complete: |model| model.is_installed && model.nodes.iter().all(|node| !node.is_down),
-        },
-    ]
+fn check(holds: bool, promise: &'static str) -> Promise {
+    holds.then_some(()).ok_or(promise)
 }
 
 /// Returns nothing if the process has died.
 fn run(model: &mut Model, mut procedure: Procedure, is_earlier: bool) -> Option<Outcome> {
-    let ended = catch_unwind(AssertUnwindSafe(|| {
-        let runner = Runner::new(model, &mut procedure);
-        if is_earlier { runner.take_over() } else { runner }.run()
+    let name = procedure.command.split(' ').next().unwrap();
+    model.owner = procedure.marks_orders.then(|| format!("{name} {}", procedure.id));
+    model.id = procedure.id;
+    let ended = catch_unwind(AssertUnwindSafe(|| match Runner::new(model, &mut procedure) {
+        runner if is_earlier => runner.take_over(),
+        runner => runner.run(),
     }));
+    model.settle();
     ended.map_err(|cause| assert!(cause.is::<Death>())).ok()
 }
 
-/// The daemon continues the procedure a few times, if its node is up.
+/// The daemon continues the procedure a few times, if its node is up. An active node completes a restore whose marker
+/// it finds.
 fn supervise(model: &mut Model) {
     for _ in 0..3 {
         if let Some(record) = model.record.clone().filter(|_| !model.nodes[0].is_down) {
             run(model, record, true);
         }
+        if let Some(heir) = model.active.filter(|it| *it != 0 || model.record.is_none())
+            && model.has_marker
+        {
+            let first = (model.record.take(), model.request.take());
+            model.here = heir;
+            let mut inherited = restore(Begins::Inherited, true);
+            inherited.id = model.own_end.map_or(2, |end| end.id + 1);
+            run(model, inherited, false);
+            if heir != 0 {
+                (model.here, model.record, model.request) = (0, first.0, first.1);
+            }
+        }
     }
 }
 
+fn serves_or_is_told_not_to(model: &Model) -> bool {
+    model.serves() || model.operators_orders.contains(STOP)
+}
+
 /// Returns the promise that a case breaks with this fault.
-fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Result<(), &'static str> {
-    let check = |holds: bool, promise| holds.then_some(()).ok_or(promise);
+fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
     let mut model = case.model.clone();
     model.fault = Some((at, moment, fault));
     let outcome = run(&mut model, case.procedure.clone(), false);
     if matches!(outcome, Some(Outcome::Finished | Outcome::Postponed(_))) {
-        check(model.serves(), "success is reported without a PBX")?;
+        check(serves_or_is_told_not_to(&model), "success is reported without a PBX")?;
     }
     supervise(&mut model);
 
     // The cause is still there. Only a lasting failure or the loss of the procedure's own node may cost the service.
     let progress = model.record.as_ref().map(Procedure::progress);
-    let is_setup = case.name == "setup";
-    let has_moved_in_restore = model.has_marker && model.active != Some(0);
-    let is_excused = matches!(fault, Fault::KeepsFailing | Fault::Loses(0)) || has_moved_in_restore || is_setup;
+    let is_installation = matches!(case.name, "setup" | "join");
+    let is_restore = case.name.starts_with("restore");
+    let is_excused = fault == Fault::KeepsFailing || (fault == Fault::Loses(0) && !is_restore) || is_installation;
     // This is how release 5a04c3b has left it, and the model's operator does not repeat the command.
-    let is_as_found = !case.model.serves() && model.orders == case.model.orders && model.record.is_none();
-    if !model.serves() && !is_as_found {
-        check(is_excused || is_stopped_after_move(&model), "the PBX is down")?;
-        let is_reported = progress
-            .as_ref()
-            .is_some_and(|it| it.failure.is_some() || model.nodes[0].is_down);
-        let has_other_alarm = model.has_marker || model.orders.contains(STOP) || model.nodes[0].is_down || is_setup;
+    let is_as_found = !case.model.serves() && !is_restore && model.has_order(STOP) && model.record.is_none();
+    if !serves_or_is_told_not_to(&model) && !is_as_found {
+        check(is_excused, "the PBX is down")?;
+        let is_reported = progress.as_ref().is_some_and(|it| it.failure.is_some());
+        let has_other_alarm = model.has_marker || model.has_order(STOP) || model.nodes[0].is_down || is_installation;
         check(is_reported || has_other_alarm, "the PBX is down without an alarm")?;
     }
 
@@ -200,67 +96,128 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Result<(), &'s
     }
     supervise(&mut model);
     model.broken.map_or(Ok(()), Err)?;
-    check(model.record.is_none(), "the procedure never ends")?;
+    // A step that an operator's order forbids is reported, and waits for the end of that order.
+    let has_switched_over = matches!(
+        fault,
+        Fault::Operator(Command::Switchover(_)) | Fault::OperatorAndCtrlC(Command::Switchover(_))
+    );
+    let waits_for_operator = (has_switched_over || !model.operators_orders.is_empty())
+        && (model.record.as_ref()).is_some_and(|it| it.failure.is_some() && !it.is_down());
+    check(model.record.is_none() || waits_for_operator, "the procedure never ends")?;
     if model.has_left {
-        return check(model.runs_alone, "the PBX stays down");
+        return check(serves_or_is_told_not_to(&model), "the PBX stays down");
     }
     check(model.copied_out.is_none(), "a copy is left")?;
     check(!model.is_read_only, "the mount stays read-only")?;
-    if is_setup {
+    if is_installation {
         return check(
             model.is_installed || !model.has_some_files,
             "half a configuration is left",
         );
     }
-    if (model.has_marker && model.active != Some(0)) || is_stopped_after_move(&model) || is_as_found {
+    if is_as_found {
         return Ok(());
     }
-    check(model.serves(), "the PBX stays down")?;
+    check(serves_or_is_told_not_to(&model), "the PBX stays down")?;
+    check(!model.has_marker, "the restore stays unfinished")?;
     check(
         model.old_is_enabled || !model.old_runs,
         "the old PBX would not survive a reboot",
     )?;
     // An abort gives up the steps that would end the drains, and status then shows those as the operator's.
-    check(model.orders.is_empty() || fault == Fault::Aborted, "an order is left")?;
+    let is_incomplete = fault.aborts() || waits_for_operator;
+    check(
+        model.orders_in_force() == model.operators_orders || is_incomplete,
+        "an order is left",
+    )?;
     check(
         !(model.has_binds || model.nodes[0].backs_up || model.is_set_aside)
             || (case.is_complete)(&model)
-            || fault == Fault::Aborted,
+            || is_incomplete,
         "a node is left out",
     )
 }
 
-/// A restore that has lost its node cannot know what another has done since, so its order to stop stays in the status.
-fn is_stopped_after_move(model: &Model) -> bool {
-    !model.is_set_aside && model.is_configured && model.active != Some(0) && model.orders.contains(STOP)
-}
-
-fn faults(case: &Case) -> impl Iterator<Item = (usize, Moment, Fault)> {
-    use Fault::*;
+/// Returns each moment of each action of a run without a fault.
+fn moments(case: &Case) -> impl Iterator<Item = (usize, Moment)> + use<> {
     let mut model = case.model.clone();
     run(&mut model, case.procedure.clone(), false);
-    let kinds = [
-        Fails,
-        KeepsFailing,
-        Repeats,
-        Killed,
-        KilledAndStarted,
-        KilledAndLosesPeer,
-        CtrlC,
-        Aborted,
-        DiskFull,
-        Reboots,
-    ];
-    let kinds = kinds.into_iter().chain((0..3).map(Loses));
-    let moments = [Moment::Before, Moment::Halfway, Moment::After];
-    kinds.flat_map(move |fault| (1..=model.actions).flat_map(move |at| moments.map(|moment| (at, moment, fault))))
+    (1..=model.actions).flat_map(|at| [Moment::Before, Moment::Halfway, Moment::After].map(|moment| (at, moment)))
 }
 
-fn failures(case: &Case) -> impl Iterator<Item = String> {
-    faults(case).filter_map(|(at, moment, fault)| {
+fn failures_with(case: &Case, faults: Vec<Fault>) -> impl Iterator<Item = String> {
+    let all = moments(case).flat_map(move |it| faults.clone().into_iter().map(move |fault| (it, fault)));
+    // An earlier release has not marked its orders, so they cannot be told from the operator's.
+    let all = all.filter(|(_, fault)| {
+        case.procedure.marks_orders
+            || case.model.orders_in_force().is_empty()
+            || !matches!(fault, Fault::Operator(_) | Fault::OperatorAndCtrlC(_))
+    });
+    all.filter_map(|((at, moment), fault)| {
         let promise = trial(case, at, moment, fault).err()?;
         Some(format!("{}: {fault:?} {moment:?} action {at}: {promise}", case.name))
     })
+}
+
+fn failures(case: &Case) -> impl Iterator<Item = String> {
+    failures_with(case, Fault::all())
+}
+
+/// Completes a procedure, and then puts back the disk that its node had at one action. `tamper` may change the model
+/// at that time.
+fn with_restored_disk(case: &Case, at: usize, moment: Moment, tamper: fn(&mut Model)) -> Promise {
+    let mut model = case.model.clone();
+    model.fault = Some((at, moment, Fault::Killed));
+    run(&mut model, case.procedure.clone(), false);
+    let disk = (model.record.clone(), model.own_end);
+    supervise(&mut model);
+    // The peers of a server that has left no longer run Holdfast, so nobody can know the end.
+    if model.has_left || !model.has_quorum() {
+        return Ok(());
+    }
+    tamper(&mut model);
+    let may_act_alone = matches!(case.name, "setup" | "join" | "leave") || case.name.starts_with("migrate");
+    let actions = model.actions;
+    (model.record, model.own_end) = disk;
+    if !may_act_alone {
+        model.nodes[1..].iter_mut().for_each(|node| node.is_down = true);
+        model.boot(0);
+        supervise(&mut model);
+        check(model.actions == actions, "an old record is acted on without a quorum")?;
+        model.boot(1);
+        model.boot(2);
+    }
+    model.boot(0);
+    supervise(&mut model);
+    check(model.actions == actions, "an old record is acted on")?;
+    check(model.record.is_none(), "an old record stays")
+}
+
+fn failures_with_restored_disk(case: &Case, tamper: fn(&mut Model)) -> impl Iterator<Item = String> {
+    moments(case).filter_map(move |(at, moment)| {
+        let promise = with_restored_disk(case, at, moment, tamper).err()?;
+        Some(format!("{}: {moment:?} action {at}: {promise}", case.name))
+    })
+}
+
+/// Runs a procedure on a working PBX that would not start again.
+fn with_pbx_that_cannot_start(case: &Case, is_hidden: bool) -> Promise {
+    let mut model = Model {
+        cannot_start: true,
+        hides_that_it_cannot_start: is_hidden,
+        ..case.model.clone()
+    };
+    let outcome = run(&mut model, case.procedure.clone(), false);
+    let is_reported = matches!(outcome, Some(Outcome::Unfinished(_)));
+    check(model.serves() || is_reported, "success is reported without a PBX")?;
+    check(model.serves() || is_hidden, "a PBX is stopped that cannot start again")
+}
+
+fn cases_that_stop_a_working_pbx() -> impl Iterator<Item = Case> {
+    let stops = |case: &Case| case.procedure.steps.iter().any(|step| step.effect == Effect::Stops);
+    cases()
+        .into_iter()
+        .filter(move |case| stops(case) && case.model.serves())
 }
 
 #[test]
@@ -276,7 +233,8 @@ fn without_a_fault_every_procedure_has_its_effect() {
         let procedure: Procedure = serde_json::from_value(serde_json::json!(procedure)).unwrap();
         assert_eq!(obstacles(&mut model, &procedure, Duration::ZERO), [""; 0], "{name}");
         assert_eq!(run(&mut model, procedure, false), Some(Outcome::Finished), "{name}");
-        let is_clean = model.record.is_none() && (model.orders.is_empty() || model.has_left) && model.broken.is_none();
+        let has_no_orders = model.orders_in_force().is_empty() || model.has_left;
+        let is_clean = model.record.is_none() && has_no_orders && model.broken.is_none();
         assert!(
             is_complete(&model) && (model.cluster_serves() || model.runs_alone) && is_clean,
             "{name}"
@@ -291,20 +249,82 @@ fn every_procedure_ends_with_one_serving_pbx_or_a_true_alarm() {
 }
 
 #[test]
+fn a_record_from_a_restored_disk_is_neither_continued_nor_undone() {
+    let all = cases();
+    let found = Vec::from_iter(all.iter().flat_map(|case| failures_with_restored_disk(case, |_| ())));
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn the_model_notices_an_end_that_is_not_on_a_quorum() {
+    for name in ["migrate", "restore", "pbx restart", "backup setup"] {
+        let case = case(name);
+        let mut found = failures_with_restored_disk(&case, |model| model.recorded_end = None);
+        assert!(found.any(|it| it.ends_with("an old record is acted on")), "{name}");
+    }
+}
+
+#[test]
+fn the_model_notices_a_procedure_that_ends_the_operators_orders() {
+    for name in ["leave", "migrate", "migrate --from-links", "pbx restart"] {
+        let mut case = case(name);
+        case.procedure.marks_orders = false;
+        let mut found = failures_with(&case, vec![Fault::OperatorAndCtrlC(Command::Stop)]);
+        assert!(found.any(|it| it.ends_with("an operator's order was ended")), "{name}");
+    }
+}
+
+#[test]
+fn a_working_pbx_is_not_stopped_if_it_could_not_start_and_its_failure_is_no_success() {
+    for case in cases_that_stop_a_working_pbx() {
+        for is_hidden in [false, true] {
+            assert_eq!(with_pbx_that_cannot_start(&case, is_hidden), Ok(()), "{}", case.name);
+        }
+    }
+}
+
+#[test]
+fn the_model_notices_a_missing_guard_and_a_missing_test_of_success() {
+    for mut case in cases_that_stop_a_working_pbx() {
+        for step in &mut case.procedure.steps {
+            step.guards.retain(|guard| *guard != Check::CanStart);
+        }
+        assert!(with_pbx_that_cannot_start(&case, false).is_err(), "{}", case.name);
+        case.procedure.steps.pop();
+        assert!(with_pbx_that_cannot_start(&case, true).is_err(), "{}", case.name);
+    }
+}
+
+#[test]
+fn a_broken_pbx_can_be_restored() {
+    let Case {
+        procedure, mut model, ..
+    } = case("restore");
+    (model.cannot_start, model.has_been_stopped) = (true, true);
+    assert_eq!(run(&mut model, procedure, false), Some(Outcome::Finished));
+    assert!(model.actions > 0 && !model.has_marker);
+}
+
+#[test]
 fn the_model_notices_each_undo_that_is_left_out() {
     let mut mutations = 0;
-    for name in ["leave", "migrate", "restore", "setup"] {
-        let mut case = cases().into_iter().find(|case| case.name == name).unwrap();
+    for name in ["leave", "migrate", "restore", "pbx restart", "setup", "join"] {
+        let mut case = case(name);
         for step in 0..case.procedure.steps.len() {
             for index in 0..case.procedure.steps[step].undo.len() {
                 let action = case.procedure.steps[step].undo.remove(index);
-                assert!(failures(&case).next().is_some(), "{name} does not need {action:?}");
+                // A restore has no order to end. It asks for a start, which only matters during maintenance.
+                let is_request = name == "restore" && matches!(action, Action::Release(_));
+                assert!(
+                    is_request || failures(&case).next().is_some(),
+                    "{name} does not need {action:?}"
+                );
                 case.procedure.steps[step].undo.insert(index, action);
                 mutations += 1;
             }
         }
     }
-    assert_eq!(mutations, 8);
+    assert_eq!(mutations, 10);
 }
 
 #[test]
@@ -319,7 +339,7 @@ fn the_model_notices_a_final_pass_that_is_not_repeated() {
 
 #[test]
 fn a_standby_takes_over_if_the_leaving_node_is_lost_before_its_last_order() {
-    let case = cases().into_iter().find(|case| case.name == "leave").unwrap();
+    let case = case("leave");
     let mut actions = case.procedure.steps.iter().flat_map(|step| &step.actions);
     for at in 1..actions.position(|it| *it == Action::MarkAsLeft).unwrap() {
         let mut model = case.model.clone();
@@ -332,14 +352,11 @@ fn a_standby_takes_over_if_the_leaving_node_is_lost_before_its_last_order() {
 #[test]
 fn a_stopped_pbx_stays_stopped() {
     let mut stopped = serving_cluster();
-    stopped.orders.insert(STOP.to_owned());
+    stopped.set_order(STOP, true, None);
     let Case { procedure, model, .. } = migration("migrate", None, false);
-    for (procedure, mut model) in [
-        (procedure, model),
-        (restore::procedure("restore", false, false), stopped),
-    ] {
+    for (procedure, mut model) in [(procedure, model), (restore(Begins::Anew, false), stopped)] {
         assert_eq!(run(&mut model, procedure, false), Some(Outcome::Finished));
-        assert_eq!(model.orders, [STOP.to_owned()].into());
+        assert_eq!(model.orders_in_force(), [STOP.to_owned()].into());
     }
     // The operator can start it while the migration still waits for a node.
     let Case {
@@ -364,7 +381,10 @@ fn completing_the_migration_of_an_earlier_release_leaves_a_serving_pbx_alone() {
     };
     let mut model = serving_cluster();
     model.failing = Some(Action::Give(vec![STOP.to_owned(), drain("n2"), drain("n3")]));
-    assert_eq!(run(&mut model, plan.procedure(), false), Some(Outcome::Finished));
+    assert_eq!(
+        run(&mut model, identified(plan.procedure()), false),
+        Some(Outcome::Finished)
+    );
     assert!(model.serves() && model.nodes.iter().all(|node| node.instance == 1));
 }
 
@@ -387,7 +407,7 @@ fn a_procedure_of_the_first_format_is_continued() {
     let Case {
         mut model, is_complete, ..
     } = migration("migrate", Some(Stage::Configure), true);
-    let record: super::live::Record = serde_json::from_str(stored).unwrap();
+    let record: super::record::Record = serde_json::from_str(stored).unwrap();
     assert!(
         record
             .procedure

@@ -5,44 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_host::procedures::Request;
+use holdfast_proto::control::{Order, Orders};
+use holdfast_status::internal::{End, Key, Owner};
 use holdfast_status::orders::{STOP, drain, local_stop};
 
+use super::faults::{Fault, Moment};
 use crate::outcome::State;
 use crate::procedures::drill::Tour;
-use crate::runner::{Action, Check, Procedure, Superseded, System};
+use crate::runner::{Action, Check, KnownEnd, Procedure, Superseded, System};
 
 pub(super) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Moment {
-    Before,
-    Halfway,
-    After,
-}
-
-/// What happens at one action. The procedure runs on node 0.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Fault {
-    Fails,
-    /// This action fails until the operator fixes the cause.
-    KeepsFailing,
-    Repeats,
-    Killed,
-    /// Before the daemon takes over, somebody starts the old PBX.
-    KilledAndStarted,
-    /// The third node is lost at the same time.
-    KilledAndLosesPeer,
-    CtrlC,
-    Aborted,
-    /// The progress cannot be saved from now on.
-    DiskFull,
-    /// The node is down until the operator brings it back.
-    Loses(usize),
-    Reboots,
-}
-
-/// The end of the process that runs the procedure.
-pub(super) struct Death;
 
 #[derive(Clone, Default)]
 pub(super) struct Node {
@@ -62,10 +34,30 @@ pub(super) struct Node {
 pub(super) struct Model {
     pub nodes: [Node; 3],
     pub active: Option<usize>,
-    pub orders: BTreeSet<String>,
+    pub orders: Orders,
+    /// The orders that the operator has given and not ended, and the target of a switchover that waits.
+    pub operators_orders: BTreeSet<String>,
+    pub switchover: Option<usize>,
+
+    /// The node on which the procedure runs. It is 0, unless a restore has been inherited.
+    pub here: usize,
+    /// The procedure's id, and what its orders have as their owner.
+    pub id: u64,
+    pub owner: Option<String>,
     pub record: Option<Procedure>,
     pub request: Option<Request>,
+    /// The last end, as the node's own disk has it and as a quorum has it.
+    pub own_end: Option<End>,
+    pub recorded_end: Option<End>,
 
+    /// The PBX works until it is stopped, and never afterwards.
+    pub cannot_start: bool,
+    /// No guard can know that.
+    pub hides_that_it_cannot_start: bool,
+    pub has_been_stopped: bool,
+    pub has_new_images: bool,
+
+    pub has_old_pbx: bool,
     pub old_runs: bool,
     pub old_is_enabled: bool,
     pub is_set_aside: bool,
@@ -87,6 +79,8 @@ pub(super) struct Model {
     pub is_read_only: bool,
     pub has_left: bool,
     pub is_copy_installed: bool,
+    pub has_address_alone: bool,
+    pub leaves_pbx_stopped: bool,
     pub runs_alone: bool,
 
     /// The fault, with the number of the action at which it strikes.
@@ -99,26 +93,74 @@ pub(super) struct Model {
 }
 
 impl Model {
-    fn has_quorum(&self) -> bool {
+    pub(super) fn has_quorum(&self) -> bool {
         self.nodes.iter().filter(|node| !node.is_down && !node.is_out).count() >= 2
     }
 
+    pub(super) fn has_order(&self, key: &str) -> bool {
+        self.orders.by_key.get(key).is_some_and(|order| order.on)
+    }
+
+    pub(super) fn orders_in_force(&self) -> BTreeSet<String> {
+        let keys = self.orders.by_key.keys();
+        keys.filter(|key| self.has_order(key)).cloned().collect()
+    }
+
+    /// Does what the daemon does with a request. An operator's has no owner.
+    pub(super) fn set_order(&mut self, key: &str, on: bool, owner: Option<&str>) {
+        let parsed = Key::parse(key).unwrap();
+        if owner.is_none_or(|it| Owner::parse(it).unwrap().may_set(&self.orders, parsed, on)) {
+            let revision = if matches!(parsed, Key::LocalStop(_)) { "0 " } else { "" };
+            let order = Order {
+                on,
+                value: format!("{revision}{}", owner.unwrap_or_default()),
+                ..Order::default()
+            };
+            self.orders.by_key.insert(key.to_owned(), order);
+        }
+    }
+
+    fn is_wanted(&self) -> bool {
+        let runs = |node: usize| self.nodes[node].has_units && !self.has_order(&local_stop(NAMES[node]));
+        self.active.is_some_and(runs) && !self.has_order(STOP) && !self.has_marker
+    }
+
+    fn is_broken(&self) -> bool {
+        self.cannot_start && self.has_been_stopped
+    }
+
     pub(super) fn cluster_serves(&self) -> bool {
-        let runs = |node: usize| self.nodes[node].has_units && !self.orders.contains(&local_stop(NAMES[node]));
-        self.active.is_some_and(runs) && !self.orders.contains(STOP) && !self.has_marker
+        self.is_wanted() && !self.is_broken()
     }
 
     pub(super) fn serves(&self) -> bool {
         self.cluster_serves() || self.runs_alone || (self.old_runs && !self.is_set_aside)
     }
 
-    fn elect(&mut self, except: Option<usize>) {
-        let can = |node: &usize| {
-            !self.nodes[*node].is_down && !self.nodes[*node].is_out && !self.orders.contains(&drain(NAMES[*node]))
-        };
+    pub(super) fn can_take_over(&self, node: usize) -> bool {
+        !self.nodes[node].is_down && !self.nodes[node].is_out && !self.has_order(&drain(NAMES[node]))
+    }
+
+    fn successor(&self, except: Option<usize>) -> Option<usize> {
         let order = (1..=3).map(|step| (except.unwrap_or(2) + step + self.actions % 2) % 3);
-        let winner = order.filter(|node| Some(*node) != except).find(can);
-        self.active = winner.filter(|_| self.has_quorum());
+        let mut others = order.filter(|node| Some(*node) != except);
+        others.find(|node| self.can_take_over(*node) && self.has_quorum())
+    }
+
+    fn elect(&mut self, except: Option<usize>) {
+        self.active = self.successor(except);
+    }
+
+    /// Carries out the operator's switchover or drain, unless the procedure holds the role.
+    fn obey_operator(&mut self) {
+        let progress = self.record.as_ref().map(Procedure::progress);
+        let is_held = progress.is_some_and(|it| it.holds_role()) && self.active == Some(self.here);
+        let Some(active) = self.active.filter(|_| !is_held) else {
+            return;
+        };
+        let wanted = self.switchover.take().filter(|node| self.can_take_over(*node));
+        let drained = self.successor(self.active).filter(|_| !self.can_take_over(active));
+        self.active = wanted.or(drained).or(self.active);
     }
 
     /// Lets the cluster react and the PBX take a call, and checks the promises.
@@ -130,11 +172,18 @@ impl Model {
         {
             self.elect(None);
         }
+        self.obey_operator();
+        if self.has_quorum() && !self.nodes[0].is_down && !self.nodes[0].is_out {
+            self.recorded_end = self.recorded_end.max(self.own_end);
+        }
+        self.has_been_stopped |= !self.is_wanted() && !self.old_runs;
         self.old_data += u64::from(self.old_runs);
         self.calls += u64::from(self.cluster_serves());
         let is_unprepared = self.active.is_some_and(|node| !self.nodes[node].is_prepared);
         let broken = match self.cluster_serves() {
-            _ if self.runs_alone && self.active.is_some() => Some("two servers have the address"),
+            _ if !self.operators_orders.is_subset(&self.orders_in_force()) => Some("an operator's order was ended"),
+            _ if self.runs_alone && self.operators_orders.contains(STOP) => Some("an operator's stop was ignored"),
+            _ if self.has_address_alone && self.active.is_some() => Some("two servers have the address"),
             _ if self.runs_alone && (!self.is_copy_installed || self.copied_out != Some(self.calls)) => {
                 Some("calls are missing after leaving")
             }
@@ -159,37 +208,10 @@ impl Model {
         self.settle();
     }
 
-    fn lose(&mut self, index: usize) {
+    pub(super) fn lose(&mut self, index: usize) {
         self.nodes[index].is_down = true;
         self.old_runs &= index != 0;
         self.settle();
-    }
-
-    fn strike(&mut self, fault: Fault, action: &Action) -> Result<()> {
-        match fault {
-            Fault::Fails => bail!("a fault"),
-            Fault::KeepsFailing => {
-                self.failing = Some(action.clone());
-                bail!("a lasting fault")
-            }
-            Fault::Repeats => return self.perform(action, false),
-            Fault::Aborted => self.request = Some(Request::Abort),
-            Fault::DiskFull => self.is_disk_full = true,
-            Fault::Loses(node) => self.lose(node),
-            Fault::Reboots => {
-                self.lose(0);
-                self.boot(0);
-            }
-            Fault::Killed => {}
-            Fault::KilledAndStarted => self.old_runs |= self.old_is_enabled,
-            Fault::KilledAndLosesPeer => self.lose(2),
-            Fault::CtrlC => self.request = Some(Request::Undo),
-        }
-        if !matches!(fault, Fault::Aborted | Fault::DiskFull | Fault::Loses(1..)) {
-            self.settle();
-            std::panic::resume_unwind(Box::new(Death));
-        }
-        Ok(())
     }
 
     fn position(name: &str) -> usize {
@@ -197,17 +219,18 @@ impl Model {
     }
 
     fn writable_here(&self) -> Result<()> {
-        ensure!(self.active == Some(0), "this node is not active");
+        ensure!(self.active == Some(self.here), "this node is not active");
         Ok(())
     }
 
-    fn perform(&mut self, action: &Action, only_half: bool) -> Result<()> {
+    pub(super) fn perform(&mut self, action: &Action, only_half: bool) -> Result<()> {
         match action {
+            Action::DisableOldPbx => self.old_is_enabled = false,
             Action::StopOldPbx => self.old_runs = false,
             Action::Prepare(0) if only_half => (self.old_is_enabled, self.old_runs) = (false, false),
             Action::WriteFiles if only_half => self.has_some_files = true,
             Action::MarkRestore | Action::UnmarkRestore | Action::CopyBackup => {
-                if self.active.is_some_and(|node| node != 0) {
+                if self.active.is_some_and(|node| node != self.here) {
                     return Err(Superseded("another node is active".into()).into());
                 }
                 self.writable_here()?;
@@ -221,29 +244,31 @@ impl Model {
 
             Action::Give(keys) | Action::Release(keys) => {
                 let is_given = matches!(action, Action::Give(_));
-                ensure!(self.has_quorum() && !self.nodes[0].is_out, "there is no quorum");
+                ensure!(self.has_quorum() && !self.nodes[self.here].is_out, "there is no quorum");
                 ensure!(
                     is_given || !self.has_marker || !keys.contains(&STOP.into()),
                     "a restore is unfinished"
                 );
-                self.orders.retain(|key| !keys.contains(key));
-                self.orders.extend(keys.iter().filter(|_| is_given).cloned());
+                for key in keys {
+                    self.set_order(key, is_given, self.owner.clone().as_deref());
+                }
             }
             Action::Restart(node) => {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
                 let is_dispensable = self.nodes.iter().all(|it| !it.is_down) && self.active != Some(*node);
-                ensure!(is_dispensable || self.orders.contains(STOP), "the daemon refuses");
+                ensure!(is_dispensable || self.has_order(STOP), "the daemon refuses");
                 let node = &mut self.nodes[*node];
                 (node.instance, node.is_outdated, node.has_units) = (node.instance + 1, false, self.is_configured);
             }
             Action::SwitchTo(name) => {
-                ensure!(
-                    !self.nodes[Self::position(name)].is_down && self.has_quorum(),
-                    "it cannot take over"
-                );
+                let is_able = self.can_take_over(Self::position(name)) && self.has_quorum();
+                ensure!(is_able, "it cannot take over");
                 self.active = Some(Self::position(name));
             }
-            Action::SwitchFrom(name) if self.active == Some(Self::position(name)) => self.elect(self.active),
+            Action::SwitchFrom(name) if self.active == Some(Self::position(name)) => {
+                ensure!(self.successor(self.active).is_some(), "no node can take over");
+                self.elect(self.active);
+            }
             Action::Import | Action::FinalPass => {
                 self.writable_here()?;
                 self.broken = self
@@ -304,14 +329,25 @@ impl Model {
             Action::MarkAsLeft => {
                 self.writable_here()?;
                 self.has_left = true;
+                self.leaves_pbx_stopped = self.operators_orders.contains(STOP);
             }
             Action::Dismiss(node) => self.nodes[*node].is_out |= !self.nodes[*node].is_down,
             Action::StopHoldfast => self.nodes[0].is_out = true,
             Action::PlaceCopy => self.is_copy_installed = self.nodes[0].is_out,
-            Action::StartAlone => self.runs_alone = true,
+            Action::StartHere | Action::StartAlone => {
+                self.has_address_alone = true;
+                self.runs_alone = !self.leaves_pbx_stopped && !self.is_broken();
+            }
+            Action::AcceptEdits => {
+                ensure!(self.has_quorum() && !self.cluster_serves(), "the daemon refuses");
+                self.has_new_images = true;
+            }
             Action::ApplyClasses => self.nodes.iter_mut().for_each(|node| node.is_outdated = true),
             Action::Confirm
+            | Action::StartStandIn
             | Action::InstallStandIn
+            | Action::Download
+            | Action::RemoveJoinKey
             | Action::AwaitIdle
             | Action::TestRepository
             | Action::BackUp
@@ -328,6 +364,7 @@ impl Model {
     fn holds(&self, check: &Check) -> bool {
         let is_up = |node: usize| !self.nodes[node].is_down;
         match check {
+            Check::NodesReady | Check::DrillIsPossible if !self.operators_orders.is_empty() => false,
             Check::Answers(node) | Check::HasRestic(node) | Check::AcceptsMigration(node) => is_up(*node),
             Check::NodesUp(_) | Check::NodesReady | Check::DrillIsPossible | Check::Joined => (0..3).all(is_up),
             Check::Restarted(node, before) => {
@@ -335,8 +372,15 @@ impl Model {
             }
             Check::IsActive(name) => self.active == Some(Self::position(name)),
             Check::IsStandby(name) => self.active.is_some_and(|node| NAMES[node] != name),
-            Check::PbxStopped => self.active.is_some() && !self.cluster_serves(),
-            Check::Serving => self.active.is_some() && (!self.has_marker || self.orders.contains(STOP)),
+            Check::PbxStopped => self.active.is_some() && !self.is_wanted(),
+            Check::Serving | Check::HasStarted => {
+                let is_kept_down = self.has_order(STOP) || !self.is_configured;
+                self.cluster_serves() || (self.active.is_some() && is_kept_down)
+            }
+            Check::Working => self.serves(),
+            Check::CanStart => !self.cannot_start || self.hides_that_it_cannot_start || !self.serves(),
+            Check::EditsAreAccepted => self.has_new_images,
+            Check::NoMaintenance => !self.has_order(&Key::Maintenance.to_string()),
             Check::DataIsUnused => !self.old_runs,
             Check::OldPbxRuns => self.old_runs,
             Check::DataIsSetAside => self.is_set_aside,
@@ -345,11 +389,11 @@ impl Model {
             Check::Drilled(count) => self.tour.as_ref().unwrap().passed >= *count,
             Check::Installed => self.is_installed,
             Check::HasLeft => self.has_left,
-            Check::ServesAlone => self.runs_alone,
+            Check::ServesAlone => self.runs_alone || (self.has_address_alone && self.leaves_pbx_stopped),
             Check::Always
             | Check::CanLeave
             | Check::NoOtherProcedure
-            | Check::NoMaintenance
+            | Check::NoOtherOutage
             | Check::FilesAgree
             | Check::AcceptsConfiguration
             | Check::VipIsAvailable
@@ -361,7 +405,12 @@ impl Model {
 
 impl System for Model {
     fn check(&mut self, check: &Check) -> State {
-        State::once(self.holds(check), format!("{check:?} does not hold"))
+        match (self.holds(check), check) {
+            (false, Check::Working | Check::CanStart | Check::NoMaintenance) => {
+                State::Failed(format!("{check:?} fails"))
+            }
+            (holds, _) => State::once(holds, format!("{check:?} does not hold")),
+        }
     }
 
     fn act(&mut self, action: &Action) -> Result<()> {
@@ -383,7 +432,21 @@ impl System for Model {
     fn save(&mut self, procedure: Option<&Procedure>) -> Result<()> {
         ensure!(!self.is_disk_full || procedure.is_none(), "the disk is full");
         self.record = procedure.cloned();
+        if procedure.is_none() && self.here == 0 {
+            self.own_end = Some(End {
+                id: self.id,
+                is_forgotten: false,
+            });
+        }
         Ok(())
+    }
+
+    fn known_end(&mut self) -> KnownEnd {
+        let hears_peer = self.nodes[1..].iter().any(|node| !node.is_down && !node.is_out);
+        KnownEnd {
+            end: self.own_end.max(self.recorded_end.filter(|_| hears_peer)),
+            no_quorum: (!self.has_quorum() || self.nodes[0].is_out).then(|| "there is no quorum".to_owned()),
+        }
     }
 
     fn request(&mut self) -> Option<Request> {

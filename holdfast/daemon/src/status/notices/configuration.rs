@@ -57,7 +57,7 @@ impl Notices<'_> {
     fn pending_edits(&mut self) {
         let current = self.sources.local.live.now();
         let (running, file) = (
-            &*self.sources.local.config,
+            &*self.sources.local.running(),
             current.edited.as_ref().unwrap_or(&current.config),
         );
         let units_differ = match self.sources.agent.units_config() {

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use holdfast_config::Compose;
+use holdfast_system::docker;
 
 use super::lock;
 use super::project::{Project, directory_name};
@@ -13,13 +14,12 @@ use crate::pbx::probes::{output_of, run};
 use crate::pbx::units::Environment;
 use crate::pbx::units::spawn::off_runtime;
 
-const PROGRAMS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
 const RESOLVE_WITHIN: Duration = Duration::from_secs(30);
 
 pub(super) struct Cli {
     compose: Compose,
     environment: Environment,
-    /// The first of `PROGRAMS` that worked.
+    /// The Compose command, once it has been found.
     program: Mutex<Option<&'static [&'static str]>>,
 }
 
@@ -83,16 +83,12 @@ impl Cli {
         if let Some(program) = *lock(&self.program) {
             return Ok(program);
         }
-        let mut failures = Vec::new();
-        for program in PROGRAMS {
-            let words: Vec<String> = program.iter().chain(&["version"]).map(|&word| word.into()).collect();
-            match run(&words, &self.environment, RESOLVE_WITHIN).await {
-                Ok(()) => return Ok(*lock(&self.program).insert(program)),
-                Err(error) => failures.push(error.sentence()),
-            }
-        }
-        Err(Error::Unhealthy {
-            what: format!("Docker Compose is not installed ({})", failures.join("; ")),
-        })
+        let find = || {
+            docker::Compose::find().map_err(|error| Error::Unhealthy {
+                what: error.to_string(),
+            })
+        };
+        let found = off_runtime(find).await?;
+        Ok(*lock(&self.program).insert(found.words))
     }
 }

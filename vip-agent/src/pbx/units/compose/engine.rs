@@ -19,6 +19,7 @@ use bollard::query_parameters::{
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures::Stream;
 use holdfast_proto::control::Listener;
+use holdfast_system::docker::ImageContent;
 use rustix::process::Pid;
 use tokio::sync::{broadcast, watch};
 
@@ -541,19 +542,19 @@ pub(super) fn is_refusal(error: &Error) -> bool {
 /// The hash is stored and compared between releases, so its input must not change.
 fn image(found: ImageInspect) -> Image {
     let config = found.config.unwrap_or_default();
-    let lists = [
-        found.root_fs.and_then(|root| root.layers),
-        config.env,
-        config.entrypoint,
-        config.cmd,
-    ]
-    .map(Option::unwrap_or_default);
-    let texts = [config.user, config.working_dir].map(Option::unwrap_or_default);
-    let labels = BTreeMap::from_iter(config.labels.unwrap_or_default());
-    let content = blake3::hash(serde_json::json!([lists, texts, labels]).to_string().as_bytes());
+    let content = ImageContent {
+        layers: found.root_fs.and_then(|root| root.layers).unwrap_or_default(),
+        environment: config.env.unwrap_or_default(),
+        entrypoint: config.entrypoint.unwrap_or_default(),
+        command: config.cmd.unwrap_or_default(),
+        user: config.user.unwrap_or_default(),
+        directory: config.working_dir.unwrap_or_default(),
+        labels: BTreeMap::from_iter(config.labels.unwrap_or_default()),
+    };
+    let labels = &content.labels;
     Image {
         id: found.id.unwrap_or_default(),
-        content: content.to_hex()[..32].to_owned(),
+        content: content.digest(),
         version: (labels
             .get("version")
             .or(labels.get("org.opencontainers.image.version"))

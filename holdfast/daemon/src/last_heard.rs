@@ -1,9 +1,7 @@
 //! Records the last known leader on disk as soon as the cluster has no leader.
 
-mod file;
-
 use crate::local::LocalNode;
-pub use file::LastHeard;
+pub use holdfast_host::internal::LastHeard;
 use holdfast_replicator::runtime::clock::unix_ms;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,11 +3,11 @@
 use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_admin::install;
 use holdfast_config::{Config, Node};
-use holdfast_daemon::preflight::network::{connect, interfaces, is_local};
+use holdfast_host::preflight::network::{connect, interfaces, is_local};
 
-use crate::{escape, local, question};
+use crate::client::block_on;
+use crate::{escape, install};
 
 /// Refuses unless this node can serve and no other host seems to. Returns warnings about machines that are still on.
 pub(super) fn check(config: &Config) -> Result<String> {
@@ -34,7 +34,7 @@ pub(super) fn check(config: &Config) -> Result<String> {
         );
     }
     let [one, other] = [1, 2].map(|step| check_peer(own, &config.cluster.nodes[(config.this + step) % 3]));
-    let warnings = local::run(async { tokio::try_join!(one, other) })?;
+    let warnings = block_on(async { tokio::try_join!(one, other) })?;
     if let Some(vip) = &config.vip {
         // Where an API moves the address, the network itself answers ARP requests for it.
         let trusts_arp = vip.probe && vip.commands.acquire.is_empty();
@@ -74,22 +74,4 @@ async fn check_peer(own: &Node, peer: &Node) -> Result<String> {
         )),
         _ => Ok(String::new()),
     }
-}
-
-pub(super) fn consequences(node: &str, one: &str, two: &str) -> String {
-    format!(
-        "With --alone, {node} serves at once and its disk has the only copy. Until a second node has joined, a crash \
-         loses the writes that were not synced, and a disk failure loses everything.\n\n{one} and {two} must be off and \
-         stay off until their stores are erased. If both run and cannot reach {node}, they serve their own data with a \
-         second PBX, and the two sets of data can never be merged. When the sides meet, {node} stops if the other \
-         two serve now and go on doing so, or if they have served longer from now on; otherwise they stop."
-    )
-}
-
-pub(super) fn confirm(one: &str, two: &str) -> Result<()> {
-    ensure!(
-        question::confirm(&format!("Are {one} and {two} off, and will they stay off?"))?,
-        "the recovery was not confirmed; nothing was changed"
-    );
-    Ok(())
 }

@@ -28,7 +28,6 @@ impl LastHeard {
     }
 
     /// Removes the file. Call this when there is a leader again.
-    #[expect(clippy::disallowed_methods, reason = "it is in root's store")]
     pub fn forget(store: &Path) -> io::Result<()> {
         match std::fs::remove_file(path(store)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,0 +1,43 @@
+//! Creates the directories that lead to a copy, so that they are no more open than those that lead to the original.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use holdfast_beneath::RootedPath;
+
+/// Creates `copy` and the missing directories above it. Each gets the owner and the mode of the directory that lies as
+/// far above `original`. Where that does not exist, it belongs to root and everybody may enter it.
+pub fn create_like(copy: &RootedPath, original: &Path) -> io::Result<()> {
+    let depth = |path: &RootedPath| path.relative().components().count();
+    copy.create_directories(&mut |new| {
+        let counterpart = original.ancestors().nth(depth(copy) - depth(new));
+        match counterpart.map_or(Err(ErrorKind::NotFound.into()), Path::metadata) {
+            Ok(found) => new.set_directory_access((found.uid(), found.gid()), found.mode()),
+            Err(error) if error.kind() == ErrorKind::NotFound => new.set_directory_access((0, 0), 0o755),
+            Err(error) => Err(error),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_private_parent_stays_private() {
+        let top = tempfile::tempdir().unwrap();
+        let path = |name: &str| top.path().join(name);
+        fs::create_dir_all(path("old/private/data")).unwrap();
+        for (name, mode) in [("old/private", 0o700), ("old/private/data", 0o775)] {
+            fs::set_permissions(path(name), fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let copy = RootedPath::open_root(top.path()).unwrap().join("private/data");
+        create_like(&copy, &path("old/private/data")).unwrap();
+        let mode = |name| path(name).metadata().unwrap().mode() & 0o777;
+        assert_eq!((mode("private"), mode("private/data")), (0o700, 0o775));
+    }
+}

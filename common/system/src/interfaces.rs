@@ -1,0 +1,157 @@
+//! Chooses the VIP's interface: the configured one, or the one with a static address in the VIP's network. If that is a
+//! port of a bridge or bond, the VIP belongs on the bridge or bond, because a port passes all that it receives to them.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::TryStreamExt as _;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use rtnetlink::packet_route::link::{InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
+
+/// A bond in a bridge needs two steps. The limit only guards against a list that changed while it was read.
+const CONTROLLERS_MAX: usize = 4;
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// A network interface, as the kernel lists it.
+#[derive(Clone, Debug, Default)]
+pub struct Link {
+    pub index: u32,
+    pub name: String,
+    pub alternative_names: Vec<String>,
+    /// The bridge or bond of which this is a port.
+    pub controller: Option<u32>,
+    pub is_bridge_port: bool,
+    /// It is up and has a carrier.
+    pub has_link: bool,
+    pub addresses: Vec<IpAddr>,
+    /// The prefix length of each of `addresses`.
+    pub prefixes: Vec<u8>,
+}
+
+impl Link {
+    pub fn of(message: &LinkMessage, addresses: &[AddressMessage]) -> Self {
+        let own = addresses.iter().filter(|it| it.header.index == message.header.index);
+        let (addresses, prefixes) = own
+            .filter_map(|it| Some((address_of(it)?, it.header.prefix_len)))
+            .unzip();
+        let mut link = Self {
+            index: message.header.index,
+            has_link: message.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp),
+            addresses,
+            prefixes,
+            ..Self::default()
+        };
+        let mut is_in_vrf = false;
+        for attribute in &message.attributes {
+            match attribute {
+                LinkAttribute::IfName(name) => link.name.clone_from(name),
+                LinkAttribute::Controller(index) => link.controller = Some(*index),
+                LinkAttribute::PropList(properties) => {
+                    link.alternative_names
+                        .extend(properties.iter().filter_map(|it| match it {
+                            Prop::AltIfName(name) => Some(name.clone()),
+                            _ => None,
+                        }));
+                }
+                LinkAttribute::LinkInfo(infos) => {
+                    is_in_vrf = infos.contains(&LinkInfo::PortKind(InfoPortKind::Vrf));
+                    link.is_bridge_port = infos.contains(&LinkInfo::PortKind(InfoPortKind::Bridge));
+                }
+                _ => {}
+            }
+        }
+        link.controller = link.controller.filter(|_| !is_in_vrf);
+        link
+    }
+}
+
+/// Returns the local address. On a point-to-point link, the attribute `Address` is that of the peer.
+pub fn address_of(message: &AddressMessage) -> Option<IpAddr> {
+    let mut found = None;
+    for attribute in &message.attributes {
+        match attribute {
+            AddressAttribute::Local(address) => return Some(*address),
+            AddressAttribute::Address(address) => found = Some(*address),
+            _ => {}
+        }
+    }
+    found
+}
+
+/// Lists the interfaces. It has a thread of its own, so that it also works inside a runtime.
+pub fn list() -> io::Result<Vec<Link>> {
+    let ask = async {
+        let (connection, handle, _) = rtnetlink::new_connection()?;
+        tokio::spawn(connection);
+        let links: Vec<_> = (handle.link().get().execute().try_collect().await).map_err(io::Error::other)?;
+        let addresses: Vec<_> = (handle.address().get().execute().try_collect().await).map_err(io::Error::other)?;
+        Ok(links.iter().map(|link| Link::of(link, &addresses)).collect())
+    };
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async { tokio::time::timeout(ANSWER_WITHIN, ask).await? })
+    };
+    let joined = std::thread::scope(|scope| scope.spawn(run).join());
+    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// The interface that carries the addresses of a link: the link itself, or its bridge or bond.
+pub struct Carrier<'a> {
+    pub link: &'a Link,
+    /// The ports through which it was found.
+    pub ports: Vec<u32>,
+    pub has_link: bool,
+}
+
+pub fn carrier_of(links: &[Link], index: u32) -> Option<Carrier<'_>> {
+    let find = |index| links.iter().find(|link| link.index == index);
+    let (mut link, mut ports) = (find(index)?, Vec::new());
+    // A bridge keeps its carrier as long as any port has one, such as that of a container.
+    let port_has_link = link.has_link || !link.is_bridge_port;
+    while let Some(controller) = link.controller.and_then(find)
+        && ports.len() < CONTROLLERS_MAX
+    {
+        ports.push(link.index);
+        link = controller;
+    }
+    let has_link = link.has_link && port_has_link;
+    Some(Carrier { link, ports, has_link })
+}
+
+/// Returns the VIP's interface. Without a `name`, it is one with an address for which `is_neighbour` is true, and of
+/// several such, one that has a carrier.
+pub fn choose<'a>(links: &'a [Link], name: Option<&str>, is_neighbour: impl Fn(IpAddr) -> bool) -> Option<Carrier<'a>> {
+    let is_meant = |link: &&Link| match name {
+        Some(name) => link.name == name || link.alternative_names.iter().any(|it| it == name),
+        None => link.addresses.iter().copied().any(&is_neighbour),
+    };
+    let carriers = links.iter().filter(is_meant);
+    carriers
+        .filter_map(|link| carrier_of(links, link.index))
+        .min_by_key(|carrier| !carrier.has_link)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_vip_belongs_on_the_bridge_of_a_port_and_on_an_interface_with_a_carrier() {
+        let link = |index, name: &str, has_link| Link {
+            index,
+            name: name.to_owned(),
+            has_link,
+            addresses: vec![[10, 0, 0, 1].into()],
+            ..Link::default()
+        };
+        let mut links = [link(1, "eth0", false), link(2, "eth1", true), link(3, "br0", true)];
+        (links[1].controller, links[1].alternative_names) = (Some(3), vec!["enp2s0".to_owned()]);
+        links[2].addresses.clear();
+        let chosen = |name| choose(&links, name, |_| true).map(|it| it.link.name.as_str());
+        assert_eq!(
+            [None, Some("eth0"), Some("enp2s0"), Some("eth9")].map(chosen),
+            [Some("br0"), Some("eth0"), Some("br0"), None]
+        );
+    }
+}

@@ -1,0 +1,14 @@
+//! The one way in which both programs reach the server: other programs, systemd, Docker, mounts, accounts and network
+//! interfaces. Nothing here knows Holdfast's configuration, and none of it is part of the released interface.
+
+#![doc(hidden)]
+
+pub mod accounts;
+pub mod directories;
+pub mod docker;
+pub mod interfaces;
+pub mod mounts;
+pub mod program;
+pub mod systemctl;
+
+pub use program::{Limit, Program};

@@ -1,0 +1,106 @@
+//! Reads the kernel's mount table. That sends no request to any file system, so it cannot hang.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mount {
+    /// The ids of the mount and of its parent mount.
+    pub id: u64,
+    pub parent: u64,
+    /// The major and minor numbers of the device.
+    pub major: u32,
+    pub minor: u32,
+    /// The directory of the file system that is mounted at `point`.
+    pub root: PathBuf,
+    pub point: PathBuf,
+    /// The type of the file system, such as `ext4`.
+    pub kind: String,
+    pub source: String,
+}
+
+impl Mount {
+    /// Parses a line of the form `36 35 98:0 /root /point options [tags...] - type source options`.
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        let mut fields = line.split(|byte| *byte == b' ');
+        let mut text = || std::str::from_utf8(fields.next()?).ok();
+        let (id, parent) = (text()?.parse().ok()?, text()?.parse().ok()?);
+        let (major, minor) = text()?.split_once(':')?;
+        let (root, point) = (unescape(fields.next()?), unescape(fields.next()?));
+        let mut rest = fields.skip_while(|field| *field != b"-").skip(1);
+        let mut name = || Some(unescape(rest.next()?).to_string_lossy().into_owned());
+        Some(Self {
+            id,
+            parent,
+            major: major.parse().ok()?,
+            minor: minor.parse().ok()?,
+            root,
+            point,
+            kind: name()?,
+            source: name()?,
+        })
+    }
+
+    /// Returns false for a bind mount of a subdirectory.
+    pub fn is_whole(&self) -> bool {
+        self.root == Path::new("/")
+    }
+
+    /// Returns the device number in the kernel's own encoding, which also names a FUSE connection in /sys.
+    pub fn device(&self) -> u32 {
+        self.major << 20 | self.minor
+    }
+}
+
+/// Returns the mounts in the order in which they were made, so that of several at one path the last is the topmost.
+pub fn parse(table: &[u8]) -> Vec<Mount> {
+    table.split(|byte| *byte == b'\n').filter_map(Mount::parse).collect()
+}
+
+/// Returns the mounts that this process sees.
+pub fn own() -> io::Result<Vec<Mount>> {
+    of(Path::new("/proc/self"))
+}
+
+/// Returns the mounts that the process with this directory in /proc sees.
+pub fn of(process: &Path) -> io::Result<Vec<Mount>> {
+    Ok(parse(&std::fs::read(process.join("mountinfo"))?))
+}
+
+/// Returns where the whole hierarchy of cgroup v2 is mounted.
+pub fn cgroups() -> Option<PathBuf> {
+    let mut all = own().ok()?.into_iter();
+    Some(all.find(|it| it.kind == "cgroup2" && it.is_whole())?.point)
+}
+
+/// The kernel writes spaces, tabs, newlines and backslashes as a backslash and three octal digits.
+fn unescape(field: &[u8]) -> PathBuf {
+    let (mut bytes, mut rest) = (Vec::with_capacity(field.len()), field);
+    while let Some((&first, tail)) = rest.split_first() {
+        let is_octal = |digits: &&[u8; 3]| first == b'\\' && digits.iter().all(|it| (b'0'..b'8').contains(it));
+        let digits = tail.first_chunk().filter(is_octal);
+        bytes.push(digits.map_or(first, |it| it.iter().fold(0, |value, digit| value << 3 | (digit & 7))));
+        rest = &tail[digits.map_or(0, |it| it.len())..];
+    }
+    OsString::from_vec(bytes).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::ffi::OsStrExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_path_may_have_any_bytes() {
+        let line = b"412 29 0:58 / /srv/a\\040-\\011\\134\xff rw shared:216 master:3 - fuse.holdfast holdfast rw";
+        let mount = Mount::parse(line).unwrap();
+        assert_eq!(mount.point.as_os_str().as_bytes(), b"/srv/a -\t\\\xff");
+        assert_eq!(
+            (mount.device(), &*mount.kind, &*mount.source),
+            (58, "fuse.holdfast", "holdfast")
+        );
+    }
+}

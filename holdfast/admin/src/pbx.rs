@@ -1,0 +1,122 @@
+//! Judges whether the PBX works, could start again or has stopped. Procedures and the `pbx` commands share these.
+
+use std::path::Path;
+
+use holdfast_proto::control::{AgentReport, Notice};
+use holdfast_status::Kind;
+use holdfast_status::internal::{Finding, Findings, Key, UnitState};
+use holdfast_status::view::Cluster;
+
+use crate::error::{Error, Result};
+use crate::outcome::{Show, State, Waiter, is_healthy, service};
+use crate::runner::Step;
+
+/// What the active node has found about itself that does not harm a running PBX, but keeps it from starting.
+const PREVENTS_START: [Finding; 4] = [
+    Finding::OtherVersion,
+    Finding::ImageMissing,
+    Finding::ProgramMissing,
+    Finding::EngineDown,
+];
+
+fn agent<'a>(cluster: &'a Cluster<'_>) -> Option<&'a AgentReport> {
+    cluster.active()?.agent()
+}
+
+/// Returns true if the active node's critical units are healthy, or if the cluster has none.
+pub fn is_working(cluster: &Cluster<'_>) -> bool {
+    !cluster.status.needs_agent || agent(cluster).is_some_and(is_healthy)
+}
+
+/// Returns why a working PBX would not start again after a stop.
+pub fn obstacle_to_start(cluster: &Cluster<'_>) -> Option<String> {
+    let (node, agent) = (cluster.active()?.name, agent(cluster).filter(|it| is_healthy(it))?);
+    let findings = Findings::from_bits(agent.findings?);
+    let finding = PREVENTS_START.into_iter().find(|it| findings.contains(*it))?;
+    let why = match agent.notices.iter().find(|it| it.id == finding.kind()) {
+        Some(notice) => &notice.what,
+        None => finding.clause(),
+    };
+    Some(format!(
+        "the PBX could not start again on {node}: {why}; see `holdfast status`"
+    ))
+}
+
+/// The test of success: the PBX serves, unless an operator keeps it stopped or there is none. A PBX that fails on one
+/// node may yet serve on another.
+pub(crate) fn serves(cluster: &Cluster<'_>) -> State {
+    let is_upgrading = |agent: &AgentReport, it: &Notice| {
+        it.id == Kind::UpgradeUnfinished
+            && (agent.units.iter()).any(|unit| unit.name == it.subject && !unit.non_critical)
+    };
+    let upgrade = agent(cluster)
+        .filter(|agent| !is_healthy(agent) && cluster.in_force(Key::Stop).is_none())
+        .and_then(|agent| agent.notices.iter().find(|it| is_upgrading(agent, it)));
+    match (upgrade, service(cluster)) {
+        (Some(notice), _) => State::Stalled(format!("the PBX does not start: {}", notice.what)),
+        (None, State::Failed(why)) => State::Stalled(why),
+        (None, state) => state,
+    }
+}
+
+pub(crate) fn has_stopped(cluster: &Cluster<'_>) -> State {
+    let Some(node) = cluster.active() else {
+        return State::Stalled("no node is active".to_owned());
+    };
+    match node.agent() {
+        Some(agent) if agent.units.iter().any(|unit| unit.state() == UnitState::Stopping) => {
+            State::Starting(format!("{}: {}", node.name, agent.phase))
+        }
+        Some(agent) => State::once(is_stopped(agent), format!("the PBX still runs on {}", node.name)),
+        None => State::once(
+            !cluster.status.needs_agent,
+            format!("vip-agent is not running on {}", node.name),
+        ),
+    }
+}
+
+fn is_stopped(agent: &AgentReport) -> bool {
+    agent.units.iter().all(|unit| unit.state() == UnitState::Stopped)
+}
+
+/// Waits for the effect of an operator's order, and then prints `done`.
+async fn wait(socket: &Path, show: Show<'_>, done: &str, judge: impl Fn(&Cluster<'_>) -> State) -> Result<()> {
+    let mut has_units = true;
+    let waited = Waiter::for_start(Step::PATIENCE).run(socket, show, |cluster| {
+        has_units = cluster.status.needs_agent && agent(cluster).is_none_or(|it| !it.units.is_empty());
+        if has_units { judge(cluster) } else { State::MET }
+    });
+    match waited.await {
+        Ok(()) if has_units => show(done),
+        Ok(()) => show("The command is recorded, but the configuration has no [[unit]]."),
+        Err(Error::NotReached { why }) => Err(Error::NotCarriedOut { why }),
+        Err(error) => Err(error),
+    }
+}
+
+/// Waits until the PBX serves, after the restart with this revision or after a start if that is 0.
+pub async fn wait_until_running(socket: &Path, restart: u64, show: Show<'_>, done: &str) -> Result<()> {
+    let judge = |cluster: &Cluster<'_>| match (agent(cluster), serves(cluster)) {
+        (Some(agent), _) if agent.restart_revision < restart => match has_stopped(cluster) {
+            State::Settled(_) => State::Stalled("the PBX has not been restarted".to_owned()),
+            stopping => stopping,
+        },
+        (Some(agent), State::Stalled(why)) if agent.pbx_failed => State::Failed(why),
+        // The operator has asked for a running PBX, so one that is kept stopped is no success.
+        (_, State::Settled(why)) => State::Stalled(why),
+        (_, state) => state,
+    };
+    wait(socket, show, done, judge).await
+}
+
+pub async fn wait_until_stopped(socket: &Path, show: Show<'_>, done: &str) -> Result<()> {
+    let judge = |cluster: &Cluster<'_>| {
+        // A stop during a hold leaves no node active.
+        let mut answering = cluster.nodes.iter().filter(|node| node.reachable);
+        match cluster.status.active.is_empty() && answering.all(|node| node.agent().is_some_and(is_stopped)) {
+            true => State::MET,
+            false => has_stopped(cluster),
+        }
+    };
+    wait(socket, show, done, judge).await
+}

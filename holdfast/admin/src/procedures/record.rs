@@ -1,0 +1,91 @@
+//! The file in which a procedure is stored, with the data that its steps need.
+
+use anyhow::{Context as _, Result};
+use holdfast_host::procedures::Files;
+use holdfast_status::procedures::Progress;
+use serde::{Deserialize, Serialize};
+
+use super::{backups, drill, join, leave, migrate, restart, restore, setup, upgrade};
+use crate::escape;
+use crate::runner::Procedure;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Job {
+    Backups(backups::Job),
+    Drill(drill::Tour),
+    Join(join::Job),
+    Leave(Box<leave::Job>),
+    Migrate(Box<migrate::Job>),
+    Restart(restart::Job),
+    Restore(Box<restore::Job>),
+    Setup(setup::Job),
+    Upgrade(upgrade::Job),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Record<P = Procedure, J = Job> {
+    /// The daemon reads only this.
+    pub progress: Progress,
+    /// The daemon has started the process that wrote this.
+    pub is_unattended: bool,
+    #[serde(default)]
+    pub process: Process,
+    /// When the PBX was told to stop, or 0.
+    #[serde(default)]
+    pub down_since_unix_ms: u64,
+    pub procedure: P,
+    pub job: J,
+}
+
+impl Record {
+    pub(super) fn read(files: &Files) -> Result<Option<Self>> {
+        let read = || anyhow::Ok(files.read()?.as_deref().map(serde_json::from_slice).transpose()?);
+        read().with_context(|| {
+            let path = escape::path(files.record());
+            format!("reading {path}. If it is damaged, `holdfast procedure abort --force` deletes it")
+        })
+    }
+}
+
+impl<P: Serialize, J: Serialize> Record<P, J> {
+    pub(super) fn write(&self, files: &Files) -> Result<()> {
+        let written = files.write(&serde_json::to_vec(self)?);
+        written.with_context(|| format!("writing {}", escape::path(files.record())))
+    }
+}
+
+/// The process that wrote a record. It means something only while the procedure's lock is held.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Process {
+    pub id: u32,
+    /// The command that follows it in a terminal.
+    parent: i32,
+}
+
+impl Process {
+    pub(super) fn own() -> Self {
+        Self {
+            id: std::process::id(),
+            parent: rustix::process::Pid::as_raw(rustix::process::getppid()),
+        }
+    }
+
+    fn status(self, field: &str) -> Option<String> {
+        let text = std::fs::read_to_string(format!("/proc/{}/status", self.id)).ok()?;
+        Some(
+            text.lines()
+                .find_map(|line| line.strip_prefix(field))?
+                .trim()
+                .to_owned(),
+        )
+    }
+
+    pub(super) fn has_lost_terminal(self) -> bool {
+        self.status("PPid:")
+            .is_some_and(|parent| parent != self.parent.to_string())
+    }
+
+    pub(super) fn is_suspended(self) -> bool {
+        self.status("State:").is_some_and(|state| state.starts_with('T'))
+    }
+}

@@ -1,0 +1,69 @@
+//! Downloads the selected files of a backup, without the recordings that have been deleted since.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_beneath::RootedPath;
+use holdfast_proto::control::{Classes, ClusterStatus, ListClassesRequest};
+use holdfast_recordings::deletions::KEPT_FOR_MS;
+
+use crate::backup::{self, Backup, Repository, deleted::Filter};
+use crate::client::{ANSWER_WITHIN, block_on};
+use crate::clock::Clock;
+use crate::escape;
+use crate::procedures::Context;
+use crate::restore::Rules;
+
+pub(super) struct Download<'a> {
+    pub repository: &'a Repository,
+    pub backup: &'a Backup,
+    pub without_archive: bool,
+    /// The creation time of the cluster's file system.
+    pub file_system: u64,
+}
+
+impl Download<'_> {
+    /// Returns the top of the backup's files in `work`.
+    pub(super) fn run(
+        &self,
+        cx: &Context<'_>,
+        rules: &Rules,
+        mount: &RootedPath,
+        work: &RootedPath,
+    ) -> Result<RootedPath> {
+        let (repository, backup, say) = (self.repository, self.backup, &|line: &str| cx.say(line));
+        let files = backup::download(repository, backup, rules, mount, work, cx.console)?;
+        let mut filter = Filter::new(repository, backup, &files, work, say)?;
+        // The cluster knows the recent deletions of its own file system, and the archive knows all.
+        filter.ask_cluster(&cx.socket)?;
+        let is_recent = backup.unix_ms() + KEPT_FOR_MS > Clock::read().now_unix_ms;
+        if !(is_recent && backup.file_system() == Some(self.file_system)) {
+            let mut archives = filter.ask_backups(repository, backup, self.without_archive, say)?;
+            archives.extend(cx.config().ok().and_then(|config| config.recordings.archive));
+            if !self.without_archive {
+                filter.ask_archives(&archives)?;
+            }
+        }
+        filter.apply()?.iter().for_each(|line| cx.say(line));
+        Ok(files)
+    }
+}
+
+/// Returns the directory in `parent` that gets this node's downloads.
+pub(super) fn work_directory(parent: &Path, status: &ClusterStatus, mount: &RootedPath) -> Result<RootedPath> {
+    let parent = RootedPath::open_root(parent).with_context(|| format!("--work-dir {}", escape::path(parent)))?;
+    ensure!(
+        !parent.path().starts_with(mount.path()),
+        "--work-dir must be outside the mount"
+    );
+    Ok(parent.join(format!("holdfast-restore-{:.8}-{}", status.cluster_id, status.asked)))
+}
+
+pub(super) fn classes(cx: &Context<'_>) -> Result<Classes> {
+    block_on(async {
+        let daemon = cx.daemon().await?;
+        Ok(daemon
+            .answer(ANSWER_WITHIN, daemon.client().list_classes(ListClassesRequest {}))
+            .await?)
+    })
+}

@@ -1,0 +1,193 @@
+//! The actions of a restore, and what they need to remember.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use holdfast_beneath::RootedPath;
+use holdfast_host::{SET_ASIDE, SETTINGS_FILE};
+use holdfast_proto::control::ClusterStatus;
+use holdfast_proto::software::RestoredRequest;
+use holdfast_proto::software::software_client::SoftwareClient;
+use serde::{Deserialize, Serialize};
+
+use super::download::{Download, classes, work_directory};
+use crate::backup::{Repository, check_room, deleted::Filter};
+use crate::client::block_on;
+use crate::escape;
+use crate::procedures::Context;
+use crate::restore::marker::{Marker, active_here, lock, name_by_time};
+use crate::restore::{Comparison, Rules};
+use crate::runner::{Action, Superseded};
+
+const RECORDED_WITHIN: Duration = Duration::from_secs(20);
+/// The download goes here if this node lacks the operator's `--work-dir`.
+const WORK_DIR: &str = "/var/cache";
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::procedures) struct Job {
+    pub(super) marker: Marker,
+    /// The term in which the operator has confirmed.
+    pub(super) term: u64,
+    /// The directory of the download, and the top of the backup's files in it.
+    pub(super) work: OsString,
+    pub(super) files: OsString,
+    #[serde(default)]
+    pub(super) backup_unix_ms: u64,
+    /// The mount of one period as the active node, and its lock. A path could reach a later mount, in which another node
+    /// may have finished the restore and started the PBX.
+    #[serde(skip)]
+    pub(super) mount: Option<(RootedPath, File)>,
+}
+
+impl Job {
+    pub(in crate::procedures) fn how_to_resume(&self) -> String {
+        let mut text = match self.marker.procedure {
+            Some(_) => "The active node completes the restore; see `holdfast status`. If it cannot,".to_owned(),
+            None => "If another node is active,".to_owned(),
+        };
+        text += &format!(" run `holdfast backup restore {:.8}` there.", self.marker.backup);
+        if !self.work.is_empty() {
+            text += &format!(
+                " Once another node has completed it, delete {} here.",
+                escape::path(&self.work)
+            );
+        }
+        format!("No node starts the PBX on half-restored data. {text}")
+    }
+
+    pub(in crate::procedures) fn act(&mut self, cx: &Context<'_>, action: &Action) -> Result<()> {
+        if *action == Action::DeleteDownload {
+            if let Err(error) = RootedPath::anywhere(Path::new(&self.work)).and_then(|work| work.remove_tree()) {
+                cx.console
+                    .note(&format!("Cannot delete {}: {error}", escape::path(&self.work)));
+            }
+            return Ok(());
+        }
+        let status = cx.status()?;
+        if !status.active.is_empty() && status.active != status.asked {
+            return Err(self.superseded(&format!("{} has become active", status.active)));
+        }
+        let node = active_here(&status)?;
+        let (mount, held) = self
+            .mount
+            .take()
+            .map_or_else(|| lock(Path::new(&node.mount_path)), Ok)?;
+        let lacks = format!("this node lacks the backup {:.8} and cannot get it", self.marker.backup);
+        match action {
+            Action::Download => self.download(cx, &status, &mount).context(lacks)?,
+            Action::CopyBackup => {
+                // A reboot may have emptied the directory of the download.
+                if !Path::new(&self.files).exists() && Marker::read(&mount)?.is_some() {
+                    self.download(cx, &status, &mount).context(lacks)?;
+                }
+                self.copy(cx, &mount)?;
+            }
+            Action::MarkRestore if node.term == self.term => self.marker.write(&mount)?,
+            // In a later term, another node may have begun to copy under this marker.
+            Action::MarkRestore | Action::UnmarkRestore
+                if node.term != self.term && Marker::read(&mount)?.is_some() =>
+            {
+                return Err(self.superseded("this node has lost its role meanwhile"));
+            }
+            Action::MarkRestore => return Err(Superseded("this node has lost its role meanwhile".to_owned()).into()),
+            Action::UnmarkRestore => Marker::remove(&mount)?,
+            _ => bail!("a restore has no action {action:?}"),
+        }
+        self.mount = Some((mount, held));
+        Ok(())
+    }
+
+    /// Uses the repository of the backup job. A backup's id is the hash of its contents, so any copy of it will do.
+    fn download(&mut self, cx: &Context<'_>, status: &ClusterStatus, mount: &RootedPath) -> Result<()> {
+        let (marker, file_system) = (&self.marker, active_here(status)?.file_system_created_ns);
+        let repository = &Repository::open(&cx.config_file.with_file_name(SETTINGS_FILE))?;
+        let mut listed = repository.complete(&marker.host, file_system)?.into_iter();
+        let backup = listed.find(|it| it.backup.id == marker.backup);
+        let backup = &backup.context("it is not in this node's repository")?.backup;
+        let parent = marker.work_dir.as_ref().map(Path::new).filter(|it| it.is_dir());
+        let work = work_directory(parent.unwrap_or(WORK_DIR.as_ref()), status, mount)?;
+        let rules = Rules::new(&classes(cx)?, !marker.delete_newer_recordings, marker.selection.clone());
+        let download = Download {
+            repository,
+            backup,
+            without_archive: marker.without_archive,
+            file_system,
+        };
+        let files = download.run(cx, &rules, mount, &work)?;
+        let comparison = Comparison {
+            backup: &files,
+            mount,
+            rules: &rules,
+            is_copying: marker.copying,
+        };
+        check_room(mount, comparison.plan()?.bytes_needed()).context("the mount has no room for it")?;
+        (self.work, self.files, self.backup_unix_ms) = (work.path().into(), files.path().into(), backup.unix_ms());
+        Ok(())
+    }
+
+    fn superseded(&self, why: &str) -> anyhow::Error {
+        Superseded(format!("{why}\n{}", self.how_to_resume())).into()
+    }
+
+    /// The backup may be older than the recorded images. An older daemon has no such record.
+    fn doubt_versions(&self, cx: &Context<'_>) -> Result<()> {
+        let request = RestoredRequest {
+            backup_unix_ms: self.backup_unix_ms,
+        };
+        block_on(async {
+            let daemon = cx.daemon().await?;
+            let call = async {
+                match SoftwareClient::new(daemon.channel()).restored(request).await {
+                    Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(())),
+                    answer => answer.map(|answer| answer.map(drop)),
+                }
+            };
+            Ok(daemon.answer(RECORDED_WITHIN, call).await?)
+        })
+    }
+
+    /// All changes form one log, so a node that has any of them also has those before it.
+    fn copy(&self, cx: &Context<'_>, mount: &RootedPath) -> Result<()> {
+        let Some(mut marker) = Marker::read(mount)? else {
+            return Ok(());
+        };
+        if (&marker.backup, &marker.selection) != (&self.marker.backup, &self.marker.selection) {
+            return Err(Superseded("another restore has taken the place of this one".to_owned()).into());
+        }
+        let files = RootedPath::open_root(Path::new(&self.files));
+        let comparison = Comparison {
+            backup: &files.with_context(|| format!("opening {}", escape::path(&self.files)))?,
+            mount,
+            rules: &Rules::new(&classes(cx)?, !marker.delete_newer_recordings, marker.selection.clone()),
+            is_copying: marker.copying,
+        };
+        if marker.copying {
+            // Unfinished copies must not get mixed with the files from before the restore.
+            marker.set_aside = name_by_time();
+        }
+        // The PBX has gone on writing since the preview, and recordings have gone on expiring.
+        let work = RootedPath::open_root(self.work.as_ref())?;
+        let mut filter = Filter::reopen(comparison.backup, &work, self.backup_unix_ms)?;
+        filter.ask_cluster(&cx.socket).and_then(|()| filter.apply())?;
+        let plan = comparison.plan()?;
+        let spared = comparison.clear_way(&plan, &marker.set_aside)?;
+        (marker.copying, marker.procedure) = (true, self.marker.procedure.clone());
+        marker.write(mount)?;
+        comparison.copy(&plan, spared, &marker.set_aside, cx.console)?;
+        self.doubt_versions(cx)?;
+        Marker::remove(mount)?;
+        cx.say("The restore is complete and on two disks.");
+        if let aside = mount.join(SET_ASIDE)
+            && aside.metadata().is_ok()
+        {
+            let aside = escape::path(aside.path());
+            cx.say(&format!(
+                "The previous files are in {aside}. `holdfast backup discard` deletes them."
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,278 @@
+//! `holdfast backup restore`. No other procedure is an obstacle to it.
+//!
+//! The marker in the file system keeps the PBX stopped on every node, and has all that another node needs to complete
+//! the restore. A node continues only while it is active and finds its own marker.
+
+mod download;
+mod job;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_beneath::RootedPath;
+use holdfast_host::internal::Origin;
+use holdfast_proto::control::ClusterStatus;
+use holdfast_status::internal::Key;
+use holdfast_status::view::Cluster;
+
+use self::download::{Download, classes, work_directory};
+pub(super) use self::job::Job;
+use super::session::Session;
+use super::{Context, Ended, record};
+use crate::backup::{Backup, Repository, check_room};
+use crate::restore::marker::{Marker, active_here, lock, name_by_time};
+use crate::restore::{Comparison, Rules, Selection};
+use crate::runner::{Action, Check, Effect, Procedure, Step};
+use crate::{escape, pbx};
+
+pub const NAME: &str = holdfast_host::internal::RESTORE;
+
+/// Finds a backup by the operator's words for its cluster and for itself, and returns it with the cluster's name.
+pub type Choose<'a> = &'a dyn Fn(&ClusterStatus, Option<String>, &str) -> Result<(Backup, String)>;
+
+pub struct Restore<'a> {
+    pub repository: &'a Repository,
+    pub backup: Option<&'a str>,
+    pub host: Option<&'a str>,
+    pub choose: Choose<'a>,
+    pub only: &'a [PathBuf],
+    pub except: &'a [PathBuf],
+    pub delete_newer_recordings: bool,
+    pub without_archive: bool,
+    pub verbose: bool,
+    pub work_dir: &'a Path,
+}
+
+impl Restore<'_> {
+    pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
+        let session = Session::open(cx, NAME)?;
+        let status = cx.status()?;
+        let node = active_here(&status)?;
+        if let Some(why) = pbx::obstacle_to_start(&Cluster::of(&status)) {
+            bail!("{why}. Correct that, or stop the PBX yourself with `holdfast pbx stop`. Nothing was changed");
+        }
+        let (mount, held) = lock(Path::new(&node.mount_path))?;
+        let earlier = Marker::read(&mount)?;
+        // A restore of an earlier release may have copied everything without having ended its order to stop.
+        let owes_unmarked_start = session.earlier().ok().flatten().is_some_and(|it| {
+            let starts_pbx = matches!(it.job, record::Job::Restore(job) if job.marker.start_pbx);
+            starts_pbx && it.progress.is_down && !it.procedure.marks_orders
+        });
+        if session.has_waited && earlier.is_none() && self.backup.is_none() {
+            cx.say("The restore that was under way has ended; see `holdfast status`. No other was begun.");
+            return Ok(Ended::Unchanged);
+        }
+        let host = self.host.or(earlier.as_ref().map(|it| &*it.host)).map(str::to_owned);
+        let wanted = self.backup.or(earlier.as_ref().map(|it| &*it.backup));
+        let (backup, host) = (self.choose)(&status, host, wanted.unwrap_or("latest"))?;
+        let selection = self.selection(&mount, earlier.as_ref(), &backup)?;
+        let resumed = earlier
+            .as_ref()
+            .filter(|it| it.backup == backup.id && it.selection == selection);
+        let verb = if resumed.is_some() {
+            "Resuming the restore of"
+        } else {
+            "Restoring"
+        };
+        let (mount_path, options) = (escape::path(&node.mount_path), selection.options());
+        cx.say(&format!("{verb} backup {backup} into {mount_path}{options}."));
+
+        let delete_newer_recordings =
+            self.delete_newer_recordings || resumed.is_some_and(|it| it.delete_newer_recordings);
+        let classes = classes(cx)?;
+        let rules = Rules::new(&classes, !delete_newer_recordings, selection);
+        let work = work_directory(self.work_dir, &status, &mount)?;
+        ensure!(
+            !cx.is_dry_run || earlier.is_none() || resumed.is_some() || work.find()?.is_none(),
+            "this dry run would delete the download of the unfinished restore. Choose another --work-dir"
+        );
+        let download = Download {
+            repository: self.repository,
+            backup: &backup,
+            without_archive: self.without_archive,
+            file_system: node.file_system_created_ns,
+        };
+        let comparison = Comparison {
+            backup: &download.run(cx, &rules, &mount, &work)?,
+            mount: &mount,
+            rules: &rules,
+            is_copying: resumed.is_some_and(|it| it.copying),
+        };
+        let preview = comparison.plan()?;
+        cx.say(&preview.describe(self.verbose));
+        let shown = escape::path(work.path());
+        let unchanged = format!("Nothing was changed. The download stays in {shown} for the next attempt");
+        let (floor, and_floor) = match preview.writes_above_floor(&classes) {
+            true => (node.logs_floor_bytes, " and the floor for logs and recordings"),
+            false => (0, ""),
+        };
+        check_room(&mount, preview.bytes_needed() + floor).with_context(|| {
+            format!(
+                "the mount has no room for the backup next to the files that it replaces{and_floor}. Run `holdfast backup \
+                 discard`, delete what you no longer need, or restore less with --only or --except. {unchanged}"
+            )
+        })?;
+        if cx.is_dry_run {
+            cx.say(&format!("The download stays in {shown} for the next attempt."));
+        } else {
+            let question = "This stops the PBX and ends all calls. Continue?";
+            cx.confirm(question, &format!("the restore was not confirmed. {unchanged}"))?;
+        }
+
+        let now = cx.status()?;
+        let (cluster, (id, can_mark)) = (Cluster::of(&now), session.identify());
+        let is_working = pbx::is_working(&cluster);
+        // During maintenance, Holdfast does not start what the operator has stopped by hand.
+        let is_left_stopped =
+            cluster.in_force(Key::Stop).is_some() || (cluster.in_force(Key::Maintenance).is_some() && !is_working);
+        // An earlier release has also given the order to stop, and that has no owner.
+        let is_marked = can_mark && !owes_unmarked_start && earlier.as_ref().is_none_or(|it| it.procedure.is_some());
+        let marker = Marker {
+            backup: backup.id.clone(),
+            host,
+            delete_newer_recordings,
+            start_pbx: earlier
+                .as_ref()
+                .map_or(owes_unmarked_start || !is_left_stopped, |it| it.start_pbx),
+            copying: comparison.is_copying,
+            selection: rules.selection.clone(),
+            set_aside: resumed.map_or_else(name_by_time, |it| it.set_aside.clone()),
+            procedure: is_marked.then(|| Origin {
+                node: now.asked.clone(),
+                id,
+            }),
+            was_working: earlier.as_ref().map_or(Some(is_working), |it| it.was_working),
+            work_dir: Some(std::path::absolute(self.work_dir)?.into()),
+            without_archive: self.without_archive,
+        };
+        let procedure = Procedure {
+            id,
+            ..procedure(
+                &marker,
+                if earlier.is_some() {
+                    Begins::Resumed
+                } else {
+                    Begins::Anew
+                },
+            )
+        };
+        let job = Job {
+            marker,
+            term: node.term,
+            work: work.path().into(),
+            files: comparison.backup.path().into(),
+            backup_unix_ms: backup.unix_ms(),
+            mount: Some((mount, held)),
+        };
+        session.begin(procedure, record::Job::Restore(job.into()), Duration::ZERO, Vec::new())
+    }
+
+    /// A restore must cover all that an unfinished one has begun to change.
+    fn selection(&self, mount: &RootedPath, earlier: Option<&Marker>, backup: &Backup) -> Result<Selection> {
+        let given = Selection::new(&mount.path(), self.only, self.except)?;
+        match earlier {
+            Some(earlier) if given.is_everything() && earlier.backup == backup.id => Ok(earlier.selection.clone()),
+            Some(earlier) if !given.is_everything() && given != earlier.selection => bail!(
+                "a restore of other paths is unfinished; finish it first with `holdfast backup restore{}`",
+                earlier.selection.options()
+            ),
+            _ => Ok(given),
+        }
+    }
+}
+
+/// Completes the restore whose marker this active node has found, unless it has a record of one. Returns false if there
+/// is none to complete.
+pub(super) fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
+    let status = cx.status().unwrap_or_default();
+    let has_record = || cx.files(NAME).record().exists();
+    let Some(node) = active_here(&status).ok().filter(|it| it.marks_orders && !has_record()) else {
+        return Ok(false);
+    };
+    // Locking the mount would disturb a restore that is still asking its operator.
+    let path = Path::new(&node.mount_path);
+    let origin = Marker::read(&RootedPath::open_root(path)?)?.and_then(|it| it.procedure);
+    if origin.is_none_or(|it| it.is_forgotten(&Cluster::of(&status).orders, &status.asked, &cx.config_file)) {
+        return Ok(false);
+    }
+    let session = Session::acquire(cx, NAME, true)?;
+    let (mount, held) = lock(path)?;
+    let Some(marker) = Marker::read(&mount)?.filter(|_| !has_record()) else {
+        return Ok(false);
+    };
+    let (id, node_name) = (session.identify().0, status.asked.clone());
+    let job = Job {
+        marker: Marker {
+            procedure: Some(Origin { node: node_name, id }),
+            ..marker
+        },
+        term: node.term,
+        mount: Some((mount, held)),
+        work: Default::default(),
+        files: Default::default(),
+        backup_unix_ms: 0,
+    };
+    let procedure = Procedure {
+        id,
+        ..procedure(&job.marker, Begins::Inherited)
+    };
+    session.begin(procedure, record::Job::Restore(job.into()), Duration::ZERO, Vec::new())?;
+    Ok(true)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Begins {
+    Anew,
+    /// The data may be half restored already, so there is no way back.
+    Resumed,
+    /// It is resumed without an operator, so the backup has not been downloaded yet.
+    Inherited,
+}
+
+pub(super) fn procedure(marker: &Marker, begins: Begins) -> Procedure {
+    let (stop, marks_orders) = (vec![Key::Stop.to_string()], marker.procedure.is_some());
+    let start = Action::Release(if marker.start_pbx { stop.clone() } else { Vec::new() });
+    // The marker alone keeps the PBX stopped, so no order is left behind if this node is lost. The daemon looks for
+    // the marker when it gets a request, but that of an earlier release only when it gets the order.
+    let announce = Action::Give(if marks_orders { Vec::new() } else { stop });
+    let mut steps = vec![Step {
+        evidence: Some(Check::PbxStopped),
+        undo: vec![Action::UnmarkRestore, start.clone()],
+        undo_evidence: Some(Check::Serving),
+        effect: Effect::Stops,
+        commits: (begins != Begins::Anew).then_some(Check::Always),
+        ..Step::new("Stopping the PBX", [Action::MarkRestore, announce])
+    }];
+    steps.extend((begins == Begins::Inherited).then(|| Step::new("Downloading the backup", [Action::Download])));
+    let title = match marker.start_pbx {
+        true => "Starting the PBX",
+        false => "Leaving the PBX stopped",
+    };
+    steps.extend([
+        Step {
+            commits: Some(Check::Always),
+            ..Step::new("Restoring the files", [Action::CopyBackup])
+        },
+        Step {
+            effect: Effect::Starts,
+            retries: 2,
+            ..Step::new(title, [start])
+        },
+        Step::new("Deleting the download", [Action::DeleteDownload]),
+        match marker.start_pbx {
+            true => Step::check_service(),
+            // No start is to be waited for.
+            false => Step {
+                patience_s: 3,
+                ..Step::check_service()
+            },
+        },
+    ]);
+    let command = format!("backup restore {:.8}{}", marker.backup, marker.selection.options());
+    Procedure {
+        marks_orders,
+        was_working: marker.was_working,
+        ..Procedure::new(command, &[], steps)
+    }
+}

@@ -1,0 +1,173 @@
+//! What can happen to the model while a procedure is at one of its actions. The procedure runs on node 0.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use holdfast_host::procedures::Request;
+use holdfast_status::internal::{Key, leaving_node};
+use holdfast_status::orders::{STOP, drain};
+
+use super::model::{Model, NAMES};
+use crate::runner::hang::{Interruption, interruption};
+use crate::runner::{Action, Procedure};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Moment {
+    Before,
+    Halfway,
+    After,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Fault {
+    Fails,
+    /// This action fails until the operator fixes the cause.
+    KeepsFailing,
+    Repeats,
+    /// The action never returns, and nobody intervenes.
+    Hangs,
+    HangsAndIsAborted,
+    Killed,
+    /// Before the daemon takes over, somebody starts the old PBX.
+    KilledAndStarted,
+    /// The third node is lost at the same time.
+    KilledAndLosesPeer,
+    CtrlC,
+    Aborted,
+    /// The progress cannot be saved from now on.
+    DiskFull,
+    /// The node is down until the operator brings it back.
+    Loses(usize),
+    Reboots,
+    Operator(Command),
+    /// The operator gives an order, and then presses Ctrl-C.
+    OperatorAndCtrlC(Command),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Command {
+    Stop,
+    Start,
+    Maintenance,
+    Drain(usize),
+    Undrain(usize),
+    Switchover(usize),
+}
+
+impl Fault {
+    pub(super) fn all() -> Vec<Self> {
+        use Fault::*;
+        let mut commands = vec![Command::Stop, Command::Start, Command::Maintenance];
+        let mut all = vec![
+            Fails,
+            KeepsFailing,
+            Repeats,
+            Hangs,
+            HangsAndIsAborted,
+            Killed,
+            KilledAndStarted,
+            KilledAndLosesPeer,
+            CtrlC,
+            Aborted,
+            DiskFull,
+            Reboots,
+        ];
+        for node in 0..3 {
+            all.push(Loses(node));
+            commands.extend([Command::Drain(node), Command::Undrain(node), Command::Switchover(node)]);
+        }
+        all.extend(commands.into_iter().flat_map(|it| [Operator(it), OperatorAndCtrlC(it)]));
+        all
+    }
+
+    /// Returns true if the remaining steps may be given up.
+    pub(super) fn aborts(self) -> bool {
+        matches!(self, Self::Aborted | Self::HangsAndIsAborted)
+    }
+}
+
+/// The end of the process that runs the procedure.
+pub(super) struct Death;
+
+impl Model {
+    pub(super) fn strike(&mut self, fault: Fault, action: &Action) -> Result<()> {
+        match fault {
+            Fault::Fails => bail!("a fault"),
+            Fault::KeepsFailing => {
+                self.failing = Some(action.clone());
+                bail!("a lasting fault")
+            }
+            Fault::Repeats => return self.perform(action, false),
+            Fault::Hangs => self.hang(None),
+            Fault::HangsAndIsAborted => self.hang(Some(Request::Abort)),
+            Fault::Aborted => self.request = Some(Request::Abort),
+            Fault::DiskFull => self.is_disk_full = true,
+            Fault::Loses(node) => self.lose(node),
+            Fault::Reboots => {
+                self.lose(0);
+                self.boot(0);
+            }
+            Fault::Killed => {}
+            Fault::KilledAndStarted => self.old_runs |= self.has_old_pbx && !self.is_set_aside,
+            Fault::KilledAndLosesPeer => self.lose(2),
+            Fault::CtrlC => self.request = Some(Request::Undo),
+            Fault::Operator(command) => self.command(command),
+            Fault::OperatorAndCtrlC(command) => {
+                self.command(command);
+                self.request = Some(Request::Undo);
+            }
+        }
+        if !matches!(
+            fault,
+            Fault::Aborted | Fault::DiskFull | Fault::Loses(1..) | Fault::Operator(_)
+        ) {
+            self.settle();
+            std::panic::resume_unwind(Box::new(Death));
+        }
+        Ok(())
+    }
+
+    /// Lets time pass until the watchdog ends the process.
+    fn hang(&mut self, request: Option<Request>) {
+        let limit_s = if request.is_some() { 10 } else { 600 };
+        let mut ages = (0..limit_s).map(Duration::from_secs);
+        match ages.find_map(|age| interruption(request.map(|it| (it, age)), age)) {
+            Some(Interruption::Requested) => self.request = request,
+            Some(Interruption::Stalled) => {
+                self.record
+                    .iter_mut()
+                    .for_each(|it| it.failure = Some("stalled".into()));
+                self.request = Some(Request::Undo);
+            }
+            None => self.broken = Some("an action hangs for ever"),
+        }
+    }
+
+    /// Gives a command on a node that is up, unless the daemon would refuse it.
+    fn command(&mut self, command: Command) {
+        let (key, on) = match command {
+            Command::Stop | Command::Start => (STOP.to_owned(), command == Command::Stop),
+            Command::Maintenance => (Key::Maintenance.to_string(), true),
+            Command::Drain(node) => (drain(NAMES[node]), true),
+            Command::Undrain(node) => (drain(NAMES[node]), false),
+            Command::Switchover(node) => {
+                self.switchover = Some(node);
+                return self.settle();
+            }
+        };
+        let progress = self.record.as_ref().map(Procedure::progress);
+        let is_needed = progress.is_some_and(|it| it.orders.contains(&key)) && !self.nodes[0].is_out;
+        let is_refused = match command {
+            _ if leaving_node(&self.orders, Key::parse(&key).unwrap(), on, 0).is_some() => true,
+            Command::Drain(node) => (0..3).all(|it| it == node || self.has_order(&drain(NAMES[it]))),
+            Command::Start => is_needed || self.has_marker,
+            Command::Undrain(_) => is_needed,
+            _ => false,
+        };
+        if self.has_quorum() && !is_refused {
+            self.set_order(&key, on, None);
+            self.operators_orders.extend(on.then_some(key));
+        }
+        self.settle();
+    }
+}

@@ -1,0 +1,120 @@
+//! `holdfast procedure continue` and `abort`, and Ctrl-C: the ways to act on a procedure that has begun.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
+use holdfast_status::internal::End;
+use holdfast_status::view::Cluster;
+
+use super::record::Record;
+use super::session::{Session, advice};
+use super::{Context, Ended, live, restore};
+
+/// Returns the files of the procedure that is meant, if there is one. A restore goes before the others.
+fn choose(cx: &Context<'_>, name: Option<&str>) -> Result<Option<Files>> {
+    let mut all = Files::unfinished(&cx.config_file).context("looking for unfinished procedures")?;
+    all.retain(|files| name.is_none_or(|name| files.name == name));
+    all.sort_by_key(|files| files.name != restore::NAME);
+    if all.is_empty() {
+        ensure!(
+            !cx.config_file.with_file_name(OLD_MIGRATION_MARKER).exists(),
+            "an earlier release has begun `holdfast migrate`. Repeat that command, or forget it with `holdfast procedure \
+             abort --force`"
+        );
+        let status = cx.status().unwrap_or_default();
+        if let Some((node, other)) = Cluster::of(&status)
+            .procedures()
+            .find(|(node, _)| node.name != status.asked)
+        {
+            bail!(
+                "`holdfast {}` was begun on {}. Run this command there",
+                other.command,
+                node.name
+            );
+        }
+        cx.say("No procedure is unfinished.");
+    }
+    Ok(all.into_iter().next())
+}
+
+/// Follows a procedure while another process runs it, and then does what is left.
+pub fn resume(cx: &Context<'_>, name: Option<&str>) -> Result<()> {
+    if name.is_none_or(|name| name == restore::NAME) && restore::complete_inherited(cx)? {
+        return Ok(());
+    }
+    let Some(files) = choose(cx, name)? else { return Ok(()) };
+    let session = Session::acquire(cx, &files.name, true)?;
+    if files.request() == Some(Request::Forget) {
+        return forget(cx, &session, &files);
+    }
+    let Some(record) = session.earlier()? else {
+        bail_unless_serving(cx)?;
+        cx.say("The procedure has ended. `holdfast events` and `holdfast status` show how.");
+        return Ok(());
+    };
+    let command = record.progress.command.clone();
+    if session.resume(record)? == Ended::Done && session.earlier()?.is_none() {
+        cx.say(&format!("`holdfast {command}` is complete."));
+    }
+    Ok(())
+}
+
+fn bail_unless_serving(cx: &Context<'_>) -> Result<()> {
+    if holdfast_host::leaving::state(&cx.config_file).is_some() {
+        return Ok(());
+    }
+    match super::cluster::judge(cx, crate::pbx::serves)?.obstacle() {
+        Some(why) => bail!("the procedure has ended, but {why}; see `holdfast status`"),
+        None => Ok(()),
+    }
+}
+
+/// Undoes a procedure, or gives up its remaining steps. With `force`, it only forgets it.
+pub fn abort(cx: &Context<'_>, name: Option<&str>, force: bool) -> Result<()> {
+    if force {
+        super::migrate::remove_old_marker(cx)?;
+    }
+    let Some(files) = choose(cx, name)? else { return Ok(()) };
+    if !force
+        && let Some(record) = Record::read(&files)?
+        && record.progress.is_committed
+        && record.progress.is_down
+    {
+        bail!(
+            "`holdfast {}` has passed its point of no return, and the PBX is down. {}",
+            record.progress.command,
+            advice(&record.job, false)
+        );
+    }
+    let request = if force { Request::Forget } else { Request::Abort };
+    files.ask(request).context("asking for the abort")?;
+    let session = Session::acquire(cx, &files.name, true)?;
+    if force {
+        return forget(cx, &session, &files);
+    }
+    if let Some(record) = session.earlier()? {
+        session.abort(record)?;
+    }
+    files.withdraw_request()?;
+    cx.say("The procedure has ended. See `holdfast status`.");
+    Ok(())
+}
+
+fn forget(cx: &Context<'_>, session: &Session<'_>, files: &Files) -> Result<()> {
+    let progress = files.progress().ok().flatten();
+    let end = End {
+        // The id of a record that cannot be read is lower than that of a new one.
+        id: progress.as_ref().map_or_else(|| session.identify().0, |it| it.id),
+        is_forgotten: true,
+    };
+    live::remove(files, end)?;
+    session.publish_end(progress.as_ref().map_or(&files.name, |it| &it.command));
+    cx.say("The procedure is forgotten. Nothing was undone, and its orders stay; see `holdfast status`.");
+    Ok(())
+}
+
+/// Asks that the procedure of this name be undone, because its operator has pressed Ctrl-C. It returns true if the
+/// procedure has done something that the daemon will now undo or complete.
+pub fn cancel(config_file: &std::path::Path, name: &str) -> bool {
+    let files = Files::new(config_file, name);
+    matches!(files.progress(), Ok(Some(_))) && files.ask(Request::Undo).is_ok()
+}

@@ -1,0 +1,102 @@
+//! `holdfast pbx restart` after an edit of a compose file's `image:`. The new images are recorded as those of the data
+//! while the PBX is stopped.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_proto::software::AcceptRequest;
+use holdfast_proto::software::software_client::SoftwareClient;
+use holdfast_status::internal::Key;
+use holdfast_status::view::Cluster;
+use serde::{Deserialize, Serialize};
+
+use super::session::Session;
+use super::{Context, Ended, record};
+use crate::client::{Daemon, block_on};
+use crate::error;
+use crate::outcome::State;
+use crate::runner::{Action, Check, Effect, Procedure, Step};
+
+pub const NAME: &str = "upgrade";
+const RECORDED_WITHIN: Duration = Duration::from_secs(30);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Job {
+    /// The versions to accept, each as `UNIT/VERSION`, and how many of them are known to have been.
+    edits: Vec<String>,
+    accepted: usize,
+}
+
+/// Records a version as that of the data.
+pub async fn accept(daemon: &Daemon, name: String, force: bool) -> error::Result<()> {
+    let mut client = SoftwareClient::new(daemon.channel());
+    let answer = daemon.answer(RECORDED_WITHIN, client.accept(AcceptRequest { name, force }));
+    answer.await.map(drop)
+}
+
+pub fn run(cx: &Context<'_>, edits: Vec<String>) -> Result<Ended> {
+    let job = record::Job::Upgrade(Job { edits, accepted: 0 });
+    Session::open(cx, NAME)?.begin(procedure(), job, Duration::ZERO, Vec::new())
+}
+
+pub(super) fn procedure() -> Procedure {
+    let stop = vec![Key::Stop.to_string()];
+    let steps = vec![
+        Step {
+            evidence: Some(Check::PbxStopped),
+            undo: vec![Action::Release(stop.clone())],
+            undo_evidence: Some(Check::Serving),
+            effect: Effect::Stops,
+            ..Step::new("Stopping the PBX", [Action::Give(stop.clone())])
+        },
+        Step {
+            commits: Some(Check::EditsAreAccepted),
+            retries: 2,
+            ..Step::new("Changing to the images that its file names", [Action::AcceptEdits])
+        },
+        Step {
+            effect: Effect::Starts,
+            retries: 2,
+            ..Step::new("Starting the PBX", [Action::Release(stop)])
+        },
+        Step::check_service(),
+    ];
+    Procedure::new("pbx restart", &[Check::NoOtherOutage], steps)
+}
+
+impl Job {
+    /// An earlier process may have ended before it could note what it had accepted.
+    fn is_pending(cx: &Context<'_>, edit: &str) -> Result<bool> {
+        let status = cx.status()?;
+        let cluster = Cluster::of(&status);
+        let agent = cluster.active().and_then(|node| node.agent());
+        let mut versions = agent.context("no active node reports its images")?.versions.iter();
+        Ok(versions.any(|it| format!("{}/{}", it.unit, it.name) == edit))
+    }
+
+    /// There is no way back once the first edit has been accepted.
+    pub(super) fn check(&self, cx: &Context<'_>, check: &Check) -> Result<State> {
+        ensure!(
+            *check == Check::EditsAreAccepted,
+            "a change of images has no check {check:?}"
+        );
+        let has_begun = match self.edits.first() {
+            Some(first) if self.accepted == 0 => !Self::is_pending(cx, first)?,
+            _ => true,
+        };
+        Ok(State::once(has_begun, "the data has its earlier images"))
+    }
+
+    pub(super) fn act(&mut self, cx: &Context<'_>, action: &Action) -> Result<()> {
+        if *action != Action::AcceptEdits {
+            bail!("a change of images has no action {action:?}");
+        }
+        while let Some(edit) = self.edits.get(self.accepted) {
+            if Self::is_pending(cx, edit)? {
+                block_on(async { accept(&cx.daemon().await?, edit.clone(), false).await })?;
+            }
+            self.accepted += 1;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,177 @@
+//! `holdfast recover`: two nodes are lost for good, and the third is to go on. It tells what may be missing, asks, and
+//! makes this node's replica the beginning of a new history. The other nodes' old stores are refused from then on.
+
+mod alone;
+mod empty;
+mod statement;
+
+use std::fs::File;
+use std::io::Write as _;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_config::Config;
+use holdfast_replicator::internal::record_confirmation;
+use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::meta::rocks::Rocks;
+use holdfast_storage::open::{self, Opened, recover};
+use holdfast_storage::store::identity::Identity;
+use rand::RngExt as _;
+use serde_json::{Value, json};
+
+pub use self::statement::describe_last_heard;
+use self::statement::{next_steps, others, statement};
+use crate::clock::Clock;
+use crate::escape;
+use crate::export::lock;
+
+/// This file in the store's directory has one line for the beginning of a recovery, and one for its end.
+const RECORD: &str = "recovered.jsonl";
+
+/// The operator of a recovery.
+pub trait Dialogue {
+    /// Shows the result. The text ends with its own newline.
+    fn report(&self, text: &str) -> Result<()>;
+    /// Shows what the operator must know before answering.
+    fn explain(&self, text: &str);
+    fn ask(&self, question: &str) -> Result<String>;
+    fn confirm(&self, question: &str) -> Result<bool>;
+}
+
+pub struct Recovery<'a> {
+    pub config: &'a Config,
+    pub dialogue: &'a dyn Dialogue,
+}
+
+impl Recovery<'_> {
+    /// Without `force` or `alone`, this only tells what would be lost.
+    pub fn continue_from_here(&self, force: bool, alone: bool) -> Result<()> {
+        let config = self.config;
+        let store = &config.store.path;
+        let _held_until_the_end = lock(store)?;
+        let warnings = if alone { alone::check(config)? } else { String::new() };
+        let was_interrupted = (force || alone) && self.go_on()?;
+        if was_interrupted && !alone {
+            self.dialogue.report(&next_steps(config, false))?;
+            return Ok(());
+        }
+        let opened = open_store(config)?;
+        recover::check(&opened)?;
+        ensure!(
+            !alone || opened.recovered.last.0 > 0,
+            "this node's store is empty, so there is nothing to serve. Check `store.path` and that its volume is mounted"
+        );
+        self.dialogue.explain(&(statement(config, &opened, alone)? + &warnings));
+        if !force && !alone {
+            self.dialogue.explain(
+                "Nothing was changed. To recover, repeat the command with --force, or with --alone to serve at once.",
+            );
+            return Ok(());
+        }
+        if alone {
+            let [one, two] = others(config);
+            ensure!(
+                self.dialogue
+                    .confirm(&format!("Are {one} and {two} off, and will they stay off?"))?,
+                "the recovery was not confirmed; nothing was changed"
+            );
+        }
+        self.ask_for_name()?;
+        if alone {
+            // The questions may have been open for a long time.
+            alone::check(config)?;
+        }
+        let epoch: u64 = rand::rng().random_range(1..=u64::MAX);
+        // This comes before any change, so that an interrupted recovery has its line too.
+        let begun = json!({
+            "recovery": "begun",
+            "alone": alone,
+            "last_index": opened.recovered.last.0,
+            "term": opened.recovered.hard_state.term.0,
+            "stopped_in_order": opened.clean,
+            "epoch": format!("{epoch:016x}"),
+        });
+        record(config, begun)?;
+        open::unmark(&opened)?;
+        let store_id = rand::rng().random();
+        record_confirmation(&opened, store_id, Clock::read().now_unix_ms)?;
+        let last = recover::force(opened, epoch, store_id)?;
+        if alone {
+            let disk = RealDisk::open(store).with_context(|| format!("opening {}", escape::path(store)))?;
+            recover::allow_alone(&disk, Rocks::open(&store.join("meta"))?, last, config.this as u64 + 1)?;
+        }
+        record(config, json!({"recovery": "done", "last_index": last.0}))?;
+        self.dialogue.report(&format!(
+            "done: the cluster continues from this replica at log entry {last}; recorded in {}\n{}",
+            escape::path(store.join(RECORD)),
+            next_steps(config, alone)
+        ))?;
+        Ok(())
+    }
+
+    fn ask_for_name(&self) -> Result<()> {
+        let cluster = &self.config.cluster.name;
+        let answer = self.dialogue.ask("Type the name of the cluster to continue:")?;
+        ensure!(
+            answer == *cluster,
+            "expected the cluster name {cluster:?}, got {answer:?}; nothing was changed"
+        );
+        Ok(())
+    }
+
+    /// Completes a recovery that was interrupted after its confirmation. Returns false if there is none.
+    fn go_on(&self) -> Result<bool> {
+        let (config, store) = (self.config, &self.config.store.path);
+        let disk =
+            RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
+        let Some(identity) = Identity::read(&disk)? else {
+            return Ok(false);
+        };
+        if !recover::is_under_way(&disk)? {
+            return Ok(false);
+        }
+        identity.must_be(&config.cluster.id, &config.cluster.nodes[config.this].name)?;
+        let meta = Rocks::open(&store.join("meta"))?;
+        let last = recover::go_on(&disk, meta, &identity)?;
+        record(
+            config,
+            json!({"recovery": "done, after an interruption", "last_index": last.0}),
+        )?;
+        self.dialogue.report(&format!(
+            "done: the interrupted recovery is finished; the cluster continues from this replica at log entry \
+             {last}\n"
+        ))?;
+        Ok(true)
+    }
+}
+
+fn open_store(config: &Config) -> Result<Opened<RealDisk, Rocks>> {
+    let store = &config.store.path;
+    let disk = RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
+    let Some(identity) = Identity::read(&disk)? else {
+        bail!(
+            "there is no store in {} to recover from; check `store.path` and that its volume is mounted",
+            escape::path(store)
+        );
+    };
+    identity.must_be(&config.cluster.id, &config.cluster.nodes[config.this].name)?;
+    let meta = Rocks::open(&store.join("meta"))?;
+    Ok(open::open_to_read(disk, meta, identity)?)
+}
+
+/// Appends a line that tells a later reader what was done here, and when.
+#[expect(clippy::disallowed_methods, reason = "it is in the store")]
+fn record(config: &Config, mut line: Value) -> Result<()> {
+    let path = config.store.path.join(RECORD);
+    line["unix_ms"] = Clock::read().now_unix_ms.into();
+    line["cluster"] = config.cluster.name.as_str().into();
+    line["node"] = config.cluster.nodes[config.this].name.as_str().into();
+    let mut file = std::fs::OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(&path)
+        .with_context(|| format!("opening {}", escape::path(&path)))?;
+    writeln!(file, "{line}")
+        .and_then(|()| file.sync_all())
+        .and_then(|()| File::open(&config.store.path)?.sync_all())
+        .with_context(|| format!("writing {}", escape::path(&path)))
+}

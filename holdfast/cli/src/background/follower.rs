@@ -1,0 +1,125 @@
+//! The process that the operator has started. It shows what the worker does, and returns the worker's exit code.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, Write};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::os::unix::fs::FileExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, ExitCode};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use rustix::fs::{MemfdFlags, OFlags, fcntl_setfl, fstat, memfd_create};
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{MESSAGE_BYTES_MAX, Message, VARIABLE};
+use crate::{local, progress};
+
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// A file in memory to which the worker writes, and how much of it has been shown.
+struct Transcript(File, u64);
+
+impl Transcript {
+    fn new() -> io::Result<Self> {
+        let file = memfd_create("holdfast-output", MemfdFlags::empty())?;
+        fcntl_setfl(&file, OFlags::APPEND)?;
+        Ok(Self(file.into(), 0))
+    }
+
+    fn show(&mut self, out: &mut dyn Write) {
+        let mut buffer = [0; 8192];
+        while let Ok(length @ 1..) = self.0.read_at(&mut buffer, self.1) {
+            progress::clear();
+            // The reader may have gone, which changes nothing for the procedure.
+            let _ = out.write_all(&buffer[..length]).and_then(|()| out.flush());
+            self.1 += length as u64;
+        }
+    }
+}
+
+struct Worker {
+    process: Child,
+    socket: Arc<OwnedFd>,
+    output: Transcript,
+    errors: Transcript,
+}
+
+impl Worker {
+    fn start() -> io::Result<Self> {
+        let (output, errors) = (Transcript::new()?, Transcript::new()?);
+        let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+        let theirs = rustix::io::dup(theirs)?;
+        // If both outputs go to one place, one file keeps their lines in order.
+        let (stdout, stderr) = (io::stdout(), io::stderr());
+        let place = |file| fstat(file).map(|it| (it.st_dev, it.st_ino)).ok();
+        let is_one = place(stdout.as_fd()) == place(stderr.as_fd());
+        let for_errors = rustix::io::dup(if is_one { &output.0 } else { &errors.0 })?;
+        let numbers = [theirs.as_raw_fd(), output.0.as_raw_fd(), for_errors.as_raw_fd()];
+        rustix::io::fcntl_setfd(&errors.0, rustix::io::FdFlags::CLOEXEC)?;
+        let mut command = holdfast_system::program::unlimited(holdfast_config::version::installed_path()?);
+        command.args(std::env::args_os().skip(1));
+        command.env(VARIABLE, numbers.map(|it| it.to_string()).join(","));
+        // SAFETY: between fork and exec, the closure makes one system call and allocates nothing.
+        unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+        Ok(Self {
+            process: command.spawn()?,
+            socket: Arc::new(socket),
+            output,
+            errors,
+        })
+    }
+
+    fn show_output(&mut self) {
+        self.output.show(&mut io::stdout());
+        self.errors.show(&mut io::stderr());
+    }
+
+    fn handle_messages(&mut self) {
+        let mut buffer = vec![0; MESSAGE_BYTES_MAX];
+        while let Ok((length @ 1.., _)) = recv(&self.socket, &mut buffer[..], RecvFlags::DONTWAIT) {
+            match serde_json::from_slice(&buffer[..length]) {
+                Ok(Message::Progress { done, total, text }) => progress::show(done, total, text),
+                Ok(Message::ReadLine) => self.answer(),
+                Ok(Message::ClearProgress) | Err(_) => progress::clear(),
+            }
+        }
+    }
+
+    /// Reads on another thread, so that Ctrl-C is still passed on.
+    fn answer(&self) {
+        let socket = self.socket.clone();
+        std::thread::spawn(move || {
+            let mut line = Vec::new();
+            // The end of the input counts as an empty answer.
+            let _ = io::stdin().lock().read_until(b'\n', &mut line);
+            line.push(b'\n');
+            send(&socket, &line, SendFlags::NOSIGNAL)
+        });
+    }
+}
+
+/// Runs this command in a worker, and follows that until it ends.
+pub fn follow() -> Result<ExitCode> {
+    local::run(async {
+        let mut worker = Worker::start().context("starting the process that runs the command")?;
+        let mut interrupts = signal(SignalKind::interrupt()).context("listening for Ctrl-C")?;
+        loop {
+            let status = worker.process.try_wait().context("waiting for the command")?;
+            worker.show_output();
+            worker.handle_messages();
+            if let Some(status) = status {
+                progress::clear();
+                let code = status.code().or(status.signal().map(|number| 128 + number));
+                return Ok(ExitCode::from(code.unwrap_or(1) as u8));
+            }
+            if tokio::time::timeout(LOOK_EVERY, interrupts.recv()).await.is_ok() {
+                // The worker may have ended just now.
+                let _ = kill_process(Pid::from_child(&worker.process), Signal::INT);
+            }
+        }
+    })
+}

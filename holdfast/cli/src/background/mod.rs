@@ -1,0 +1,32 @@
+//! Lets a confirmed procedure go on whatever happens to its terminal.
+//!
+//! A command that may run a procedure starts itself again as a worker, and only follows that. At first the worker shares
+//! the terminal, so questions, Ctrl-C and Ctrl-Z work as in any command, and it dies with the follower. Once the procedure
+//! is confirmed, the worker detaches: it begins a session of its own and writes to files in memory, which never block.
+//! The follower copies those to the terminal, draws the progress, reads the answers and passes Ctrl-C on.
+
+mod follower;
+mod worker;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::follower::follow;
+pub use self::worker::become_worker;
+pub(crate) use self::worker::{detach, detached};
+
+/// The worker's environment names three descriptors: the socket, and the files for its two outputs.
+const VARIABLE: &str = "HOLDFAST_FOLLOWER";
+const MESSAGE_BYTES_MAX: usize = 16 << 10;
+
+/// What a detached worker sends to its follower.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Message {
+    Progress {
+        done: u64,
+        total: u64,
+        text: String,
+    },
+    ClearProgress,
+    /// The follower answers with the next line from its terminal.
+    ReadLine,
+}
