@@ -24,6 +24,8 @@ pub enum Conflict {
         winner: NodeId,
         period: Period,
     },
+    /// The machine that was this node until it was replaced or removed has writes that this side lacks.
+    StrandedOnFormer(NodeId, Period),
 }
 
 impl<D: Disk, M: Meta> Local<'_, D, M> {
@@ -42,6 +44,8 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
             let record = lineage.record(peer.0);
             let stranded = |holder, winner| move |period| Conflict::Stranded { holder, winner, period };
             own_stranded = own_stranded.or(record.own_stranded.map(stranded(self.id, peer)));
+            let on_former = lineage.stranded_on_former(peer.0, now_ms);
+            found.extend(on_former.map(|period| Conflict::StrandedOnFormer(peer, period)));
             if member.removed {
                 continue;
             }

@@ -89,6 +89,8 @@ keys! {
         Turn(Pair<'a>) = "turn/",
         /// The value is the fingerprint of the key with which the node has called last.
         CurrentKey(&'a str) = "keys/current/",
+        /// The value lists the fingerprints of the keys with which the node has called before, newest first.
+        EarlierKeys(&'a str) = "keys/earlier/",
         /// The field is a node and the fingerprint of its former machine's key.
         ReplacedKey(Pair<'a>) = "keys/replaced/",
         /// The field is a node and a fingerprint.

@@ -17,6 +17,9 @@
 //! may have served for longer without it.
 //!
 //! A lone node whose machine the other side has replaced or removed can tell that side nothing, so it yields if that serves.
+//!
+//! If the recovered side has a quorum again and both sides serve, rules 3 and 4 decide as well. The two serving nodes of the
+//! old side call only one further address, so again only one node decides.
 
 use super::service::Service;
 use super::span;
@@ -28,6 +31,9 @@ use holdfast_storage::types::LogIndex;
 
 /// Less service than this may be an error of measurement, and counts as none.
 const SERVED_MIN_MS: u64 = 1_000;
+/// A quorum yields only to a side whose clock differs by less. Machines that resume with a stopped clock seem to have
+/// served throughout.
+const SKEW_MAX_MS: u64 = 60_000;
 
 /// Where a recovered store comes from.
 #[derive(Debug, Default)]
@@ -161,10 +167,20 @@ impl Recovered<'_> {
         served_ms >= SERVED_MIN_MS && age_ms(self.service, self.now_ms).is_some_and(|age_ms| served_ms > age_ms / 2)
     }
 
-    /// Returns true if a node whose quorum has returned tells this peer to stand down. `serves` is about that quorum.
-    ///
-    /// Two quorums can serve only after the operator has given the recovered side a further machine. That side then goes on,
-    /// because it need not have any contact with the other's nodes, and so could not be relied on to yield.
+    /// Returns true if a serving quorum that descends from the caller's history must stand down. This takes a fourth
+    /// machine, as after a rehearsal that included `holdfast node replace`.
+    pub(super) fn concedes(&self, other: &Other<'_>) -> bool {
+        let record = other.summary.and_then(|summary| summary.service.as_ref());
+        self.ancestors.contains(&other.history)
+            && other.standing.stage() == Stage::Quorum
+            && other.standing.quorum_serves
+            && !other.standing.obsolete
+            && record.is_some_and(|it| it.now_ms.abs_diff(self.now_ms) < SKEW_MAX_MS)
+            && matches!(self.winner(other), Some(Winner::Other { .. }))
+    }
+
+    /// Returns true if a node whose quorum has returned, and has not conceded, tells this peer to stand down. `serves` is
+    /// about that quorum.
     pub(super) fn replaces(&self, other: &Other<'_>, serves: bool) -> bool {
         let decides_itself = other.standing.stage() == Stage::Alone && other.summary.is_some();
         let wins = match other.standing.quorum_serves {
@@ -461,6 +477,19 @@ mod tests {
         };
         assert!(!replaces(rehearsal(true), true));
         assert!(replaces(rehearsal(false), true), "two quorums must not both go on");
+    }
+
+    #[test]
+    fn a_returned_quorum_concedes_only_to_a_serving_side_with_a_better_record_and_the_same_time() {
+        let concedes = |meeting: Meeting| meeting.decide(|recovered, other| recovered.concedes(other));
+        let rehearsal = |they_are_down, skew_s| Meeting {
+            they_are_down,
+            skew_s,
+            ..served(&[(501, 1000)], &[(1, 1000)])
+        };
+        assert!(concedes(rehearsal(false, 5)));
+        assert!(!concedes(rehearsal(true, 0)) && !concedes(rehearsal(false, 3600)));
+        assert!(!concedes(served(&[(501, 1000)], &[(1, 400), (990, 1000)])));
     }
 
     #[test]

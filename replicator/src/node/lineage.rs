@@ -13,14 +13,17 @@ use super::stranded::Unshared;
 use holdfast_proto::history::{EntryHash, Stage, Standing};
 use holdfast_proto::internal::relation::Summary;
 use holdfast_storage::store::ancestry::Ancestry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use tokio::sync::Notify;
 
 /// A handshake counts for this long. A peer with another history reconnects much more often.
 const HEARD_MS: u64 = 10_000;
 /// A lone node waits this long for the second peer of a history before it supersedes that history.
 const SECOND_PEER_MS: u64 = 1_000;
+/// A side that was told to stand down is not judged for this long, because it may still seem to serve.
+const STAND_DOWN_MS: u64 = 3_000;
 /// If both nodes of a side that would win are present, a lone node gives them this long to elect a leader.
 const ELECTION_MS: u64 = 30_000;
 /// Service records are shared only between nodes whose clocks differ by less.
@@ -39,6 +42,8 @@ pub struct Lineage {
     /// The peer that had a file system while this store was empty.
     elsewhere: OnceLock<String>,
     state: Mutex<State>,
+    /// Makes the open connections start again, so that the peers get a new handshake.
+    pub(crate) reconnect: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -49,11 +54,18 @@ struct State {
     now: Moment,
     recorder: ServiceRecorder,
     relations: Relations,
-    /// The histories that this node has superseded since its start, while it served alone.
-    defeated: BTreeSet<u64>,
+    /// The histories that this node has superseded while it served alone, each with the time of its last announcement.
+    /// A verdict ends when the nodes that were judged have stood down or gone, because they may have been mere copies.
+    defeated: BTreeMap<u64, u64>,
+    /// When an answer has last told a caller to stand down.
+    dismissed_ms: Option<u64>,
+    /// This node has decided that its own quorum stands down.
+    has_conceded: bool,
     /// The last handshake of each peer that was refused for its history, by Raft id.
     refused: BTreeMap<u64, Refusal>,
     is_open: bool,
+    /// The stranded writes that each node's former machine has reported last, and when.
+    former_members: BTreeMap<u64, (Period, u64)>,
     /// The peer that has last said that this machine was replaced or removed, and when.
     replaced: Option<(String, u64)>,
 }
@@ -157,9 +169,11 @@ impl Lineage {
     pub fn introduction(&self) -> Introduction {
         let (summary, obsolete) = (self.summary(), self.outlived().is_some());
         let state = self.state();
+        let defeated = state.defeated.keys().copied();
+        let announced = defeated.filter(|history| !obsolete && is_contested_by(&state.refused, *history));
         Introduction {
             history: self.history(),
-            succeeds: state.defeated.iter().copied().filter(|_| !obsolete).collect(),
+            succeeds: announced.chain(state.has_conceded.then(|| self.history())).collect(),
             standing: Standing {
                 obsolete,
                 ..state.standing.clone()
@@ -169,17 +183,38 @@ impl Lineage {
         }
     }
 
+    /// Makes this node's quorum stand down if the caller's has the better record. Call this before `answer`.
+    #[doc(hidden)]
+    pub fn judge_caller(&self, name: &str, theirs: &Introduction) {
+        let has_returned = !self.succeeds().is_empty();
+        let mut state = self.state();
+        if has_returned
+            && state.standing.quorum_serves
+            && state
+                .dismissed_ms
+                .is_none_or(|at_ms| state.now.boot_ms > at_ms + STAND_DOWN_MS)
+            && self.as_recovered(&state).concedes(&theirs.as_other(0, 0))
+        {
+            state.has_conceded = true;
+            self.is_outlived_by(name);
+            self.reconnect.notify_waiters();
+        }
+    }
+
     /// Returns the answer to a handshake. It may tell the caller to stand down, even if that is no longer a member.
     #[doc(hidden)]
     pub fn answer(&self, theirs: &Introduction) -> Introduction {
         let (mut own, may_replace) = (self.introduction(), !self.succeeds().is_empty());
-        let state = self.state();
+        let mut state = self.state();
         if may_replace
             && self
                 .as_recovered(&state)
                 .replaces(&theirs.as_other(0, 0), state.standing.quorum_serves)
         {
             own.succeeds.push(theirs.history);
+        }
+        if own.succeeds.contains(&theirs.history) && !theirs.standing.obsolete {
+            state.dismissed_ms = Some(state.now.boot_ms);
         }
         own
     }
@@ -226,6 +261,28 @@ impl Lineage {
     pub fn replaced_according_to(&self, now_ms: u64) -> Option<String> {
         let (peer, heard_ms) = self.state().replaced.clone()?;
         (now_ms <= heard_ms + HEARD_MS).then_some(peer)
+    }
+
+    /// Notes the stranded writes that a replaced or removed machine reports. Its node's relation is that of its successor.
+    pub(crate) fn hear_former_member(&self, id: u64, summary: &Summary) {
+        let state = &mut *self.state();
+        let stranded = summary.stranded.iter().find(|it| it.store == state.own.store);
+        if let Some(period) = stranded.and_then(|it| it.period) {
+            state.former_members.insert(id, (period.into(), state.now.boot_ms));
+        }
+    }
+
+    /// Returns the stranded writes of this node's former machine, while that keeps calling.
+    pub(crate) fn stranded_on_former(&self, id: u64, now_ms: u64) -> Option<Period> {
+        let (period, heard_ms) = *self.state().former_members.get(&id)?;
+        (now_ms <= heard_ms + HEARD_MS).then_some(period)
+    }
+
+    /// Returns a peer that has another history, and whose side serves.
+    #[doc(hidden)]
+    pub fn serving_rival(&self) -> Option<String> {
+        let serves = |it: &&Refusal| it.theirs.standing.quorum_serves || it.theirs.standing.served_ms > 0;
+        self.state().refused.values().find(serves).map(|it| it.name.clone())
     }
 
     /// Returns true if both this node and one with this history have a file system, and not the same one.
@@ -393,6 +450,12 @@ impl Lineage {
                 .for_each(|it| it.own_stranded = None);
         }
         state.refused.retain(|_, it| now.boot_ms <= it.last_ms + HEARD_MS);
+        state.defeated.retain(|history, announced_ms| {
+            if is_contested_by(&state.refused, *history) {
+                *announced_ms = now.boot_ms;
+            }
+            now.boot_ms <= *announced_ms + STAND_DOWN_MS
+        });
         state.is_open = false;
         if state.own.stage == Stage::Alone && self.outlived().is_none() {
             let lone = self.as_recovered(state);
@@ -450,13 +513,18 @@ impl Lineage {
     }
 }
 
+/// Returns true if a node of this history was heard recently, and had not stood down.
+fn is_contested_by(refused: &BTreeMap<u64, Refusal>, history: u64) -> bool {
+    (refused.values()).any(|it| it.theirs.history == history && !it.theirs.standing.obsolete)
+}
+
 impl State {
-    /// Returns the peer to which the lone node must yield. A history that it has superseded is not judged again, because
-    /// its nodes may have stood down already.
+    /// Returns the peer to which the lone node must yield. A history that it has just superseded is not judged again,
+    /// because its nodes may have stood down already.
     fn decide(&mut self, verdicts: Vec<(Verdict, u64)>) -> Option<String> {
         let now_ms = self.now.boot_ms;
         let judged = verdicts.into_iter().map(|(verdict, id)| (verdict, &self.refused[&id]));
-        let judged = Vec::from_iter(judged.filter(|(_, it)| !self.defeated.contains(&it.theirs.history)));
+        let judged = Vec::from_iter(judged.filter(|(_, it)| !self.defeated.contains_key(&it.theirs.history)));
         let (verdict, refusal) = *judged.iter().max_by_key(|(verdict, _)| *verdict)?;
         if verdict == Verdict::Yield {
             return Some(refusal.name.clone());
@@ -469,9 +537,9 @@ impl State {
             let is_due =
                 has_heard_both || it.theirs.standing.stage() == Stage::Alone || now_ms >= it.first_ms + SECOND_PEER_MS;
             match side.clone().map(|(verdict, _)| *verdict).max() {
-                Some(Verdict::Supersede) if is_due => drop(self.defeated.insert(it.theirs.history)),
+                Some(Verdict::Supersede) if is_due => drop(self.defeated.insert(it.theirs.history, now_ms)),
                 Some(Verdict::SupersedeIfBoth) if side.clone().count() > 1 => {
-                    self.defeated.insert(it.theirs.history);
+                    self.defeated.insert(it.theirs.history, now_ms);
                 }
                 Some(Verdict::SupersedeIfBoth) => self.is_open |= !is_due,
                 Some(Verdict::Defer) => self.is_open |= side.count() > 1 && now_ms < it.first_ms + ELECTION_MS,
@@ -483,159 +551,4 @@ impl State {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use holdfast_storage::types::Term;
-
-    fn at(stage: Stage) -> Standing {
-        Standing {
-            stage: stage.into(),
-            ..Standing::default()
-        }
-    }
-
-    fn tick(lineage: &Lineage, stage: Stage, boot_ms: u64) {
-        let history = lineage.history();
-        lineage.update(Update {
-            own: Own {
-                id: 1,
-                history,
-                stage,
-                ..Own::default()
-            },
-            standing: at(stage),
-            now: Moment { boot_ms, unix_ms: 0 },
-            served_ago_ms: None,
-        });
-    }
-
-    #[test]
-    fn an_empty_store_takes_no_orders_from_a_side_of_a_fork_that_it_does_not_follow() {
-        let lineage = Lineage::new(0, Vec::new());
-        let mut peer = Summary {
-            id: 2,
-            store: 2,
-            leader: 2,
-            ..Summary::default()
-        };
-        assert!(lineage.may_adopt(2, &peer));
-        peer.forked = vec![3];
-        assert!(!lineage.may_adopt(2, &peer));
-        lineage.state().own.leader = 2;
-        assert!(lineage.may_adopt(2, &peer));
-    }
-
-    #[test]
-    fn a_summary_fits_into_the_handshake_of_every_release() {
-        use holdfast_storage::store::ancestry::Span;
-        use holdfast_storage::types::LogIndex;
-        use prost::Message as _;
-        const LARGE: u64 = 1 << 41;
-        let span = |n: u64| Span {
-            term: Term((1 << 20) + n),
-            first: LogIndex(LARGE + n),
-            last: LogIndex(LARGE + n),
-            fingerprint: u64::MAX,
-            section: 1 << 20,
-        };
-        let period = |n: u64| Period {
-            from_ms: LARGE + 2 * n,
-            until_ms: LARGE + 2 * n + 1,
-        };
-        let lineage = Lineage::new(5, Vec::new());
-        lineage.state().own.committed = Ancestry((0..1024).map(span).collect());
-        lineage.state().recorder.service = Service {
-            history: 5,
-            periods: (0..64).map(period).collect(),
-            ..Service::default()
-        };
-        assert!(lineage.summary().encoded_len() < 13 << 10);
-    }
-
-    #[test]
-    fn service_is_not_taken_from_a_peer_with_another_clock() {
-        use crate::node::relation::tests::{ancestry, own};
-        for (their_now_ms, total_ms) in [(100_500, 40_000), (170_000, 0)] {
-            let lineage = Lineage::new(7, Vec::new());
-            lineage.update(Update {
-                own: own(&[(1, 1, 70, 5)]),
-                standing: at(Stage::Quorum),
-                now: Moment {
-                    boot_ms: 0,
-                    unix_ms: 100_000,
-                },
-                served_ago_ms: None,
-            });
-            let theirs = Service {
-                periods: vec![Period {
-                    from_ms: their_now_ms - 40_000,
-                    until_ms: their_now_ms,
-                }],
-                ..Service::default()
-            };
-            let summary = Summary {
-                history: 7,
-                stage: Stage::Quorum.into(),
-                ancestry: ancestry(&[(1, 1, 70, 5)]).0.into_iter().map(span::encode).collect(),
-                service: Some(theirs.encode(their_now_ms)),
-                ..Summary::default()
-            };
-            lineage.hear_summary(2, &summary);
-            assert_eq!(lineage.state().recorder.service.total_ms(), total_ms);
-        }
-    }
-
-    #[test]
-    fn a_file_system_is_superseded_only_by_its_descendant() {
-        let old = Lineage::new(5, vec![3]);
-        tick(&old, Stage::Waiting, 0);
-        assert_eq!(old.succeeds(), [0; 0], "it waits for its first peer");
-        tick(&old, Stage::Quorum, 0);
-        let ancestor = Introduction {
-            history: 3,
-            ..Introduction::default()
-        };
-        assert_eq!(old.answer(&ancestor).succeeds, [3]);
-        old.hear("n1", &[]);
-        old.hear("n1", &[4, 6]);
-        assert_eq!(old.outlived(), None);
-        old.hear("n1", &[4, 5]);
-        old.hear("n2", &[5]);
-        assert_eq!(old.outlived(), Some("n1"));
-        assert_eq!(old.answer(&ancestor).succeeds, [0; 0], "an obsolete node stops nobody");
-        let empty = Lineage::default();
-        empty.hear("n1", &[0, 5]);
-        assert_eq!(empty.outlived(), None, "it has nothing that could be old");
-    }
-
-    #[test]
-    fn one_peer_that_has_seen_no_break_saves_the_quorum() {
-        let recovered = || {
-            let mut lone = Lineage::new(6, vec![5]);
-            (lone.origin.replaced.history, lone.origin.replaced.last_term) = (5, Term(4));
-            lone
-        };
-        let since = |term| Introduction {
-            history: 5,
-            standing: Standing {
-                quorum_since_term: term,
-                quorum_serves: true,
-                ..at(Stage::Quorum)
-            },
-            ..Introduction::default()
-        };
-        for (second, outcome) in [
-            (Some(4), (Some("n3"), vec![])),
-            (Some(7), (None, vec![5])),
-            (None, (None, vec![5])),
-        ] {
-            let lone = recovered();
-            assert!(!lone.meet(2, "n2", &since(7), 0));
-            tick(&lone, Stage::Alone, 50);
-            assert!(lone.has_rival(50) && lone.introduction().succeeds.is_empty());
-            second.inspect(|term| assert!(!lone.meet(3, "n3", &since(*term), 100)));
-            tick(&lone, Stage::Alone, SECOND_PEER_MS);
-            assert_eq!((lone.outlived(), lone.introduction().succeeds), outcome);
-        }
-    }
-}
+mod tests;

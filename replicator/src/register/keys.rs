@@ -4,7 +4,8 @@
 //! 1. Each node records the key with which a peer last called from its configured address. A renewed certificate therefore
 //!    needs no announcement, whatever its key.
 //! 2. `holdfast node replace` marks that key as replaced. It still works, because the replacement may be abandoned.
-//! 3. Once the node replicates with another key, each of its replaced keys is retired, for good.
+//! 3. Once the node replicates with another key, each of its replaced keys is retired, for good. So are the keys from
+//!    before its renewals, which a restored copy of the old machine would have.
 //! 4. A node that was ever replaced can announce a new address only with the key of rule 1. That keeps out an old machine
 //!    whose key no node has recorded.
 //!
@@ -12,7 +13,10 @@
 
 use holdfast_proto::control::Orders;
 use holdfast_status::internal::{Key, Pair};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// An outside issuer may change a key every day, and the register must stay small.
+const EARLIER_KEYS_MAX: usize = 16;
 
 /// A key of the register and its new value.
 pub type Record = (String, String);
@@ -70,10 +74,20 @@ pub fn observe(copy: &Orders, node: &str, key: &str, replicates: bool) -> Vec<Re
     let is_due = |((of, old), state): &((String, String), KeyState)| {
         replicates && of == node && old != key && *state == KeyState::Replaced
     };
-    let due = former_keys(copy).into_iter().filter(is_due);
-    let retirements = due.map(|((_, old), _)| (Key::RetiredKey(Pair(node, &old)).to_string(), node.to_owned()));
-    let change = (current_key(copy, node) != Some(key)).then(|| (Key::CurrentKey(node).to_string(), key.to_owned()));
-    retirements.chain(change).collect()
+    let mut due = BTreeSet::from_iter(former_keys(copy).into_iter().filter(is_due).map(|((_, old), _)| old));
+    let recorded = Key::EarlierKeys(node).in_force(copy).map_or("", |order| &order.value);
+    let used = current_key(copy, node).into_iter().chain(recorded.split_whitespace());
+    let earlier = Vec::from_iter(used.filter(|old| *old != key).take(EARLIER_KEYS_MAX));
+    if !due.is_empty() {
+        due.extend(earlier.iter().map(|old| (*old).to_owned()));
+    }
+    let retire = |old: String| (Key::RetiredKey(Pair(node, &old)).to_string(), node.to_owned());
+    let mut records = Vec::from_iter(due.into_iter().map(retire));
+    if current_key(copy, node) != Some(key) {
+        records.extend((!earlier.is_empty()).then(|| (Key::EarlierKeys(node).to_string(), earlier.join(" "))));
+        records.push((Key::CurrentKey(node).to_string(), key.to_owned()));
+    }
+    records
 }
 
 /// Applies rule 4.
@@ -86,7 +100,6 @@ mod tests {
     use super::*;
     use holdfast_proto::control::Order;
     use proptest::prelude::*;
-    use std::collections::BTreeSet;
 
     #[derive(Clone, Copy, Debug)]
     enum Step {
@@ -112,7 +125,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_is_retired_exactly_when_it_was_replaced_and_another_replicates(
+        fn the_used_keys_are_retired_exactly_when_one_was_replaced_and_another_replicates(
             steps in prop::collection::vec(
                 prop_oneof![1 => Just(Step::Replace), 3 => (0_u8..5, any::<bool>()).prop_map(|(key, runs)| Step::Call(key, runs))],
                 0..20,
@@ -120,6 +133,7 @@ mod tests {
         ) {
             let (mut copy, mut last, mut was_replaced) = (Orders::default(), None, false);
             let (mut replaced, mut retired) = (BTreeSet::<String>::new(), BTreeSet::new());
+            let mut used = BTreeSet::<String>::new();
             let other = observe(&copy, "n22", "0", true);
             store(&mut copy, other);
             for step in steps {
@@ -132,7 +146,10 @@ mod tests {
                     Step::Call(key, replicates) => {
                         let key = key.to_string();
                         if !retired.contains(&key) {
-                            retired.extend(replaced.iter().filter(|old| replicates && **old != key).cloned());
+                            if replicates && replaced.difference(&retired).any(|old| *old != key) {
+                                retired.extend(used.iter().filter(|old| **old != key).cloned());
+                            }
+                            used.insert(key.clone());
                             last = Some(key.clone());
                         }
                         observe(&copy, "n2", &key, replicates)

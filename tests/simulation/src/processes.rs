@@ -219,6 +219,7 @@ impl World {
             lineage(id).meet(peer, &format!("n{peer}"), theirs, now_ms)
         };
         let hello = as_received(lineage(from).introduction());
+        lineage(to).judge_caller(&format!("n{from}"), &hello);
         let is_accepted = self.finds(to, from) && meets(to, from, &hello);
         let answer = as_received(lineage(to).answer(&hello));
         meets(from, to, &answer) && is_accepted

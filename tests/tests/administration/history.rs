@@ -170,6 +170,21 @@ fn an_unused_recovery_does_not_replace_a_cluster_that_has_served_since() {
 }
 
 #[test]
+fn a_forced_recovery_beside_a_serving_quorum_advises_emptying_only_itself() {
+    let lab = lab(LabOptions::default());
+    let active = ready(&lab);
+    let standby = lab.others(active.name())[0];
+    crate::common::stop(standby);
+    assert!(recover(standby, &["--force"], "lab\n").0);
+    standby.start().unwrap();
+    wait_problem(
+        &active,
+        "recovery-waiting",
+        &[&format!("empty the store of {}", standby.name())],
+    );
+}
+
+#[test]
 fn a_recovery_yields_to_a_quorum_that_never_stopped() {
     let lab = lab(with_pbx());
     let (active, pbx) = settled(&lab);

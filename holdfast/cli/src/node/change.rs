@@ -6,14 +6,16 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use holdfast_config::Config;
+use holdfast_daemon::report::Kind;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::places_client::PlacesClient;
 use holdfast_proto::control::{ChangeAnswer, ChangeRequest, Member};
 
 use crate::error::Error;
+use crate::escape::printable;
 use crate::init::parse;
 use crate::local::{Daemon, block_on};
-use crate::output::print;
+use crate::output::{complain, print};
 
 /// The daemon waits for its peers.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -116,6 +118,14 @@ pub(super) fn member_at(config: &Config, node: &str, addr: Option<&str>) -> Resu
 pub(super) fn change(config: &Config, member: Member, change: Change) -> anyhow::Result<ChangeAnswer> {
     let asked = async {
         let daemon = Daemon::connect(config.socket.clone()).await?;
+        // The alarm ends with the node's membership, and the operator may go on to wipe the machine.
+        if change != Change::Move {
+            let status = daemon.cluster().await?;
+            let mut notices = status.nodes.iter().flat_map(|it| &it.status).flat_map(|it| &it.notices);
+            if let Some(notice) = notices.find(|it| it.id == Kind::StrandedWrites && it.subject == member.name) {
+                complain(&printable(&format!("WARNING: {}. {}", notice.what, notice.advice)));
+            }
+        }
         let mut client = PlacesClient::new(daemon.channel());
         let request = ChangeRequest {
             member: Some(member),

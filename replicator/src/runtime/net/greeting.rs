@@ -204,6 +204,13 @@ pub(super) async fn accept(
     if fault.is_none() && !replaced && has_judged {
         local.lineage.hear(&theirs.node, &theirs.succeeds);
     }
+    // This side may be a rehearsal, whose replacements mean nothing to the caller.
+    if fault.is_none() {
+        local.lineage.judge_caller(&theirs.node, &introduction(&theirs));
+        if let Some(summary) = theirs.summary.as_ref().filter(|_| replaced) {
+            local.lineage.hear_former_member(theirs.id, summary);
+        }
+    }
     let why = fault
         .or_else(|| (caller.key == KeyState::Retired).then(|| retirement(caller.name)))
         .or(elsewhere)

@@ -312,10 +312,14 @@ impl Link {
     async fn serve(&mut self, stream: Stream, destination: Option<SocketAddr>) -> io::Result<()> {
         let (mut read, mut write) = tokio::io::split(stream);
         let mut nothing = [0; 1];
-        let mut reach = self.reach.clone();
+        let (mut reach, dialer) = (self.reach.clone(), self.dialer.clone());
+        let mut reconnect = std::pin::pin!(dialer.local.lineage.reconnect.notified());
         loop {
             tokio::select! {
                 biased;
+                () = &mut reconnect => {
+                    return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "this side stands down"));
+                }
                 () = reach.moved(self.dialer.remote.id, destination) => {
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "its address was changed"));
                 }

@@ -17,8 +17,8 @@ pub fn key_fingerprint(certificate: &CertificateDer<'_>) -> Option<String> {
 /// Returns the reason that is given to a machine with a retired key.
 pub fn retirement(node: &str) -> String {
     format!(
-        "this key of {node} was retired when another machine replaced it. To use the old machine again, empty it and run \
-         `holdfast node replace {node}` on a member"
+        "this key of {node} was retired when another machine replaced it. To use the old machine again, save any writes \
+         that only it has with `holdfast export`, empty it and run `holdfast node replace {node}` on a member"
     )
 }
 

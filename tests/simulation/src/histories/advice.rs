@@ -104,7 +104,7 @@ impl Driver<'_> {
             let is_about_active = |conflict: &Conflict| match conflict {
                 Conflict::Obsolete(_) => true,
                 Conflict::Forked(peer) | Conflict::Unrelated(peer) | Conflict::StoreChanged(peer) => peer.0 == active,
-                Conflict::Undecided | Conflict::Stranded { .. } => false,
+                Conflict::Undecided | Conflict::Stranded { .. } | Conflict::StrandedOnFormer(..) => false,
             };
             let memory = &self.machine(*id).memory;
             let is_refused = matches!(

@@ -51,18 +51,23 @@ impl Notices<'_> {
                     let notice = self.advise(Kind::StoreChanged, what, advice);
                     (notice.subject, notice.serious) = (peer, !has_leader);
                 }
-                Conflict::Stranded { holder, winner, period } => {
-                    let (holder, when) = (name(holder), when(period, &Clock::read()));
-                    let what = format!("{holder} has acknowledged writes{when} that {} lacks", name(winner));
-                    let advice = format!(
-                        "Emptying or replacing the store of {holder} destroys them. Save them first: on {holder}, run \
-                         `systemctl stop holdfast` and `holdfast export --out DIR`. If they are the data that you need, \
-                         see \"Two sides have different data\" in docs/troubleshooting.md."
-                    );
-                    self.advise(Kind::StrandedWrites, what, advice).subject = holder;
+                Conflict::Stranded { holder, winner, period } => self.stranded(name(holder), &name(winner), period),
+                Conflict::StrandedOnFormer(node, period) => {
+                    self.stranded(format!("the former machine of {}", name(node)), &own, period);
                 }
             }
         }
+    }
+
+    fn stranded(&mut self, holder: String, winner: &str, period: Period) {
+        let when = when(period, &Clock::read());
+        let what = format!("{holder} has acknowledged writes{when} that {winner} lacks");
+        let advice = format!(
+            "Emptying or replacing the store of {holder} destroys them. Save them first: on {holder}, run \
+             `systemctl stop holdfast` and `holdfast export --out DIR`. If they are the data that you need, \
+             see \"Two sides have different data\" in docs/troubleshooting.md."
+        );
+        self.advise(Kind::StrandedWrites, what, advice).subject = holder;
     }
 }
 

@@ -54,7 +54,18 @@ impl Notices<'_> {
         }
         if handle.shared().awaits_first_peer() {
             let what = "waiting for its first new peer after `holdfast recover`";
-            self.raise(Kind::RecoveryWaiting, what);
+            // The usual advice would empty a node of the side that serves.
+            if let Some(rival) = handle.lineage().serving_rival() {
+                let own = self.sources.local.name_of(own);
+                let advice = format!(
+                    "The side of {rival} serves without this recovery, so leave its stores alone. Save the data of \
+                     {own} with `holdfast export`, and then empty the store of {own}. See \"Two sides have different \
+                     data\" in docs/troubleshooting.md."
+                );
+                self.advise(Kind::RecoveryWaiting, what, advice);
+            } else {
+                self.raise(Kind::RecoveryWaiting, what);
+            }
         }
     }
 
