@@ -33,7 +33,9 @@ mod runner;
 
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::pbx::{is_working, obstacle_to_start, wait_until_running, wait_until_stopped};
+    pub use crate::pbx::{
+        is_working, obstacle_to_start, obstacle_to_start_of, surveyed_status, wait_until_running, wait_until_stopped,
+    };
     pub use crate::recover::{Dialogue, Recovery, describe_last_heard};
 }
 

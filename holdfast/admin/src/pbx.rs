@@ -1,14 +1,17 @@
 //! Judges whether the PBX works, could start again or has stopped. Procedures and the `pbx` commands share these.
 
 use std::path::Path;
+use std::time::Duration;
 
-use holdfast_proto::control::{AgentReport, Notice};
+use holdfast_proto::control::{AgentReport, ClusterStatus, Notice};
 use holdfast_status::Kind;
 use holdfast_status::internal::{Finding, Findings, Key, UnitState};
 use holdfast_status::view::Cluster;
 
+use crate::client::Daemon;
+use crate::clock::Stopwatch;
 use crate::error::{Error, Result};
-use crate::outcome::{Show, State, Waiter, is_healthy, service};
+use crate::outcome::{POLL, Show, State, Waiter, is_healthy, service};
 use crate::runner::Step;
 
 /// What the active node has found about itself that does not harm a running PBX, but keeps it from starting.
@@ -19,6 +22,9 @@ const PREVENTS_START: [Finding; 4] = [
     Finding::EngineDown,
 ];
 
+/// vip-agent checks its software every five seconds. If a check hangs, the last result must do.
+const SURVEYED_WITHIN: Duration = Duration::from_secs(15);
+
 fn agent<'a>(cluster: &'a Cluster<'_>) -> Option<&'a AgentReport> {
     cluster.active()?.agent()
 }
@@ -26,6 +32,36 @@ fn agent<'a>(cluster: &'a Cluster<'_>) -> Option<&'a AgentReport> {
 /// Returns true if the active node's critical units are healthy, or if the cluster has none.
 pub fn is_working(cluster: &Cluster<'_>) -> bool {
     !cluster.status.needs_agent || agent(cluster).is_some_and(is_healthy)
+}
+
+/// Returns the status once the active node has checked its software again, so that it shows an update that has only just
+/// ended. There is no wait unless the PBX works.
+pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
+    let (began, mut asked_unix_ms) = (Stopwatch::start(), None);
+    loop {
+        let status = daemon.cluster().await?;
+        let is_stale = Cluster::of(&status).active().is_some_and(|node| {
+            let earlier = 1..*asked_unix_ms.get_or_insert(node.status.unix_ms);
+            (node.agent())
+                .is_some_and(|it| !it.units.is_empty() && is_healthy(it) && earlier.contains(&it.surveyed_unix_ms))
+        });
+        if !is_stale || began.elapsed() >= SURVEYED_WITHIN {
+            return Ok(status);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Returns why a healthy unit would not start again after a stop.
+pub fn obstacle_to_start_of(cluster: &Cluster<'_>, unit: &str) -> Option<String> {
+    let (node, agent) = (cluster.active()?.name, agent(cluster)?);
+    (agent.units.iter()).find(|it| it.name == unit && it.state() == UnitState::Healthy)?;
+    let prevents_start =
+        |notice: &&Notice| notice.subject == unit && PREVENTS_START.iter().any(|it| notice.id == it.kind());
+    let why = &agent.notices.iter().find(prevents_start)?.what;
+    Some(format!(
+        "unit {unit} could not start again on {node}: {why}; see `holdfast status`"
+    ))
 }
 
 /// Returns why a working PBX would not start again after a stop.

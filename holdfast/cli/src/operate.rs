@@ -9,7 +9,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use holdfast_admin::internal::{is_working, obstacle_to_start, wait_until_running, wait_until_stopped};
+use holdfast_admin::internal::{
+    is_working, obstacle_to_start, surveyed_status, wait_until_running, wait_until_stopped,
+};
 use holdfast_admin::outcome::{State, Waiter};
 use holdfast_admin::procedures::upgrade;
 use holdfast_daemon::report::Kind;
@@ -160,7 +162,7 @@ fn restart(target: &Target) -> Result<()> {
     const DONE: &str = "The PBX was restarted and is running.";
     let socket = target.resolve()?;
     let look = || block_on(async { Daemon::connect(socket.clone()).await?.cluster().await });
-    let status = look()?;
+    let status = block_on(async { surveyed_status(&Daemon::connect(socket.clone()).await?).await })?;
     check_images(&status, "")?;
     let edits = versions::edits(&status)?;
     if let Some(why) = obstacle_to_start(&Cluster::of(&status)) {

@@ -10,7 +10,7 @@ use holdfast_replicator::node::role::Role;
 use holdfast_replicator::register::{self, Environment as _, WriteError};
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_status::internal::{Key, Owner, Record, leaving_node};
-use holdfast_status::procedures;
+use holdfast_status::{Kind, procedures};
 use tonic::{Request, Response, Status};
 
 use crate::local::LocalNode;
@@ -51,6 +51,7 @@ impl Operator for OperatorService {
         if !of_procedure {
             self.refuse_to_end_held_order(&set).await?;
             self.refuse_while_leaving(&set)?;
+            self.refuse_to_undrain_unprepared_node(&set).await?;
         }
 
         // A node that holds its PBX frozen has no quorum, but its operator must still be able to stop the PBX.
@@ -123,6 +124,54 @@ impl OperatorService {
             not_stored = register::write(register, &changes).await?;
         }
         Ok(not_stored)
+    }
+
+    /// Returns the mount point of a node that answers.
+    async fn mount_of(&self, node: &str) -> Option<String> {
+        match node == self.local.node().name {
+            true => Some(self.local.config.mount.path.to_string_lossy().into_owned()),
+            false => Some(self.peers.fresh(node).await?.mount_path.clone()),
+        }
+    }
+
+    /// A migration gives all nodes the units and one mount point. A node that it has left out would take over without
+    /// the PBX, or run it on its local directory.
+    async fn refuse_to_undrain_unprepared_node(&self, set: &HashMap<String, bool>) -> Result<(), Status> {
+        let (given, members) = (self.register.current(), self.local.members());
+        for node in &members {
+            let key = Key::Drain(node);
+            let is_of_migration = key
+                .in_force(&given)
+                .and_then(Owner::of)
+                .is_some_and(|it| it.name == "migrate");
+            if !is_of_migration || set.get(&key.to_string()) != Some(&false) {
+                continue;
+            }
+            let refuse = |why: String| {
+                Status::failed_precondition(format!(
+                    "`holdfast migrate` has not finished on {node}, {why}. See \"A node that was left out\" in \
+                     docs/migrate.md. Nothing was changed"
+                ))
+            };
+            let own = self.mount_of(node).await;
+            let own = own.ok_or_else(|| refuse("which does not answer".to_owned()))?;
+            let has_units = match *node == self.local.node().name {
+                true => self.local.needs_agent(),
+                false => (self.peers.fresh(node).await)
+                    .is_some_and(|it| it.notices.iter().all(|it| it.id != Kind::ConfigPending)),
+            };
+            if !has_units {
+                return Err(refuse("which does not have the new configuration in effect".to_owned()));
+            }
+            for other in &members {
+                if let Some(theirs) = self.mount_of(other).await.filter(|theirs| *theirs != own) {
+                    return Err(refuse(format!(
+                        "whose mount point is {own:?}, while that of {other} is {theirs:?}"
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn refuse_while_leaving(&self, set: &HashMap<String, bool>) -> Result<(), Status> {

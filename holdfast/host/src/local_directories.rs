@@ -14,11 +14,24 @@ use holdfast_system::{Limit, Program};
 use rustix::fs::RenameFlags;
 
 use crate::old_data::{aside, is_vacated, move_aside};
-use crate::{ANSWER_WITHIN, escape, files};
+use crate::{ANSWER_WITHIN, escape, files, words};
 
-/// A local directory below these paths starts as a copy of the original. Packages keep their files there, and their
-/// scripts expect to find them.
-const COPIED: [&str; 2] = ["/etc", "/usr"];
+/// Returns true if the local directory starts as a copy of the original, because packages keep their files there and their
+/// scripts expect to find them. No package has files in /usr/local, where a PBX may keep all its recordings.
+fn is_copied(directory: &Path) -> bool {
+    directory.starts_with("/etc") || (directory.starts_with("/usr") && !directory.starts_with("/usr/local"))
+}
+
+/// Describes a lack of room for the local copy, which is made when the migration can no longer be undone.
+pub(crate) fn lacks_room(directory: &Path) -> Option<String> {
+    let volume = rustix::fs::statvfs(directory.parent().filter(|_| is_copied(directory))?).ok()?;
+    let size = |file: SharedFile| file.contents.try_into().map_or(0, u64::from_be_bytes);
+    let needed: u64 = list(&[directory.join(".")]).into_iter().map(size).sum();
+    (needed > volume.f_bfree * volume.f_frsize).then(|| {
+        let (name, needed) = (escape::path(directory), words::bytes(needed));
+        format!("there is no room for a local copy of {name}. Free {needed} on the volume of its parent directory")
+    })
+}
 
 /// Returns true if a migration must set the directory aside, that is, move it to `DIRECTORY.before-holdfast`. A plain
 /// directory is set aside only on the node that has the PBX's data.
@@ -55,7 +68,7 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     }
     new.create_directories(&mut |created| created.set_directory_access((0, 0), 0o755))?;
     if let Ok(original) = fs::metadata(&old) {
-        if COPIED.iter().any(|it| directory.starts_with(it)) {
+        if is_copied(directory) {
             let mut copy = Program::new("cp", Limit::Idle(ANSWER_WITHIN));
             copy.args(["--archive", "--one-file-system", "--"]);
             copy.args([old, new.path_for_child()]).output()?;

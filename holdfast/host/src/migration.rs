@@ -121,7 +121,7 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     let moved = bound
         .iter()
         .filter(|it| request.check_only && local_directories::must_move(it, directory, has_data));
-    obstacles.extend(moved.filter_map(|it| name_is_taken(it)));
+    obstacles.extend(moved.filter_map(|it| name_is_taken(it).or_else(|| local_directories::lacks_room(it))));
     if !running.never_serves() && future.this != running.this {
         let source = &future.cluster.nodes[future.this].name;
         let (accounts, images) = (

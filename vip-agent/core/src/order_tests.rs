@@ -194,3 +194,15 @@ fn a_node_where_the_pbx_failed_is_eligible_after_clear_or_once_the_pbx_is_stable
         assert_eq!(world.core.not_eligible_because(at(world.now)), [""; 0]);
     }
 }
+
+#[test]
+fn a_unit_that_was_down_during_maintenance_starts_when_its_node_takes_over_again() {
+    let mut world = World::new(1).activated();
+    world.orders.maintenance = true;
+    run(&mut world, 1000);
+    world.running[0] = false;
+    run(&mut world, 20_000);
+    assert_eq!(world.state(0), "stopped");
+    fail_over_to_here(&mut world, 9);
+    assert_eq!(world.verbs(), [(0, Verb::Start)]);
+}

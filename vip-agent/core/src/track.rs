@@ -145,8 +145,9 @@ impl Track {
             Goal::Run | Goal::Leave | Goal::Hold => (episode.seen, episode.failures) = (None, 0),
             Goal::Stop | Goal::Kill => {
                 self.exhausted = None;
-                // A unit that somebody has stopped during maintenance stays stopped after a restore.
-                self.start_due |= self.state != State::Stopped;
+                // A unit that somebody has stopped during maintenance stays stopped after a restore. A node that has
+                // lost the role starts all units when it takes over again.
+                self.start_due |= goal == Goal::Kill || self.state != State::Stopped;
                 self.is_restart_ordered = false;
                 self.interventions.forget_under_way();
             }

@@ -92,6 +92,7 @@ impl Reporter {
             log_lines_dropped: holdfast_logging::dropped_lines(),
             images: inventory.images,
             versions: inventory.versions,
+            surveyed_unix_ms: inventory.surveyed_unix_ms,
             unbound: inventory.unbound,
             pbx_stable: core.pbx_stable(now.boot),
             restart_revision: core.restart_revision(),

@@ -149,7 +149,6 @@ fn promote_secondaries(index: u32) -> std::io::Result<()> {
     command(libc::NETLINK_ROUTE, libc::RTM_SETLINK, &[link, setting].concat())
 }
 
-/// The local one: on a point-to-point link the other is the peer's.
 pub(super) fn host_prefix(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }

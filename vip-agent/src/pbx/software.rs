@@ -40,6 +40,8 @@ pub(crate) struct Inventory {
     pub images: Vec<RecordedImage>,
     pub versions: Vec<DataVersion>,
     pub unbound: Vec<String>,
+    /// When the last survey of the units began.
+    pub surveyed_unix_ms: u64,
 }
 
 /// What one round has found out about a unit.
@@ -153,6 +155,7 @@ async fn take_inventory(
 ) {
     let mut changes = cluster.version_changes();
     while !sender.is_closed() {
+        let began = clock::now().unix;
         let rounds = futures::future::join_all(surveys.iter_mut().map(Survey::round)).await;
         let needs = needs.clone();
         let mut found = spawn_blocking(move || needs.check()).await.unwrap_or_default();
@@ -180,6 +183,7 @@ async fn take_inventory(
             inventory.unit_faults = with_start_times(faults, &inventory.unit_faults);
             inventory.images = rounds.iter().flat_map(|it| it.images.clone()).collect();
             inventory.versions = rounds.iter().flat_map(|it| it.versions.clone()).collect();
+            inventory.surveyed_unix_ms = began.0;
             inventory.fingerprint = fingerprint(&found.stamp, &inventory.software);
         });
         let _ = tokio::time::timeout(EVERY, changes.changed()).await;

@@ -82,6 +82,9 @@ fn read_settings(file: &Path) -> Result<HashMap<OsString, OsString>> {
 }
 
 impl Repository {
+    /// The directory in which the backup job keeps restic's cache.
+    pub(crate) const CACHE: &str = "/var/cache/holdfast-backup";
+
     /// A repository in the environment takes precedence over the file with the job's settings.
     pub fn open(settings: &Path) -> Result<Self> {
         let has_location = |it: &Self| LOCATIONS.iter().any(|name| !it.words(name).is_empty());
@@ -139,6 +142,13 @@ impl Repository {
         program.named(format!("restic {}", arguments[0])).args(arguments);
         // restic may ask for a password, and removes its lock when it is interrupted.
         program.env_clear().envs(&self.environment).interactive();
+        // A service has no home directory, and restic 0.19 fails without a place for its cache.
+        if ["RESTIC_CACHE_DIR", "XDG_CACHE_HOME", "HOME"]
+            .iter()
+            .all(|name| self.words(name).is_empty())
+        {
+            program.env("RESTIC_CACHE_DIR", Self::CACHE);
+        }
         program.output_to(Output::Inherited);
         program
     }

@@ -261,7 +261,7 @@ fn backup(cx: &Context<'_>, arguments: &[&str]) -> Result<()> {
         .arg("--config")
         .arg(&cx.config_file)
         .env_clear()
-        .env("RESTIC_CACHE_DIR", "/var/cache/holdfast-backup")
+        .env("RESTIC_CACHE_DIR", Repository::CACHE)
         .envs(std::env::vars_os().filter(|(name, _)| !is_replaced(&name.to_string_lossy())));
     Ok(program.interactive().output_to(Output::Inherited).output().map(drop)?)
 }

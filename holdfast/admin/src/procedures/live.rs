@@ -37,6 +37,8 @@ pub(super) struct Live<'a> {
     pub down_since_unix_ms: u64,
     pub outage: Option<Duration>,
     clock: Stopwatch,
+    /// The active node has checked its software since the last action.
+    has_surveyed: bool,
     pub has_interrupted: bool,
     /// The event history has the beginning of this procedure, which it gets when the PBX is stopped.
     pub is_in_history: bool,
@@ -60,6 +62,7 @@ impl<'a> Live<'a> {
             process: Process::own(),
             down_since_unix_ms: 0,
             outage: None,
+            has_surveyed: false,
             job,
             clock: Stopwatch::start(),
             has_interrupted: false,
@@ -86,6 +89,15 @@ impl<'a> Live<'a> {
             self.outage
                 .get_or_insert(Duration::from_millis(unix_ms - self.down_since_unix_ms));
         }
+    }
+
+    fn can_start(&mut self) -> Result<State> {
+        let status = match self.has_surveyed {
+            true => self.cx.status()?,
+            false => block_on(async { pbx::surveyed_status(&self.cx.daemon().await?).await })?,
+        };
+        self.has_surveyed = true;
+        Ok(cluster::can_start(&Cluster::of(&status)))
     }
 
     fn observe_start(&mut self, judge: fn(&Cluster<'_>) -> State) -> Result<State> {
@@ -122,7 +134,7 @@ impl<'a> Live<'a> {
                 job.check_old_pbx(cx, check, self.owner)
             }
             (Check::Working, _) => cluster::judge(cx, cluster::works),
-            (Check::CanStart, _) => cluster::judge(cx, cluster::can_start),
+            (Check::CanStart, _) => self.can_start(),
             (Check::HasStarted, _) => self.observe_start(cluster::has_started),
             (Check::Serving, _) => self.observe_start(pbx::serves),
             (Check::ServesAlone, Job::Leave(job)) => job.check(cx, check).inspect(|state| {
@@ -172,6 +184,7 @@ impl System for Live<'_> {
             (_, Job::Upgrade(job)) => job.act(cx, action),
         };
         self.watchdog.set_waiting(false);
+        self.has_surveyed = false;
         cx.console.clear_progress();
         if *action == Action::Confirm && done.is_ok() {
             cx.console.detach();

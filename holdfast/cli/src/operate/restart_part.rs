@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_admin::internal::{obstacle_to_start_of, surveyed_status};
 use holdfast_admin::outcome::{State, Waiter};
 use holdfast_daemon::report::internal::{Key, UnitState};
 use holdfast_daemon::report::view::Cluster;
@@ -9,6 +10,7 @@ use holdfast_proto::control::{AgentReport, UnitStatus};
 
 use super::{check_images, give};
 use crate::error::{Error, Result};
+use crate::escape::printable;
 use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target};
 use crate::output::say;
@@ -36,6 +38,12 @@ pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
     if idle.when_idle || !is_non_critical {
         idle.wait(target, &format!("pbx restart {path}"), Interrupts::Active)
             .await?;
+    }
+    // The wait may have been long, and a package update may have only just ended.
+    let status = surveyed_status(&Daemon::connect(target.resolve()?).await?).await?;
+    check_images(&status, &format!("{path}/"))?;
+    if let Some(why) = obstacle_to_start_of(&Cluster::of(&status), &path) {
+        return Err(Error::NotRestarted { why: printable(&why) });
     }
     let key = Key::RestartPart(&path);
     let (_, given) = give(target, &[(key, true)]).await?;

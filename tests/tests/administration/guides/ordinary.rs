@@ -148,6 +148,16 @@ fn another_version_serves_only_when_it_is_accepted(active: &Machine, standby: &M
     let switchover = format!("holdfast switchover {}", standby.name());
     sh(active, &format!("holdfast switchover {} || true", active.name()));
     wait_ok(active);
+    // A restart notices an update that has ended just before it.
+    for restart in ["holdfast pbx restart", "holdfast pbx restart pbx"] {
+        refused(
+            active,
+            &format!("(echo 2 >/etc/pbx-version; {restart})"),
+            "could not start again",
+        );
+        sh(active, "systemctl is-active pbx; echo 1 >/etc/pbx-version");
+        wait_ok(active);
+    }
     sh(standby, "echo 2 >/etc/pbx-version");
     wait_output(active, "holdfast status || true", "`holdfast pbx accept 2`");
     wait_output(active, "holdfast why", "another major version");

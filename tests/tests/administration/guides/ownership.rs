@@ -59,3 +59,40 @@ fn a_migration_ignores_its_terminal_keeps_the_operators_drain_and_is_not_replaye
     );
     sh(n3, "test ! -e /root/calls");
 }
+
+#[test]
+fn a_node_that_a_migration_has_left_out_stays_drained_until_it_has_the_mount_point() {
+    let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
+    let [n1, _, n3] = install(&machines);
+    set_up(&machines, QUICK_SETUP, "");
+    start_single_server(n1);
+    write(
+        n1,
+        "/root/units.toml",
+        "[[unit]]\nname = 'pbx'\nsystemd = 'pbx.service'\n",
+    );
+    let stop = "systemctl stop pbx; until [ -e /root/go ]; do sleep 0.1; done";
+    let command =
+        format!("holdfast migrate /var/lib/pbx --units /root/units.toml --vip {VIP}/24 --yes --stop '{stop}'");
+    let migration = Terminal::start(n1, &command, "");
+    wait_output(n1, "systemctl is-active pbx || true", "inactive");
+    // The third node has passed the checks, but cannot be prepared any more.
+    sh(n3, "mkdir -p /var/lib/pbx/own /var/lib/pbx.before-holdfast/own");
+    sh(n1, "touch /root/go");
+    migration.finish(0);
+    sh(n1, "holdfast procedure abort");
+    refused(n1, "holdfast node undrain n3", "has not finished on n3");
+    let restart = "systemctl enable vip-agent; systemctl restart holdfast vip-agent";
+    sh(n3, restart);
+    wait_output(n1, "holdfast node undrain n3 2>&1 || true", "whose mount point");
+    sh(
+        n3,
+        "mv /var/lib/pbx /root/own; sed -i s,/srv/holdfast,/var/lib/pbx, /etc/holdfast/holdfast.toml",
+    );
+    sh(n3, restart);
+    wait_output(n1, "holdfast node undrain n3 || true", "may become active");
+    sh(
+        n3,
+        "holdfast wait --node n3; holdfast switchover n3; grep n1 /var/lib/pbx/starts",
+    );
+}

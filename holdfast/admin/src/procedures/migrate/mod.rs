@@ -99,6 +99,7 @@ impl Migration<'_> {
             names: config.cluster.nodes.iter().map(|node| node.name.as_str()).collect(),
             this: config.this,
             adds_classes: self.with_classes.is_some(),
+            moves_mount: matches!(data, Data::Mounted(_)),
             outdated: (0..3).filter(|&node| nodes[node].outdated.is_some()).collect(),
             starts_pbx: is_begun || job.old.was_running(),
             begun: is_begun.then_some(stage),

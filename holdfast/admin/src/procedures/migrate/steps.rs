@@ -4,6 +4,8 @@
 //! 2. Before it, a failure starts the old PBX again. A later run stops it and makes the final pass once more.
 //! 3. After it, nothing is imported, because a pass would delete what the PBX has written to the cluster.
 //! 4. The PBX starts before the peers are prepared. Each stays drained until it has been, and has the new configuration.
+//! 5. If the mount point moves, the peers are prepared first. With the units but without that mount point, a peer would
+//!    run the PBX on its local directory.
 
 use crate::migrate::Stage;
 use crate::runner::{Action, Check, Effect, Mark, Procedure, Step};
@@ -20,6 +22,7 @@ pub(in crate::procedures) struct Plan<'a> {
     pub names: Vec<&'a str>,
     pub this: usize,
     pub adds_classes: bool,
+    pub moves_mount: bool,
     /// The nodes that need a restart before the import.
     pub outdated: Vec<usize>,
     pub starts_pbx: bool,
@@ -180,8 +183,11 @@ impl Plan<'_> {
             true => Step::new("Starting the PBX", [Action::Release(vec![Key::Stop.to_string()])]),
             false => Step::new("Leaving the PBX stopped, as it was", []),
         };
-        let mut steps = vec![
-            needed(Step::new("Ending the import", [Action::EndImport])),
+        let mut steps = vec![needed(Step::new("Ending the import", [Action::EndImport]))];
+        if self.moves_mount {
+            steps.extend(self.peers().map(prepare));
+        }
+        steps.extend([
             needed(Step::new(
                 "Configuring the mount, the VIP and the units",
                 [Action::Configure],
@@ -195,9 +201,10 @@ impl Plan<'_> {
                 ..start
             }),
             Step::await_start(Check::HasStarted),
-        ];
+        ]);
         for node in self.peers() {
-            steps.extend([prepare(node), on_peer(node, restart(node)), release(node)]);
+            steps.extend((!self.moves_mount).then(|| prepare(node)));
+            steps.extend([on_peer(node, restart(node)), release(node)]);
         }
         steps.push(Step::check_service());
         steps

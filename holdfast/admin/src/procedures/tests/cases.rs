@@ -52,7 +52,12 @@ pub(super) fn serving_cluster() -> Model {
 }
 
 pub(super) fn migration(name: &'static str, begun: Option<Stage>, starts_pbx: bool) -> Case {
+    migration_with(name, begun, starts_pbx, false)
+}
+
+fn migration_with(name: &'static str, begun: Option<Stage>, starts_pbx: bool, moves_mount: bool) -> Case {
     let plan = migrate::Plan {
+        moves_mount,
         names: NAMES.to_vec(),
         this: 0,
         adds_classes: true,
@@ -113,6 +118,7 @@ pub(super) fn cases() -> Vec<Case> {
     };
     let all = [
         migration("migrate", None, true),
+        migration_with("migrate, with another mount point", None, true, true),
         migration("migrate, begun before the final pass", Some(Stage::Import), true),
         migration("migrate, begun and set aside", Some(Stage::Configure), true),
         migration("migrate, begun and configured", Some(Stage::Start), true),

@@ -371,6 +371,7 @@ fn a_stopped_pbx_stays_stopped() {
 #[test]
 fn completing_the_migration_of_an_earlier_release_leaves_a_serving_pbx_alone() {
     let plan = migrate::Plan {
+        moves_mount: true,
         names: NAMES.to_vec(),
         this: 0,
         adds_classes: false,
