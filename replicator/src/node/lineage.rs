@@ -22,6 +22,8 @@ use tokio::sync::Notify;
 const HEARD_MS: u64 = 10_000;
 /// A lone node waits this long for the second peer of a history before it supersedes that history.
 const SECOND_PEER_MS: u64 = 1_000;
+/// A peer that is being told to stand down counts as gone after this long without a handshake.
+const GONE_MS: u64 = 2_000;
 /// A side that was told to stand down is not judged for this long, because it may still seem to serve.
 const STAND_DOWN_MS: u64 = 3_000;
 /// If both nodes of a side that would win are present, a lone node gives them this long to elect a leader.
@@ -54,9 +56,9 @@ struct State {
     now: Moment,
     recorder: ServiceRecorder,
     relations: Relations,
-    /// The histories that this node has superseded while it served alone, each with the time of its last announcement.
-    /// A verdict ends when the nodes that were judged have stood down or gone, because they may have been mere copies.
-    defeated: BTreeMap<u64, u64>,
+    /// The histories that this node has superseded while it served alone, each with the time at which it stopped
+    /// announcing that.
+    defeated: BTreeMap<u64, Option<u64>>,
     /// When an answer has last told a caller to stand down.
     dismissed_ms: Option<u64>,
     /// This node has decided that its own quorum stands down.
@@ -169,8 +171,8 @@ impl Lineage {
     pub fn introduction(&self) -> Introduction {
         let (summary, obsolete) = (self.summary(), self.outlived().is_some());
         let state = self.state();
-        let defeated = state.defeated.keys().copied();
-        let announced = defeated.filter(|history| !obsolete && is_contested_by(&state.refused, *history));
+        let defeated = state.defeated.iter().filter(|_| !obsolete);
+        let announced = defeated.filter_map(|(history, ended_ms)| ended_ms.is_none().then_some(*history));
         Introduction {
             history: self.history(),
             succeeds: announced.chain(state.has_conceded.then(|| self.history())).collect(),
@@ -450,12 +452,7 @@ impl Lineage {
                 .for_each(|it| it.own_stranded = None);
         }
         state.refused.retain(|_, it| now.boot_ms <= it.last_ms + HEARD_MS);
-        state.defeated.retain(|history, announced_ms| {
-            if is_contested_by(&state.refused, *history) {
-                *announced_ms = now.boot_ms;
-            }
-            now.boot_ms <= *announced_ms + STAND_DOWN_MS
-        });
+        state.expire_verdicts();
         state.is_open = false;
         if state.own.stage == Stage::Alone && self.outlived().is_none() {
             let lone = self.as_recovered(state);
@@ -513,12 +510,22 @@ impl Lineage {
     }
 }
 
-/// Returns true if a node of this history was heard recently, and had not stood down.
-fn is_contested_by(refused: &BTreeMap<u64, Refusal>, history: u64) -> bool {
-    (refused.values()).any(|it| it.theirs.history == history && !it.theirs.standing.obsolete)
-}
-
 impl State {
+    /// Stops announcing a verdict when the nodes that were judged have stood down or gone, because they may have been mere
+    /// copies. A node of that history that comes later is judged on its own record.
+    fn expire_verdicts(&mut self) {
+        let now_ms = self.now.boot_ms;
+        self.defeated.retain(|history, ended_ms| {
+            let is_told = |it: &Refusal| it.theirs.history == *history && !it.theirs.standing.obsolete;
+            self.refused
+                .retain(|_, it| !is_told(it) || now_ms <= it.last_ms + GONE_MS);
+            if !self.refused.values().any(is_told) {
+                ended_ms.get_or_insert(now_ms);
+            }
+            ended_ms.is_none_or(|ended_ms| now_ms <= ended_ms + STAND_DOWN_MS)
+        });
+    }
+
     /// Returns the peer to which the lone node must yield. A history that it has just superseded is not judged again,
     /// because its nodes may have stood down already.
     fn decide(&mut self, verdicts: Vec<(Verdict, u64)>) -> Option<String> {
@@ -537,9 +544,9 @@ impl State {
             let is_due =
                 has_heard_both || it.theirs.standing.stage() == Stage::Alone || now_ms >= it.first_ms + SECOND_PEER_MS;
             match side.clone().map(|(verdict, _)| *verdict).max() {
-                Some(Verdict::Supersede) if is_due => drop(self.defeated.insert(it.theirs.history, now_ms)),
+                Some(Verdict::Supersede) if is_due => drop(self.defeated.insert(it.theirs.history, None)),
                 Some(Verdict::SupersedeIfBoth) if side.clone().count() > 1 => {
-                    self.defeated.insert(it.theirs.history, now_ms);
+                    self.defeated.insert(it.theirs.history, None);
                 }
                 Some(Verdict::SupersedeIfBoth) => self.is_open |= !is_due,
                 Some(Verdict::Defer) => self.is_open |= side.count() > 1 && now_ms < it.first_ms + ELECTION_MS,

@@ -167,13 +167,15 @@ fn a_verdict_on_a_copy_does_not_depose_the_quorum_that_the_node_meets_later() {
         tick(&lone, Stage::Alone, SECOND_PEER_MS);
         assert_eq!(lone.introduction().succeeds, [5]);
         if has_answered {
-            lone.meet(2, "n2", &old_node(0, true), HEARD_MS);
+            lone.meet(2, "n2", &old_node(0, true), GONE_MS);
         }
-        let later_ms = HEARD_MS + STAND_DOWN_MS + 1;
+        let later_ms = GONE_MS + 1;
         tick(&lone, Stage::Alone, later_ms);
-        lone.meet(3, "n3", &old_node(4, false), later_ms);
-        assert_eq!(lone.answer(&old_node(4, false)).succeeds, [0; 0]);
-        tick(&lone, Stage::Alone, later_ms);
+        for now_ms in (later_ms..=later_ms + STAND_DOWN_MS + 500).step_by(500) {
+            lone.meet(3, "n3", &old_node(4, false), now_ms);
+            assert_eq!(lone.answer(&old_node(4, false)).succeeds, [0; 0]);
+            tick(&lone, Stage::Alone, now_ms);
+        }
         assert_eq!(lone.outlived(), Some("n3"));
     }
 }
