@@ -46,7 +46,9 @@ search() {
     history) mode=(--histories) ;;
     actions) mode=(--actions "$actions") range=(--seed "$3") ;;
     esac
-    found=$(HOLDFAST_BUG=$1 "$SIMULATOR" --mutant-friendly "${mode[@]}" "${range[@]}" | grep --max-count=1 '^found: seed') || true
+    # A single seed reports its broken promise in another form than a range does.
+    found=$(HOLDFAST_BUG=$1 "$SIMULATOR" --mutant-friendly "${mode[@]}" "${range[@]}" |
+        sed "s/^broken after [^:]*:/found: seed $3,/" | grep --max-count=1 '^found: seed') || true
     [[ $found =~ ^found:\ seed\ ([0-9]+) ]] && seed=${BASH_REMATCH[1]}
 }
 
