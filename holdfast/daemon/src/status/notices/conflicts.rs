@@ -1,5 +1,6 @@
 //! Notices about stores that disagree.
 
+use holdfast_proto::internal::relation::Summary;
 use holdfast_replicator::NodeId;
 use holdfast_replicator::internal::{Conflict, Period};
 
@@ -17,7 +18,16 @@ impl Notices<'_> {
             let what = format!("{peer} refuses this machine, because {own} was replaced or removed");
             self.raise(Kind::NodeReplaced, what);
         }
-        for conflict in local.for_exchange(self.view).conflicts(self.now_ms, answers) {
+        let conflicts = local.for_exchange(self.view).conflicts(self.now_ms, answers);
+        // A recovered side that has replaced both nodes of the winner has no peer with which to compare its log.
+        let lineage = local.handle.lineage();
+        if matches!(conflicts[..], [Conflict::Obsolete(_)])
+            && (1..=3).all(|peer| !lineage.relation(peer).is_conflict())
+            && let Some(period) = lineage.introduction().summary.and_then(service_since_recovery)
+        {
+            self.stranded(own.clone(), "the other side", period);
+        }
+        for conflict in conflicts {
             match conflict {
                 Conflict::Obsolete(by) => {
                     let what = format!("its store is obsolete, because {by} has continued without that data");
@@ -69,6 +79,15 @@ impl Notices<'_> {
         );
         self.advise(Kind::StrandedWrites, what, advice).subject = holder;
     }
+}
+
+/// Returns the period in which a recovered history has served.
+fn service_since_recovery(summary: Summary) -> Option<Period> {
+    let periods = summary.service.filter(|_| summary.recovered)?.periods;
+    Some(Period {
+        from_ms: periods.first()?.from_ms,
+        until_ms: periods.last()?.until_ms,
+    })
 }
 
 fn when(period: Period, clock: &Clock) -> String {
