@@ -20,6 +20,7 @@ pub mod drill;
 mod drill_report;
 pub mod events;
 pub mod export;
+mod follower;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -55,7 +56,8 @@ mod why;
 
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::background::{become_worker, follow};
+    pub use crate::background::become_worker;
+    pub use crate::follower::follow;
 }
 
 pub use command::generate;

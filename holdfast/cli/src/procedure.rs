@@ -194,6 +194,7 @@ impl Console for Screen {
     }
 
     fn detach(&self) {
+        crate::progress::clear();
         if let Err(error) = background::detach() {
             complain(&format!(
                 "WARNING: keep this terminal open, because the command cannot leave it: {error}."

@@ -5,18 +5,16 @@
 //! is confirmed, the worker detaches: it begins a session of its own and writes to files in memory, which never block.
 //! The follower copies those to the terminal, draws the progress, reads the answers and passes Ctrl-C on.
 
-mod follower;
 mod worker;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::follower::follow;
 pub use self::worker::become_worker;
 pub(crate) use self::worker::{detach, detached};
 
 /// The worker's environment names three descriptors: the socket, and the files for its two outputs.
-const VARIABLE: &str = "HOLDFAST_FOLLOWER";
-const MESSAGE_BYTES_MAX: usize = 16 << 10;
+pub(crate) const VARIABLE: &str = "HOLDFAST_FOLLOWER";
+pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 /// What a detached worker sends to its follower.
 #[derive(Serialize, Deserialize)]

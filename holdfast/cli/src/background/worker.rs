@@ -47,7 +47,6 @@ pub(crate) fn detach() -> io::Result<()> {
     let Some([socket, output, errors]) = INHERITED.lock().unwrap_or_else(PoisonError::into_inner).take() else {
         return Ok(());
     };
-    crate::progress::clear();
     let _ = io::stdout().flush();
     let follower = DETACHED.get_or_init(|| Follower {
         socket,

@@ -15,7 +15,7 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{MESSAGE_BYTES_MAX, Message, VARIABLE};
+use crate::background::{MESSAGE_BYTES_MAX, Message, VARIABLE};
 use crate::{local, progress};
 
 const LOOK_EVERY: Duration = Duration::from_millis(10);
