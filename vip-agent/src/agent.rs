@@ -342,6 +342,7 @@ impl Agent {
     /// Steps the core and sets the gate. Each duty comes with the position of the VIP that it concerns, if any.
     fn decide(&mut self, event: Event) -> Vec<(usize, Duty)> {
         let first = self.core.step(clock::now(), event).into_iter().map(|duty| (0, duty));
+        self.cluster.set_starts(self.core.starts());
         if let Some((vips, lease_end)) = self.vips.as_ref().zip(self.core.gate_closes_at()) {
             vips.close_gate_at(lease_end);
         }

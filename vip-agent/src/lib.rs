@@ -37,6 +37,8 @@ pub use error::{Error, Result};
 pub use handoff::load_config;
 pub use holdfast_config::agent_arguments::Arguments;
 pub use pbx::probes::probe_units;
+#[doc(hidden)]
+pub use pbx::units::before_start;
 pub use pbx::units::units_cgroup;
 pub use realtime::lock_memory;
 pub use vip_agent_core::{Facts, Orders, Role, Standing, role_report};

@@ -13,6 +13,11 @@ fn main() -> anyhow::Result<()> {
     holdfast_config::version::init(holdfast_commit::commit!());
     let arguments = Arguments::parse();
     let _log = holdfast_logging::init("info").context("starting the log")?;
+    if let Some(service) = &arguments.before_start {
+        let decision = vip_agent::before_start(service).context("withdrawing the service's permit")?;
+        info!("{decision}");
+        return Ok(());
+    }
     // A reload reads the file again, after the change of directory below.
     let file = std::path::absolute(&arguments.config).context("resolving the path of the configuration file")?;
     // This agent only talks to its own machine: a certificate that has expired must not take the address down.

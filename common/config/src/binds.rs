@@ -27,7 +27,7 @@ impl Mounts {
         let mut mounts: Vec<Mount> = Vec::new();
         for mount in table {
             mounts.retain(|covered| covered.point != mount.point);
-            mounts.extend(Some(mount).filter(|it| it.kind.ends_with(".holdfast")));
+            mounts.extend(Some(mount).filter(Mount::is_holdfast));
         }
         Self(mounts)
     }
@@ -84,7 +84,9 @@ pub fn detach(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn is_dead(point: &Path) -> bool {
+/// Returns true if the path is on a FUSE file system that has ended.
+#[doc(hidden)]
+pub fn is_dead(point: &Path) -> bool {
     let ((answer, answered), point) = (mpsc::channel(), point.to_owned());
     std::thread::spawn(move || answer.send(rustix::fs::statfs(&point).map(drop)));
     matches!(

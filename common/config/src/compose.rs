@@ -59,6 +59,13 @@ impl Compose {
 }
 
 impl Unit {
+    /// Returns true if the operator has accepted that the unit writes to this path, although it is not replicated.
+    #[doc(hidden)]
+    pub fn accepts_local(&self, path: &Path) -> bool {
+        let accepted = self.local_data.iter().filter(|it| !it.is_empty()).map(Path::new);
+        (accepted.chain(self.keep_local.iter().map(PathBuf::as_path))).any(|above| path.starts_with(above))
+    }
+
     /// Returns the paths whose contents must be equal on all nodes, each with a key that is the same on all nodes. If
     /// the unit's `compare` lists the compose file, that file's override files and `.env` are included.
     pub fn compared(&self) -> Vec<(String, PathBuf)> {

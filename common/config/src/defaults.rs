@@ -176,6 +176,7 @@ impl Unit {
             compare: Vec::new(),
             links: Vec::new(),
             binds: Vec::new(),
+            keep_local: Vec::new(),
             local_data: Vec::new(),
             version_command: Vec::new(),
             manual_stop_limit: None,

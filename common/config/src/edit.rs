@@ -106,12 +106,12 @@ pub fn with_values(file: &Path, text: &str, values: &[(&str, &str, &str)]) -> Re
     checked(file, &changed)
 }
 
-/// Returns the text with these paths added to the `links` of the first unit, unless a unit binds or links them.
+/// Returns the text with these paths added to the `links` of the first critical unit, unless a unit binds or links them.
 pub fn with_links(file: &Path, text: &str, links: &[PathBuf]) -> Result<(String, Config), ConfigError> {
     with_directories(file, text, links, ("links", |unit| &unit.links))
 }
 
-/// Returns the text with these paths added to the `binds` of the first unit, unless a unit binds or links them.
+/// Returns the text with these paths added to the `binds` of the first critical unit, unless a unit binds or links them.
 pub fn with_binds(file: &Path, text: &str, binds: &[PathBuf]) -> Result<(String, Config), ConfigError> {
     with_directories(file, text, binds, ("binds", |unit| &unit.binds))
 }
@@ -131,10 +131,32 @@ fn with_directories(
             .iter()
             .all(|unit| !unit.links.contains(path) && !unit.binds.contains(path))
     };
-    if let Some(first) = units.first().filter(|_| paths.iter().any(|path| is_new(&path))) {
-        changed["unit"][0][key] = path_list(of(first).iter().chain(paths.iter().filter(is_new)));
+    // Every unit waits for the directories of a critical one.
+    let index = units.iter().position(|unit| unit.critical).unwrap_or(0);
+    if let Some(first) = units.get(index).filter(|_| paths.iter().any(|path| is_new(&path))) {
+        changed["unit"][index][key] = path_list(of(first).iter().chain(paths.iter().filter(is_new)));
     }
     checked(file, &changed)
+}
+
+/// Returns the text with these paths added to a list of the unit at this position.
+#[doc(hidden)]
+pub fn with_paths(
+    file: &Path,
+    text: &str,
+    (unit, key): (usize, &str),
+    paths: &[PathBuf],
+) -> Result<String, ConfigError> {
+    let mut changed = parse(&Document::of(file, text))?;
+    for path in paths.iter().map(|path| path.to_string_lossy()) {
+        let list = changed["unit"][unit][key]
+            .or_insert(path_list([].iter()))
+            .as_array_mut();
+        if let Some(list) = list.filter(|list| list.iter().all(|it| it.as_str() != Some(&path))) {
+            list.push(&*path);
+        }
+    }
+    Ok(checked(file, &changed)?.0)
 }
 
 /// Returns the text with each unit's `links` moved to its `binds`.

@@ -344,7 +344,9 @@ pub struct Unit {
     pub links: Vec<PathBuf>,
     /// Local directories over which the active node binds the replicated ones; see `link_target`.
     pub binds: Vec<PathBuf>,
-    /// The directories and Docker volumes outside the mount to which the unit's containers may write.
+    /// Directories inside `binds` that belong to the installed software, and so show each node's own files.
+    pub keep_local: Vec<PathBuf>,
+    /// The files, directories and Docker volumes outside the mount to which the unit may write.
     pub local_data: Vec<String>,
     /// The command that prints the version of the data format that the installed software uses. It is empty if it is
     /// not set.

@@ -89,6 +89,14 @@ pub(crate) fn links_apart(document: &Document, config: &Config) {
         let lists = [("links", &unit.links), ("binds", &unit.binds)].into_iter();
         lists.flat_map(move |(key, paths)| paths.iter().map(move |path| (index, key, path)))
     });
+    let binds = || config.units.iter().flat_map(|unit| &unit.binds);
+    for (index, unit) in config.units.iter().enumerate() {
+        let is_outside = |path: &&PathBuf| !binds().any(|bind| path.starts_with(bind) && *path != bind);
+        if let Some(path) = unit.keep_local.iter().find(is_outside) {
+            let key = format!("unit[{index}].keep_local");
+            document.report(document.expected(&key, "a directory inside one of the `binds`", format!("{path:?}")));
+        }
+    }
     for (index, key, path) in keyed.clone() {
         // Several units may name the same directory, but all as a link or all as a bind.
         let others = keyed

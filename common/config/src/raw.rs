@@ -176,6 +176,7 @@ pub(crate) struct Unit {
     pub(crate) compare: Option<Vec<String>>,
     pub(crate) links: Option<Vec<String>>,
     pub(crate) binds: Option<Vec<String>>,
+    pub(crate) keep_local: Option<Vec<String>>,
     pub(crate) local_data: Option<Vec<String>>,
     pub(crate) version_command: Option<Vec<String>>,
     pub(crate) manual_stop_limit_ms: Option<u64>,

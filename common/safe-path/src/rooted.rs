@@ -58,12 +58,21 @@ impl RootedPath {
         Ok(Self::open_root(Path::new("/"))?.join(PathBuf::from_iter(path.iter().skip(1))))
     }
 
+    /// Like `anywhere`, but the last name is not followed, so that it can be created, renamed or removed.
+    #[doc(hidden)]
+    pub fn entry(path: &Path) -> io::Result<Self> {
+        let path = std::path::absolute(path)?;
+        Ok(Self::anywhere(&path.with_file_name(""))?.join(path.file_name().unwrap_or_default()))
+    }
+
     /// Opens this directory as a root. The result stays with the directory, whoever renames it.
     pub fn to_root(&self) -> io::Result<Self> {
         Ok(Self::new(self.open(OFlags::PATH | OFlags::DIRECTORY)?, self.path()))
     }
 
-    fn new(directory: File, path: PathBuf) -> Self {
+    /// Makes an open directory a root. `path` names it in messages.
+    #[doc(hidden)]
+    pub fn new(directory: File, path: PathBuf) -> Self {
         Self {
             root: Arc::new(Root { directory, path }),
             relative: PathBuf::new(),

@@ -8,7 +8,9 @@ pub mod directories;
 pub mod docker;
 pub mod interfaces;
 pub mod mounts;
+pub mod processes;
 pub mod program;
 pub mod systemctl;
+pub mod transient;
 
 pub use program::{Limit, Program};

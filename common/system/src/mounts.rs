@@ -48,6 +48,10 @@ impl Mount {
         self.root == Path::new("/")
     }
 
+    pub fn is_holdfast(&self) -> bool {
+        self.kind.ends_with(".holdfast")
+    }
+
     /// Returns the device number in the kernel's own encoding, which also names a FUSE connection in /sys.
     pub fn device(&self) -> u32 {
         self.major << 20 | self.minor

@@ -20,6 +20,8 @@ pub mod history;
 pub mod idle;
 pub mod import;
 pub mod install;
+#[doc(hidden)]
+pub mod local_files;
 pub mod migrate;
 pub mod nodes;
 mod observer;

@@ -25,7 +25,7 @@ use crate::client::{ANSWER_WITHIN, Daemon, route};
 use crate::words;
 
 /// A change may wait for systemd to stop a service.
-const CHANGE_WITHIN: Duration = Duration::from_secs(300);
+pub(crate) const CHANGE_WITHIN: Duration = Duration::from_secs(300);
 /// The PBX's images have several gigabytes.
 const EQUIP_WITHIN: Duration = Duration::from_secs(7200);
 
@@ -124,7 +124,7 @@ impl Nodes<'_> {
     }
 
     /// A change may take long, but it is not awaited from a node that has died.
-    async fn change<T>(
+    pub(crate) async fn change<T>(
         &self,
         node: usize,
         limit: Duration,

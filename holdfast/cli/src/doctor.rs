@@ -30,7 +30,7 @@ pub struct Doctor {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Exit with 1 on warnings too
+    /// Exit with 1 on warnings too, except those about security
     #[arg(long)]
     strict: bool,
     /// Also write the findings, status, events, configuration and logs to this .tar.gz file, without secrets

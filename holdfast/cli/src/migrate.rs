@@ -1,5 +1,7 @@
 //! `holdfast migrate`: turns the arguments into the future configuration, and prints what is left for the operator.
 
+mod discovery;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -7,11 +9,11 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_admin::import;
-use holdfast_admin::migrate::{Data, asterisk, freepbx, jobs, projects};
+use holdfast_admin::migrate::{Data, freepbx, jobs, projects};
 use holdfast_admin::procedures::Ended;
-use holdfast_admin::procedures::migrate::{Migration, NAME, convert_links};
+use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links};
 use holdfast_config::preflight::files::resolve_parent;
-use holdfast_config::{Config, Unit, UnitControl, defaults, edit, text};
+use holdfast_config::{ClassRule, Config, Unit, UnitControl, defaults, edit, text};
 use holdfast_daemon::host::migration::{aside, binds, links};
 use holdfast_daemon::host::mounts;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
@@ -19,6 +21,7 @@ use holdfast_host::shell_line;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::mounts::Mount;
 
+use self::discovery::{Discovery, without_unused_database};
 use crate::init::{Placeholders, Profile, addresses, parse};
 use crate::output::say;
 use crate::procedure::{Flags, Screen, ensure_session_survives};
@@ -39,6 +42,7 @@ Examples:
   holdfast migrate /var/lib/pbx --service pbx.service
   holdfast migrate --profile asterisk --vip 10.0.0.130/24
   holdfast migrate /etc/pbx /var/lib/pbx --service pbx.service
+  holdfast migrate --add /srv/faxes
   holdfast migrate --from-links")]
 pub struct Migrate {
     /// The PBX's data directories, in addition to the units' `binds` and `links`
@@ -85,8 +89,11 @@ struct Pbx {
     #[arg(long, value_name = "FILE")]
     units: Option<PathBuf>,
     /// Turn the cluster's `links` into `binds`, so that package updates work on a standby. This restarts the PBX
-    #[arg(long, conflicts_with_all = ["directories", "vip", "stop"])]
+    #[arg(long, conflicts_with_all = ["vip", "stop"])]
     from_links: bool,
+    /// Add the directories to a cluster that runs the PBX, on the active node. This restarts the PBX
+    #[arg(long, requires = "directories", conflicts_with_all = ["vip", "stop"])]
+    add: bool,
 }
 
 fn replicated(units: &[Unit]) -> BTreeSet<PathBuf> {
@@ -135,18 +142,30 @@ impl Migrate {
         };
         let screen = Screen::default();
         let context = screen.context_at(NAME, config.file.clone(), config.socket.clone(), flags)?;
-        let discover = |is_asterisk: bool| {
-            if is_asterisk {
-                asterisk::directories()
-            } else {
-                Ok(Vec::new())
-            }
-        };
+        if self.pbx.add {
+            return match add_directories(&context, self.named()?, self.accept)? {
+                Ended::Unchanged => Ok(()),
+                _ => Ok(say(
+                    "The directories are replicated. Their earlier contents stay on each node, under the binds.",
+                )?),
+            };
+        }
         if self.pbx.from_links {
             let is_asterisk =
                 |unit: &Unit| matches!(&unit.control, UnitControl::Systemd { unit } if unit == "asterisk.service");
             let has_links = |unit: &Unit| !unit.links.is_empty();
-            let discovered = discover(config.units.iter().any(is_asterisk) && config.units.iter().any(has_links))?;
+            let discovery = Discovery {
+                is_asterisk: config.units.iter().any(is_asterisk),
+                ..self.discovery(&config.units)
+            };
+            let mut discovered = self.named()?;
+            if config.units.iter().any(has_links) {
+                let known = replicated(&config.units)
+                    .into_iter()
+                    .chain(self.named()?)
+                    .chain([config.mount.path.clone()]);
+                discovered.extend(discovery.directories(&Vec::from_iter(known))?);
+            }
             return match convert_links(&context, discovered, self.accept)? {
                 Ended::Unchanged => Ok(()),
                 _ => Ok(say(
@@ -154,13 +173,22 @@ impl Migrate {
                 )?),
             };
         }
-        let data = &self.data(&config)?;
-        let (text, with_classes) = self.with_classes(&config)?;
+        let units = self.parsed_units(&config)?;
+        let (data, discovery) = (&self.data(&config, &units)?, self.discovery(&units));
+        let is_bound = matches!(data, Data::Linked(_));
+        let (text, with_classes) =
+            self.with_classes(&config, if is_bound { discovery.classes() } else { Vec::new() })?;
         let migration = Migration {
             data,
-            discover: &|| discover(self.pbx.profile == Some(Profile::Asterisk)),
-            request: &|data| self.request(&config, data),
-            with_classes: (with_classes.classes != config.classes).then_some(text),
+            discover: &|| {
+                if is_bound {
+                    discovery.directories(data.directories())
+                } else {
+                    Ok(Vec::new())
+                }
+            },
+            request: &|data| self.request(&config, &text, data, &discovery),
+            with_classes: (with_classes.classes != config.classes).then(|| text.clone()),
             stop: self.stop.as_deref(),
             start: self.start.as_deref(),
             accept: self.accept,
@@ -218,12 +246,15 @@ impl Migrate {
             (_, Some(file)) => text::read(file).with_context(|| format!("reading {}", escape::path(file)))?,
             _ => self.pbx.service.iter().map(service).collect(),
         };
-        Ok(units)
+        Ok(if self.pbx.profile == Some(Profile::Asterisk) {
+            without_unused_database(units)
+        } else {
+            units
+        })
     }
 
-    /// Combines the directories on the command line with those of the units.
-    fn data(&self, config: &Config) -> Result<Data> {
-        // Only the directories matter here, so any address will do as the VIP.
+    fn parsed_units(&self, config: &Config) -> Result<Vec<Unit>> {
+        // Only the directories and services matter here, so any address will do as the VIP.
         let placeholders = Placeholders::new(config.cluster.nodes[config.this].address, &config.mount.path, None)?;
         let bare = holdfast_config::render(&Config {
             units: Vec::new(),
@@ -231,21 +262,38 @@ impl Migrate {
         });
         let with_units =
             holdfast_config::parse_without_keys(&config.file, &(bare + &placeholders.fill(&self.units()?)));
-        let mut all = replicated(
-            &with_units
-                .context("the units would make the configuration invalid")?
-                .units,
-        );
-        let has_directories = !all.is_empty();
-        for directory in &self.directories {
+        Ok(with_units
+            .context("the units would make the configuration invalid")?
+            .units)
+    }
+
+    /// Returns the directories on the command line.
+    fn named(&self) -> Result<Vec<PathBuf>> {
+        let resolve = |directory: &PathBuf| {
             let directory = resolve_parent(&std::path::absolute(directory)?);
             ensure!(
                 directory.to_str().is_some_and(|it| !it.contains(char::is_control)),
                 "expected a UTF-8 path without control characters; got {}",
                 escape::path(&directory)
             );
-            all.insert(directory);
+            Ok(directory)
+        };
+        self.directories.iter().map(resolve).collect()
+    }
+
+    fn discovery<'a>(&self, units: &'a [Unit]) -> Discovery<'a> {
+        Discovery {
+            units,
+            is_asterisk: self.pbx.profile == Some(Profile::Asterisk),
+            is_scripted: self.yes || self.dry_run,
         }
+    }
+
+    /// Combines the directories on the command line with those of the units.
+    fn data(&self, config: &Config, units: &[Unit]) -> Result<Data> {
+        let mut all = replicated(units);
+        let has_directories = !all.is_empty();
+        all.extend(self.named()?);
         let mut all = Vec::from_iter(all);
         ensure!(
             !all.is_empty(),
@@ -266,7 +314,13 @@ impl Migrate {
     }
 
     /// Returns this node's future configuration and the profile's files.
-    fn request(&self, config: &Config, data: &Data) -> Result<MigrateRequest> {
+    fn request(
+        &self,
+        config: &Config,
+        with_classes: &str,
+        data: &Data,
+        discovery: &Discovery<'_>,
+    ) -> Result<MigrateRequest> {
         let is_ipv6 = config.cluster.nodes[config.this].address.is_ipv6();
         let present = config.vip.as_ref().map(|vip| (vip.address, vip.prefix));
         let (vip, prefix) = match (&self.vip, present) {
@@ -295,11 +349,7 @@ impl Migrate {
         ensure_session_survives(vip)?;
         let placeholders = Placeholders::new(vip, data.mount(config), self.public_address)?;
 
-        let text = format!(
-            "{}\n{}",
-            self.with_classes(config)?.0,
-            placeholders.fill(&self.units()?)
-        );
+        let text = format!("{with_classes}\n{}", placeholders.fill(&self.units()?));
         let values = [
             ("mount", "path", &*data.mount(config).to_string_lossy()),
             ("vip", "address", &format!("{vip}/{prefix}")),
@@ -340,15 +390,16 @@ impl Migrate {
         }
         let files = self.pbx.profile.map(|profile| profile.shared_files(&placeholders));
         Ok(MigrateRequest {
-            text,
+            text: discovery.complete(&config.file, text)?,
             files: files.unwrap_or_default(),
             ..MigrateRequest::default()
         })
     }
 
-    /// Returns this node's file with the classes of the profile that it lacks.
-    fn with_classes(&self, config: &Config) -> Result<(String, Config)> {
+    /// Returns this node's file with the classes of the profile and the `discovered` ones that it lacks.
+    fn with_classes(&self, config: &Config, discovered: Vec<ClassRule>) -> Result<(String, Config)> {
         let rules = [
+            discovered,
             self.pbx.profile.map(Profile::classes).unwrap_or_default(),
             config.classes.clone(),
         ]

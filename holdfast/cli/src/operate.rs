@@ -1,5 +1,6 @@
 //! The commands that give standing orders: `pbx`, `maintenance`, `node drain`, `node undrain` and `clear`.
 
+mod local_files;
 mod restart_part;
 mod sync;
 mod versions;
@@ -62,6 +63,13 @@ pub enum Pbx {
     /// Each node keeps the files that are replaced, in the directory `replaced` next to its configuration.
     #[command(after_help = "Example:\n  holdfast pbx sync")]
     Sync(sync::SyncFiles),
+    /// Show the files that were changed in a node's local directories, where the PBX does not see them, and copy or dismiss them
+    ///
+    /// This node keeps the files that a copy replaces, in the directory `replaced` next to its configuration.
+    #[command(
+        after_help = "Examples:\n  holdfast pbx local\n  holdfast pbx local --copy /usr/share/asterisk/sounds\n  holdfast pbx local --dismiss --node n2"
+    )]
+    Local(local_files::Local),
     #[doc(hidden)]
     #[command(skip)]
     Restart(Target),
@@ -90,6 +98,7 @@ impl Pbx {
         match self {
             Self::Accept(accept) => block_on(accept.run()),
             Self::Sync(sync) => block_on(async { sync.run().await.map_err(|error| failed(&error)) }),
+            Self::Local(local) => block_on(async { local.run().await.map_err(|error| failed(&error)) }),
             Self::Stop(target) => block_on(stop(&target)),
             Self::Start(target) => block_on(start(&target)),
             Self::RestartWhen {

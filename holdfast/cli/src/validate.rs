@@ -5,6 +5,7 @@ use std::path::Path;
 use holdfast_config::tls_files::first_end;
 use holdfast_config::{Config, Review, Severity};
 use holdfast_daemon::{escape, preflight};
+use holdfast_host::exposure;
 
 use crate::error::Result;
 use crate::output;
@@ -26,6 +27,10 @@ pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
     }
     for finding in review.findings() {
         output::complain(&format!("{name}:{finding}"));
+    }
+    // These do not count, not even with --strict, because the file works.
+    for what in exposure::find(&review) {
+        output::complain(&format!("{name}: security warning: {what} {}", exposure::ADVICE));
     }
     if review.is_truncated() {
         output::complain(&format!("{name}: there may be more findings than these"));

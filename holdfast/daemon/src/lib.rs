@@ -27,6 +27,7 @@ pub mod last_heard;
 mod listen;
 mod live;
 mod local;
+mod local_files;
 mod membership;
 mod mounts;
 mod notify;

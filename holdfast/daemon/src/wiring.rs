@@ -20,6 +20,7 @@ use holdfast_proto::diagnostics::diagnostics_server::DiagnosticsServer;
 use holdfast_proto::failover::drill_server::DrillServer;
 use holdfast_proto::failover::exits_server::ExitsServer;
 use holdfast_proto::internal::joining::joining_server::JoiningServer;
+use holdfast_proto::internal::local_files::local_files_server::LocalFilesServer;
 use holdfast_proto::recordings::recordings_server::RecordingsServer;
 use holdfast_proto::recordings::retention_server::RetentionServer;
 use holdfast_proto::recovery::founding_server::FoundingServer;
@@ -48,6 +49,7 @@ use crate::host::HostService;
 use crate::integrity::Integrity;
 use crate::live::Live;
 use crate::local::LocalNode;
+use crate::local_files::LocalFilesService;
 use crate::membership::MembershipService;
 use crate::mounts::Mounts;
 use crate::operator::OperatorService;
@@ -110,6 +112,7 @@ pub(crate) fn create(
         changed_files: status::ChangedFiles::new(local.handle.clone()),
         scrubber: repairer.scrubber.clone(),
         snapshots: Arc::default(),
+        local_files: LocalFilesService::new(local.clone()),
         server: Arc::default(),
         space: Arc::default(),
         backup,
@@ -160,6 +163,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
     }))
     .add_service(HostServer::new(host.clone()))
     .add_service(MachineServer::new(host))
+    .add_service(LocalFilesServer::new(parts.local_files.clone()))
     .add_service(RetentionServer::new(RetentionService(RecordingsService(
         parts.recordings.clone(),
     ))))
@@ -243,6 +247,7 @@ impl Tasks {
         tasks.keep(&parts.register, Register::confirm_at_promotion);
         tasks.keep(&parts.agent, AgentLink::obey_orders);
         tasks.keep(&parts.installer, ParticipantService::follow_decisions);
+        tasks.keep(&parts.local_files, LocalFilesService::watch);
         tasks.keep(parts, status::track);
         tasks.keep(parts, |it| {
             readiness::follow(it.local.clone(), it.peers.clone(), it.agent.clone())

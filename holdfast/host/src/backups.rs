@@ -48,6 +48,7 @@ pub fn restic(settings: &BackupSettings, arguments: &[&str]) -> Result<String> {
 
 /// Writes the file, and returns the numbered name under which its previous contents are kept, if they differ. They are
 /// kept because they may be the only way to access an earlier repository.
+#[expect(clippy::disallowed_methods, reason = "the file is next to root's configuration")]
 fn replace(file: &Path, text: &str) -> Result<Option<String>> {
     let mut kept = None;
     if fs::read(file).is_ok_and(|old| old.trim_ascii() != text.trim().as_bytes()) {

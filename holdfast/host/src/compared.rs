@@ -4,16 +4,16 @@
 use std::ffi::OsStr;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::{RootedPath, resolve};
 use holdfast_config::{Config, ConfigError};
-use holdfast_proto::software::{Entry, Files, Tree, Written};
+use holdfast_proto::software::{Access, Entry, Files, Tree, Written};
 use rustix::fs::{FileType, OFlags, RenameFlags};
 
-use crate::{escape, run};
+use crate::{access, escape, run};
 
 /// The limit on the total size of the files that are read from one node, which must fit into one gRPC message.
 const BYTES_MAX: usize = 3 << 20;
@@ -76,8 +76,14 @@ fn read_tree(path: &Path, room: &mut usize) -> Result<Vec<Entry>> {
             ..Entry::default()
         };
         let file = below(&root, &entry);
-        let Some(found) = file.find()? else { continue };
-        (entry.mode, entry.uid, entry.gid) = (found.mode(), found.uid(), found.gid());
+        if file.find()?.is_none() {
+            continue;
+        }
+        Access {
+            mode: entry.mode,
+            uid: entry.uid,
+            gid: entry.gid,
+        } = access::of(&file)?;
         match kind(&entry) {
             FileType::Directory => {
                 for child in file.entries()? {
@@ -125,6 +131,12 @@ pub(crate) fn read_all(config: &Config, paths: impl Iterator<Item = (String, Pat
                 .err()
                 .map(|error| format!("{error:#}"))
                 .unwrap_or_default(),
+            parents: match entries {
+                Ok(_) => RootedPath::anywhere(&path)
+                    .and_then(|it| access::of_parents(&it))
+                    .unwrap_or_default(),
+                Err(_) => Vec::new(),
+            },
             entries: entries.unwrap_or_default(),
         }
     };
@@ -152,14 +164,21 @@ pub(crate) fn is_present(tree: &Tree) -> bool {
     })
 }
 
-pub(crate) fn write_all(config: &Config, trees: &[(PathBuf, &Tree)]) -> Result<Written> {
+/// Returns a directory that does not exist yet, for the files that one command replaces.
+#[doc(hidden)]
+pub fn place_for_replaced(config: &Config) -> Result<RootedPath> {
     let replaced = RootedPath::open_root(&config.file.with_file_name(""))?.join(REPLACED);
     let mut numbered = (1..).map(|number: u32| replaced.join(number.to_string()));
-    let kept = numbered
+    numbered
         .find(|it| !matches!(it.find(), Ok(Some(_))))
-        .context("no name is free")?;
+        .context("no name is free")
+}
+
+pub(crate) fn write_all(config: &Config, trees: &[(PathBuf, &Tree)]) -> Result<Written> {
+    let kept = place_for_replaced(config)?;
     for (path, tree) in trees {
-        let written = ensure_copyable(config, path).and_then(|()| write_tree(path, &tree.entries, &kept));
+        let written =
+            ensure_copyable(config, path).and_then(|()| write_tree(path, &tree.entries, &tree.parents, &kept));
         written.with_context(|| format!("writing {}", escape::path(path)))?;
     }
     let changes_firewall = trees.iter().any(|(path, _)| path.starts_with("/etc/firewalld"));
@@ -170,7 +189,7 @@ pub(crate) fn write_all(config: &Config, trees: &[(PathBuf, &Tree)]) -> Result<W
     Ok(Written { kept_in })
 }
 
-fn write_tree(path: &Path, wanted: &[Entry], kept: &RootedPath) -> Result<()> {
+fn write_tree(path: &Path, wanted: &[Entry], parents: &[Access], kept: &RootedPath) -> Result<()> {
     let is_below = |entry: &Entry| {
         Path::new(OsStr::from_bytes(&entry.path))
             .components()
@@ -181,6 +200,18 @@ fn write_tree(path: &Path, wanted: &[Entry], kept: &RootedPath) -> Result<()> {
         RootedPath::anywhere(&resolve(path)?)?,
         read_tree(path, &mut { BYTES_MAX })?,
     );
+    if !wanted.is_empty() {
+        access::prepare_parents(&root, parents)?;
+    }
+    // A directory that exists must protect the new files in it as its original does.
+    for new in wanted.iter().filter(|new| kind(new) == FileType::Directory) {
+        if present
+            .iter()
+            .any(|old| is_equal(old, new) && old.mode & !new.mode & 0o077 != 0)
+        {
+            put(&below(&root, new), new)?;
+        }
+    }
     let copies = kept.join(path.strip_prefix("/")?);
     for old in present
         .iter()
@@ -188,7 +219,7 @@ fn write_tree(path: &Path, wanted: &[Entry], kept: &RootedPath) -> Result<()> {
         .filter(|old| !wanted.iter().any(|new| is_equal(old, new)))
     {
         if kind(old) != FileType::Directory {
-            put(&below(&copies, old), old, 0o700)?;
+            put(&below(&copies, old), old)?;
         }
         // A file that another file replaces is not removed first, so that its path exists at all times.
         match wanted.iter().find(|new| new.path == old.path).map(kind) {
@@ -201,15 +232,15 @@ fn write_tree(path: &Path, wanted: &[Entry], kept: &RootedPath) -> Result<()> {
         .iter()
         .filter(|new| !present.iter().any(|old| is_equal(old, new)))
     {
-        put(&below(&root, new), new, 0o755)?;
+        put(&below(&root, new), new)?;
     }
     Ok(())
 }
 
-/// Creates or replaces one file, link or directory. Missing parent directories are created with `parent_mode`.
-fn put(file: &RootedPath, entry: &Entry, parent_mode: u32) -> io::Result<()> {
+/// Creates or replaces one file, link or directory. Missing parent directories are private.
+fn put(file: &RootedPath, entry: &Entry) -> io::Result<()> {
     if let Some(parent) = file.parent() {
-        parent.create_directories(&mut |new| new.node()?.set_mode(parent_mode))?;
+        parent.create_directories(&mut |_| Ok(()))?;
     }
     let (new, mode) = (file.with_suffix(".holdfast-new"), entry.mode & 0o777);
     if kind(entry) == FileType::Directory {
@@ -258,7 +289,7 @@ mod tests {
         let read = |name| read_tree(&path(name), &mut { BYTES_MAX }).unwrap();
         let kept = RootedPath::open_root(top.path()).unwrap().join("kept");
         for target in ["b", "new/c"] {
-            write_tree(&path(target), &read("a"), &kept).unwrap();
+            write_tree(&path(target), &read("a"), &[], &kept).unwrap();
             assert_eq!(read(target), read("a"));
         }
         let copies = kept.path().join(path("b").strip_prefix("/").unwrap());
@@ -266,5 +297,25 @@ mod tests {
         assert_eq!(old, ["old", "3", "4"]);
         assert!(!copies.join("same").exists());
         assert!(read_tree(&path("a"), &mut 100).is_err());
+    }
+
+    #[test]
+    fn a_file_in_a_private_directory_arrives_in_one_or_not_at_all() {
+        let top = tempfile::tempdir().unwrap();
+        let path = |name: &str| RootedPath::anywhere(&top.path().join(name)).unwrap();
+        for (name, mode) in [("", 0o755), ("private", 0o700), ("open", 0o755)] {
+            path(name).create_directory().unwrap();
+            path(name).node().unwrap().set_mode(mode).unwrap();
+        }
+        let original = path("private/file");
+        fs::write(original.path(), "secret").unwrap();
+        let (entries, parents) = (
+            read_tree(&original.path(), &mut 1000).unwrap(),
+            access::of_parents(&original).unwrap(),
+        );
+        let copy = |name| write_tree(&path(name).path(), &entries, &parents, &path("kept"));
+        copy("new/file").unwrap();
+        assert_eq!(access::of(&path("new")).unwrap().mode & 0o777, 0o700);
+        assert!(copy("open/file").is_err() && !path("open/file").path().exists());
     }
 }

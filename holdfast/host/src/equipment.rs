@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Unit, UnitControl};
 use holdfast_proto::setup::Equipment;
 use holdfast_proto::software::Tree;
@@ -109,7 +110,9 @@ pub fn install(config: &Config, equipment: &Equipment, may_replace: bool) -> Res
     {
         let kept = aside(path);
         if path.exists() && !kept.exists() {
-            std::fs::hard_link(path, kept).with_context(|| format!("keeping {}", escape::path(path)))?;
+            RootedPath::entry(&kept)?
+                .create_hard_link(&RootedPath::entry(path)?)
+                .with_context(|| format!("keeping {}", escape::path(path)))?;
         }
     }
     if !trees.is_empty() {

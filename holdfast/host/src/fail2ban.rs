@@ -1,5 +1,8 @@
 //! Makes fail2ban work on a node. It must not ban the cluster's own addresses, and it refuses to start if a jail has no
-//! log, as on a standby. Holdfast adds to the site's settings in files of its own.
+//! log, as on a standby. Holdfast adds to the site's settings in a file of its own.
+//!
+//! That file repeats the site's values instead of referring to them with `%(known/...)s`. fail2ban remembers only one
+//! earlier value, so a site that uses that syntax itself would have its whole configuration rejected.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Vip, atomic_file};
 use holdfast_system::systemctl;
 
@@ -17,10 +21,10 @@ use crate::{escape, is_in_servers_network, mounts, output, shares_network, words
 
 const DIRECTORY: &str = "/etc/fail2ban";
 const CLIENT: &str = "fail2ban-client";
-/// Holdfast's configuration files. fail2ban reads the first before the site's files, and the second after them.
-const OWN_FILES: [&str; 2] = ["jail.d/00-holdfast.conf", "jail.d/zz-holdfast.local"];
+/// fail2ban reads Holdfast's file after the site's.
+const OWN_FILE: &str = "jail.d/zz-holdfast.local";
 const EMPTY_LOG: &str = "holdfast-empty.log";
-const HEADING: &str = "# Written by `holdfast node prepare`, which replaces this file.\n";
+const HEADING: &str = "# Written by Holdfast, which keeps this file in step with the others. Change those instead.\n";
 
 /// The state of this server's fail2ban. Two values are equal unless fail2ban was restarted or its settings changed
 /// between them.
@@ -35,6 +39,8 @@ pub struct Fail2ban {
 struct Jail {
     logs: Vec<PathBuf>,
     ignored: Vec<String>,
+    /// The jail's `ignorecommand`, as Python writes a string.
+    command: String,
 }
 
 impl Jail {
@@ -77,6 +83,7 @@ impl Jails {
                     .or_default()
                     .ignored
                     .extend(all.iter().map(ToString::to_string)),
+                ["set", name, "ignorecommand", text] => jails.entry(name.into()).or_default().command = text.into(),
                 _ => {}
             }
         }
@@ -216,47 +223,109 @@ impl Fail2ban {
         if jails.fault(config).is_none() && !jails.0.iter().any(lacks_log) {
             return Ok(false);
         }
-        let (empty, mut text) = (self.directory.join(EMPTY_LOG), HEADING.to_owned());
-        let exempt = String::from_iter(addresses(config).map(|it| format!(" {it}")));
-        for (name, jail) in &jails.0 {
-            text += &format!("\n[{name}]\nignoreip = %(known/ignoreip)s{exempt}\n");
-            if jail.guards_pbx(config) || lacks_log((name, jail)) {
-                text += &format!("logpath = %(known/logpath)s\n          {}\n", empty.display());
-            }
-        }
-        // `known/ignoreip` is an error unless an earlier file has that key.
-        let packaged = fs::read_to_string(self.directory.join("jail.conf")).context("reading fail2ban's jail.conf")?;
-        let has_default = packaged
-            .split("\n[")
-            .any(|it| it.starts_with("DEFAULT]") && it.contains("\nignoreip"));
-        let default = format!("{HEADING}{}", if has_default { "" } else { "[DEFAULT]\nignoreip =\n" });
-        let [first, last] = OWN_FILES.map(|name| self.directory.join(name));
-        let write = |file: &Path, text: &str| {
-            atomic_file::write(file, text.as_bytes(), 0o644).with_context(|| format!("writing {}", escape::path(file)))
-        };
-        let before = fs::read_to_string(&last).unwrap_or_default();
-        write(&empty, "")?;
-        write(&first, &default)?;
-        write(&last, &text)?;
-        let fault = self
-            .jails()
-            .or_else(|error| write(&last, &before).and(Err(error)))?
-            .fault(config);
+        let wanted = jails
+            .0
+            .iter()
+            .map(|it| (it.0.clone(), it.1.guards_pbx(config) || lacks_log(it)));
+        self.write_settings(config, &wanted.collect())?;
+        let fault = self.jails()?.fault(config);
         ensure!(
             fault.is_none(),
             "{}, because a file after {} overrides it",
             fault.unwrap_or_default(),
-            escape::path(&last)
+            escape::path(self.directory.join(OWN_FILE))
         );
         if self.stays_up() {
             self.client(&["reload"])?;
-            let banned = Vec::from_iter(["unban"].into_iter().chain(exempt.split_whitespace()));
+            let exempt = Vec::from_iter(addresses(config).map(|it| it.to_string()));
+            let banned = Vec::from_iter(["unban"].into_iter().chain(exempt.iter().map(String::as_str)));
             self.client(&banned)?;
         } else {
             start_if_failed()?;
         }
         Ok(true)
     }
+
+    /// Carries a change of the site's settings into Holdfast's file, which would otherwise override it.
+    #[doc(hidden)]
+    pub fn refresh(&self, config: &Config) -> Result<()> {
+        let own = fs::read_to_string(self.directory.join(OWN_FILE)).unwrap_or_default();
+        let sections = own.split("\n[").skip(1).filter_map(|section| section.split_once("]\n"));
+        let wanted = BTreeMap::from_iter(sections.map(|(name, keys)| (name.to_owned(), keys.contains(EMPTY_LOG))));
+        if !wanted.is_empty() && self.write_settings(config, &wanted)? {
+            return if self.stays_up() {
+                self.client(&["reload"]).map(drop)
+            } else {
+                start_if_failed()
+            };
+        }
+        Ok(())
+    }
+
+    /// Writes Holdfast's file for these jails, each with whether it needs the empty log. Returns true if it has changed.
+    fn write_settings(&self, config: &Config, wanted: &BTreeMap<String, bool>) -> Result<bool> {
+        // A dump lists only the logs that exist, but it shows any other setting as it is.
+        let probes = wanted
+            .iter()
+            .filter(|it| *it.1)
+            .map(|it| format!("[{}]\nignorecommand = %(logpath)s\n", it.0));
+        let site = self.site_jails(&String::from_iter(probes))?;
+        let (empty, mut text) = (self.directory.join(EMPTY_LOG), HEADING.to_owned());
+        for (name, jail) in site.0.iter().filter(|(name, _)| wanted.contains_key(*name)) {
+            let exempt = jail
+                .ignored
+                .iter()
+                .cloned()
+                .chain(addresses(config).map(|it| it.to_string()));
+            text += &format!(
+                "\n[{name}]\nignoreip = {}\n",
+                Vec::from_iter(exempt).join(" ").replace('%', "%%")
+            );
+            if wanted[name] && !jail.command.is_empty() {
+                let logs = format!("{}\\n{}", jail.command, empty.display());
+                text += &format!("logpath = {}\n", logs.replace('%', "%%").replace("\\n", "\n          "));
+            }
+        }
+        let mut has_changed = false;
+        for (file, text) in [(empty, ""), (self.directory.join(OWN_FILE), &text)] {
+            if !fs::read_to_string(&file).is_ok_and(|found| found == text) {
+                atomic_file::write(&file, text.as_bytes(), 0o600)
+                    .with_context(|| format!("writing {}", escape::path(&file)))?;
+                has_changed = true;
+            }
+        }
+        Ok(has_changed)
+    }
+
+    /// Returns the jails as they would be if Holdfast's file had this text.
+    fn site_jails(&self, text: &str) -> Result<Jails> {
+        let top = tempfile::tempdir().context("creating a temporary directory")?;
+        let (copy, drop_ins) = (RootedPath::open_root(top.path())?, self.directory.join("jail.d"));
+        copy.join("jail.d").create_directory()?;
+        for file in entries(&self.directory).chain(entries(&drop_ins)) {
+            if file != drop_ins && !file.ends_with(OWN_FILE) {
+                copy.join(file.strip_prefix(&self.directory)?).create_symlink(&file)?;
+            }
+        }
+        // A jail that reads the journal may have no `logpath` at all.
+        for (name, text) in [
+            ("jail.d/00-holdfast-probe.conf", "[DEFAULT]\nlogpath =\n"),
+            (OWN_FILE, text),
+        ] {
+            std::io::Write::write_all(&mut copy.join(name).create_new()?, text.as_bytes())?;
+        }
+        Self {
+            directory: copy.path(),
+            ..self.clone()
+        }
+        .jails()
+    }
+}
+
+/// Removes Holdfast's file, which nothing would keep up to date any more.
+pub(crate) fn remove_settings() -> Result<()> {
+    let file = RootedPath::entry(&Path::new(DIRECTORY).join(OWN_FILE))?;
+    Ok(file.find()?.map_or(Ok(()), |_| file.remove_file())?)
 }
 
 fn start_if_failed() -> Result<()> {

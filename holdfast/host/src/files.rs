@@ -7,11 +7,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, ConfigError, atomic_file, defaults, text};
 use holdfast_proto::control::{Configuration, SharedFile};
 
 use crate::SETTINGS_FILE;
-use crate::escape;
+use crate::{access, escape};
 
 /// `init` and `setup` write one token for the whole cluster into this file.
 pub const WEB_TOKEN: &str = "web.token";
@@ -73,7 +74,7 @@ fn of_units(config: &Config) -> impl Iterator<Item = PathBuf> {
         .chain(compared.flat_map(|path| entries(&path).chain([path])))
 }
 
-fn named_by_backup(settings: &str) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn named_by_backup(settings: &str) -> impl Iterator<Item = PathBuf> {
     let assignments = settings.lines().filter_map(|line| line.trim().split_once('='));
     assignments
         .filter(|(name, _)| ["RESTIC_PASSWORD_FILE", "RESTIC_REPOSITORY_FILE", "RESTIC_CACERT"].contains(name))
@@ -96,13 +97,16 @@ fn read(directory: &Path, path: &Path) -> Result<Option<SharedFile>> {
     else {
         return Ok(None);
     };
+    // The copy may arrive in a more open directory.
+    let parents = RootedPath::anywhere(path).and_then(|it| access::of_parents(&it));
+    let is_public = parents.is_ok_and(|it| access::is_public(&it));
     Ok(Some(SharedFile {
         path: path
             .strip_prefix(directory)
             .unwrap_or(path)
             .to_string_lossy()
             .into_owned(),
-        mode: found.mode() & 0o777,
+        mode: found.mode() & if is_public { 0o777 } else { 0o700 },
         contents: fs::read(path).with_context(|| format!("reading {}", escape::path(path)))?,
     }))
 }
@@ -112,7 +116,8 @@ pub fn install(directory: &Path, files: &[SharedFile], written: &mut Vec<PathBuf
     for file in files {
         let path = directory.join(&file.path);
         if !path.exists() {
-            fs::create_dir_all(path.parent().unwrap_or(directory))
+            RootedPath::entry(&path)
+                .and_then(|it| access::prepare_parents(&it, &[]))
                 .and_then(|()| atomic_file::write(&path, &file.contents, file.mode))
                 .with_context(|| format!("writing {}", escape::path(&path)))?;
             written.push(path);

@@ -1,6 +1,8 @@
 //! The file that records the last known leader and how far this node was behind it. The file is in the store directory
 //! while no leader is known, and `holdfast recover` reads it.
 
+#![expect(clippy::disallowed_methods, reason = "the file is in root's store")]
+
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};

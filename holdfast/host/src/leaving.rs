@@ -4,10 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_beneath::RootedPath;
 use holdfast_config::preflight::files::is_linked;
 use holdfast_config::{Config, Vip};
 use holdfast_fuse_mount::{occupant, unseal};
 use holdfast_system::systemctl;
+use rustix::fs::RenameFlags;
 
 use crate::equipment::PASSWORD_FILES;
 use crate::migration::{aside, binds, is_occupied, links};
@@ -93,7 +95,8 @@ pub fn halt_holdfast(config: &Config) -> Result<()> {
 
 #[doc(hidden)]
 pub fn disable_holdfast() -> Result<()> {
-    OWN_SERVICES.into_iter().try_for_each(services::disable)
+    OWN_SERVICES.into_iter().try_for_each(services::disable)?;
+    crate::fail2ban::remove_settings()
 }
 
 fn remove_mounts(config: &Config) -> Result<()> {
@@ -103,7 +106,7 @@ fn remove_mounts(config: &Config) -> Result<()> {
     for point in [&config.mount.path, Path::new(FIRST_MOUNT)] {
         if occupant(point).is_none() && point.is_dir() && !point.is_symlink() && !is_occupied(point) {
             unseal(point)
-                .and_then(|()| fs::remove_dir(point))
+                .and_then(|()| RootedPath::entry(point)?.remove_directory())
                 .with_context(|| format!("removing the mount point {}", escape::path(point)))?;
         }
     }
@@ -111,7 +114,10 @@ fn remove_mounts(config: &Config) -> Result<()> {
 }
 
 fn rename(from: &Path, to: &Path) -> Result<()> {
-    let renamed = fs::rename(from, to).and_then(|()| fs::File::open(to.with_file_name("."))?.sync_all());
+    let target = RootedPath::entry(to)?;
+    let renamed = RootedPath::entry(from)?
+        .rename(&target, RenameFlags::empty())
+        .and_then(|()| target.sync_parent());
     renamed.with_context(|| format!("renaming {} to {}", escape::path(from), escape::path(to)))
 }
 
@@ -121,13 +127,14 @@ pub fn retire_standby(config: &Config) -> Result<()> {
     mark(config, Left::AsStandby)?;
     stop_holdfast(config)?;
     services::of(config.own_units()).rev().try_for_each(services::disable)?;
+    services::sync()?;
     let (mount, units) = (&config.mount.path, config.own_units());
     for directory in links(units).iter().chain(&binds(units)).chain([mount]) {
         let (is_link, old) = (is_linked(directory, mount).is_ok(), aside(directory));
         let is_free = directory.symlink_metadata().is_err() || (!directory.is_symlink() && !is_occupied(directory));
         if (is_link || is_free) && old.is_dir() && occupant(&old).is_none() {
             if is_link {
-                fs::remove_file(directory)?;
+                RootedPath::entry(directory)?.remove_file()?;
             }
             rename(&old, directory)?;
         } else if is_link {
@@ -159,9 +166,10 @@ pub fn place(copy: &Path, directory: &Path, as_link: bool) -> Result<()> {
         );
         return Ok(());
     }
+    let place = RootedPath::entry(directory)?;
     if directory.is_symlink() {
-        fs::remove_file(directory)?;
-    } else if directory.exists() && fs::remove_dir(directory).is_err() {
+        place.remove_file()?;
+    } else if directory.exists() && place.remove_directory().is_err() {
         rename(
             directory,
             &replaced_names(directory)
@@ -172,8 +180,8 @@ pub fn place(copy: &Path, directory: &Path, as_link: bool) -> Result<()> {
     if !as_link {
         return rename(copy, directory);
     }
-    std::os::unix::fs::symlink(copy, directory)?;
-    Ok(fs::File::open(directory.with_file_name("."))?.sync_all()?)
+    place.create_symlink(copy)?;
+    Ok(place.sync_parent()?)
 }
 
 /// Returns each VIP with its prefix, followed by its interface.

@@ -1,16 +1,24 @@
 //! Examines and changes the server that Holdfast runs on. The daemon and the administrator's tools share this code.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
+
+#[doc(hidden)]
+pub mod access;
 pub mod backups;
 pub mod compared;
 #[doc(hidden)]
 pub mod compat;
 pub mod equipment;
+#[doc(hidden)]
+pub mod exposure;
 pub mod fail2ban;
 pub mod files;
 pub mod firewall;
 mod last_heard;
 pub mod leaving;
 pub mod likeness;
+#[doc(hidden)]
+pub mod local_changes;
 mod local_directories;
 pub mod migration;
 pub mod mounts;

@@ -60,7 +60,11 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     if !is_link && (occupant(directory).is_some() || directory.symlink_metadata().is_ok()) {
         return Ok(());
     }
-    let target = RootedPath::anywhere(&directory.with_file_name(""))?.join(directory.file_name().unwrap_or_default());
+    // vip-agent creates missing parents like the replicated ones, which may be private.
+    if !directory.with_file_name("").exists() {
+        return Ok(());
+    }
+    let target = RootedPath::entry(directory)?;
     let old = aside(directory).join(".");
     let new = target.with_suffix(".holdfast-new");
     if new.find()?.is_some() {
@@ -69,9 +73,7 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     new.create_directories(&mut |created| created.set_directory_access((0, 0), 0o755))?;
     if let Ok(original) = fs::metadata(&old) {
         if is_copied(directory) {
-            let mut copy = Program::new("cp", Limit::Idle(ANSWER_WITHIN));
-            copy.args(["--archive", "--one-file-system", "--"]);
-            copy.args([old, new.path_for_child()]).output()?;
+            copy(&old, &new)?;
         }
         new.set_directory_access((original.uid(), original.gid()), original.mode())?;
     }
@@ -86,6 +88,29 @@ pub(crate) fn create(directory: &Path, mount: &Path) -> Result<()> {
     if is_link {
         new.remove_file()?;
     }
+    Ok(target.sync_parent()?)
+}
+
+fn copy(contents: &Path, to: &RootedPath) -> Result<()> {
+    let (mut program, to) = (Program::new("cp", Limit::Idle(ANSWER_WITHIN)), to.to_root()?);
+    program.args(["--archive", "--one-file-system", "--"]);
+    Ok(program.args([contents, &to.path_for_child()]).output().map(drop)?)
+}
+
+/// Gives a new local directory the part that stays local, from the old one.
+pub(crate) fn keep(directory: &Path, inner: &Path) -> Result<()> {
+    let (old, target) = (aside(directory).join(inner), RootedPath::entry(directory)?.join(inner));
+    if !old.is_dir() || old.is_symlink() || target.find()?.is_some() {
+        return Ok(());
+    }
+    let new = target.with_suffix(".holdfast-new");
+    if new.find()?.is_some() {
+        new.remove_tree()?;
+    }
+    holdfast_system::directories::create_like(&new, &old)?;
+    copy(&RootedPath::open_root(&old)?.path_for_child().join("."), &new)?;
+    rustix::fs::syncfs(new.open_directory()?)?;
+    new.rename(&target, RenameFlags::NOREPLACE)?;
     Ok(target.sync_parent()?)
 }
 
@@ -125,7 +150,7 @@ pub(crate) fn ensure_nothing_is_hidden(listed: &[SharedFile], binds: &BTreeSet<P
     ensure!(
         hidden.is_empty(),
         "it has files that are missing or different on {source}, such as {}. Copy them to {source}, or switch over and \
-         convert there. With --accept, the cluster goes on without them",
+         repeat the command there. With --accept, the cluster goes on without them",
         escape::path(&hidden[0].path)
     );
     Ok(())

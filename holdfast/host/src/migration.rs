@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, Unit, UnitControl, edit, link_target, preflight, text};
 use holdfast_fuse_mount::occupant;
 use holdfast_proto::setup::MigrateRequest;
@@ -110,9 +111,11 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
     let found = files::install(&file.with_file_name(""), &request.files, &mut written);
     let found = found.and_then(|()| obstacles(running, &future, request.awaits_equipment));
     for path in written.iter().filter(|_| request.dry_run) {
-        fs::remove_file(path).with_context(|| format!("removing {}", escape::path(path)))?;
+        RootedPath::entry(path)?
+            .remove_file()
+            .with_context(|| format!("removing {}", escape::path(path)))?;
         // Also remove a directory that was created for these files. The call succeeds only after its last file is gone.
-        let _ = fs::remove_dir(path.with_file_name(""));
+        let _ = RootedPath::entry(&path.with_file_name(""))?.remove_directory();
     }
     let mut obstacles = found?;
     let has_data = future.this == running.this;
@@ -158,6 +161,16 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
             false => replace_with_link(path, directory),
         };
         replaced.with_context(|| format!("setting {} aside", escape::path(path)))?;
+        for inner in future
+            .units
+            .iter()
+            .flat_map(|unit| &unit.keep_local)
+            .filter_map(|it| it.strip_prefix(path).ok())
+        {
+            local_directories::keep(path, inner)
+                .with_context(|| format!("keeping {} local", escape::path(path.join(inner))))?;
+        }
+        crate::local_changes::reset(running, path)?;
     }
     if crate::is_in_servers_network() {
         services::disable(services::ADDRESS)?;
@@ -318,8 +331,8 @@ fn is_in_fstab(fstab: &str, directory: &Path) -> bool {
 
 fn replace_with_link(link: &Path, mount: &Path) -> Result<()> {
     move_aside(link)?;
-    let parent = link.with_file_name("");
-    fs::create_dir_all(&parent)?;
-    std::os::unix::fs::symlink(link_target(mount, link), link)?;
-    Ok(fs::File::open(parent)?.sync_all()?)
+    let new = RootedPath::entry(link)?;
+    crate::access::prepare_parents(&new, &[])?;
+    new.create_symlink(&link_target(mount, link))?;
+    Ok(new.sync_parent()?)
 }

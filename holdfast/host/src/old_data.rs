@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use holdfast_beneath::RootedPath;
 use holdfast_fuse_mount::{Occupant, occupant};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::RenameFlags;
 use rustix::mount::{UnmountFlags, mount_bind_recursive, unmount};
 
 /// Returns where the old contents of a directory are kept.
@@ -33,9 +34,9 @@ pub(crate) fn move_aside(path: &Path) -> Result<()> {
         set_aside(path)?;
     }
     if is_vacated(path) {
-        fs::remove_dir(path)?;
+        RootedPath::entry(path)?.remove_directory()?;
     } else if path.symlink_metadata().is_ok() {
-        renameat_with(CWD, path, CWD, aside(path), RenameFlags::NOREPLACE)?;
+        rename(path, &aside(path))?;
     }
     Ok(())
 }
@@ -45,15 +46,25 @@ pub(crate) fn move_aside(path: &Path) -> Result<()> {
 pub(crate) fn set_aside(directory: &Path) -> Result<()> {
     let mut kept = aside(directory);
     if matches!(occupant(directory), Some(Occupant::Other { .. })) {
-        fs::create_dir(&kept)?;
-        mount_bind_recursive(directory, &kept)?;
-        unmount(directory, UnmountFlags::DETACH)?;
+        let (volume, point) = (RootedPath::entry(directory)?.to_root()?, RootedPath::entry(&kept)?);
+        ensure!(
+            point.create_directory()?,
+            "{} exists already",
+            crate::escape::path(&kept)
+        );
+        mount_bind_recursive(volume.path_for_child(), point.to_root()?.path_for_child())?;
+        unmount(volume.path(), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
         // The mount point may hold files that the volume was hiding. They are kept under a separate name.
         kept.as_mut_os_string().push("-hidden");
     }
     if is_occupied(directory) {
-        renameat_with(CWD, directory, CWD, &kept, RenameFlags::NOREPLACE)?;
-        fs::File::open(kept.with_file_name("."))?.sync_all()?;
+        rename(directory, &kept)?;
     }
     Ok(())
+}
+
+fn rename(from: &Path, to: &Path) -> Result<()> {
+    let to = RootedPath::entry(to)?;
+    RootedPath::entry(from)?.rename(&to, RenameFlags::NOREPLACE)?;
+    Ok(to.sync_parent()?)
 }

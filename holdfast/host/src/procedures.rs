@@ -1,6 +1,8 @@
 //! The files in which a node keeps the progress of its procedures, such as a migration. The process that holds a
 //! procedure's lock is the one that runs it.
 
+#![expect(clippy::disallowed_methods, reason = "these files are next to root's configuration")]
+
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt as _;

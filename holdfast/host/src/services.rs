@@ -1,5 +1,10 @@
 //! Changes systemd's units when Holdfast takes the PBX's services over, and when it gives them back.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "only root can write to systemd's and Holdfast's configuration"
+)]
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -97,7 +102,7 @@ pub fn of(units: &[Unit]) -> impl DoubleEndedIterator<Item = &str> {
     })
 }
 
-/// Stops and disables the units' services, so that only vip-agent starts them.
+/// Stops and disables the units' services. vip-agent enables them again when their conditions are in force.
 pub(crate) fn take_over(units: &[Unit]) -> Result<()> {
     for service in of(units).rev() {
         disable(service)?;
@@ -114,6 +119,7 @@ pub(crate) fn take_over(units: &[Unit]) -> Result<()> {
 pub fn remove_drop_ins() -> Result<()> {
     for file in entries(SYSTEMD.as_ref())
         .flat_map(|it| DROP_INS.map(|name| it.join(name)))
+        .chain([path("holdfast-permit@.service")])
         .filter(|it| it.exists())
     {
         fs::remove_file(&file).with_context(|| format!("removing {}", escape::path(&file)))?;

@@ -127,13 +127,10 @@ fn systemd_runs_the_daemons_and_the_agent_runs_the_pbx() {
     .unwrap();
     assert_eq!(machines.status().unwrap()["active"], *name);
 
-    eprintln!("a PBX started by hand on a standby is stopped");
+    eprintln!("a start by hand on a standby is skipped");
     let standby = machines.all().iter().find(|machine| machine.name() != name).unwrap();
     standby.try_run("systemctl start pbx").unwrap();
-    wait_for("the stray PBX to be gone", PATIENCE, || {
-        Ok((standby.unit_state("pbx")? != "active").then_some(()))
-    })
-    .unwrap();
+    assert_eq!(standby.unit_state("pbx").unwrap(), "inactive");
 
     eprintln!("a bus that was restarted meanwhile is asked anew; a daemon that is stopped hands the role over");
     first.try_run("systemctl restart dbus").unwrap();

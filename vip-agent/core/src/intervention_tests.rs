@@ -94,6 +94,35 @@ fn the_end_of_an_update_starts_only_what_the_update_has_stopped() {
 }
 
 #[test]
+fn a_skipped_start_ends_only_the_stop_that_its_own_node_has_made() {
+    let named = |name: &str| {
+        let mut world = World::new(1);
+        world.node = name.to_owned();
+        world
+    };
+    let mut first = named("n1").activated();
+    first.intervene(0, false, Some(Intervention::Stop(1)));
+    first.serve(1000);
+    let mut second = first.successor(named("n2"));
+    for (name, ends) in [("n3", false), ("n1", true)] {
+        let mut standby = named(name);
+        standby.records.clone_from(&second.records);
+        standby.hear(Role::Standby, TERM, 0);
+        assert_eq!(standby.core.starts(), internal::Starts::Forbidden);
+        standby.step(Event::StartSkipped { unit: 0 });
+        let own = standby
+            .core
+            .changed_records()
+            .into_iter()
+            .filter(|(key, _)| key.starts_with("agent/"));
+        second.records.extend(own);
+        second.serve(1000);
+        assert_eq!((second.running[0], standby.reports("start-skipped")), (ends, !ends));
+    }
+    assert_eq!(second.records["stopped/u0"], "");
+}
+
+#[test]
 fn a_stop_ends_by_hand_by_order_or_at_the_configured_limit() {
     for way in ["hand", "start", "restart", "limit"] {
         let manual_stop_limit = (way == "limit").then_some(Duration::from_secs(61));

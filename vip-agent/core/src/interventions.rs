@@ -32,6 +32,14 @@ struct Stop {
     is_local: bool,
 }
 
+impl Stop {
+    fn is_ended_by_its_node(&self, unit: &str, facts: &Facts) -> bool {
+        let record = facts.records.get(&Record::Agent(&self.node).to_string());
+        let record = record.and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
+        record.is_some_and(|it| it["ended_stops"][unit] == self.unix_ms)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Interventions {
     node: String,
@@ -74,7 +82,13 @@ impl Interventions {
         let ended = before.into_iter().filter(|(part, _)| !self.recorded.contains_key(part));
         // A later stop of the same part may be on its way into the records.
         let ended = Vec::from_iter(ended.filter(|(part, stop)| self.stops.get(part) == Some(stop)));
-        self.end(|part, _| ended.iter().any(|(other, _)| other == part))
+        self.end(|part, stop| ended.iter().any(|(other, _)| other == part) || stop.is_ended_by_its_node(unit, facts))
+    }
+
+    /// Ends the stop of the whole unit if it was made on this node, and returns its time.
+    pub(super) fn end_own_stop(&mut self) -> Option<u64> {
+        self.stops.get(WHOLE).filter(|stop| stop.node == self.node)?;
+        self.stops.remove(WHOLE).map(|stop| stop.unix_ms)
     }
 
     pub(super) fn changed_records(&self, unit: &str) -> Vec<(String, String)> {

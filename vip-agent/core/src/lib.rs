@@ -33,6 +33,7 @@ mod record;
 mod report;
 mod restarts;
 mod services;
+mod starts;
 mod step;
 mod track;
 mod unit;
@@ -63,7 +64,7 @@ mod vips_tests;
 #[cfg(test)]
 mod world;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use holdfast_config::Config;
@@ -91,6 +92,7 @@ use reach::Reach;
 pub mod internal {
     pub use crate::commands::COMMAND_PAUSE;
     pub use crate::report::role_report_with;
+    pub use crate::starts::Starts;
 
     /// The inputs and jobs of the network checks.
     pub mod reach {
@@ -163,6 +165,10 @@ pub enum Event {
         unit: usize,
         service: Option<String>,
         intervention: Intervention,
+    },
+    /// systemd has skipped a start that somebody had requested by name.
+    StartSkipped {
+        unit: usize,
     },
     /// The operator stops this agent.
     Shutdown,
@@ -237,6 +243,9 @@ pub struct Core {
     gate_closes_at: Option<BootMs>,
     pbx: Pbx,
     orders: OrderTracker,
+    starts: starts::Starts,
+    /// See `record::Record::ended_stops`.
+    ended_stops: BTreeMap<String, u64>,
     /// This agent's record as the register has it.
     recorded: Option<record::Record>,
     /// How the VIP failed under an earlier agent, when this node was last active.
@@ -282,6 +291,8 @@ impl Core {
             gate_closes_at: None,
             pbx: Pbx::new(policy.units, now),
             orders: OrderTracker::default(),
+            starts: starts::Starts::Unknown,
+            ended_stops: BTreeMap::new(),
             recorded: None,
             earlier_vip_failures: Vec::new(),
             session: None,
@@ -328,6 +339,7 @@ impl Core {
             .duties(now.boot, want, is_held, &mut self.notices, &mut duties);
         self.update_gate(now.boot, standing);
         let goal = self.goal(now.boot, standing);
+        self.update_starts(goal);
         let orders = self.orders.current();
         self.pbx.set_limits(Limits {
             vip_missing: !self.address_ready(),
@@ -553,6 +565,7 @@ impl Core {
                 service,
                 intervention,
             } => self.pbx.hear_intervention(now, unit, service.as_deref(), intervention),
+            Event::StartSkipped { unit } => self.hear_skipped_start(now, unit),
             Event::Shutdown => self.hear_exit(now.boot, false),
             Event::Restart => self.hear_exit(now.boot, true),
         }

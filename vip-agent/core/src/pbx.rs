@@ -341,6 +341,13 @@ impl Pbx {
         }
     }
 
+    /// Returns the unit's name, and the time of the stop that has ended, if this node had made one.
+    pub(super) fn end_own_stop(&mut self, id: usize) -> Option<(String, Option<u64>)> {
+        let unit = self.units.iter_mut().find(|unit| unit.id == id)?;
+        let ended = unit.interventions.end_own_stop().inspect(|_| unit.allow_start());
+        Some((unit.policy.name.clone(), ended))
+    }
+
     /// The daemon ends the recorded stops with the same order.
     pub(super) fn end_local_stops(&mut self) {
         self.units.iter_mut().for_each(Track::end_local_stops);

@@ -1,5 +1,7 @@
 //! What an agent keeps in the register for the next agent on its node (docs/formats.md).
 
+use std::collections::BTreeMap;
+
 use holdfast_placement::Finding;
 use holdfast_status::internal as keys;
 use serde::{Deserialize, Serialize};
@@ -16,6 +18,9 @@ pub(super) struct Record {
     failed_unit: Option<(String, String)>,
     /// How the VIP has failed here.
     vip_failures: Vec<String>,
+    /// For each unit, the time of this node's last stop that a skipped start has ended.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    ended_stops: BTreeMap<String, u64>,
 }
 
 impl Core {
@@ -35,6 +40,7 @@ impl Core {
             .resume(record.as_ref().map(|it| it.completed.clone()), facts);
         let record = record.unwrap_or_default();
         self.pbx.recall_failure(record.failed_unit);
+        self.ended_stops = record.ended_stops;
         self.earlier_vip_failures = record.vip_failures;
     }
 
@@ -47,6 +53,7 @@ impl Core {
             .filter(|fault| is_standby && fault.finding == Some(Finding::FailedBefore));
         let record = Record {
             completed: self.orders.completed.clone(),
+            ended_stops: self.ended_stops.clone(),
             failed_unit: self.pbx.lasting_failure(self.last_step),
             vip_failures: failures.map(|fault| fault.what).collect(),
         };

@@ -1,8 +1,10 @@
 //! The PBX: starting, stopping and probing its units, and finding out what this node would start.
 
 pub(crate) mod listeners;
+mod local_data;
 pub(crate) mod needs;
 pub(crate) mod probes;
 pub(crate) mod reload;
 pub(crate) mod software;
+mod stale_users;
 pub(crate) mod units;

@@ -3,12 +3,13 @@
 //! The same round keeps each compose unit's view of its file current, prepares its containers, and collects the problems
 //! that would make a start fail. It runs on the ordinary runtime and reads nothing from the mount for `compare`.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blake3::{Hash, Hasher};
@@ -21,7 +22,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::clock;
 use crate::pbx::needs::{Needs, unavailable};
-use crate::pbx::units::{Binds, ClusterView, Runner, UnitSet, packages};
+use crate::pbx::units::{Binds, ClusterView, DropIns, Runner, UnitSet, misconfigured, packages};
+use crate::pbx::{local_data, stale_users};
 
 const EVERY: Duration = Duration::from_secs(5);
 const HOST_EVERY: Duration = Duration::from_secs(1);
@@ -31,10 +33,8 @@ const MISSING: &str = "missing";
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Inventory {
     pub software: Vec<Software>,
-    /// What the last survey of the units has found.
-    unit_faults: Vec<Fault>,
-    /// What the last check of the binds and the package manager has found.
-    host_faults: Vec<Fault>,
+    /// What each check has found last.
+    faults: BTreeMap<Check, Vec<Fault>>,
     pub listeners: Vec<Listener>,
     pub fingerprint: String,
     pub images: Vec<RecordedImage>,
@@ -42,6 +42,16 @@ pub(crate) struct Inventory {
     pub unbound: Vec<String>,
     /// When the last survey of the units began.
     pub surveyed_unix_ms: u64,
+}
+
+/// Each check has a task of its own, so that one that hangs delays no other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Check {
+    Units,
+    Host,
+    DropIns,
+    LocalData,
+    StaleUsers,
 }
 
 /// What one round has found out about a unit.
@@ -57,7 +67,12 @@ pub(crate) struct Surveyed {
 
 impl Inventory {
     pub(crate) fn faults(&self) -> impl Iterator<Item = Fault> {
-        self.unit_faults.iter().chain(&self.host_faults).cloned()
+        self.faults.values().flatten().cloned()
+    }
+
+    fn set_faults(&mut self, check: Check, faults: impl IntoIterator<Item = Fault>) {
+        let known = self.faults.entry(check).or_default();
+        *known = with_start_times(faults.into_iter(), known);
     }
 }
 
@@ -66,6 +81,7 @@ pub(crate) struct Surveyor {
     vip: Option<Vip>,
     mount: PathBuf,
     inventory: watch::Sender<Inventory>,
+    drop_ins: Arc<Mutex<DropIns>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -76,6 +92,7 @@ impl Surveyor {
             vip: config.vip.clone().filter(|_| !config.never_serves()),
             mount: config.mount.path.clone(),
             inventory,
+            drop_ins: Arc::default(),
             tasks: Vec::new(),
         };
         (surveyor, receiver)
@@ -106,7 +123,7 @@ impl Surveyor {
                 .members
                 .iter()
                 .filter(|member| member.config.critical)
-                .map(|member| member.runner.clone()),
+                .map(|member| (member.config.clone(), member.runner.clone())),
         );
         self.tasks.iter().for_each(JoinHandle::abort);
         let (binds, cluster) = (units.binds.clone(), units.cluster.clone());
@@ -119,16 +136,57 @@ impl Surveyor {
                 cluster.clone(),
                 self.inventory.clone(),
             )),
-            tokio::spawn(watch_host(binds, cluster, self.inventory.clone())),
+            tokio::spawn(watch_host(binds.clone(), cluster.clone(), self.inventory.clone())),
+            tokio::spawn(keep_drop_ins(
+                self.drop_ins.clone(),
+                binds.clone(),
+                self.reporter(Check::DropIns),
+            )),
+            tokio::spawn(local_data::watch(
+                critical.clone(),
+                cluster.clone(),
+                self.reporter(Check::LocalData),
+            )),
         ];
         let inventory = self.inventory.clone();
         let report = move |found| inventory.send_modify(|inventory| inventory.listeners = found);
         if critical.is_empty() {
             report(Vec::new());
+            self.reporter(Check::StaleUsers)(Vec::new());
         } else {
+            let critical = critical.into_iter().map(|(_, runner)| runner).collect();
+            self.tasks.push(tokio::spawn(stale_users::watch(
+                binds,
+                cluster,
+                self.reporter(Check::StaleUsers),
+            )));
             self.tasks
                 .push(tokio::spawn(crate::pbx::listeners::watch(critical, report)));
         }
+    }
+
+    fn reporter(&self, check: Check) -> impl Fn(Vec<Fault>) + use<> {
+        let inventory = self.inventory.clone();
+        move |faults| inventory.send_modify(|it| it.set_faults(check, faults))
+    }
+}
+
+async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report: impl Fn(Vec<Fault>)) {
+    loop {
+        let (drop_ins, binds) = (drop_ins.clone(), binds.clone());
+        let keep = move || {
+            let mut drop_ins = drop_ins.lock().unwrap_or_else(PoisonError::into_inner);
+            drop_ins.keep(binds.mount(), &binds.conditions()).err()
+        };
+        report(Vec::from_iter(spawn_blocking(keep).await.unwrap_or_default().map(
+            |error| {
+                misconfigured(
+                    format!("the PBX's services are not enabled behind their conditions: {error:#}"),
+                    "Make /etc/systemd/system writable, and run `systemctl daemon-reload`.",
+                )
+            },
+        )));
+        tokio::time::sleep(HOST_EVERY).await;
     }
 }
 
@@ -140,7 +198,7 @@ async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch:
         sender.send_modify(|inventory| {
             let faults = problems.into_iter().map(|(unit, fault)| fault.about(&unit));
             let update = is_updating.then(|| Finding::Updating.into());
-            inventory.host_faults = with_start_times(faults.chain(update), &inventory.host_faults);
+            inventory.set_faults(Check::Host, faults.chain(update));
             inventory.unbound = binds.unbound();
         });
         let _ = tokio::time::timeout(HOST_EVERY, changes.changed()).await;
@@ -180,7 +238,7 @@ async fn take_inventory(
                 .with_if(lacks_image, Finding::ImageMissing)
                 .with_if(rounds.iter().any(|it| it.has_other_version), Finding::OtherVersion);
             let faults = named.chain(found.faults).chain(findings.iter().map(Fault::from));
-            inventory.unit_faults = with_start_times(faults, &inventory.unit_faults);
+            inventory.set_faults(Check::Units, faults);
             inventory.images = rounds.iter().flat_map(|it| it.images.clone()).collect();
             inventory.versions = rounds.iter().flat_map(|it| it.versions.clone()).collect();
             inventory.surveyed_unix_ms = began.0;

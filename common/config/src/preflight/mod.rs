@@ -29,6 +29,9 @@ pub struct Fault {
 pub struct Checked {
     pub faults: Vec<Fault>,
     programs: Vec<PathBuf>,
+    /// The programs and environment files of a service that does not run as root.
+    unprivileged: Vec<PathBuf>,
+    environment_files: Vec<PathBuf>,
     /// The units' binds. Paths below them count as replicated, although a standby has its local files there.
     binds: Vec<PathBuf>,
 }
@@ -42,6 +45,13 @@ impl Checked {
             Lookup::Missing | Lookup::Unknown => "- ".to_owned(),
         };
         self.programs.iter().map(stamp).collect()
+    }
+
+    /// Returns the programs and scripts that root runs, and the files that decide how it runs them.
+    #[doc(hidden)]
+    pub fn trusted_files(&self) -> impl Iterator<Item = &PathBuf> {
+        let all = self.programs.iter().chain(&self.environment_files);
+        all.filter(|it| !self.unprivileged.contains(it))
     }
 
     fn replicated(&self, mount: &Path) -> Vec<PathBuf> {

@@ -47,7 +47,7 @@ fn files(name: &str, directories: &[&Path]) -> Result<Vec<PathBuf>, &'static str
         .find_map(|file| Some((file, fs::metadata(file).ok()?)))
     {
         None => return Err("does not exist on this machine; `systemctl list-unit-files` shows the names"),
-        Some((_, found)) if found.len() == 0 => return Err("is masked; run `systemctl unmask` and leave it disabled"),
+        Some((_, found)) if found.len() == 0 => return Err("is masked; run `systemctl unmask`"),
         Some((file, _)) => file.clone(),
     };
     let entries = candidates
@@ -92,6 +92,7 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
     let is_plain = |word: &&str| !word.contains(['%', '$', '"', '\'', '\\', '*', '?', '[']);
     // Files in /run may be created only when the service starts.
     let is_fixed_path = |word: &&str| is_plain(word) && word.starts_with('/') && !word.starts_with("/run/");
+    let earlier = checked.programs.len();
     for line in [values("ExecStartPre"), values("ExecStart")].concat() {
         checked.command(
             KEY,
@@ -105,6 +106,7 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
         );
     }
     for file in values("EnvironmentFile").into_iter().filter(is_fixed_path) {
+        checked.environment_files.push(file.into());
         checked.note(
             KEY,
             regular_file(
@@ -113,6 +115,9 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
                 &checked.replicated(mount),
             ),
         );
+    }
+    if values("User").first().is_some_and(|user| !["root", "0"].contains(user)) {
+        checked.unprivileged = [&checked.programs[earlier..], &checked.environment_files].concat();
     }
     let name = |key| {
         values(key)

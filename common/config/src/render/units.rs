@@ -49,6 +49,7 @@ pub(super) fn render(out: &mut String, units: &[Unit]) {
             ("compare", &unit.compare),
             ("links", &unit.links),
             ("binds", &unit.binds),
+            ("keep_local", &unit.keep_local),
         ] {
             if !paths.is_empty() {
                 let paths: Vec<String> = paths.iter().map(|file| path(file)).collect();

@@ -44,7 +44,6 @@ impl Entry<'_> {
             ("compose_project", "compose", raw.compose_project.is_some()),
             ("non_critical", "compose", raw.non_critical.is_some()),
             ("docker_socket", "compose", raw.docker_socket.is_some()),
-            ("local_data", "compose", raw.local_data.is_some()),
             ("parameters", "ocf", raw.parameters.is_some()),
         ];
         let mut present = keys.into_iter().filter(|(.., is_present)| *is_present);

@@ -136,6 +136,7 @@ impl Entry<'_> {
                 .collect(),
             links: self.directories("links", raw.links),
             binds: self.directories("binds", raw.binds),
+            keep_local: self.directories("keep_local", raw.keep_local),
             local_data: raw.local_data.unwrap_or_default(),
             version_command: self.command("version_command", raw.version_command),
             manual_stop_limit: raw.manual_stop_limit_ms.map(|value| {

@@ -669,9 +669,26 @@ catalog! {
         advice: "Nothing is restarted while the unit's probes pass. Check the server's load and the container's log.",
     }
     UnitLocalData, UNIT_LOCAL_DATA = "unit-local-data", Pbx, Alarm {
-        text: "A container writes to a directory or volume that is not replicated, and that a failover leaves behind.",
-        advice: "Move it below the mount. If it is shared or dispensable, add it to the unit's `local_data`.",
+        text: "A unit writes to a directory or volume that is [not replicated](local-files.md#data-that-is-not-replicated), \
+            and that a failover leaves behind.",
+        advice: "Take it in with `holdfast migrate --add DIR` on that node, or move it below the mount. If it is shared or \
+            dispensable, add it to the unit's `local_data`.",
         marks: [NoObjection],
+    }
+    StartSkipped, START_SKIPPED = "start-skipped", Pbx, Info {
+        text: "Somebody has asked systemd to start a service that [may not start](units.md#systemd-units) there.",
+        advice: "Start and restart the PBX on the active node, or with `holdfast pbx start` and `holdfast pbx restart`.",
+        marks: [NoObjection],
+    }
+    StaleDirectoryInUse, STALE_DIRECTORY_IN_USE = "stale-directory-in-use", Host, Alarm {
+        text: "A program on the active node [still uses](local-files.md#programs-that-miss-the-replicated-data) a local \
+            directory or a mount that has ended, instead of the replicated data.",
+        advice: "Restart that program. In a shell, run `cd \"$PWD\"`.",
+    }
+    LocalFilesChanged, LOCAL_FILES_CHANGED = "local-files-changed", Host, Alarm {
+        text: "Files were [changed in a node's local directory](local-files.md#changes-in-a-local-directory), where the PBX \
+            does not see them.",
+        advice: "Run `holdfast pbx local` to see the differences, and then with `--copy` or `--dismiss`.",
     }
     ComposeDiffers, COMPOSE_DIFFERS = "compose-differs", Pbx, Info {
         text: "The compose file uses something that Holdfast runs differently from `docker compose`.",

@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 use crate::words::count;
 
 const COLUMNS: usize = 100;
+/// The warnings of this check say nothing about whether the node works, so they do not count in the verdict.
+pub(super) const SECURITY: Check = Check("security");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -71,8 +73,12 @@ pub struct Report {
 }
 
 impl Report {
+    fn counted(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(|finding| finding.check != SECURITY.0)
+    }
+
     pub fn count(&self, status: Status) -> u64 {
-        self.findings.iter().filter(|finding| finding.status == status).count() as u64
+        self.counted().filter(|finding| finding.status == status).count() as u64
     }
 
     /// Like `text`, with only the warnings and the failures.
@@ -108,11 +114,15 @@ impl Report {
             0 => "no problems".to_owned(),
             _ => format!("{} and {}", count(failed, "failure"), count(warnings, "warning")),
         };
-        text + &format!("\n{subject} has {verdict}.\n")
+        let also = match self.findings.len() - self.counted().count() {
+            0 => String::new(),
+            more => format!(" It has {} about security.", count(more as u64, "warning")),
+        };
+        text + &format!("\n{subject} has {verdict}.{also}\n")
     }
 
     pub fn json(&self) -> Value {
-        let statuses = self.findings.iter().map(|finding| finding.status);
+        let statuses = self.counted().map(|finding| finding.status);
         let worst = statuses.filter(|status| *status != Status::Skipped).max();
         json!({ "node": self.node, "status": worst.unwrap_or(Status::Ok), "findings": self.findings })
     }

@@ -32,8 +32,24 @@ const EXPECTED: [&str; 3] = ["agi-bin", "moh", "sounds"];
 /// A link in the data directory is followed into these. Elsewhere it may lead to shared storage.
 const FOLLOWED: [&str; 2] = ["/usr/local", "/var/lib"];
 
+/// Where packages and Asterisk's own installer put its files, apart from the profile's `binds`.
+#[doc(hidden)]
+pub const PLACES: [&str; 2] = ["/usr/local/share/asterisk", "/usr/share/asterisk"];
+
 /// The expected parts of the data directory are included even if they do not exist yet.
 pub fn directories() -> Result<Vec<PathBuf>> {
+    find(read_settings()?)
+}
+
+/// Returns the directories that belong to the installed version.
+#[doc(hidden)]
+pub fn packaged() -> Vec<PathBuf> {
+    let data = read_settings().ok().and_then(|mut it| it.remove(DATA));
+    let all = data.into_iter().flat_map(|data| PACKAGED.map(|name| data.join(name)));
+    all.filter(|it| it.is_dir() && !it.is_symlink()).collect()
+}
+
+fn read_settings() -> Result<BTreeMap<&'static str, PathBuf>> {
     let shown = Program::new("asterisk", Limit::Total(Duration::from_secs(10)))
         .args(["-rx", "core show settings"])
         .output();
@@ -45,7 +61,7 @@ pub fn directories() -> Result<Vec<PathBuf>> {
         }
         (file, _) => file.unwrap_or_default(),
     };
-    find(settings(&String::from_utf8_lossy(&file), &shown.unwrap_or_default()))
+    Ok(settings(&String::from_utf8_lossy(&file), &shown.unwrap_or_default()))
 }
 
 /// What the running Asterisk shows takes precedence over its file.

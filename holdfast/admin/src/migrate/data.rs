@@ -114,8 +114,8 @@ impl Data {
         let restore = Vec::from_iter(moved.map(|it| self.restore_command(it))).join("; ");
         format!(
             "To go back to the data as it was when the PBX stopped:\n  \
-             1. On each node, this one first: systemctl disable --now vip-agent holdfast; {DROP_INS}\n  \
-             2. On this node: holdfast procedure abort --force; {restore}\n  \
+             1. On each node, this one first: systemctl disable --now vip-agent holdfast\n  \
+             2. On this node: holdfast procedure abort --force; {restore}; {DROP_INS}\n  \
              3. Give this server the PBX's address again, then enable and start the PBX.\n\
              See \"Rollback\" in docs/migrate.md."
         )

@@ -5,9 +5,14 @@
 
 pub mod asterisk;
 mod data;
+#[doc(hidden)]
+pub mod databases;
 pub mod freepbx;
 pub mod jobs;
+pub(crate) mod left_behind;
 pub mod old_pbx;
+#[doc(hidden)]
+pub mod ownership;
 pub mod parents;
 pub mod projects;
 pub(crate) mod users;
@@ -46,7 +51,7 @@ impl Facts {
                 has_units: true,
                 has_old_data: true,
                 ..
-            } => Err("the cluster has units already. Use `holdfast import --into` to add data"),
+            } => Err("the cluster has units already. Use `holdfast migrate --add` to add a directory"),
             Self {
                 has_units: true,
                 is_begun: true,

@@ -318,7 +318,7 @@ impl OldPbx {
         Ok(())
     }
 
-    fn includes(&self, user: &User) -> bool {
+    pub(super) fn includes(&self, user: &User) -> bool {
         match user.container() {
             Some(id) => self.containers.iter().any(|own| id.starts_with(own)),
             None => self.services.iter().any(|service| {

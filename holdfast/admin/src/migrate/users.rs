@@ -10,42 +10,46 @@ use std::{fmt, fs};
 
 use anyhow::{Context as _, Result};
 use holdfast_host::mounts::{self, Mount};
+use holdfast_system::processes::{Cgroups, Process};
 
 use crate::escape;
 
 pub(crate) struct User {
     pub(crate) program: String,
-    process: PathBuf,
-    /// The parts of the process's cgroup paths.
-    groups: Vec<String>,
+    pub(crate) process: Process,
+    groups: Cgroups,
 }
 
 impl User {
+    pub(crate) fn new(process: Process) -> Self {
+        Self {
+            program: process.program(),
+            groups: process.cgroups(),
+            process,
+        }
+    }
+
     pub(crate) fn is_in_service(&self, service: &str) -> bool {
-        self.groups.iter().any(|group| group == service)
+        self.groups.contains(service)
     }
 
-    /// Returns the system service to which the process belongs.
     pub(crate) fn service(&self) -> Option<&str> {
-        let service = self.groups.iter().rfind(|group| group.ends_with(".service"))?;
-        (!self.is_in_service("user.slice") && self.container().is_none()).then_some(service)
+        self.groups.service()
     }
 
-    /// Docker names a container's cgroup `ID` or `docker-ID.scope`.
     pub(crate) fn container(&self) -> Option<&str> {
-        let mut names = self
-            .groups
-            .iter()
-            .rev()
-            .map(|it| it.trim_start_matches("docker-").trim_end_matches(".scope"));
-        names.find(|name| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        self.groups.container()
     }
 }
 
 impl fmt::Display for User {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let id = self.process.file_name().unwrap_or_default();
-        write!(out, "{} (process {})", escape::printable(&self.program), id.display())
+        write!(
+            out,
+            "{} (process {})",
+            escape::printable(&self.program),
+            self.process.id()
+        )
     }
 }
 
@@ -112,7 +116,7 @@ fn has_gone(error: &io::Error) -> bool {
 fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option<User>> {
     let table = mounts::read(process)?;
     // A process that has only changed its root has paths that count from ours.
-    let shares_mounts = fs::read_link(process.join("ns/mnt"))? == fs::read_link("/proc/self/ns/mnt")?;
+    let shares_mounts = Process(process.to_owned()).shares_mounts()?;
     let mut is_user = !shares_mounts && tree.is_mounted_in(&table);
     for descriptor in fs::read_dir(process.join("fd"))? {
         let writes = |link: PathBuf| -> io::Result<bool> {
@@ -122,15 +126,10 @@ fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option
         };
         is_user |= writes(descriptor?.path()).or_else(|error| if has_gone(&error) { Ok(false) } else { Err(error) })?;
     }
-    if !is_user {
-        return Ok(None);
-    }
-    let text = |name| fs::read(process.join(name)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    Ok(Some(User {
-        program: text("comm")?.trim().to_owned(),
-        process: process.to_owned(),
-        groups: text("cgroup")?.split(['/', '\n']).map(str::to_owned).collect(),
-    }))
+    // A process that has just ended has no name.
+    Ok(is_user
+        .then(|| User::new(Process(process.to_owned())))
+        .filter(|it| !it.program.is_empty()))
 }
 
 pub(crate) fn of(directory: &Path) -> Result<Vec<User>> {
@@ -186,7 +185,7 @@ mod tests {
     fn a_file_counts_only_while_it_is_open_for_writing() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
-        let is_own = |user: &User| user.process.ends_with(std::process::id().to_string());
+        let is_own = |user: &User| user.process.0.ends_with(std::process::id().to_string());
         let is_used = || of(directory.path()).unwrap().iter().any(is_own);
         let written = fs::File::create(&path).unwrap();
         assert!(is_used());

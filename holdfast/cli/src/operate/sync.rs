@@ -34,16 +34,15 @@ pub struct SyncFiles {
     target: Target,
 }
 
+pub(super) async fn load_config(target: &Target) -> Result<holdfast_config::Config> {
+    let (target, socket) = (target.clone(), target.resolve()?);
+    let file = tokio::task::spawn_blocking(move || procedure::config_file(&target, &socket)).await?;
+    Ok(holdfast_config::load(&file)?)
+}
+
 impl SyncFiles {
     pub(super) async fn run(self) -> Result<()> {
-        let socket = self.target.resolve()?;
-        let config = holdfast_config::load(
-            &tokio::task::spawn_blocking({
-                let target = self.target.clone();
-                move || procedure::config_file(&target, &socket)
-            })
-            .await?,
-        )?;
+        let config = load_config(&self.target).await?;
         let nodes = Nodes(&config);
         let (status, own) = (nodes.status(config.this).await?, nodes.read_files(config.this).await?);
         ensure!(
@@ -134,7 +133,6 @@ fn compare(
     Ok(needed)
 }
 
-#[expect(clippy::disallowed_methods, reason = "the directory is new and private")]
 fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>) -> Result<()> {
     let verb = match (before, after) {
         (None, _) => "is added",
@@ -142,11 +140,17 @@ fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>) -> Result<()>
         _ => "changes",
     };
     say(&format!("{name} {verb}"))?;
+    let [before, after] = [before, after].map(|entry| entry.map_or(&[][..], |it| &it.contents));
+    show_difference(before, after)
+}
+
+#[expect(clippy::disallowed_methods, reason = "the directory is new and private")]
+pub(super) fn show_difference(before: &[u8], after: &[u8]) -> Result<()> {
     let directory = tempfile::Builder::new()
         .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
         .tempdir()?;
-    for (file, entry) in [("before", before), ("after", after)] {
-        std::fs::write(directory.path().join(file), entry.map_or(&[][..], |it| &it.contents))?;
+    for (file, contents) in [("before", before), ("after", after)] {
+        std::fs::write(directory.path().join(file), contents)?;
     }
     let ended = Program::new("diff", Limit::Total(ANSWER_WITHIN))
         .args(["--unified", "before", "after"])

@@ -58,7 +58,9 @@ impl Watcher {
             .known
             .take_if(|(before, then, jails)| *before != found || *then != run || (jails.is_err() && may_retry));
         let read = || {
-            let mut jails = found.as_ref().map_or(Ok(Jails::default()), Fail2ban::jails);
+            let mut jails = found
+                .as_ref()
+                .map_or(Ok(Jails::default()), |it| it.refresh(config).and_then(|()| it.jails()));
             if let (Ok(jails), Some((_, _, Ok(earlier)))) = (&mut jails, earlier.filter(|it| it.0 == found)) {
                 jails.remember(earlier);
             }

@@ -51,6 +51,7 @@ pub(crate) struct Sources {
     pub(crate) snapshots: Arc<Registry>,
     pub(crate) recordings: Arc<Sessions>,
     pub(crate) space: Arc<Warnings>,
+    pub(crate) local_files: crate::local_files::LocalFilesService,
     pub(crate) server: Arc<std::sync::Mutex<crate::host::Surveyed>>,
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) backup: Arc<crate::backup::Facts>,

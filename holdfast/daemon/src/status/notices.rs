@@ -243,6 +243,7 @@ pub(crate) fn of(
     notices.configuration();
     notices.version(agent);
     notices.found.extend(crate::sync::lock(&sources.server).notices.clone());
+    notices.found.extend(sources.local_files.notice());
     notices.panics();
     notices.dropped_log_lines(agent);
     notices

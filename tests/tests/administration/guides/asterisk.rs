@@ -125,6 +125,15 @@ fn registrations_voicemail_call_records_and_recordings_survive_a_cut() {
         n1,
         "holdfast node prepare; holdfast wait; fail2ban-client status asterisk",
     );
+    // The site's own reference to an earlier value stays valid, and takes effect.
+    write(
+        n1,
+        "/etc/fail2ban/jail.d/office.local",
+        "[asterisk]\nignoreip = %(known/ignoreip)s 198.51.100.7\n",
+    );
+    sh(n1, "fail2ban-client --test");
+    let exempt = wait_output(n1, "fail2ban-client get asterisk ignoreip", "198.51.100.7");
+    assert!(exempt.contains("192.0.2.1") && exempt.contains(VIP));
     sh(n1, "systemctl stop fail2ban");
     wait_output(n2, "holdfast status || true", "[fail2ban-not-guarding] n1");
     sh(n1, "systemctl start fail2ban; holdfast wait");

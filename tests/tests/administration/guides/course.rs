@@ -59,7 +59,7 @@ fn five_commands_lead_to_a_passed_drill_and_one_upgrades() {
     );
     assert_eq!(sh(n1, "cat /var/lib/pbx.before-holdfast/starts"), "n1");
     for machine in [n1, n2] {
-        refused(machine, "systemctl is-enabled pbx", "disabled");
+        wait_output(machine, "systemctl is-enabled pbx", "enabled");
     }
     assert!(sh(n1, &migrate).contains("Nothing was changed"));
 

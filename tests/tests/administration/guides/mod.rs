@@ -4,6 +4,7 @@ mod asterisk;
 mod course;
 mod freepbx;
 mod leaving;
+mod local_files;
 mod mistakes;
 mod ordinary;
 mod outage;
@@ -11,6 +12,7 @@ mod ownership;
 mod pacemaker;
 mod portsip;
 mod profiles;
+mod starts;
 mod year;
 
 use std::fs;

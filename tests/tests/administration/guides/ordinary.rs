@@ -19,7 +19,7 @@ chmod 755 . prerm postinst; dpkg-deb --build /root/pbx /root/pbx.deb; dpkg -i /r
 const UPDATE: &str = "dpkg -i /root/pbx.deb";
 const IS_LOCAL: &str = "findmnt /var/lib/pbx || test -L /var/lib/pbx || echo local";
 
-fn wait_ok(active: &Machine) {
+pub(super) fn wait_ok(active: &Machine) {
     wait_output(
         active,
         "holdfast status || true",

@@ -1,26 +1,23 @@
-//! Binds the replicated directories over the local ones while this node is active, and keeps the PBX's services from
-//! starting on the local ones.
+//! Binds the replicated directories over the local ones while this node is active.
 
 use std::fs;
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use holdfast_beneath::RootedPath;
-use holdfast_config::binds::{Mounts, detach, detach_dead};
+use holdfast_config::binds::{Mounts, detach, detach_dead, resolve_parent};
 use holdfast_config::preflight::files::is_linked;
-use holdfast_config::{Unit, UnitControl, atomic_file, link_target};
+use holdfast_config::{Unit, UnitControl, link_target};
 use holdfast_status::internal::Fault;
+use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_bind, mount_change, unmount};
 use tracing::{info, warn};
 
 use super::spawn::off_runtime;
-use super::{ClusterView, lock, misconfigured, systemd};
+use super::systemd::Conditions;
+use super::{ClusterView, lock, misconfigured};
 use crate::error::{Error, Result};
-
-const SYSTEMD: &str = "/etc/systemd/system";
-const DROP_IN: &str = "holdfast-binds.conf";
 
 #[derive(Default)]
 pub(crate) struct Binds {
@@ -29,10 +26,10 @@ pub(crate) struct Binds {
     marker: PathBuf,
     cluster: Arc<ClusterView>,
     units: Mutex<Vec<Unit>>,
-    /// Held while mounts or drop-ins are changed.
+    /// Held while mounts are changed.
     changing: Mutex<()>,
-    has_old_drop_ins: AtomicBool,
-    needs_reload: AtomicBool,
+    /// The directories of `keep_local` that this node lacks. They are looked for again with the next bind or reload.
+    absent: Mutex<Vec<PathBuf>>,
 }
 
 impl Binds {
@@ -47,10 +44,10 @@ impl Binds {
 
     pub(super) fn follow(&self, units: &[Unit]) {
         *lock(&self.units) = units.to_vec();
-        self.has_old_drop_ins.store(true, Ordering::Relaxed);
+        lock(&self.absent).clear();
     }
 
-    pub(super) fn mount(&self) -> &Path {
+    pub(crate) fn mount(&self) -> &Path {
         &self.mount
     }
 
@@ -63,7 +60,7 @@ impl Binds {
     }
 
     /// Returns the links and binds of all units.
-    pub(super) fn replicated(&self) -> Vec<PathBuf> {
+    pub(crate) fn replicated(&self) -> Vec<PathBuf> {
         let units = lock(&self.units);
         units
             .iter()
@@ -114,14 +111,10 @@ impl Binds {
         .await
     }
 
-    /// Brings the mounts and the drop-ins up to date, and returns what has failed, by unit.
+    /// Brings the mounts up to date, and returns what has failed, by unit.
     pub(crate) async fn keep(self: &Arc<Self>) -> Vec<(String, Fault)> {
         let this = self.clone();
-        let problems = off_runtime(move || Ok(this.keep_blocking())).await.unwrap_or_default();
-        if self.needs_reload.swap(false, Ordering::Relaxed) && systemd::reload().await.is_err() {
-            self.needs_reload.store(true, Ordering::Relaxed);
-        }
-        problems
+        off_runtime(move || Ok(this.keep_blocking())).await.unwrap_or_default()
     }
 
     fn keep_blocking(&self) -> Vec<(String, Fault)> {
@@ -135,11 +128,6 @@ impl Binds {
             let advice = "Import the directory with `holdfast import --into`, or remove it from `binds`.";
             let failures = self.bind_missing(|_| true).into_iter();
             problems.extend(failures.map(|(unit, what)| (unit, misconfigured(what, advice))));
-        }
-        if let Err(error) = self.write_drop_ins() {
-            let what =
-                format!("the PBX's services could be started on the local directories: writing to {SYSTEMD}: {error}");
-            problems.push((String::new(), misconfigured(what, "Make that directory writable.")));
         }
         problems
     }
@@ -159,7 +147,7 @@ impl Binds {
                 ));
             }
         }
-        if let Err(error) = self.mark() {
+        if let Err(error) = self.mark().and_then(|()| self.keep_local()) {
             warn!(%error, "cannot bring the binds up to date");
         }
         failures
@@ -172,13 +160,62 @@ impl Binds {
             .open_directory()?;
         // A restore replaces a directory, and the bind of the previous one would stay underneath.
         detach(path)?;
-        let local = RootedPath::anywhere(&path.with_file_name(""))?.join(path.file_name().unwrap_or_default());
+        let local = RootedPath::entry(path)?;
         holdfast_system::directories::create_like(&local, &link_target(&self.mount, path))?;
         let target = local.open_directory()?;
-        let name = |file: &fs::File| format!("/proc/self/fd/{}", file.as_raw_fd());
-        rustix::mount::mount_bind(name(&source), name(&target))?;
+        mount_bind(name_of(&source), name_of(&target))?;
+        lock(&self.absent).clear();
         info!("{} shows the replicated data", path.display());
         Ok(())
+    }
+
+    /// Mounts each directory of `keep_local` over its replicated copy. A failure leaves that copy, and stops no PBX.
+    fn keep_local(&self) -> io::Result<()> {
+        let kept = Vec::from_iter(lock(&self.units).iter().flat_map(|unit| unit.keep_local.clone()));
+        for (_, bind) in if kept.is_empty() { Vec::new() } else { self.of(|_| true) } {
+            for inner in kept.iter().filter_map(|it| it.strip_prefix(&bind).ok()) {
+                let point = resolve_parent(&bind).join(inner);
+                if !lock(&self.absent).contains(&point)
+                    && holdfast_system::mounts::own()?.iter().all(|it| it.point != point)
+                    && Mounts::read()?.is_bound(&bind, &self.mount)
+                    && let Err(error) = self.bind_local(&bind, inner)
+                {
+                    warn!(%error, "{} shows the replicated files instead of this node's", point.display());
+                    lock(&self.absent).push(point);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The local directory is reached through a second mount of the bind's parent, which has none of the mounts inside it.
+    fn bind_local(&self, bind: &Path, inner: &Path) -> io::Result<()> {
+        let (view, bound) = (
+            RootedPath::entry(&self.marker.with_file_name("local"))?,
+            RootedPath::entry(bind)?,
+        );
+        view.create_directory()?;
+        mount_bind(
+            name_of(&RootedPath::open_root(&bind.with_file_name(""))?.open_directory()?),
+            view.path(),
+        )?;
+        let mount = || {
+            mount_change(view.path(), MountPropagationFlags::PRIVATE)?;
+            let local = view.join(bind.file_name().unwrap_or_default()).join(inner);
+            let source = local.open_directory()?;
+            holdfast_system::directories::create_like(&bound.join(inner), &local.path())?;
+            // The new mount must not appear in the replicated file system's own mount too.
+            for propagation in [MountPropagationFlags::DOWNSTREAM, MountPropagationFlags::SHARED] {
+                mount_change(name_of(&bound.open_directory()?), propagation)?;
+            }
+            Ok(mount_bind(
+                name_of(&source),
+                name_of(&bound.join(inner).open_directory()?),
+            )?)
+        };
+        let mounted = mount();
+        unmount(view.path(), UnmountFlags::DETACH)?;
+        mounted
     }
 
     #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
@@ -190,63 +227,22 @@ impl Binds {
         }
     }
 
-    /// The first line tells this node's drop-ins from those of another agent on the same machine.
-    fn heading(&self) -> String {
-        format!(
-            "# Written by Holdfast. The service may only start on the data in {:?}.\n",
-            self.mount
-        )
-    }
-
-    fn drop_in(&self, unit: &Unit) -> Option<(PathBuf, String)> {
-        let UnitControl::Systemd { unit: service } = &unit.control else {
-            return None;
-        };
-        let line = |key: &str, path: &Path| {
-            format!(
-                "{key}={}\n",
-                path.to_string_lossy().replace('%', "%%").replace('\n', " ")
-            )
-        };
-        let paths = self.of(|other| other.critical || other.name == unit.name);
-        let conditions = String::from_iter(paths.iter().map(|(_, path)| line("ConditionPathIsMountPoint", path)));
-        let text = format!(
-            "{}[Unit]\n{}{conditions}",
-            self.heading(),
-            line("ConditionPathExists", &self.marker)
-        );
-        (!paths.is_empty()).then(|| (Path::new(SYSTEMD).join(format!("{service}.d/{DROP_IN}")), text))
-    }
-
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "only root can write to systemd's configuration"
-    )]
-    fn write_drop_ins(&self) -> io::Result<()> {
-        let _changing = lock(&self.changing);
+    /// Returns each systemd service with the conditions that keep it from starting on the local directories.
+    pub(crate) fn conditions(&self) -> Vec<Conditions> {
         let units = lock(&self.units).clone();
-        let wanted = Vec::from_iter(units.iter().filter_map(|unit| self.drop_in(unit)));
-        for (file, text) in &wanted {
-            if !fs::read_to_string(file).is_ok_and(|found| found == *text) {
-                fs::create_dir_all(file.with_file_name(""))?;
-                atomic_file::write(file, text.as_bytes(), 0o644)?;
-                self.needs_reload.store(true, Ordering::Relaxed);
-            }
-        }
-        if self.has_old_drop_ins.swap(false, Ordering::Relaxed) {
-            for file in fs::read_dir(SYSTEMD)
-                .into_iter()
-                .flatten()
-                .flatten()
-                .map(|it| it.path().join(DROP_IN))
-            {
-                let is_own = fs::read_to_string(&file).is_ok_and(|text| text.starts_with(&self.heading()));
-                if is_own && wanted.iter().all(|(other, _)| *other != file) {
-                    fs::remove_file(file).inspect_err(|_| self.has_old_drop_ins.store(true, Ordering::Relaxed))?;
-                    self.needs_reload.store(true, Ordering::Relaxed);
-                }
-            }
-        }
-        Ok(())
+        let of_unit = |unit: &Unit| {
+            let UnitControl::Systemd { unit: service } = &unit.control else {
+                return None;
+            };
+            let paths = self.of(|other| other.critical || other.name == unit.name);
+            let marker = paths.first().map(|_| ("ConditionPathExists", self.marker.clone()));
+            let points = paths.into_iter().map(|(_, path)| ("ConditionPathIsMountPoint", path));
+            Some((service.clone(), marker.into_iter().chain(points).collect()))
+        };
+        units.iter().filter_map(of_unit).collect()
     }
+}
+
+fn name_of(directory: &fs::File) -> String {
+    format!("/proc/self/fd/{}", directory.as_raw_fd())
 }

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use holdfast_status::internal::Record;
 use tokio::sync::watch;
+use vip_agent_core::internal::Starts;
 use vip_agent_core::{Facts, Role};
 
 use super::lock;
@@ -17,6 +18,7 @@ pub(crate) struct ClusterView {
     changes: watch::Sender<()>,
     /// Changes with the records of the data's versions.
     version_changes: watch::Sender<()>,
+    starts: watch::Sender<Starts>,
 }
 
 #[derive(Default)]
@@ -69,6 +71,15 @@ impl ClusterView {
         if std::mem::replace(&mut lock(&self.state).is_fenced, is_fenced) != is_fenced {
             self.changes.send_replace(());
         }
+    }
+
+    pub(crate) fn set_starts(&self, starts: Starts) {
+        self.starts
+            .send_if_modified(|last| std::mem::replace(last, starts) != starts);
+    }
+
+    pub(super) fn starts(&self) -> watch::Receiver<Starts> {
+        self.starts.subscribe()
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
@@ -138,7 +149,7 @@ impl ClusterView {
         lock(&self.state).epoch
     }
 
-    pub(super) fn is_writable(&self) -> bool {
+    pub(crate) fn is_writable(&self) -> bool {
         lock(&self.state).is_writable
     }
 
@@ -146,7 +157,7 @@ impl ClusterView {
         lock(&self.state).is_fenced
     }
 
-    pub(super) fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         matches!(
             lock(&self.state).role,
             Some(Role::Promoting | Role::Active | Role::Handover)

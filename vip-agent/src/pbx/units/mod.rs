@@ -44,7 +44,8 @@ pub(crate) use environment::Environment;
 pub(crate) use reaper::reap_orphans;
 pub(crate) use runner::Runner;
 pub(crate) use set::{UnitBuilder, UnitSet};
-pub(crate) use systemd::Systemd;
+pub use systemd::before_start;
+pub(crate) use systemd::{DropIns, Systemd};
 
 use crate::core::{Event, Verb};
 use sandbox::Sandbox;
@@ -54,7 +55,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn misconfigured(what: String, advice: impl Into<String>) -> Fault {
+pub(crate) fn misconfigured(what: String, advice: impl Into<String>) -> Fault {
     Fault::alarm(Kind::UnitMisconfigured, what).advise(advice)
 }
 
@@ -137,6 +138,8 @@ impl Units {
     pub(crate) fn extend(&mut self, units: &UnitSet) {
         for member in &units.members {
             let (unit, runner, events) = (member.id, member.runner.clone(), self.events.clone());
+            let skips = events.clone();
+            let report_skip = move || drop(skips.send(Event::StartSkipped { unit }));
             let report = move |service, intervention| {
                 drop(events.send(Event::Intervened {
                     unit,
@@ -145,9 +148,9 @@ impl Units {
                 }));
             };
             self.slots.entry(member.id).or_insert_with(|| Slot {
-                watcher: self
-                    .runtime
-                    .spawn(async move { runner.watch_interventions(report).await }),
+                watcher: self.runtime.spawn(async move {
+                    tokio::join!(runner.watch_interventions(report), runner.watch_starts(report_skip));
+                }),
                 runner: member.runner.clone(),
                 job: None,
                 side_jobs: Vec::new(),

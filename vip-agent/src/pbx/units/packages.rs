@@ -1,18 +1,22 @@
-//! Finds out whether the machine's packages are being changed.
+//! Finds out whether the machine's packages are being changed, and whether a package or an operator runs `systemctl`.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::time::Duration;
 
+use holdfast_system::processes::Process;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// apt holds the first for a whole update, and dpkg the second for each of its runs.
 const LOCKS: [&str; 2] = ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock"];
+/// The kernel keeps only this much of the program's name.
+const RECONFIGURE: &str = "dpkg-reconfigur";
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-async fn ask(question: impl FnOnce() -> bool + Send + 'static) -> bool {
-    matches!(timeout(ANSWER_WITHIN, spawn_blocking(question)).await, Ok(Ok(true)))
+async fn ask<T: Default + Send + 'static>(question: impl FnOnce() -> T + Send + 'static) -> T {
+    let answer = timeout(ANSWER_WITHIN, spawn_blocking(question)).await;
+    answer.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 pub(crate) async fn is_updating() -> bool {
@@ -23,36 +27,57 @@ pub(crate) async fn is_updating() -> bool {
     .await
 }
 
-/// Returns true if an operator's `systemctl stop` is stopping this unit. systemd does not tell who has asked for a job.
-pub(super) async fn is_operator_stopping(unit: String) -> bool {
-    ask(move || {
-        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let commands = processes.filter_map(|process| {
-            let read = |file| Some(String::from_utf8_lossy(&fs::read(process.path().join(file)).ok()?).into_owned());
-            read("comm").filter(|name| name == "systemctl\n")?;
-            Some((read("cmdline")?, read("environ")?))
-        });
-        is_operators(&unit, commands)
-    })
-    .await
+/// Like `is_updating`, but it also finds `dpkg-reconfigure`, which runs the packages' scripts without a lock.
+pub(super) async fn is_configuring() -> bool {
+    is_updating().await || ask(|| running(RECONFIGURE).next().is_some()).await
 }
 
-/// Takes the arguments and the environment of each `systemctl`. Those that name the unit decide. Any other may reach it
-/// through an alias or a dependency.
-fn is_operators(unit: &str, commands: impl Iterator<Item = (String, String)>) -> bool {
-    let (mut naming, mut others) = (Vec::new(), Vec::new());
-    for (arguments, environment) in commands {
-        let has = |words: [&str; 2]| arguments.split('\0').any(|word| words.contains(&word));
-        let is_operator = !environment
-            .split('\0')
-            .any(|it| it.starts_with("DPKG_MAINTSCRIPT_NAME="));
-        match has(["stop", "--now"]) {
-            true if has([unit, unit.trim_end_matches(".service")]) => naming.push(is_operator),
-            true => others.push(is_operator),
-            false => {}
-        }
+/// Returns root's processes of this program, apart from those in containers.
+fn running(program: &str) -> impl Iterator<Item = Process> {
+    Process::all()
+        .filter(move |it| it.program() == program && it.user() == Some(0) && it.cgroups().container().is_none())
+}
+
+/// A `systemctl` command that is running.
+#[derive(Default)]
+pub(super) struct Systemctl {
+    /// The words of its command line, each followed by a zero.
+    pub(super) arguments: String,
+    /// A package's script has started it.
+    pub(super) is_of_package: bool,
+    /// It belongs to a system service, and not to somebody's session.
+    pub(super) is_of_service: bool,
+}
+
+impl Systemctl {
+    pub(super) fn has_any(&self, words: &[&str]) -> bool {
+        self.arguments.split('\0').any(|word| words.contains(&word))
     }
-    naming.into_iter().max().or(others.into_iter().min()) == Some(true)
+
+    pub(super) fn names(&self, unit: &str) -> bool {
+        self.has_any(&[unit, unit.trim_end_matches(".service")])
+    }
+}
+
+pub(super) async fn systemctl_commands() -> Vec<Systemctl> {
+    let describe = |process: Process| Systemctl {
+        is_of_package: process
+            .text("environ")
+            .split('\0')
+            .any(|it| it.starts_with("DPKG_MAINTSCRIPT_NAME=")),
+        is_of_service: process.cgroups().service().is_some(),
+        // This comes last, so that a process that has ended meanwhile names nothing.
+        arguments: process.text("cmdline"),
+    };
+    ask(move || running("systemctl").map(describe).collect()).await
+}
+
+/// Returns true if an operator's `systemctl stop` is stopping this unit. The commands that name the unit decide. Any other
+/// may reach it through an alias or a dependency.
+pub(super) fn is_operator_stopping(unit: &str, commands: &[Systemctl]) -> bool {
+    let stops = || commands.iter().filter(|it| it.has_any(&["stop", "--now"]));
+    let naming = stops().filter(|it| it.names(unit)).map(|it| !it.is_of_package).max();
+    naming.or(stops().map(|it| !it.is_of_package).min()) == Some(true)
 }
 
 #[cfg(test)]
@@ -61,8 +86,12 @@ mod tests {
 
     #[test]
     fn stops_that_coincide_are_told_apart_by_their_units() {
-        let commands = [("stop\0pbx", ""), ("stop\0db.service", "DPKG_MAINTSCRIPT_NAME=prerm")];
-        let judge = |unit, count| is_operators(unit, commands[..count].iter().map(|it| (it.0.into(), it.1.into())));
+        let commands = [("stop\0pbx", false), ("stop\0db.service", true)].map(|(arguments, is_of_package)| Systemctl {
+            arguments: arguments.into(),
+            is_of_package,
+            is_of_service: false,
+        });
+        let judge = |unit, count| is_operator_stopping(unit, &commands[..count]);
         assert!(judge("pbx.service", 2) && judge("dependent.service", 1));
         assert!(!judge("db.service", 2) && !judge("dependent.service", 2) && !judge("pbx.service", 0));
     }

@@ -1,5 +1,7 @@
 //! Runs one verb on one unit, whatever its kind.
 
+mod starts;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use super::ownership::Ownership;
 use super::setting::Setting;
 use super::systemd::Systemd;
 use super::version::{Phase, Version};
-use super::{Binds, Environment, UnitContext, freepbx};
+use super::{Binds, ClusterView, Environment, UnitContext, freepbx};
 use crate::core::{Check, Intervention, Outcome, Seen, Verb};
 use crate::error::{Error, Result};
 use crate::pbx::probes;
@@ -44,6 +46,7 @@ pub(crate) struct Runner {
     freezer: Freezer,
     ownership: Ownership,
     binds: Arc<Binds>,
+    cluster: Arc<ClusterView>,
     version: Version,
     /// The last start has failed, and the unit has not passed a check since.
     has_failed_to_start: AtomicBool,
@@ -86,6 +89,7 @@ impl Runner {
             settings: Setting::new(unit.clone()),
             freezer: Freezer::default(),
             binds: context.binds.clone(),
+            cluster: context.cluster.clone(),
             version: Version::new(context.cluster.clone()),
             is_adopted: AtomicBool::new(false),
         }
@@ -219,7 +223,10 @@ impl Runner {
         info!(unit = self.name, "starting");
         let allowed = async {
             self.binds.prepare(&self.name).await?;
-            self.version.check_start(&self.settings.get(), &self.environment).await
+            self.version
+                .check_start(&self.settings.get(), &self.environment)
+                .await?;
+            self.grant_permit()
         };
         if let Err(error) = allowed.await {
             self.has_failed_to_start.store(true, Ordering::Relaxed);
@@ -485,6 +492,8 @@ impl Runner {
             }
             (Seen::Healthy, _) if errors().next().is_none() => {
                 self.has_failed_to_start.store(false, Ordering::Relaxed);
+                // A restart that ignores dependencies asks for no permit, so a service that runs must have one.
+                let _ = self.logged("granting its permit", self.grant_permit());
                 if was_in_doubt {
                     self.version.hear(&unit, &self.environment, Phase::Healthy).await;
                 }

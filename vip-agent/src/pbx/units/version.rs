@@ -3,7 +3,8 @@
 //! 1. The version that runs first is recorded as that of the data.
 //! 2. If the software changes here and the unit goes down, or somebody starts a newer version, the data may be converted.
 //!    The upgrade is unfinished until the newer version has passed a check, or an operator accepts a version.
-//! 3. A service that somebody starts with software that may be older than the data is stopped.
+//! 3. A start with software that may be older than the data is skipped, or stopped if it has not asked for a permit. A
+//!    newer version starts only if somebody names the service, and never because a package was installed.
 //!
 //! No node starts the unit with another version than the recorded one.
 
@@ -129,6 +130,28 @@ impl Version {
             recorded if recorded.is_empty() || recorded == installed => Ok(()),
             recorded => Err(Error::Unhealthy {
                 what: format!("this node has version {installed}, and the data has {recorded}"),
+            }),
+        }
+    }
+
+    /// Like `check_start`, for a start that somebody else has asked for.
+    pub(super) async fn check_request(&self, unit: &Unit, environment: &Environment, may_upgrade: bool) -> Result<()> {
+        let Ok(Some(installed)) = self.read(unit, environment).await else {
+            return Ok(());
+        };
+        self.follow(&unit.name, &installed, Phase::Down);
+        let (recorded, is_upgrading) = (self.recorded(&unit.name), self.is_in_doubt(&unit.name));
+        match decide(
+            &recorded,
+            &installed,
+            &lock(&self.matched),
+            is_upgrading,
+            Phase::Starting,
+        ) {
+            None => Ok(()),
+            Some(Change::BeginUpgrade) if may_upgrade => Ok(()),
+            Some(_) => Err(Error::Unhealthy {
+                what: format!("the data may have another version than {installed}; see `holdfast status`"),
             }),
         }
     }

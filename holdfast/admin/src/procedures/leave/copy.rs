@@ -26,6 +26,9 @@ const UNFIT: [&str; 5] = ["/home", "/root", "/run", "/tmp", "/var/tmp"];
 pub(super) struct LocalCopy {
     mount: PathBuf,
     directories: Vec<PathBuf>,
+    /// The directories of `keep_local` that show this node's own files. Those are copied instead of the replicated ones.
+    #[serde(default)]
+    kept_local: Vec<PathBuf>,
     /// The copies stay below this directory, and links lead to them.
     to: Option<PathBuf>,
     /// The rest of the mount has only the parents of `directories`, so it needs no copy.
@@ -40,7 +43,11 @@ impl LocalCopy {
                     .with_context(|| format!("--to: opening {}", escape::path(it)))
             })
             .transpose()?;
+        let kept = config.units.iter().flat_map(|unit| unit.keep_local.clone());
         let this = Self {
+            kept_local: kept
+                .filter(|path| mounts::containing(path).is_some_and(|it| it.point == *path))
+                .collect(),
             mount: config.mount.path.clone(),
             directories: Self::directories_of(config),
             to,
@@ -98,10 +105,9 @@ impl LocalCopy {
                     escape::path(&target)
                 ));
             }
-            for other in mounts::of("/proc/self".as_ref())
-                .iter()
-                .filter(|it| it.point.starts_with(directory) && it.device != own)
-            {
+            for other in mounts::of("/proc/self".as_ref()).iter().filter(|it| {
+                it.point.starts_with(directory) && it.device != own && !self.kept_local.contains(&it.point)
+            }) {
                 found.push(format!(
                     "another volume is mounted on {}. Unmount it",
                     escape::path(&other.point)
@@ -147,8 +153,17 @@ impl LocalCopy {
                 let target = RootedPath::anywhere(&self.target(directory))?;
                 holdfast_system::directories::create_like(&target, directory)?;
                 let separate = self.directories.iter().filter(|_| *directory == self.mount);
+                let kept = || self.kept_local.iter().filter_map(|it| it.strip_prefix(directory).ok());
+                for inner in kept() {
+                    let (own, copy) = (RootedPath::open_root(&directory.join(inner))?, target.join(inner));
+                    holdfast_system::directories::create_like(&copy, &own.path())?;
+                    import::copy_out(&own, &copy.to_root()?, &Spared::default(), last, observer)?;
+                }
                 let spared = Spared {
-                    paths: separate.map(|it| self.source(it)).collect(),
+                    paths: separate
+                        .map(|it| self.source(it))
+                        .chain(kept().map(Path::to_owned))
+                        .collect(),
                     ..Spared::default()
                 };
                 import::copy_out(

@@ -1,32 +1,78 @@
-//! `holdfast migrate --from-links`: turns the `links` of a cluster into `binds`.
+//! Changes the directories of a cluster that runs the PBX. `holdfast migrate --from-links` turns its `links` into `binds`,
+//! and `holdfast migrate --add` takes in further directories.
 //!
 //! A node serves on a link at one of its `binds` as before, so the configuration changes first and each node afterwards.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
-use holdfast_config::{edit, text};
+use anyhow::{Result, ensure};
+use holdfast_config::{Config, edit, text};
 use holdfast_host::migration::{binds, links, list};
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_status::internal::Key;
 use holdfast_status::view::Cluster;
 
 use super::{GUARDS_WITHIN, Job, NAME};
+use crate::escape;
 use crate::migrate::{Data, jobs};
 use crate::procedures::session::Session;
 use crate::procedures::{Context, Ended, record};
 use crate::runner::{Action, Check, Effect, Procedure, Step};
 
 const RETRIES: usize = 5;
+/// The list of the added files must fit into one gRPC message.
+const LISTED_BYTES_MAX: usize = 3 << 20;
 
 /// `discovered` has further directories of the PBX, which are taken in unless the cluster has them.
 pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -> Result<Ended> {
+    change(cx, discovered, accept, true)
+}
+
+/// Each directory keeps its present contents under the bind.
+pub fn add_directories(cx: &Context<'_>, directories: Vec<PathBuf>, accept: bool) -> Result<Ended> {
+    change(cx, directories, accept, false)
+}
+
+fn ensure_addable(config: &Config, directories: &[PathBuf]) -> Result<()> {
+    ensure!(
+        !config.units.is_empty(),
+        "the cluster has no PBX yet. Migrate it without --add"
+    );
+    ensure!(
+        links(&config.units).is_empty(),
+        "the cluster has links. Run `holdfast migrate --from-links` first"
+    );
+    for directory in directories {
+        let name = escape::path(directory);
+        ensure!(directory.is_dir(), "expected a directory; got {name}. Create it first");
+        if let Some(bind) = binds(&config.units)
+            .iter()
+            .find(|it| it.starts_with(directory) && *it != directory)
+        {
+            anyhow::bail!(
+                "{name} contains {}, which is replicated. Name the other directories in it",
+                escape::path(bind)
+            );
+        }
+    }
+    Ok(())
+}
+
+fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: bool) -> Result<Ended> {
     let session = Session::open(cx, NAME)?;
     if let Some(earlier) = session.undo_earlier()? {
+        let is_same = |job: &Job| discovered.iter().all(|it| job.data.directories().contains(it));
+        ensure!(
+            has_links || matches!(&earlier.job, record::Job::Migrate(job) if is_same(job)),
+            "another migration is unfinished. Run `holdfast procedure continue` first"
+        );
         cx.say("Continuing the unfinished migration. Options do not change it.");
         return session.resume(earlier);
     }
     let config = cx.config()?;
+    if !has_links {
+        ensure_addable(&config, &discovered)?;
+    }
     let present = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
     let outside = discovered.into_iter().filter(|it| !it.starts_with(&config.mount.path));
     let all = Data::Linked(present.clone()).with(outside.collect());
@@ -35,7 +81,11 @@ pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -
     ));
     // Ending a stop that has an owner leaves that of the operator alone, whenever it was given.
     let ends_stop = session.identify().1 || Cluster::of(&cx.status()?).in_force(Key::Stop).is_none();
-    if present.is_empty() || (!present.iter().any(|it| it.is_symlink()) && links(&config.units).is_empty()) {
+    if !has_links && added.directories().is_empty() {
+        cx.say("The cluster replicates that already. Nothing was changed.");
+        return Ok(Ended::Unchanged);
+    }
+    if has_links && !present.iter().any(|it| it.is_symlink()) && links(&config.units).is_empty() {
         cx.say("The cluster has no links. Nothing was changed.");
         return Ok(Ended::Unchanged);
     }
@@ -44,20 +94,27 @@ pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -
     }
     jobs::warning(all.directories()).iter().for_each(|line| cx.say(line));
     let (text, _) = edit::with_links_as_binds(&config.file, &text::read(&config.file)?)?;
+    let mut files = if accept { Vec::new() } else { list(added.directories()) };
+    if files.iter().map(|it| it.path.len() + 16).sum::<usize>() > LISTED_BYTES_MAX {
+        cx.say(
+            "WARNING: there are too many files to compare. Any that only another node has stay in its local directory.",
+        );
+        files.clear();
+    }
     let request = MigrateRequest {
         text: edit::with_binds(&config.file, &text, added.directories())?.0,
-        files: if accept { Vec::new() } else { list(added.directories()) },
+        files,
         ..MigrateRequest::default()
     };
     let mut job = Job::new(added, &config, request, true);
     job.discovered = job.data.directories().to_vec();
     (job.accept, job.is_conversion) = (accept, true);
     let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
-    let procedure = procedure(&names, config.this, ends_stop);
+    let procedure = procedure(&names, config.this, ends_stop, has_links);
     session.begin(procedure, record::Job::Migrate(job.into()), GUARDS_WITHIN, Vec::new())
 }
 
-pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: bool) -> Procedure {
+pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: bool, has_links: bool) -> Procedure {
     let (stop, is_active) = (vec![Key::Stop.to_string()], Check::IsActive(names[this].to_owned()));
     let start = Action::Release(if ends_stop { stop.clone() } else { Vec::new() });
     let needed = |step| Step {
@@ -66,7 +123,7 @@ pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: b
     };
     let unlink = |node: usize| {
         Step::new(
-            format!("Replacing the links of {}", names[node]),
+            format!("Preparing the local directories of {}", names[node]),
             [Action::Unlink(node)],
         )
     };
@@ -90,10 +147,15 @@ pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: b
             effect: Effect::Stops,
             ..Step::new("Stopping the PBX", [Action::Give(stop)])
         },
-        Step::new("Making the final pass", [Action::FinalPass]),
+        Step {
+            evidence: Some(Check::DataIsUnused),
+            is_volatile: true,
+            patience_s: super::steps::UNUSED_WITHIN_S,
+            ..Step::new("Making the final pass", [Action::FinalPass])
+        },
         needed(Step {
             commits: Some(Check::HasBinds),
-            ..Step::new("Changing `links` to `binds`", [Action::Configure])
+            ..Step::new("Configuring the binds", [Action::Configure])
         }),
         needed(Step::new("Ending the import", [Action::EndImport])),
         needed(unlink(this)),
@@ -113,7 +175,11 @@ pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: b
         Step::check_service(),
     ];
     Procedure::new(
-        "migrate --from-links",
+        if has_links {
+            "migrate --from-links"
+        } else {
+            "migrate --add"
+        },
         &[Check::NoOtherProcedure, Check::NoMaintenance],
         steps,
     )

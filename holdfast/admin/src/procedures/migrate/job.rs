@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use crate::client::block_on;
 use crate::clock::Stopwatch;
 use crate::import::{self, Import};
-use crate::migrate::Data;
 use crate::migrate::old_pbx::OldPbx;
+use crate::migrate::{Data, left_behind};
 use crate::nodes::Nodes;
 use crate::outcome::{POLL, State};
 use crate::procedures::{Context, cluster};
@@ -46,7 +46,7 @@ pub(in crate::procedures) struct Job {
     mount: PathBuf,
     pub(super) old: OldPbx,
     pub(super) accept: bool,
-    /// The cluster has the PBX already, and its links become binds. `data` has the directories that are added.
+    /// The cluster has the PBX already, and any links become binds. `data` has the directories that are added.
     #[serde(default)]
     pub(super) is_conversion: bool,
     /// The copies of volumes in the copy of each directory.
@@ -92,7 +92,7 @@ impl Job {
 
     pub(in crate::procedures) fn way_back(&self) -> String {
         match self.is_conversion {
-            true => "A node that still has its links can serve with them.".to_owned(),
+            true => "The old data is in its place, and a node that still has links can serve with them.".to_owned(),
             false => self.data.way_back(),
         }
     }
@@ -149,7 +149,7 @@ impl Job {
                 .ensure_running(directories)
                 .map(|()| State::Good(String::new())),
             Check::DataIsSetAside => Ok(State::once(self.is_set_aside()?, "the old data is in its place")),
-            Check::HasBinds => Ok(State::once(self.is_configured(cx), "the configuration has links")),
+            Check::HasBinds => Ok(State::once(self.is_configured(cx), "the configuration lacks the binds")),
             Check::Migrated(node) => Ok(self.migration_of(cx, *node)?.1),
             _ => bail!("a migration has no check {check:?}"),
         }
@@ -178,7 +178,7 @@ impl Job {
             Action::Import => self.import(cx),
             Action::Confirm if self.is_conversion => cx.confirm(
                 "This restarts the PBX and ends all calls. Continue?",
-                "the conversion was not confirmed. Repeat the command when you are ready",
+                "the change was not confirmed. Repeat the command when you are ready",
             ),
             Action::Confirm => self.confirm(cx),
             Action::SurveyOldPbx => {
@@ -358,7 +358,15 @@ impl Job {
         Ok(self.pass_time + 3 * began.elapsed() + AGENT_RESTART + election)
     }
 
+    pub(super) fn show_left_behind(&self, cx: &Context<'_>) -> Result<()> {
+        for line in left_behind::warning(&self.old, &self.future(cx)?, &self.existing()) {
+            cx.say(&line);
+        }
+        Ok(())
+    }
+
     fn confirm(&mut self, cx: &Context<'_>) -> Result<()> {
+        self.show_left_behind(cx)?;
         let downtime = words::duration(self.estimate(cx)?.as_secs() + 1);
         cx.say(&format!(
             "\nThe PBX will be down for about {downtime}, plus the time that it needs to stop and start.\nIt is stopped with:"

@@ -14,6 +14,8 @@ use holdfast_host::migration::aside;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
 use holdfast_proto::setup::MigrateRequest;
 
+#[doc(hidden)]
+pub use self::conversion::add_directories;
 pub use self::conversion::convert_links;
 #[cfg(test)]
 pub(super) use self::conversion::procedure as conversion;
@@ -93,6 +95,9 @@ impl Migration<'_> {
             cx.say(&format!("The cluster takes in {}.", data.names(Path::to_owned)));
             jobs::warning(data.directories()).iter().for_each(|line| cx.say(line));
             found = self.survey(&config, &mut job, is_begun)?;
+            if cx.is_dry_run {
+                job.show_left_behind(cx)?;
+            }
         }
         let nodes = cluster::observe_all(cx)?;
         let plan = Plan {

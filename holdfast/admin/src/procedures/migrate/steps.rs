@@ -16,7 +16,7 @@ const RETRIES: usize = 5;
 /// A restart may have to open a large store, or wait for the operator.
 const RESTART_WITHIN_S: u64 = 180;
 /// A process that only happened to have a file open has ended by then.
-const UNUSED_WITHIN_S: u64 = 5;
+pub(super) const UNUSED_WITHIN_S: u64 = 5;
 
 pub(in crate::procedures) struct Plan<'a> {
     pub names: Vec<&'a str>,

@@ -124,7 +124,7 @@ pub(super) fn cases() -> Vec<Case> {
         migration("migrate, begun and configured", Some(Stage::Start), true),
         Case {
             name: "migrate --from-links",
-            procedure: migrate::conversion(&NAMES, 0, true),
+            procedure: migrate::conversion(&NAMES, 0, true, true),
             model: serving_cluster(),
             is_complete: |model| model.nodes.iter().all(|node| node.is_unlinked),
         },

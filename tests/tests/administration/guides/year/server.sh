@@ -80,6 +80,16 @@ raise() { perl -pi -e "s/^$1 = \\K(\\d+)/\$1 + 1/e" $CONFIG; }
 update() { dpkg --force-confold --install /root/"$1"*.deb; }
 finish_update() { dpkg --status "$1" | grep -q 'ok installed' || update "$1"; }
 
+# Builds a package whose script needs the database, as an update of a schema does.
+build_reports() {
+    mkdir -p /root/reports/DEBIAN
+    printf '%s\n' 'Package: reports' 'Version: 1' 'Architecture: all' 'Maintainer: root' 'Depends: mariadb-server' \
+        'Description: call reports' >/root/reports/DEBIAN/control
+    printf '#!/bin/sh\nmysql --execute "CREATE DATABASE IF NOT EXISTS reports"\n' >/root/reports/DEBIAN/postinst
+    chmod 755 /root/reports/DEBIAN/postinst
+    dpkg-deb --build /root/reports
+}
+
 set_up_backup() { holdfast backup setup /mnt/nas/backups --every 1h; }
 
 wipe_store() {

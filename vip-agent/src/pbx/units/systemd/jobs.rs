@@ -2,7 +2,7 @@
 //!
 //! 1. A job that takes a running service down is a stop, or an update's if a package's script has asked for it.
 //! 2. A job that is under way, or has brought the service up, is a restart.
-//! 3. The jobs of this agent and those of `Restart=` are neither, and nor is a reload.
+//! 3. The jobs of this agent and those of `Restart=` are neither, and nor is a reload or a start that was skipped.
 
 use crate::core::Intervention;
 
@@ -23,6 +23,7 @@ struct Job {
     asker: Asker,
     found_it_down: bool,
     is_reload: bool,
+    is_skipped: bool,
 }
 
 #[derive(Debug, Default)]
@@ -95,7 +96,18 @@ impl History {
             asker,
             found_it_down,
             is_reload: false,
+            is_skipped: false,
         });
+    }
+
+    pub(super) fn hear_skip(&mut self) {
+        if let Some(job) = &mut self.job {
+            job.is_skipped = true;
+        }
+    }
+
+    pub(super) fn is_recovering(&self) -> bool {
+        self.is_recovering
     }
 
     pub(super) fn hear_end(&mut self, id: u32, result: &str) {
@@ -104,6 +116,7 @@ impl History {
         };
         let (is_done, is_recovery) = (result == "done", std::mem::take(&mut self.is_recovering));
         let outcome = match (self.state, job.asker) {
+            (Some(State::Down), _) if job.is_skipped => return,
             (Some(State::Down), Asker::Operator) if is_done => Intervention::Stop(id.into()),
             (Some(State::Down), asker) if job.found_it_down => {
                 self.idle_job = (is_done && asker == Asker::Anybody).then_some(id);
@@ -156,6 +169,7 @@ mod tests {
                 Some(("operator", id)) => history.hear_job(id, Asker::Operator),
                 Some((result, id)) => history.hear_end(id, result),
                 None if word == "?" => reports.push(history.report(|id| id == 9)),
+                None if word == "skip" => history.hear_skip(),
                 None if word == "auto-restart" => history.hear_state("activating", word),
                 None => history.hear_state(word, ""),
             }
@@ -181,6 +195,7 @@ mod tests {
             ("job:9 deactivating ? inactive done:9 ?", &[None, None]),
             ("job:1 reloading ? active done:1 ?", &[None, None]),
             ("job:1 reloading inactive done:1 ?", &[None]),
+            ("job:1 deactivating inactive skip done:1 ?", &[None]),
             // A crash, a kill, and a later job that finds nothing to stop.
             ("failed ? job:1 done:1 ?", &[None, None]),
             (

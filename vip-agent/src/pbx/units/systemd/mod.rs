@@ -1,6 +1,9 @@
 //! A unit of systemd, by D-Bus.
 
+mod drop_ins;
 mod jobs;
+mod permit;
+mod requester;
 mod signals;
 
 use std::collections::VecDeque;
@@ -11,6 +14,9 @@ use tokio::time::Instant;
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
 
+pub(crate) use self::drop_ins::{Conditions, DropIns};
+pub use self::permit::before_start;
+pub(super) use self::requester::Requester;
 use self::signals::Listener;
 use super::{cgroup, lock, packages};
 use crate::core::Intervention;
@@ -42,10 +48,27 @@ async fn bus() -> zbus::Result<(Connection, Listener)> {
     Ok(kept.insert((bus, listener)).clone())
 }
 
-/// A shutdown of the machine stops every service, and whatever those stop in turn.
-pub(super) async fn is_shutting_down() -> bool {
+/// Returns true if systemd runs this machine.
+pub(super) fn is_booted() -> bool {
+    std::path::Path::new("/run/systemd/system").exists()
+}
+
+/// Returns what `systemctl is-system-running` prints, or nothing.
+async fn system_state() -> String {
     let state = Systemd::new("the machine").get(MANAGER, "Manager", "SystemState").await;
-    state.is_ok_and(|state| String::try_from(state).is_ok_and(|state| state == "stopping"))
+    state.ok().and_then(|it| String::try_from(it).ok()).unwrap_or_default()
+}
+
+/// A shutdown of the machine stops every service, and so does a change to a target such as `rescue.target`.
+pub(super) async fn is_shutting_down() -> bool {
+    match system_state().await.as_str() {
+        "stopping" | "maintenance" => true,
+        "running" | "degraded" => {
+            let target = Systemd::new(drop_ins::TARGET);
+            matches!((target.runs().await, target.has_job().await), (Ok(false), Ok(false)))
+        }
+        _ => false,
+    }
 }
 
 /// Waits for the stops and starts of one service.
@@ -84,11 +107,6 @@ impl Requests<'_> {
     }
 }
 
-/// Makes systemd read the units' files again.
-pub(super) async fn reload() -> Result<()> {
-    Systemd::new("all units").manager("Reload", &()).await.map(drop)
-}
-
 /// The next call makes another one.
 async fn forget_bus() {
     *BUS.lock().await = None;
@@ -96,6 +114,7 @@ async fn forget_bus() {
 
 pub(crate) struct Systemd {
     unit: String,
+    pub(super) permit: permit::Permit,
     /// The cgroup in which the service was last seen, for a kill while systemd does not answer.
     known_cgroup: std::sync::Mutex<Option<std::path::PathBuf>>,
     /// The path of the unit's object, once its signals are followed.
@@ -106,6 +125,7 @@ impl Systemd {
     pub(crate) fn new(unit: &str) -> Self {
         Self {
             unit: unit.to_owned(),
+            permit: permit::Permit::of(unit),
             known_cgroup: std::sync::Mutex::default(),
             known_path: std::sync::Mutex::default(),
         }
@@ -218,10 +238,22 @@ impl Systemd {
         let found = signals::with_history(&path, |history| history.report(|job| own.contains(&job)))??;
         drop(own);
         let is_requested = match found {
-            Intervention::Update => packages::is_updating().await,
+            Intervention::Update => packages::is_configuring().await,
             _ => !self.has_lost_companion().await,
         };
         (is_requested && !is_shutting_down().await).then_some(found)
+    }
+
+    /// Notes that the present job is a start that will be skipped. It would otherwise look like a stop.
+    pub(super) async fn note_skip(&self) {
+        self.with_history(jobs::History::hear_skip).await;
+    }
+
+    /// Calls `work` when all signals that have arrived have been heard.
+    async fn with_history<T>(&self, work: impl FnOnce(&mut jobs::History) -> T) -> Option<T> {
+        let (path, listener) = (self.watch().await.ok()?, BUS.lock().await.clone()?.1);
+        listener.catch_up().await;
+        signals::with_history(&path, work)
     }
 
     pub(super) fn watch_requests(&self) -> Requests<'_> {
@@ -234,12 +266,7 @@ impl Systemd {
 
     /// systemd stops a service when one that it has in `BindsTo=` has crashed.
     async fn has_lost_companion(&self) -> bool {
-        let names = self
-            .property("Unit", "BindsTo")
-            .await
-            .ok()
-            .and_then(|it| Vec::<String>::try_from(it).ok());
-        for name in names.unwrap_or_default() {
+        for name in self.list("BindsTo").await {
             if !Self::new(&name).state().await.is_ok_and(|state| state == "active") {
                 return true;
             }
@@ -301,6 +328,12 @@ impl Systemd {
 
     async fn text(&self, name: &str) -> Result<String> {
         String::try_from(self.property("Unit", name).await?).map_err(|source| self.error(name, source))
+    }
+
+    /// Returns nothing if systemd does not answer.
+    async fn list(&self, name: &str) -> Vec<String> {
+        let value = self.property("Unit", name).await.ok();
+        value.and_then(|it| it.try_into().ok()).unwrap_or_default()
     }
 
     /// Whether a start or a stop is queued or under way.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroUsize;
 use std::sync::{LazyLock, Mutex};
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -11,6 +12,7 @@ use zbus::{Connection, MatchRule, Message, MessageStream, OwnedObjectPath, Owned
 
 use super::jobs::{Asker, History};
 use super::{MANAGER, SYSTEMD};
+use crate::clock::{self, BootMs};
 use crate::pbx::units::{lock, packages};
 
 /// A reload makes systemd announce every unit.
@@ -21,6 +23,14 @@ static HISTORIES: Mutex<BTreeMap<String, History>> = Mutex::new(BTreeMap::new())
 
 /// Changes whenever a history has.
 pub(super) static CHANGES: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::default);
+
+static LAST_TARGET_JOB: Mutex<Option<BootMs>> = Mutex::new(None);
+/// The services that a target wants have asked for their permits by then. The target's own job may end much sooner.
+const TARGET_STARTS_WITHIN: Duration = Duration::from_secs(10);
+
+pub(super) fn is_target_changing() -> bool {
+    lock(&LAST_TARGET_JOB).is_some_and(|at| clock::now().boot.since(at) < TARGET_STARTS_WITHIN)
+}
 
 /// Returns true if the unit's state has yet to be read.
 pub(super) fn begin_history(path: &str) -> bool {
@@ -91,10 +101,13 @@ async fn hear(signal: &Message) -> Option<()> {
         }
         "JobNew" => {
             let (id, _, unit): (u32, OwnedObjectPath, String) = body.deserialize().ok()?;
+            if unit.ends_with(".target") {
+                *lock(&LAST_TARGET_JOB) = Some(clock::now().boot);
+            }
             with_history(&path_of(&unit), |_| ())?;
-            let asker = match packages::is_updating().await {
+            let asker = match packages::is_configuring().await {
                 false => Asker::Anybody,
-                true if packages::is_operator_stopping(unit.clone()).await => Asker::Operator,
+                true if packages::is_operator_stopping(&unit, &packages::systemctl_commands().await) => Asker::Operator,
                 true => Asker::Package,
             };
             with_history(&path_of(&unit), |history| history.hear_job(id, asker))

@@ -1,0 +1,208 @@
+//! Finds out from /proc which files a process uses. No request reaches FUSE or NFS, so a mount that hangs does no harm.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use rustix::fs::{AtFlags, CWD, FileType, OFlags, StatxFlags};
+
+use crate::mounts::{self, Mount};
+use crate::transient;
+
+/// These file systems keep nothing through a reboot, are shared between servers, or are Holdfast's own.
+const NOT_LOCAL: [&str; 18] = [
+    "9p",
+    "bpf",
+    "ceph",
+    "cgroup",
+    "cifs",
+    "devtmpfs",
+    "fuse.",
+    "fuseblk.",
+    "gfs2",
+    "hugetlbfs",
+    "mqueue",
+    "nfs",
+    "ocfs2",
+    "proc",
+    "ramfs",
+    "smb",
+    "sysfs",
+    "tmpfs",
+];
+
+/// A process, as its directory in /proc. It may end at any time, and then has no files.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Process(pub PathBuf);
+
+/// A file or directory that a process has open, or its working directory.
+pub struct OpenFile {
+    /// The link in /proc that leads to it.
+    pub link: PathBuf,
+    /// Its path in the process's own mount namespace.
+    pub path: PathBuf,
+    /// The id of its mount.
+    pub mount: u64,
+    /// The major and minor numbers of its device.
+    pub device: (u32, u32),
+    is_regular: bool,
+}
+
+impl OpenFile {
+    /// Returns `None` for a socket, a pipe or a deleted file.
+    fn behind(link: PathBuf) -> Option<Self> {
+        let path = fs::read_link(&link).ok().filter(|it| it.is_absolute())?;
+        let wanted = StatxFlags::TYPE | StatxFlags::NLINK | StatxFlags::MNT_ID;
+        let found = rustix::fs::statx(CWD, &link, AtFlags::STATX_DONT_SYNC, wanted).ok()?;
+        (found.stx_nlink > 0).then(|| Self {
+            link,
+            path,
+            mount: found.stx_mnt_id,
+            device: (found.stx_dev_major, found.stx_dev_minor),
+            is_regular: FileType::from_raw_mode(found.stx_mode.into()) == FileType::RegularFile,
+        })
+    }
+
+    /// The link's own mode tells how the file was opened.
+    fn is_written(&self) -> bool {
+        self.is_regular && self.link.symlink_metadata().is_ok_and(|it| it.mode() & 0o200 != 0)
+    }
+}
+
+impl Process {
+    pub fn with_id(id: impl std::fmt::Display) -> Self {
+        Self(format!("/proc/{id}").into())
+    }
+
+    pub fn all() -> impl Iterator<Item = Self> {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        entries.filter_map(|entry| Some(Self::with_id(entry.file_name().to_str()?.parse::<u32>().ok()?)))
+    }
+
+    pub fn id(&self) -> String {
+        self.0.file_name().unwrap_or_default().display().to_string()
+    }
+
+    /// Returns one of the process's files in /proc, or nothing if the process has ended.
+    pub fn text(&self, name: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.0.join(name)).unwrap_or_default()).into_owned()
+    }
+
+    /// Returns the first 15 bytes of the program's name.
+    pub fn program(&self) -> String {
+        self.text("comm").trim().to_owned()
+    }
+
+    /// Returns the effective user id.
+    pub fn user(&self) -> Option<u32> {
+        let status = self.text("status");
+        let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
+        ids.split_whitespace().nth(1)?.parse().ok()
+    }
+
+    pub fn cgroups(&self) -> Cgroups {
+        Cgroups(self.text("cgroup").split(['/', '\n']).map(str::to_owned).collect())
+    }
+
+    pub fn shares_mounts(&self) -> io::Result<bool> {
+        Ok(fs::read_link(self.0.join("ns/mnt"))? == fs::read_link("/proc/self/ns/mnt")?)
+    }
+
+    pub fn open_files(&self) -> impl Iterator<Item = OpenFile> + use<> {
+        let descriptors = fs::read_dir(self.0.join("fd")).into_iter().flatten().flatten();
+        let links = descriptors.map(|entry| entry.path()).chain([self.0.join("cwd")]);
+        links.filter_map(OpenFile::behind)
+    }
+
+    /// Returns the files on this server's own disks that the process has open for writing, apart from temporary files and
+    /// logs. `host` is the server's mount table. A container's volumes are left out, because its compose file names them.
+    pub fn written_local_files(&self, host: &[Mount]) -> BTreeSet<PathBuf> {
+        let own = match self.shares_mounts() {
+            Ok(false) => mounts::of(&self.0).unwrap_or_default(),
+            _ => Vec::new(),
+        };
+        let is_container = !own.is_empty() && self.cgroups().container().is_some();
+        let is_local = |file: &OpenFile| {
+            let mount = host.iter().chain(&own).find(|it| it.id == file.mount);
+            mount.is_some_and(|it| {
+                !NOT_LOCAL.iter().any(|kind| it.kind.starts_with(kind)) && (!is_container || it.point == Path::new("/"))
+            })
+        };
+        let written = self.open_files().filter(|file| is_local(file) && file.is_written());
+        written
+            .filter(|file| !self.is_transient(file))
+            .map(|file| file.path)
+            .collect()
+    }
+
+    /// A database may keep its redo log in a directory named `logs`, but does not open it for appending.
+    fn is_transient(&self, file: &OpenFile) -> bool {
+        let number = file.link.file_name().unwrap_or_default().display().to_string();
+        let appends = || {
+            let details = self.text(&format!("fdinfo/{number}"));
+            let flags = details.lines().find_map(|line| line.strip_prefix("flags:"));
+            let flags = flags.and_then(|it| u32::from_str_radix(it.trim(), 8).ok());
+            flags.is_some_and(|it| it & OFlags::APPEND.bits() != 0)
+        };
+        ["1", "2"].contains(&number.as_str())
+            || transient::is_place(&file.path)
+            || transient::is_name(&file.path)
+            || (file.path.iter().any(|name| name == "log" || name == "logs") && appends())
+    }
+}
+
+/// The parts of a process's cgroup paths.
+pub struct Cgroups(Vec<String>);
+
+impl Cgroups {
+    pub fn contains(&self, name: &str) -> bool {
+        self.0.iter().any(|group| group == name)
+    }
+
+    /// Returns the system service to which the process belongs.
+    pub fn service(&self) -> Option<&str> {
+        let service = self.0.iter().rfind(|group| group.ends_with(".service"))?;
+        (!self.contains("user.slice") && self.container().is_none()).then_some(service)
+    }
+
+    /// Docker names a container's cgroup `ID` or `docker-ID.scope`.
+    pub fn container(&self) -> Option<&str> {
+        let mut names = (self.0.iter().rev()).map(|it| it.trim_start_matches("docker-").trim_end_matches(".scope"));
+        names.find(|name| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    }
+}
+
+/// Returns one of the files for each directory that has any, apart from the directories below another one.
+pub fn examples(files: &BTreeSet<PathBuf>) -> Vec<&Path> {
+    let mut examples = Vec::from_iter(files.iter().map(PathBuf::as_path));
+    examples.sort_by_key(|file| file.parent());
+    examples.dedup_by(|later, earlier| earlier.parent().is_some_and(|it| later.starts_with(it)));
+    examples
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lasting_data_that_is_open_for_writing_counts() {
+        let top = tempfile::tempdir_in("/var/lib").unwrap();
+        let path = |name: &str| top.path().join(name);
+        fs::create_dir(path("logs")).unwrap();
+        let _written = ["table", "index", "logs/redo", "pbx.log", "pbx.pid", "deleted"]
+            .map(|it| fs::File::create(path(it)).unwrap());
+        let _log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(path("logs/full"))
+            .unwrap();
+        fs::remove_file(path("deleted")).unwrap();
+        fs::write(path("prompt"), "").unwrap();
+        let _read = fs::File::open(path("prompt")).unwrap();
+        let mut found = Process::with_id("self").written_local_files(&mounts::own().unwrap());
+        found.retain(|it| it.starts_with(top.path()));
+        assert_eq!(found, ["index", "logs/redo", "table"].map(path).into());
+        assert_eq!(examples(&found), [path("index")]);
+    }
+}

@@ -1,0 +1,30 @@
+//! Checks what would let another user become root, or one node's intruder join the cluster.
+
+use holdfast_host::exposure;
+use holdfast_host::files::entries;
+use holdfast_logging::escape;
+
+use super::Node;
+use super::finding::{Finding, SECURITY};
+
+pub(super) fn check(node: &Node) -> Vec<Finding> {
+    let exposed = node.review.iter().flat_map(exposure::find);
+    let mut findings = Vec::from_iter(exposed.map(|what| SECURITY.warning(what, exposure::ADVICE)));
+    let directory = node.file.with_file_name("");
+    let others = node.config().map(|config| config.tls.ca.with_file_name(""));
+    let places = std::collections::BTreeSet::from_iter([directory.join("ca"), directory].into_iter().chain(others));
+    for key in places
+        .iter()
+        .flat_map(|it| entries(it))
+        .filter(|it| it.ends_with("ca.key"))
+    {
+        findings.push(SECURITY.warning(
+            format!(
+                "The CA's key is still on this node, in {}. Whoever has it can act as any node.",
+                escape::path(key)
+            ),
+            "Move it to a safe place off the nodes. You need it to replace a node and to renew certificates.",
+        ));
+    }
+    findings
+}

@@ -1,0 +1,119 @@
+//! Fetches the files that were changed in a node's local directories, and copies them into the replicated ones.
+
+use std::ffi::OsStr;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use holdfast_beneath::RootedPath;
+use holdfast_config::link_target;
+use holdfast_host::access;
+use holdfast_host::local_changes::{full_path, relative};
+use holdfast_proto::internal::local_files::local_files_client::LocalFilesClient;
+use holdfast_proto::internal::local_files::{Change, Changes, ListRequest, ReadRequest};
+use rustix::fs::{FileType, OFlags, RenameFlags};
+
+use crate::client::ANSWER_WITHIN;
+use crate::nodes::{CHANGE_WITHIN, Nodes};
+
+/// The local directories of the node at this position.
+pub struct LocalFiles<'a>(pub &'a Nodes<'a>, pub usize);
+
+impl LocalFiles<'_> {
+    pub async fn list(&self) -> Result<Changes> {
+        let request = async |to| LocalFilesClient::new(to).list(ListRequest {}).await;
+        Ok(self.0.change(self.1, CHANGE_WITHIN, request).await?.into_inner())
+    }
+
+    pub async fn dismiss(&self, changes: Vec<Change>) -> Result<()> {
+        let request = async |to| LocalFilesClient::new(to).dismiss(Changes { changes, omitted: 0 }).await;
+        self.0.change(self.1, CHANGE_WITHIN, request).await.map(drop)
+    }
+
+    /// Returns up to a MiB of the local or of the replicated file.
+    pub async fn read(&self, change: &Change, replicated: bool, offset: u64) -> Result<Vec<u8>> {
+        let change = Some(change.clone());
+        let request = async |to| {
+            LocalFilesClient::new(to)
+                .read(ReadRequest {
+                    change,
+                    replicated,
+                    offset,
+                })
+                .await
+        };
+        Ok(self
+            .0
+            .change(self.1, 6 * ANSWER_WITHIN, request)
+            .await?
+            .into_inner()
+            .data)
+    }
+
+    async fn fetch(&self, change: &Change, out: &mut impl Write) -> Result<()> {
+        let mut hasher = blake3::Hasher::new();
+        while hasher.finalize().to_string() != change.digest {
+            let part = self.read(change, false, hasher.count()).await?;
+            ensure!(!part.is_empty(), "it has changed again. Repeat the command");
+            out.write_all(&part)?;
+            hasher.update(&part);
+        }
+        Ok(())
+    }
+
+    /// Replaces the replicated file atomically, on the active node. What it replaces is first copied below `kept`.
+    pub async fn copy(&self, change: &Change, kept: &RootedPath) -> Result<()> {
+        let mount = RootedPath::open_root(&self.0.0.mount.path)?;
+        let target = mount
+            .join(link_target("".as_ref(), change.directory.as_ref()))
+            .to_root()?
+            .join(relative(change));
+        access::prepare_parents(&target, &change.parents)?;
+        let new = target.with_suffix(".holdfast-new");
+        if new.find()?.is_some() {
+            new.remove_file()?;
+        }
+        let replace = async {
+            self.create(change, &new).await?;
+            keep(&target, &kept.join(link_target("".as_ref(), &full_path(change))))?;
+            anyhow::Ok(new.rename(&target, RenameFlags::empty())?)
+        };
+        replace.await.inspect_err(|_| drop(new.remove_file()))?;
+        Ok(target.sync_parent()?)
+    }
+
+    async fn create(&self, change: &Change, new: &RootedPath) -> Result<()> {
+        let like = change.access.unwrap_or_default();
+        if FileType::from_raw_mode(like.mode) == FileType::Symlink {
+            let mut target = Vec::new();
+            self.fetch(change, &mut target).await?;
+            new.create_symlink(Path::new(OsStr::from_bytes(&target)))?;
+            let link = new.node()?;
+            ensure!(link.metadata()?.is_symlink(), "something has replaced the new link");
+            return Ok(link.set_owner(like.uid, like.gid)?);
+        }
+        let mut file = new.create_new()?;
+        self.fetch(change, &mut file).await?;
+        fchown(&file, Some(like.uid), Some(like.gid))?;
+        file.set_permissions(std::fs::Permissions::from_mode(like.mode & 0o777))?;
+        Ok(file.sync_all()?)
+    }
+}
+
+/// Makes a copy that only root can read, if the file exists.
+fn keep(file: &RootedPath, copy: &RootedPath) -> io::Result<()> {
+    let Some((found, parent)) = file.find()?.zip(copy.parent()) else {
+        return Ok(());
+    };
+    parent.create_directories(&mut RootedPath::sync_parent)?;
+    if found.is_symlink() {
+        copy.create_symlink(&file.read_link()?)?;
+    } else {
+        let (mut from, mut to) = (file.open_file(OFlags::RDONLY)?, copy.create_new()?);
+        io::copy(&mut from, &mut to)?;
+        to.sync_all()?;
+    }
+    copy.sync_parent()
+}

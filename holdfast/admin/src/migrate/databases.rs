@@ -1,0 +1,156 @@
+//! Finds the directories of a MariaDB, MySQL or PostgreSQL service, from its own settings and its running server.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use holdfast_host::migration::list;
+use holdfast_host::services::properties;
+use holdfast_host::{files, output};
+use holdfast_system::processes::Process;
+
+pub const MYSQL_DATA: &str = "/var/lib/mysql";
+const MYSQL_SETTINGS: [&str; 3] = ["/etc/my.cnf", "/etc/my.cnf.d", "/etc/mysql"];
+/// The options that name a directory without which the database is incomplete.
+const MYSQL_DIRECTORIES: [&str; 6] = [
+    "datadir",
+    "aria_log_dir_path",
+    "innodb_data_home_dir",
+    "innodb_doublewrite_dir",
+    "innodb_log_group_home_dir",
+    "innodb_undo_directory",
+];
+/// These name a file. The recovery after a crash needs the binary log.
+const MYSQL_FILES: [&str; 2] = ["log_bin", "log_bin_index"];
+
+#[derive(Default)]
+pub struct Database {
+    /// The data directory comes first.
+    pub directories: Vec<PathBuf>,
+    /// The files that move those away from their default. A standby without them would open another database.
+    pub settings: Vec<PathBuf>,
+}
+
+/// Returns nothing for any other service.
+pub fn of_service(service: &str) -> Database {
+    let id = properties(service, "MainPID").unwrap_or_default().concat();
+    let server = Process::with_id(id.parse::<u32>().unwrap_or(0));
+    let name = service.trim_end_matches(".service");
+    let (stem, instance) = name.split_once('@').unwrap_or((name, ""));
+    let mut found = match (stem, server.program().as_str()) {
+        ("mariadb" | "mysql" | "mysqld", _) | (_, "mariadbd" | "mysqld") => mysql(&server, instance),
+        ("postgresql", _) | (_, "postgres") => postgresql(&server, instance),
+        _ => Database::default(),
+    };
+    found.directories.retain(|it| it.is_dir());
+    found
+}
+
+/// Each of these servers works in its data directory. That outranks a setting that was changed since its start.
+fn data_directory(server: &Process, configured: Option<PathBuf>) -> Option<PathBuf> {
+    let is_server = ["mariadbd", "mysqld", "postgres"].contains(&server.program().as_str());
+    match server.0.join("cwd").read_link().ok().filter(|_| is_server) {
+        Some(used) if !configured.iter().flat_map(|it| it.canonicalize()).any(|it| it == used) => Some(used),
+        _ => configured,
+    }
+}
+
+/// Reads `--key=value` or `key = value`, if it is one of the options above.
+fn mysql_option(line: &str) -> Option<(String, PathBuf)> {
+    let (key, value) = line.split_once('=')?;
+    let key = key
+        .trim()
+        .trim_start_matches("--")
+        .replace('-', "_")
+        .replace("loose_", "");
+    let value = Path::new(value.trim().trim_matches(['"', '\'']));
+    let directory = match key.as_str() {
+        key if MYSQL_DIRECTORIES.contains(&key) => value,
+        key if MYSQL_FILES.contains(&key) => value.parent()?,
+        _ => return None,
+    };
+    Some((key, directory.components().collect()))
+}
+
+fn mysql(server: &Process, instance: &str) -> Database {
+    let (arguments, suffix) = (server.text("cmdline"), format!("--defaults-group-suffix=.{instance}"));
+    let mut print = vec!["my_print_defaults"];
+    print.extend(
+        arguments
+            .split('\0')
+            .filter(|it| it.starts_with("--defaults-") || *it == "--no-defaults"),
+    );
+    print.extend((print.len() == 1 && !instance.is_empty()).then_some(suffix.as_str()));
+    // Only MariaDB's program knows which groups its server reads.
+    let groups: [&[&str]; 2] = [&["--mysqld"], &["mysqld", "server"]];
+    let printed = groups
+        .iter()
+        .find_map(|it| output(&[&print, *it].concat()).ok())
+        .unwrap_or_default();
+    let mut options = BTreeMap::from_iter(printed.lines().chain(arguments.split('\0')).filter_map(mysql_option));
+    let data = data_directory(server, Some(options.remove("datadir").unwrap_or(MYSQL_DATA.into()))).unwrap_or_default();
+    let resolve = |path: PathBuf| {
+        if path.is_absolute() {
+            Some(path)
+        } else {
+            data.join(path).canonicalize().ok()
+        }
+    };
+    let is_outside =
+        |path: &PathBuf| !path.starts_with(&data) && !data.canonicalize().is_ok_and(|it| path.starts_with(it));
+    let directories = Vec::from_iter(
+        [data.clone()]
+            .into_iter()
+            .chain(options.into_values().filter_map(resolve).filter(is_outside)),
+    );
+    let names_one = |file: &PathBuf| {
+        let text = String::from_utf8_lossy(&std::fs::read(file).unwrap_or_default()).into_owned();
+        let mut options = text.lines().filter_map(|line| mysql_option(line.split('#').next()?));
+        options.any(|(_, path)| path != Path::new(MYSQL_DATA) && directories.contains(&path))
+    };
+    let files = list(&MYSQL_SETTINGS.map(PathBuf::from))
+        .into_iter()
+        .map(|it| PathBuf::from(it.path));
+    let files = files.filter(|it| !it.is_symlink() && it.extension().is_some_and(|it| it == "cnf"));
+    Database {
+        settings: files.filter(names_one).collect(),
+        directories,
+    }
+}
+
+/// Debian names an instance `VERSION-CLUSTER`.
+fn postgresql(server: &Process, instance: &str) -> Database {
+    let (version, cluster) = instance.split_once('-').unwrap_or_default();
+    let shown = output(&["pg_conftool", "--short", version, cluster, "show", "data_directory"]).ok();
+    let Some(data) = data_directory(server, shown.map(|it| it.trim().into())) else {
+        return Database::default();
+    };
+    let links = files::entries(&data.join("pg_tblspc")).chain([data.join("pg_wal")]);
+    let targets = links.filter(|it| it.is_symlink()).flat_map(|it| it.canonicalize());
+    let settings = PathBuf::from(format!("/etc/postgresql/{version}/{cluster}/postgresql.conf"));
+    let is_moved = data != Path::new("/var/lib/postgresql").join(version).join(cluster);
+    Database {
+        settings: Vec::from_iter((is_moved && settings.is_file()).then_some(settings)),
+        directories: [data].into_iter().chain(targets).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_read_in_each_spelling() {
+        for line in [
+            "--datadir=/my data/",
+            "datadir = \"/my data\"",
+            "--loose-innodb-undo-directory=/my data",
+            "log-bin=/my data/bin",
+        ] {
+            assert_eq!(mysql_option(line).unwrap().1.as_os_str(), "/my data", "{line}");
+        }
+        assert_eq!(
+            ["--log-bin", "--tmpdir=/tmp", "; datadir = /old"].map(mysql_option),
+            [None, None, None]
+        );
+    }
+}

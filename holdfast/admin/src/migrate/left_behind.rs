@@ -1,0 +1,58 @@
+//! Finds what the running PBX writes outside the directories that a migration takes in.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use holdfast_config::{Config, UnitControl};
+use holdfast_host::preflight::compose;
+use holdfast_system::mounts;
+use holdfast_system::processes::{Process, examples};
+
+use super::old_pbx::OldPbx;
+use super::users::{self, User};
+use crate::escape;
+
+/// Returns the lines that tell the operator about it, if there is anything.
+pub(crate) fn warning(old: &OldPbx, future: &Config, directories: &[PathBuf]) -> Vec<String> {
+    let is_optional = |user: &User| {
+        let mut optional = future.units.iter().filter(|unit| !unit.critical);
+        optional.any(|it| matches!(&it.control, UnitControl::Systemd { unit } if user.is_in_service(unit)))
+    };
+    // With `--stop`, the PBX is only known as what uses the data.
+    let of_data = directories.iter().flat_map(|it| users::of(it).unwrap_or_default());
+    let all = Process::all()
+        .map(User::new)
+        .filter(|it| old.includes(it))
+        .chain(of_data);
+    let (host, taken) = (
+        mounts::own().unwrap_or_default(),
+        Vec::from_iter(directories.iter().flat_map(|it| it.canonicalize())),
+    );
+    let is_left = |file: &Path| {
+        !taken.iter().any(|it| file.starts_with(it)) && !future.units.iter().any(|it| it.accepts_local(file))
+    };
+    let mut lines = BTreeSet::new();
+    for user in all.filter(|it| !is_optional(it)) {
+        let mut files = user.process.written_local_files(&host);
+        files.retain(|file| is_left(file));
+        let place = user.container().map_or("", |_| ", inside its container");
+        let line = |file| escape::printable(&format!("  {} ({}{place})", escape::path(file), user.program));
+        lines.extend(examples(&files).into_iter().map(line));
+    }
+    for unit in future.units.iter().filter(|unit| unit.critical) {
+        let volumes = compose::remarks(future, unit).unwrap_or_default().local_data;
+        lines.extend(
+            volumes
+                .iter()
+                .map(|it| format!("  {} (a volume of unit {})", escape::printable(it), unit.name)),
+        );
+    }
+    let heading = "WARNING: the PBX also writes to files such as these, which a failover would leave behind. Name their \
+                   directories on the command line, or accept them later with the unit's `local_data`:";
+    lines
+        .first()
+        .map(|_| heading.to_owned())
+        .into_iter()
+        .chain(lines)
+        .collect()
+}

@@ -1,0 +1,73 @@
+//! Decides which discovered directories a migration may take in without a question.
+//!
+//! The PBX's user can edit the settings that name them, and must not make root move another program's data.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path};
+
+use holdfast_config::Unit;
+use holdfast_config::preflight::files::existing_ancestor;
+use holdfast_host::services::{self, FREEPBX, properties};
+use holdfast_system::accounts::Account;
+use holdfast_system::processes::Process;
+
+/// Returns the users other than root as which the units' services run.
+pub fn users(units: &[Unit]) -> BTreeSet<u32> {
+    let mut users = BTreeSet::new();
+    for service in services::of(units) {
+        let mut names = properties(service, "User").unwrap_or_default();
+        // Asterisk changes its user itself, as its own settings say.
+        if [FREEPBX, "asterisk.service"].contains(&service) {
+            names.push("asterisk".to_owned());
+        } else {
+            users.extend(
+                Process::all()
+                    .filter(|it| it.cgroups().contains(service))
+                    .filter_map(|it| it.user()),
+            );
+        }
+        users.extend(names.iter().filter_map(|name| Account::User.id(name).ok()?));
+    }
+    users.remove(&0);
+    users
+}
+
+/// Returns true if the directory really lies in one of the profile's `places`, or one of `users` owns it. For a directory
+/// that does not exist yet, the one above it counts.
+pub fn is_of_pbx(directory: &Path, places: &[&str], users: &BTreeSet<u32>) -> bool {
+    let Ok(real) = holdfast_beneath::resolve(directory) else {
+        return false;
+    };
+    let is_owned = existing_ancestor(&real)
+        .metadata()
+        .is_ok_and(|it| users.contains(&it.uid()));
+    directory.components().all(|it| it != Component::ParentDir)
+        && (is_owned || places.iter().any(|it| real.starts_with(it)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{lchown, symlink};
+
+    use super::*;
+
+    #[test]
+    fn neither_a_link_nor_dots_make_roots_directory_the_pbxs() {
+        let top = tempfile::tempdir().unwrap();
+        let path = |name: &str| top.path().join(name);
+        for name in ["place", "own", "other"] {
+            std::fs::create_dir(path(name)).unwrap();
+        }
+        symlink("../other", path("own/link")).unwrap();
+        for name in ["own", "own/link"] {
+            lchown(path(name), Some(60104), None).unwrap();
+        }
+        let judge = |name| is_of_pbx(&path(name), &[path("place").to_str().unwrap()], &[60104].into());
+        assert_eq!(["place/sounds", "own", "own/new"].map(judge), [true; 3]);
+        assert_eq!(
+            ["other", "other/new", "own/link", "place/../other"].map(judge),
+            [false; 4]
+        );
+    }
+}

@@ -1,0 +1,98 @@
+//! Adds to a migration what the PBX's own settings say about its directories.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, bail};
+use holdfast_admin::migrate::{asterisk, databases, ownership};
+use holdfast_config::{ClassRule, Unit, UnitControl, edit};
+use holdfast_host::migration::binds;
+use holdfast_host::services;
+
+use crate::output::say;
+use crate::{escape, question};
+
+pub(super) struct Discovery<'a> {
+    pub(super) units: &'a [Unit],
+    pub(super) is_asterisk: bool,
+    /// `--yes` or `--dry-run` was given, so a script expects no question.
+    pub(super) is_scripted: bool,
+}
+
+impl Discovery<'_> {
+    fn databases(&self) -> impl Iterator<Item = PathBuf> {
+        services::of(self.units).flat_map(|service| databases::of_service(service).directories)
+    }
+
+    /// Returns the directories that are taken in besides the `named` ones.
+    pub(super) fn directories(&self, named: &[PathBuf]) -> Result<Vec<PathBuf>> {
+        let (mut found, mut places) = (BTreeSet::from_iter(self.databases()), Vec::new());
+        if self.is_asterisk {
+            found.extend(asterisk::directories()?);
+            places.extend(asterisk::PLACES);
+        }
+        let (users, mut taken) = (ownership::users(self.units), named.to_vec());
+        // A named directory may be a link to a volume.
+        taken.extend(named.iter().flat_map(|it| it.canonicalize()));
+        let known = taken.len();
+        for directory in found {
+            let is_settled = taken
+                .iter()
+                .any(|it| directory.starts_with(it) || it.starts_with(&directory))
+                || self.units.iter().any(|unit| unit.accepts_local(&directory));
+            if !is_settled && (ownership::is_of_pbx(&directory, &places, &users) || self.ask(&directory)?) {
+                taken.push(directory);
+            }
+        }
+        Ok(taken.split_off(known))
+    }
+
+    fn ask(&self, directory: &Path) -> Result<bool> {
+        let what = format!(
+            "the PBX's settings name {}, which none of its users owns",
+            escape::path(directory)
+        );
+        if self.is_scripted && !question::is_at_terminal() {
+            bail!("{what}. Name it on the command line to take it in, or answer at a terminal. Nothing was changed");
+        }
+        say(&format!("WARNING: {what}."))?;
+        question::confirm("Take it in? Its contents then move with the PBX.")
+    }
+
+    pub(super) fn classes(&self) -> Vec<ClassRule> {
+        let rule = |directory: PathBuf| ClassRule {
+            path: directory.iter().skip(1).collect(),
+            class: "database".to_owned(),
+        };
+        self.databases().map(rule).collect()
+    }
+
+    /// Returns the future configuration with what the nodes must have in common, and what each keeps for itself.
+    pub(super) fn complete(&self, file: &Path, mut text: String) -> Result<String> {
+        let bound = binds(&holdfast_config::parse_without_keys(file, &text)?.units);
+        for (index, unit) in self.units.iter().enumerate() {
+            let UnitControl::Systemd { unit: service } = &unit.control else {
+                continue;
+            };
+            let mut settings = databases::of_service(service).settings;
+            settings.retain(|file| !bound.iter().chain(&unit.compare).any(|it| file.starts_with(it)));
+            text = edit::with_paths(file, &text, (index, "compare"), &settings)?;
+            if [services::FREEPBX, "asterisk.service"].contains(&service.as_str()) {
+                let mut packaged = asterisk::packaged();
+                packaged.retain(|path| bound.iter().any(|it| path.starts_with(it) && path != it));
+                text = edit::with_paths(file, &text, (index, "keep_local"), &packaged)?;
+            }
+        }
+        Ok(text)
+    }
+}
+
+/// Removes the database's default directory from a profile's units, if the site uses another.
+pub(super) fn without_unused_database(units: String) -> String {
+    match databases::of_service("mariadb.service").directories.first() {
+        Some(used) if used != Path::new(databases::MYSQL_DATA) => {
+            units.replace(&format!("[{:?}]", databases::MYSQL_DATA), "[]")
+        }
+        _ => units,
+    }
+}

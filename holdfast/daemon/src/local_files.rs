@@ -1,0 +1,185 @@
+//! Watches the local directories under the units' binds for changes, and serves those to `holdfast pbx local`.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use holdfast_host::local_changes::{LocalDirectory, ReplicatedDigests, full_path, is_watched, read_replicated};
+use holdfast_host::migration::binds;
+use holdfast_proto::control::Notice;
+use holdfast_proto::internal::local_files::local_files_server::LocalFiles;
+use holdfast_proto::internal::local_files::{Changes, ListRequest, ReadRequest};
+use holdfast_proto::software::{Chunk, Done};
+use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_status::Kind;
+use tonic::{Request, Response, Status};
+
+use crate::local::LocalNode;
+use crate::peers::admit;
+use crate::sync::{blocking, lock};
+use crate::{escape, words};
+
+const EVERY: Duration = Duration::from_secs(1);
+/// The least pause between two scans of a directory. On the active node, hardly anything can reach that directory.
+const STANDBY_PAUSE_MS: u64 = 8000;
+const ACTIVE_PAUSE_MS: u64 = 60_000;
+/// A large directory is scanned less often, so that the load does not grow with its size.
+const PAUSE_PER_ENTRY_MS: u64 = 4;
+/// The answer to `List` must fit into one gRPC message.
+const LISTED_MAX: usize = 4000;
+
+struct Watched {
+    directory: LocalDirectory,
+    digests: ReplicatedDigests,
+    /// When the next scan is due on a standby, and on the active node.
+    due_ms: (u64, u64),
+    error: Option<io::Error>,
+}
+
+#[derive(Clone)]
+pub(crate) struct LocalFilesService {
+    local: Arc<LocalNode>,
+    watched: Arc<Mutex<BTreeMap<PathBuf, Watched>>>,
+    /// Status reads this, so it is not locked during a scan.
+    notice: Arc<Mutex<Option<Notice>>>,
+}
+
+impl LocalFilesService {
+    pub(crate) fn new(local: Arc<LocalNode>) -> Self {
+        Self {
+            local,
+            watched: Arc::default(),
+            notice: Arc::default(),
+        }
+    }
+
+    pub(crate) fn notice(&self) -> Option<Notice> {
+        lock(&self.notice).clone()
+    }
+
+    pub(crate) async fn watch(self) {
+        loop {
+            let this = self.clone();
+            // The notice reports an error.
+            let _ = blocking(move || this.scan(false)).await;
+            tokio::time::sleep(EVERY).await;
+        }
+    }
+
+    /// Scans the directories that are due, or all of them, and updates the notice.
+    fn scan(&self, is_forced: bool) -> io::Result<()> {
+        let (current, mut all) = (self.local.live.now(), lock(&self.watched));
+        let (config, is_active) = (
+            current.edited.as_ref().unwrap_or(&current.config),
+            self.local.is_active(),
+        );
+        let mut paths = binds(config.own_units());
+        // Unlike most calls, `readlink` asks nothing of a mount that hangs.
+        paths.retain(|path| is_watched(config, path) && path.read_link().is_err());
+        all.retain(|path, _| paths.contains(path));
+        for path in paths {
+            let it = all.entry(path).or_insert_with_key(|path| Watched {
+                directory: LocalDirectory::new(&config.file, path),
+                digests: ReplicatedDigests::default(),
+                due_ms: (0, 0),
+                error: None,
+            });
+            if is_forced
+                || it.directory.is_reset()
+                || boottime_ms() >= if is_active { it.due_ms.1 } else { it.due_ms.0 }
+            {
+                let store = self.local.handle.store();
+                let visited = it
+                    .directory
+                    .scan(&|path| is_watched(config, path), &mut |path| it.digests.of(store, path));
+                let after = |pause_ms: u64| {
+                    boottime_ms() + pause_ms.max(u64::from(*visited.as_ref().unwrap_or(&0)) * PAUSE_PER_ENTRY_MS)
+                };
+                let is_calm = is_active && visited.is_ok() && it.directory.changes.changes.is_empty();
+                it.due_ms = (
+                    after(STANDBY_PAUSE_MS),
+                    after(if is_calm { ACTIVE_PAUSE_MS } else { STANDBY_PAUSE_MS }),
+                );
+                it.error = visited.err().filter(|error| error.kind() != ErrorKind::ResourceBusy);
+            }
+        }
+        let failure = all.iter().find_map(|(path, it)| {
+            Some(format!(
+                "the local {} cannot be checked for changes: {}",
+                escape::path(path),
+                it.error.as_ref()?
+            ))
+        });
+        let lists = || all.values().map(|it| &it.directory.changes);
+        let changed = lists().find_map(|it| it.changes.first()).map(|first| {
+            let count = words::count(
+                lists().map(|it| it.changes.len() as u64 + it.omitted).sum(),
+                "local file",
+            );
+            format!(
+                "the PBX does not see the changes to {count}, such as {}",
+                escape::path(full_path(first))
+            )
+        });
+        *lock(&self.notice) = failure
+            .clone()
+            .or(changed)
+            .map(|what| Kind::LocalFilesChanged.notice(what));
+        failure.map_or(Ok(()), |why| Err(io::Error::other(why)))
+    }
+
+    async fn answer<Q: Send + 'static, A: Send + 'static>(
+        &self,
+        request: Request<Q>,
+        work: fn(&Self, Q) -> io::Result<A>,
+    ) -> Result<Response<A>, Status> {
+        admit(&self.local.live, &request)?;
+        let this = self.clone();
+        let answer = blocking(move || work(&this, request.into_inner())).await?;
+        answer
+            .map(Response::new)
+            .map_err(|error| Status::failed_precondition(error.to_string()))
+    }
+}
+
+#[tonic::async_trait]
+impl LocalFiles for LocalFilesService {
+    async fn list(&self, request: Request<ListRequest>) -> Result<Response<Changes>, Status> {
+        self.answer(request, |this, _| {
+            this.scan(true)?;
+            let mut all = Changes::default();
+            for Changes { changes, omitted } in lock(&this.watched).values().map(|it| &it.directory.changes) {
+                let (listed, rest) = changes.split_at(changes.len().min(LISTED_MAX - all.changes.len()));
+                all.changes.extend_from_slice(listed);
+                all.omitted += omitted + rest.len() as u64;
+            }
+            Ok(all)
+        })
+        .await
+    }
+
+    async fn read(&self, request: Request<ReadRequest>) -> Result<Response<Chunk>, Status> {
+        self.answer(request, |this, request| {
+            let (change, all) = (request.change.unwrap_or_default(), lock(&this.watched));
+            let watched = all.get(Path::new(&change.directory)).ok_or(ErrorKind::NotFound)?;
+            let data = match request.replicated {
+                true => read_replicated(this.local.handle.store(), &full_path(&change), request.offset)?,
+                false => watched.directory.read(&change, request.offset)?,
+            };
+            Ok(Chunk { data })
+        })
+        .await
+    }
+
+    async fn dismiss(&self, request: Request<Changes>) -> Result<Response<Done>, Status> {
+        self.answer(request, |this, request| {
+            lock(&this.watched)
+                .values_mut()
+                .try_for_each(|it| it.directory.dismiss(&request.changes))?;
+            this.scan(true).map(|()| Done {})
+        })
+        .await
+    }
+}

@@ -1,0 +1,252 @@
+//! Finds the files that were changed in the local directory under a bind, where the PBX does not see them.
+//!
+//! 1. The *baseline* lists what the directory held when this node first had the bind.
+//! 2. A file or link is changed if its contents are neither those of the baseline nor those of the replicated file.
+//!    Owners, modes, times and deletions do not count.
+//! 3. A file enters the baseline when it equals the replicated one, or when the operator dismisses its change.
+
+mod replicated;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::Metadata;
+use std::io::{self, ErrorKind, Read as _, Seek as _};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use holdfast_beneath::RootedPath;
+use holdfast_config::{Config, atomic_file};
+use holdfast_proto::internal::local_files::change::Replicated;
+use holdfast_proto::internal::local_files::{Change, Changes};
+use rustix::fs::OFlags;
+use serde::{Deserialize, Serialize};
+
+pub use self::replicated::{ReplicatedDigests, read_replicated};
+pub use self::walk::is_watched;
+use crate::{access, escape};
+
+/// This directory, next to the configuration, has the baselines.
+const BASELINES: &str = "baselines";
+/// These bound the baseline of a directory that has a whole PBX's old data.
+const LISTED_MAX: usize = 20_000;
+const HASHED_BYTES_MAX: u64 = 512 << 20;
+/// Further changes in one directory are only counted.
+const CHANGES_MAX: usize = 2000;
+const CHUNK_BYTES: usize = 1 << 20;
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Known {
+    size: u64,
+    modified: (i64, i64),
+    changed: (i64, i64),
+    /// It is empty if the file was not read. Its size and its time of modification then decide.
+    digest: String,
+}
+
+impl Known {
+    fn new(found: &Metadata, digest: String) -> Self {
+        Self {
+            size: found.size(),
+            modified: (found.mtime(), found.mtime_nsec()),
+            changed: (found.ctime(), found.ctime_nsec()),
+            digest,
+        }
+    }
+
+    fn describes(&self, found: &Metadata) -> bool {
+        let now = Self::new(found, String::new());
+        (self.size, self.modified) == (now.size, now.modified)
+            && (self.digest.is_empty() || self.changed == now.changed)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Baseline {
+    /// By the escaped path below the directory.
+    files: BTreeMap<String, Known>,
+    /// The latest time of change among the files that did not fit into `files`.
+    unlisted_until: Option<(i64, i64)>,
+}
+
+/// The local directory under one bind.
+pub struct LocalDirectory {
+    path: PathBuf,
+    baseline_file: PathBuf,
+    baseline: Option<Baseline>,
+    /// The changed files as they were last read.
+    pending: BTreeMap<String, Known>,
+    pub changes: Changes,
+}
+
+impl LocalDirectory {
+    pub fn new(config_file: &Path, path: &Path) -> Self {
+        let name = format!("{:.16}.json", blake3::hash(path.as_os_str().as_bytes()).to_hex());
+        Self {
+            path: path.to_owned(),
+            baseline_file: config_file.with_file_name(BASELINES).join(name),
+            baseline: None,
+            pending: BTreeMap::new(),
+            changes: Changes::default(),
+        }
+    }
+
+    /// Returns true if the baseline was deleted since it was last used, which asks for a new one.
+    pub fn is_reset(&self) -> bool {
+        self.baseline.is_some() && !self.baseline_file.exists()
+    }
+
+    /// Brings `changes` up to date, and returns the number of entries that it has visited. Both functions take a path as
+    /// the PBX sees it, and `replicated` returns the digest of that file.
+    pub fn scan(
+        &mut self,
+        is_watched: &dyn Fn(&Path) -> bool,
+        replicated: &mut dyn FnMut(&Path) -> io::Result<Option<String>>,
+    ) -> io::Result<u32> {
+        let Some(mut baseline) = self.load()? else {
+            return self.take_baseline(is_watched);
+        };
+        let (mut changes, mut pending, mut is_extended) = (Changes::default(), BTreeMap::new(), false);
+        let visited = walk::files(&self.path, is_watched, &mut |file, found| {
+            let name = escape::path(file.relative());
+            let before = baseline.files.get(&name);
+            let is_unlisted = baseline.unlisted_until >= Some((found.ctime(), found.ctime_nsec()));
+            if before.map_or(is_unlisted, |it| it.describes(found)) {
+                return Ok(());
+            }
+            if changes.changes.len() == CHANGES_MAX {
+                changes.omitted += 1;
+                return Ok(());
+            }
+            let now = match self.pending.get(&name).filter(|it| it.describes(found)) {
+                Some(known) => known.clone(),
+                None => Known::new(found, digest(file, found)?),
+            };
+            let (before, theirs) = (before.map(|it| it.digest.clone()), replicated(&file.path())?);
+            if before.iter().chain(&theirs).any(|it| *it == now.digest) {
+                baseline.files.insert(name, now);
+                is_extended = true;
+                return Ok(());
+            }
+            let state = match (before, theirs) {
+                (None, None) => Replicated::Missing,
+                (before, theirs) if before == theirs => Replicated::AsBefore,
+                _ => Replicated::Other,
+            };
+            changes.changes.push(Change {
+                directory: self.path.to_string_lossy().into_owned(),
+                path: file.relative().as_os_str().as_bytes().to_vec(),
+                access: Some(access::of(file)?),
+                parents: access::of_parents(file)?,
+                digest: now.digest.clone(),
+                replicated: state.into(),
+            });
+            pending.insert(name, now);
+            Ok(())
+        })?;
+        if is_extended && self.baseline_file.exists() {
+            self.save(&baseline)?;
+        }
+        changes.changes.sort_by(|one, other| one.path.cmp(&other.path));
+        (self.baseline, self.changes, self.pending) = (Some(baseline), changes, pending);
+        Ok(visited)
+    }
+
+    fn take_baseline(&mut self, is_watched: &dyn Fn(&Path) -> bool) -> io::Result<u32> {
+        let (mut baseline, mut room) = (Baseline::default(), HASHED_BYTES_MAX);
+        let visited = walk::files(&self.path, is_watched, &mut |file, found| {
+            let mut known = Known::new(found, String::new());
+            if baseline.files.len() == LISTED_MAX {
+                baseline.unlisted_until = baseline.unlisted_until.max(Some(known.changed));
+                return Ok(());
+            }
+            if let Some(left) = room.checked_sub(known.size) {
+                (room, known.digest) = (left, digest(file, found)?);
+            }
+            baseline.files.insert(escape::path(file.relative()), known);
+            Ok(())
+        })?;
+        self.save(&baseline)?;
+        (self.baseline, self.changes, self.pending) = (Some(baseline), Changes::default(), BTreeMap::new());
+        Ok(visited)
+    }
+
+    /// Moves those of the changes into the baseline that belong to this directory, and that the last scan has found too.
+    pub fn dismiss(&mut self, changes: &[Change]) -> io::Result<()> {
+        let Some(mut baseline) = self.load()? else {
+            return Ok(());
+        };
+        for change in changes.iter().filter(|it| self.path == Path::new(&it.directory)) {
+            let name = escape::path(relative(change));
+            if let Some(known) = self.pending.get(&name).filter(|it| it.digest == change.digest) {
+                baseline.files.insert(name, known.clone());
+            }
+        }
+        self.save(&baseline)
+    }
+
+    /// Returns a part of a local file, or of a link's target.
+    pub fn read(&self, change: &Change, offset: u64) -> io::Result<Vec<u8>> {
+        let file = walk::open(&self.path)?.join(relative(change));
+        if file.metadata()?.is_symlink() {
+            return Ok(file
+                .read_link()?
+                .into_os_string()
+                .into_vec()
+                .into_iter()
+                .skip(offset as usize)
+                .collect());
+        }
+        let (mut file, mut bytes) = (file.open_file(OFlags::RDONLY)?, Vec::new());
+        file.seek(io::SeekFrom::Start(offset))?;
+        file.take(CHUNK_BYTES as u64).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn load(&mut self) -> io::Result<Option<Baseline>> {
+        match self.baseline.take() {
+            _ if !self.baseline_file.try_exists()? => Ok(None),
+            Some(baseline) => Ok(Some(baseline)),
+            None => serde_json::from_slice(&std::fs::read(&self.baseline_file)?).map_err(|error| {
+                io::Error::other(format!(
+                    "{} is damaged, so delete it: {error}",
+                    escape::path(&self.baseline_file)
+                ))
+            }),
+        }
+    }
+
+    fn save(&self, baseline: &Baseline) -> io::Result<()> {
+        RootedPath::entry(&self.baseline_file.with_file_name(""))?.create_directory()?;
+        atomic_file::write(&self.baseline_file, &serde_json::to_vec(baseline)?, 0o600)
+    }
+}
+
+/// Makes the daemon take a new baseline, because a migration has only now stopped what wrote to the directory.
+pub(crate) fn reset(config: &Config, directory: &Path) -> io::Result<()> {
+    match RootedPath::entry(&LocalDirectory::new(&config.file, directory).baseline_file)?.remove_file() {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+pub fn relative(change: &Change) -> &Path {
+    Path::new(OsStr::from_bytes(&change.path))
+}
+
+/// Returns the path at which the PBX would see the changed file.
+pub fn full_path(change: &Change) -> PathBuf {
+    Path::new(&change.directory).join(relative(change))
+}
+
+fn digest(file: &RootedPath, found: &Metadata) -> io::Result<String> {
+    let mut hasher = blake3::Hasher::new();
+    match found.is_symlink() {
+        true => hasher.update(file.read_link()?.as_os_str().as_bytes()),
+        false => hasher.update_reader(file.open_file(OFlags::RDONLY)?)?,
+    };
+    Ok(hasher.finalize().to_string())
+}

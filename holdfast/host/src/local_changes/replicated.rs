@@ -1,0 +1,58 @@
+//! Reads a replicated file from this node's store, because a standby has no mount.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use holdfast_storage::RealStore;
+use holdfast_storage::store::ReadError;
+use holdfast_storage::types::{Ino, Time};
+
+use super::{CHUNK_BYTES, LISTED_MAX};
+
+fn find(store: &RealStore, path: &Path) -> io::Result<Option<Ino>> {
+    match path
+        .iter()
+        .skip(1)
+        .try_fold(Ino::ROOT, |parent, name| Ok(store.lookup(parent, name.as_bytes())?.0))
+    {
+        Err(ReadError::Refused(_)) => Ok(None),
+        found => found.map(Some).map_err(io::Error::other),
+    }
+}
+
+fn read(store: &RealStore, ino: Ino, offset: u64) -> io::Result<Vec<u8>> {
+    let inode = store.inode(ino).map_err(io::Error::other)?;
+    match inode.is_file() {
+        true => Ok(store.read(ino, offset, CHUNK_BYTES).map_err(io::Error::other)?.into()),
+        false => Ok(inode.target.into_iter().skip(offset as usize).collect()),
+    }
+}
+
+/// Returns a part of the file or link at this absolute path. One that is missing counts as empty.
+pub fn read_replicated(store: &RealStore, path: &Path, offset: u64) -> io::Result<Vec<u8>> {
+    find(store, path)?.map_or(Ok(Vec::new()), |ino| read(store, ino, offset))
+}
+
+/// The digests of replicated files, each with the file's time of change when it was read.
+#[derive(Default)]
+pub struct ReplicatedDigests(BTreeMap<Ino, (Time, String)>);
+
+impl ReplicatedDigests {
+    pub fn of(&mut self, store: &RealStore, path: &Path) -> io::Result<Option<String>> {
+        let Some(ino) = find(store, path)? else { return Ok(None) };
+        let inode = store.inode(ino).map_err(io::Error::other)?;
+        if self.0.len() > LISTED_MAX {
+            self.0.clear();
+        }
+        if self.0.get(&ino).is_none_or(|(time, _)| *time != inode.ctime) {
+            let mut hasher = blake3::Hasher::new();
+            for offset in (0..inode.size).step_by(CHUNK_BYTES) {
+                hasher.update(&read(store, ino, offset)?);
+            }
+            self.0.insert(ino, (inode.ctime, hasher.finalize().to_string()));
+        }
+        Ok(Some(self.0[&ino].1.clone()))
+    }
+}

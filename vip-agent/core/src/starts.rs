@@ -1,0 +1,58 @@
+//! Decides whether others may start a unit through systemd, and what a skipped start means.
+//!
+//! 1. Nothing may start unless this node would run the PBX itself. A suspension changes nothing about that.
+//! 2. `holdfast pbx stop` forbids every start. During maintenance it leaves a start by hand, for the vendor's scripts.
+//! 3. A skipped start that somebody has requested by name ends the stop that was made on this node. Only the active node
+//!    changes the stops, so this node notes that in its own record. Without such a stop, the start is only reported.
+
+use holdfast_status::Kind;
+
+use super::{Core, Goal};
+use crate::clock::Now;
+
+/// Who may start the units on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Starts {
+    /// This agent has yet to learn its role.
+    #[default]
+    Unknown,
+    Forbidden,
+    /// A boot, a target or a package may not.
+    ByHand,
+    Allowed,
+}
+
+impl Core {
+    #[doc(hidden)]
+    pub fn starts(&self) -> Starts {
+        self.starts
+    }
+
+    pub(super) fn update_starts(&mut self, goal: Goal) {
+        let orders = self.orders.current();
+        self.starts = match goal {
+            Goal::Stop | Goal::Kill | Goal::Hold => Starts::Forbidden,
+            Goal::Run if orders.stopped => Starts::ByHand,
+            Goal::Run if !orders.unconfirmed => Starts::Allowed,
+            Goal::Leave if orders.stopped => Starts::Forbidden,
+            Goal::Run | Goal::Leave => self.starts,
+        };
+    }
+
+    pub(super) fn hear_skipped_start(&mut self, now: Now, id: usize) {
+        let Some((facts, (unit, ended))) = self.facts.as_ref().zip(self.pbx.end_own_stop(id)) else {
+            return;
+        };
+        if let Some(stop_unix_ms) = ended {
+            self.ended_stops.insert(unit, stop_unix_ms);
+            return;
+        }
+        let why = match facts.active.as_str() {
+            "" => "no node is active".to_owned(),
+            active if active != facts.node => format!("the active node is {active}"),
+            active => format!("Holdfast keeps it down on the active node, {active}"),
+        };
+        let what = format!("systemd has skipped a start of unit {unit}, because {why}");
+        self.notices.inform(now, (Kind::StartSkipped, &unit), what);
+    }
+}

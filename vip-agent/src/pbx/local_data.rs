@@ -1,0 +1,60 @@
+//! Reports the files that a critical unit keeps open for writing, and that a failover would leave behind.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_config::Unit;
+use holdfast_logging::escape;
+use holdfast_status::internal::Fault;
+use holdfast_status::{Kind, words};
+use holdfast_system::mounts;
+use holdfast_system::processes::{Process, examples};
+use tokio::task::spawn_blocking;
+
+use crate::pbx::units::{ClusterView, Runner};
+
+const EVERY: Duration = Duration::from_secs(5);
+const NAMED_MAX: usize = 5;
+
+/// Calls `report` after each look. A file counts from its second look on, so that one that is only being saved does not.
+pub(crate) async fn watch(critical: Vec<(Unit, Arc<Runner>)>, cluster: Arc<ClusterView>, report: impl Fn(Vec<Fault>)) {
+    let mut seen = vec![BTreeSet::<PathBuf>::new(); critical.len()];
+    loop {
+        let mut faults = Vec::new();
+        for ((unit, runner), seen) in critical.iter().zip(&mut seen).filter(|_| cluster.is_active()) {
+            let processes = runner.processes().await;
+            let look = move || {
+                let host = mounts::own().unwrap_or_default();
+                let processes = processes.iter().map(|id| Process::with_id(id.as_raw_nonzero()));
+                BTreeSet::from_iter(processes.flat_map(|it| it.written_local_files(&host)))
+            };
+            let mut lasting = std::mem::replace(seen, spawn_blocking(look).await.unwrap_or_default());
+            lasting.retain(|file| seen.contains(file) && !unit.accepts_local(file));
+            if !lasting.is_empty() {
+                let names = words::list(&Vec::from_iter(
+                    examples(&lasting).iter().take(NAMED_MAX).map(escape::path),
+                ));
+                let place = if runner.compose().is_some() {
+                    " inside its containers"
+                } else {
+                    ""
+                };
+                let what = format!(
+                    "unit {} writes to files{place} that are not replicated, such as {names}",
+                    unit.name
+                );
+                let fault = Fault::alarm(Kind::UnitLocalData, what).about(&unit.name);
+                faults.push(match runner.compose() {
+                    Some(_) => {
+                        fault.advise("Give that path a volume below the mount, or add it to the unit's `local_data`.")
+                    }
+                    None => fault,
+                });
+            }
+        }
+        report(faults);
+        tokio::time::sleep(EVERY).await;
+    }
+}

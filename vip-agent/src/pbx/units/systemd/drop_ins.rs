@@ -1,0 +1,173 @@
+//! Keeps the units' services enabled behind their conditions, so that packages and targets treat them as on one server.
+//!
+//! A service is enabled only after its drop-in is on disk and loaded, and it is disabled before that is removed.
+
+#![expect(
+    clippy::disallowed_methods,
+    reason = "only root can write to systemd's configuration"
+)]
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_config::atomic_file;
+use holdfast_system::systemctl;
+use tracing::info;
+
+use super::permit::{self, Permit};
+use crate::clock::{self, BootMs};
+
+const SYSTEMD: &str = "/etc/systemd/system";
+const DROP_IN: &str = "holdfast-binds.conf";
+const HELPER: &str = "holdfast-permit@";
+pub(super) const TARGET: &str = "multi-user.target";
+/// How often systemd is asked about a service that lacks the usual link.
+const ASK_EVERY: Duration = Duration::from_secs(10);
+
+/// A systemd service, and what it needs besides its permit. Each condition is a key of systemd's and a path.
+pub(crate) type Conditions = (String, Vec<(&'static str, PathBuf)>);
+
+#[derive(Default)]
+pub(crate) struct DropIns {
+    /// The services for which the drop-ins of all others have been removed.
+    cleaned_for: Option<Vec<String>>,
+    needs_reload: bool,
+    /// When each service was last enabled or found to be so, and why that has failed.
+    asked: BTreeMap<String, (BootMs, Option<String>)>,
+}
+
+impl DropIns {
+    /// This may wait for systemd.
+    pub(crate) fn keep(&mut self, mount: &Path, wanted: &[Conditions]) -> Result<()> {
+        if !super::is_booted() {
+            return Ok(());
+        }
+        // The first line tells this node's drop-ins from those of another agent on the same machine.
+        let heading = format!("# Written by Holdfast. The service may only start on the data in {mount:?}.\n");
+        let services = Vec::from_iter(wanted.iter().map(|(service, _)| service.clone()));
+        if !wanted.is_empty() {
+            self.write(&Path::new(SYSTEMD).join(format!("{HELPER}.service")), &helper()?)?;
+        }
+        for (service, conditions) in wanted {
+            self.write(&drop_in(service), &(heading.clone() + &text(service, conditions)))?;
+        }
+        if self.cleaned_for.as_ref() != Some(&services) {
+            self.remove_others(&heading, &services)?;
+            // An earlier agent may have ended before its reload.
+            for service in &services {
+                self.needs_reload |= systemctl::properties(service, "NeedDaemonReload")? == ["yes"];
+            }
+            self.cleaned_for = Some(services.clone());
+        }
+        if self.needs_reload {
+            systemctl::run(&["daemon-reload"])?;
+            self.needs_reload = false;
+        }
+        self.enable(&services)
+    }
+
+    fn write(&mut self, file: &Path, text: &str) -> Result<()> {
+        if !fs::read_to_string(file).is_ok_and(|found| found == text) {
+            fs::create_dir_all(file.with_file_name(""))
+                .and_then(|()| atomic_file::write(file, text.as_bytes(), 0o644))
+                .and_then(|()| fs::File::open(SYSTEMD)?.sync_all())
+                .with_context(|| format!("writing {}", file.display()))?;
+            self.needs_reload = true;
+        }
+        Ok(())
+    }
+
+    fn remove_others(&mut self, heading: &str, services: &[String]) -> Result<()> {
+        for entry in fs::read_dir(SYSTEMD)?.flatten() {
+            let service = entry.file_name().to_string_lossy().trim_end_matches(".d").to_owned();
+            let file = drop_in(&service);
+            if !services.contains(&service) && fs::read_to_string(&file).is_ok_and(|it| it.starts_with(heading)) {
+                // systemctl refuses a service that is no longer installed.
+                if systemctl::properties(&service, "LoadState")? == ["loaded"] {
+                    systemctl::run(&["disable", "--no-reload", "--", &service])?;
+                } else if link(&service).is_symlink() {
+                    fs::remove_file(link(&service))?;
+                }
+                fs::remove_file(&file).with_context(|| format!("removing {}", file.display()))?;
+                self.needs_reload = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// The next round reloads systemd, once for all services.
+    fn enable(&mut self, services: &[String]) -> Result<()> {
+        let (now, mut failure) = (clock::now().boot, None);
+        self.asked.retain(|_, (at, _)| now.since(*at) < ASK_EVERY);
+        for service in services.iter().filter(|it| !link(it).is_symlink()) {
+            let (_, why) = self.asked.entry(service.clone()).or_insert_with(|| {
+                let enabled = enable(service).map(|has_changed| self.needs_reload |= has_changed);
+                (now, enabled.err().map(|error| format!("enabling {service}: {error:#}")))
+            });
+            failure = failure.or(why.clone());
+        }
+        failure.map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
+    }
+}
+
+/// Returns true if it has changed something. The survey of the units reports a service that is missing or masked.
+fn enable(service: &str) -> Result<bool> {
+    let found = systemctl::properties(service, "LoadState,WantedBy,UnitFileState,DropInPaths")?;
+    let has = |word: &str| found.iter().any(|it| it == word);
+    if !has("loaded") || has("transient") || (has(TARGET) && !has("disabled")) {
+        return Ok(false);
+    }
+    ensure!(
+        has(&drop_in(service).to_string_lossy()),
+        "systemd has not loaded its drop-in"
+    );
+    match has("generated") {
+        // A SysV script has no links. Any other generator decides for itself what is enabled.
+        true if !Path::new("/etc/init.d").join(stem(service)).exists() => return Ok(false),
+        true => systemctl::run(&["enable", "--no-reload", "--", service])?,
+        // `enable` would also enable the sockets and timers in the service's `Also=`.
+        false => systemctl::run(&["add-wants", "--no-reload", "--", TARGET, service])?,
+    };
+    info!("{service} is enabled behind its conditions");
+    Ok(true)
+}
+
+fn stem(service: &str) -> &str {
+    service.strip_suffix(".service").unwrap_or(service)
+}
+
+fn drop_in(service: &str) -> PathBuf {
+    Path::new(SYSTEMD).join(format!("{service}.d/{DROP_IN}"))
+}
+
+fn link(service: &str) -> PathBuf {
+    Path::new(SYSTEMD).join(format!("{TARGET}.wants/{service}"))
+}
+
+fn text(service: &str, conditions: &[(&str, PathBuf)]) -> String {
+    let permit = ("ConditionPathExists", Permit::of(service).file().to_owned());
+    let line = |(key, path): &(&str, PathBuf)| {
+        format!(
+            "{key}={}\n",
+            path.to_string_lossy().replace('%', "%%").replace('\n', " ")
+        )
+    };
+    let conditions = String::from_iter([&permit].into_iter().chain(conditions).map(line));
+    format!("[Unit]\nWants={HELPER}{service}\nAfter={HELPER}{service}\n{conditions}")
+}
+
+fn helper() -> Result<String> {
+    let program = holdfast_config::version::installed_path()?
+        .to_string_lossy()
+        .replace('%', "%%");
+    Ok(format!(
+        "# Written by Holdfast.\n\
+         [Unit]\nDescription=Ask Holdfast whether %i may start\nDefaultDependencies=no\nStartLimitIntervalSec=0\n\
+         CollectMode=inactive-or-failed\nConditionPathExists={}\n\
+         [Service]\nType=oneshot\nSlice=system.slice\nTimeoutStartSec=90\nExecStart={program:?} --before-start %i.service\n",
+        permit::DIRECTORY
+    ))
+}

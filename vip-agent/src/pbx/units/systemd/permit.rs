@@ -1,0 +1,102 @@
+//! The file without which systemd skips a service, and the socket on which systemd has the agent update that file.
+//!
+//! Each start pulls in a helper service, and checks its conditions only when that has ended. The helper waits for the
+//! agent's decision. So the decision is never out of date, and whoever has asked for the start is still waiting.
+
+#![expect(clippy::disallowed_methods, reason = "these files are in root's runtime directory")]
+
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Duration;
+use std::{fs, thread};
+
+use tokio::net::UnixListener;
+
+use crate::pbx::units::lock;
+
+/// Like the services' names, this is the same for all agents on a machine. It is empty after a boot.
+pub(super) const DIRECTORY: &str = "/run/holdfast/services";
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+/// An agent that is being restarted is back after these attempts.
+const CONNECT_ATTEMPTS: u32 = 50;
+const CONNECT_EVERY: Duration = Duration::from_millis(100);
+
+pub(crate) struct Permit {
+    file: PathBuf,
+    socket: PathBuf,
+    changing: Mutex<()>,
+}
+
+impl Permit {
+    pub(crate) fn of(service: &str) -> Self {
+        Self {
+            file: Path::new(DIRECTORY).join(service),
+            // The service's name may be too long for a socket.
+            socket: Path::new(DIRECTORY).join(format!("{:.16}.sock", blake3::hash(service.as_bytes()).to_hex())),
+            changing: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn file(&self) -> &Path {
+        &self.file
+    }
+
+    /// Grants or withdraws the permit. `is_granted` is called under a lock, so that an earlier decision never overwrites a
+    /// later one.
+    pub(crate) fn set(&self, is_granted: impl FnOnce() -> bool) -> io::Result<()> {
+        let _changing = lock(&self.changing);
+        match (is_granted(), self.file.exists()) {
+            (true, false) => create_directory().and_then(|()| fs::write(&self.file, "")),
+            (false, true) => remove(&self.file),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn listen(&self) -> io::Result<UnixListener> {
+        create_directory()?;
+        remove(&self.socket)?;
+        UnixListener::bind(&self.socket)
+    }
+
+    fn ask(&self) -> io::Result<String> {
+        let mut stream = UnixStream::connect(&self.socket)?;
+        stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+        let mut answer = String::new();
+        match stream.read_to_string(&mut answer)? {
+            0 => Err(ErrorKind::UnexpectedEof.into()),
+            _ => Ok(answer),
+        }
+    }
+}
+
+fn create_directory() -> io::Result<()> {
+    fs::create_dir_all(Path::new(DIRECTORY).with_file_name(""))?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(DIRECTORY)
+}
+
+fn remove(file: &Path) -> io::Result<()> {
+    fs::remove_file(file).or_else(|error| {
+        if error.kind() == ErrorKind::NotFound {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
+}
+
+/// Does the helper's work, and returns a line for the journal. No service starts without an agent that could fence it.
+pub fn before_start(service: &str) -> io::Result<String> {
+    let permit = Permit::of(service);
+    for _ in 0..CONNECT_ATTEMPTS {
+        match permit.ask() {
+            Ok(answer) => return Ok(format!("{service} {answer}")),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+            Err(_) => thread::sleep(CONNECT_EVERY),
+        }
+    }
+    permit.set(|| false)?;
+    Ok(format!("{service} is skipped, because vip-agent does not answer"))
+}

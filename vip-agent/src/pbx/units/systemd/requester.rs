@@ -1,0 +1,130 @@
+//! Finds out who has asked for the start that waits for its permit. systemd itself does not tell.
+
+use super::{OWN_JOBS, Systemd, signals, system_state};
+use crate::pbx::units::packages::{self, Systemctl};
+
+const VERBS: [&str; 8] = [
+    "start",
+    "restart",
+    "try-restart",
+    "condrestart",
+    "reload-or-restart",
+    "try-reload-or-restart",
+    "force-reload",
+    "--now",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Requester {
+    Agent,
+    /// An operator or a script has named the service.
+    ByName,
+    /// A service that needs this one is being started.
+    Dependent,
+    /// A boot, a target, a package or the service's own `Restart=`.
+    Automatic,
+}
+
+#[derive(Default)]
+struct Evidence {
+    /// The `systemctl` commands that are starting or restarting this service.
+    commands: Vec<Systemctl>,
+    is_booting: bool,
+    /// A target has just been started, packages are being changed, or the service has crashed.
+    has_other_cause: bool,
+    has_waiting_dependent: bool,
+}
+
+impl Evidence {
+    fn requester(&self) -> Requester {
+        let is_automatic = |it: &Systemctl| it.is_of_package || (self.is_booting && it.is_of_service);
+        if !self.commands.iter().all(is_automatic) {
+            Requester::ByName
+        } else if !self.commands.is_empty() || self.is_booting || self.has_other_cause {
+            Requester::Automatic
+        } else if self.has_waiting_dependent {
+            Requester::Dependent
+        } else {
+            // `systemctl --no-block` and other clients of D-Bus leave no trace.
+            Requester::ByName
+        }
+    }
+}
+
+impl Systemd {
+    /// Returns `None` if no start waits, because the service runs already or the job was cancelled.
+    pub(crate) async fn requester(&self) -> Option<Requester> {
+        let Ok(job) = self.job().await else {
+            return Some(Requester::Automatic);
+        };
+        if OWN_JOBS.lock().await.contains(&job?) {
+            return Some(Requester::Agent);
+        }
+        if self.up().await.is_ok() {
+            return None;
+        }
+        let (names, mut commands) = (self.list("Names").await, packages::systemctl_commands().await);
+        commands.retain(|it| it.has_any(&VERBS) && names.iter().any(|name| it.names(name)));
+        let has_crashed = self.with_history(|it| it.is_recovering()).await == Some(true);
+        let evidence = Evidence {
+            commands,
+            is_booting: matches!(system_state().await.as_str(), "initializing" | "starting"),
+            has_other_cause: has_crashed || signals::is_target_changing() || packages::is_configuring().await,
+            has_waiting_dependent: self.has_waiting_dependent().await,
+        };
+        Some(evidence.requester())
+    }
+
+    async fn has_waiting_dependent(&self) -> bool {
+        for relation in ["WantedBy", "RequiredBy", "BoundBy"] {
+            for name in self.list(relation).await {
+                if Self::new(&name).has_job().await.unwrap_or(false) {
+                    return true;
+                }
+            }
+        }
+        // A socket or a timer has no job when it starts its service.
+        for name in self.list("TriggeredBy").await {
+            if Self::new(&name).runs().await.unwrap_or(false) {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Requester::*;
+    use super::*;
+
+    #[test]
+    fn a_command_that_names_the_service_outranks_what_coincides_with_it() {
+        for (facts, expected) in [
+            ("", ByName),
+            ("operator other booting dependent", ByName),
+            ("operator package", ByName),
+            ("service", ByName),
+            ("service booting", Automatic),
+            ("package", Automatic),
+            ("booting", Automatic),
+            ("other dependent", Automatic),
+            ("dependent", Dependent),
+        ] {
+            let callers = ["operator", "package", "service"]
+                .into_iter()
+                .filter(|it| facts.contains(it));
+            let evidence = Evidence {
+                commands: Vec::from_iter(callers.map(|it| Systemctl {
+                    is_of_package: it == "package",
+                    is_of_service: it == "service",
+                    ..Systemctl::default()
+                })),
+                is_booting: facts.contains("booting"),
+                has_other_cause: facts.contains("other"),
+                has_waiting_dependent: facts.contains("dependent"),
+            };
+            assert_eq!(evidence.requester(), expected, "{facts}");
+        }
+    }
+}
