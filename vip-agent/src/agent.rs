@@ -282,7 +282,7 @@ impl Agent {
                 () = &mut tick => Event::Tick,
             };
             if let Event::Facts(facts) = &event {
-                self.cluster.hear(facts, clock::now());
+                self.cluster.hear_records(facts);
             }
             let is_tick = matches!(event, Event::Tick);
             if let (Event::Address(AddressEvent::Changed { .. }), Some(vips)) = (&event, &mut self.vips) {
@@ -342,7 +342,7 @@ impl Agent {
     /// Steps the core and sets the gate. Each duty comes with the position of the VIP that it concerns, if any.
     fn decide(&mut self, event: Event) -> Vec<(usize, Duty)> {
         let first = self.core.step(clock::now(), event).into_iter().map(|duty| (0, duty));
-        self.cluster.set_starts(self.core.starts());
+        self.cluster.set_mandate(self.core.mandate());
         if let Some((vips, lease_end)) = self.vips.as_ref().zip(self.core.gate_closes_at()) {
             vips.close_gate_at(lease_end);
         }
@@ -457,7 +457,6 @@ impl Agent {
         let mut report = AgentReport { calls, ..report };
         report.records.extend(self.cluster.changed_records());
         self.pbx_is_up.send_replace(is_running);
-        self.cluster.set_fenced(self.core.is_fenced(now.boot));
         if report.phase != self.phase {
             info!("{}", report.phase);
             self.phase.clone_from(&report.phase);

@@ -1,6 +1,8 @@
 //! Compares the images and files that a standby would start with those of the active node.
 
-use holdfast_proto::control::{NodeStatus, Software};
+use holdfast_proto::control::{AgentReport, NodeStatus, Notice, Software};
+
+use crate::Kind;
 
 const MISSING: &str = "missing";
 
@@ -11,6 +13,20 @@ pub fn missing_required(status: &NodeStatus) -> Option<&Software> {
         .iter()
         .flat_map(|agent| &agent.software)
         .find(|item| item.required && item.digest == MISSING)
+}
+
+/// Returns the active node's alarm about compose files that are older than the data. Those must replace no others.
+#[doc(hidden)]
+pub fn outdated_files(active: &AgentReport) -> Option<&Notice> {
+    active.notices.iter().find(|notice| {
+        let is_compose = active
+            .software
+            .iter()
+            .any(|it| it.key.starts_with(&format!("{}/image/", notice.subject)));
+        notice.id == Kind::VersionDiffers
+            && is_compose
+            && !active.versions.iter().any(|it| it.unit == notice.subject && it.is_edit)
+    })
 }
 
 /// Names each item that differs. An item whose digest is unknown on either node is not judged, and neither is a node

@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 use crate::{Limit, Program};
 
+/// An image that Holdfast has copied from another node has a further name in this repository. Only those are removed.
+pub const COPY_REPOSITORY: &str = "holdfast-copy";
 /// The plugin goes before the separate program.
 const COMMANDS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
 const VERSION_WITHIN: Duration = Duration::from_secs(30);

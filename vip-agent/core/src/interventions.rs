@@ -55,8 +55,12 @@ pub(super) struct Interventions {
 }
 
 fn key(unit: &str, part: &str) -> String {
+    Record::Stopped(&path(unit, part)).to_string()
+}
+
+fn path(unit: &str, part: &str) -> String {
     let separator = if part == WHOLE { "" } else { "/" };
-    Record::Stopped(&format!("{unit}{separator}{part}")).to_string()
+    format!("{unit}{separator}{part}")
 }
 
 impl Interventions {
@@ -160,6 +164,11 @@ impl Interventions {
 
     pub(super) fn end_local(&mut self) -> Vec<String> {
         self.end(|_, stop| stop.is_local)
+    }
+
+    /// Returns the path of each part that is kept stopped.
+    pub(super) fn stops(&self, unit: &str) -> impl Iterator<Item = String> {
+        self.stops.keys().map(move |part| path(unit, part))
     }
 
     pub(super) fn is_stopped(&self, part: &str) -> bool {

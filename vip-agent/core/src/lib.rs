@@ -23,6 +23,7 @@ mod exit;
 mod findings;
 mod interventions;
 mod lease;
+mod mandate;
 mod notices;
 mod orders;
 mod pbx;
@@ -91,6 +92,7 @@ use reach::Reach;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::commands::COMMAND_PAUSE;
+    pub use crate::mandate::Mandate;
     pub use crate::report::role_report_with;
     pub use crate::starts::Starts;
 
@@ -244,6 +246,7 @@ pub struct Core {
     pbx: Pbx,
     orders: OrderTracker,
     starts: starts::Starts,
+    role_history: mandate::RoleHistory,
     /// See `record::Record::ended_stops`.
     ended_stops: BTreeMap<String, u64>,
     /// This agent's record as the register has it.
@@ -293,6 +296,7 @@ impl Core {
             orders: OrderTracker::default(),
             starts: starts::Starts::Unknown,
             ended_stops: BTreeMap::new(),
+            role_history: mandate::RoleHistory::default(),
             recorded: None,
             earlier_vip_failures: Vec::new(),
             session: None,
@@ -573,6 +577,7 @@ impl Core {
 
     fn hear_facts(&mut self, now: Now, facts: Facts) {
         self.hear_record(&facts);
+        self.role_history.hear(now, self.facts.as_ref(), &facts);
         if matches!(facts.role, Role::Lost | Role::Suspended) {
             self.pbx.excuse(now.boot);
         }

@@ -22,11 +22,12 @@ use crate::lease::{Facts, Standing};
 pub use reload::ReloadedUnit;
 
 /// What the role asks of the PBX.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Goal {
     /// Start each unit once those before it are healthy, and supervise what runs.
     Run,
     /// Touch nothing and judge nothing. Requests to the file system are held, so every probe would fail.
+    #[default]
     Leave,
     /// Stop each unit gracefully once those after it have stopped.
     Stop,
@@ -186,6 +187,16 @@ impl Pbx {
     /// Returns true if a part that calls need is down on purpose.
     pub(super) fn is_left_alone(&self) -> bool {
         self.units.iter().any(Track::is_left_alone)
+    }
+
+    pub(super) fn goal(&self) -> Goal {
+        self.goal
+    }
+
+    pub(super) fn stops(&self) -> impl Iterator<Item = String> {
+        self.units
+            .iter()
+            .flat_map(|unit| unit.interventions.stops(&unit.policy.name))
     }
 
     pub(super) fn set_limits(&mut self, limits: Limits) {

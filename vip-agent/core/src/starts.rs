@@ -23,11 +23,6 @@ pub enum Starts {
 }
 
 impl Core {
-    #[doc(hidden)]
-    pub fn starts(&self) -> Starts {
-        self.starts
-    }
-
     pub(super) fn update_starts(&mut self, goal: Goal) {
         let orders = self.orders.current();
         self.starts = match goal {

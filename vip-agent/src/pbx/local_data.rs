@@ -23,7 +23,7 @@ pub(crate) async fn watch(critical: Vec<(Unit, Arc<Runner>)>, cluster: Arc<Clust
     let mut seen = vec![BTreeSet::<PathBuf>::new(); critical.len()];
     loop {
         let mut faults = Vec::new();
-        for ((unit, runner), seen) in critical.iter().zip(&mut seen).filter(|_| cluster.is_active()) {
+        for ((unit, runner), seen) in critical.iter().zip(&mut seen).filter(|_| cluster.mandate().is_active) {
             let processes = runner.processes().await;
             let look = move || {
                 let host = mounts::own().unwrap_or_default();

@@ -28,7 +28,7 @@ use crate::pbx::{local_data, stale_users};
 const EVERY: Duration = Duration::from_secs(5);
 const HOST_EVERY: Duration = Duration::from_secs(1);
 
-const MISSING: &str = "missing";
+pub(crate) const MISSING: &str = "missing";
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Inventory {
@@ -192,7 +192,7 @@ async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report:
 
 /// Keeps the binds as the role requires, and watches for package updates.
 async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch::Sender<Inventory>) {
-    let mut changes = cluster.changes();
+    let mut changes = cluster.mandates();
     while !sender.is_closed() {
         let (problems, is_updating) = (binds.keep().await, packages::is_updating().await);
         sender.send_modify(|inventory| {
@@ -287,36 +287,10 @@ impl Survey {
         let runner = self.runner.clone();
         let mut found = runner.survey_version().await;
         if let Some(compose) = runner.compose() {
-            // A file on the mount can be read only where the unit runs.
-            let is_local = !self.binds.contains(compose.file());
-            if is_local || compose.runs().await.unwrap_or(false) {
-                compose.refresh().await;
-            }
-            compose.patrol().await;
-            if is_local {
-                compose.prepare().await;
-            }
-            let images = compose.images().await;
-            found.problems.extend(compose.missing_image(&images));
-            compose.survey_versions(&images, &mut found).await;
-            found.software.extend(images.into_iter().map(|image| {
-                let (digest, content) = match image.found {
-                    Some(Some(found)) => (found.id, found.content),
-                    Some(None) => (MISSING.to_owned(), String::new()),
-                    None => Default::default(),
-                };
-                Software {
-                    key: format!("{}/image/{}", self.unit.name, image.service),
-                    name: format!(
-                        "the image {}{}",
-                        image.name,
-                        if image.is_pinned { " that last ran" } else { "" }
-                    ),
-                    digest,
-                    content,
-                    required: image.critical && self.unit.critical,
-                }
-            }));
+            let of_compose = compose.survey().await;
+            (found.software, found.images) = (of_compose.software, of_compose.images);
+            found.problems.extend(of_compose.problems);
+            found.versions.extend(of_compose.versions);
         }
         for (key, path, known) in &mut self.paths {
             let (root, mount, earlier) = (path.clone(), self.mount.clone(), known.take());

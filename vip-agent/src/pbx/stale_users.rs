@@ -173,7 +173,7 @@ fn describe(process: &Process) -> String {
 pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: impl Fn(Vec<Fault>)) {
     let mut scanner = Scanner::default();
     loop {
-        let (binds, is_serving) = (binds.clone(), cluster.is_writable());
+        let (binds, is_serving) = (binds.clone(), cluster.mandate().is_writable);
         let look = move || {
             let points = binds.replicated().into_iter().chain([binds.mount().to_owned()]);
             scanner.follow(

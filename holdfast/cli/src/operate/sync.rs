@@ -5,17 +5,19 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
+use holdfast_admin::internal::surveyed_status;
 use holdfast_admin::nodes::Nodes;
 use holdfast_daemon::host::compared::is_equal;
+use holdfast_daemon::report::software::outdated_files;
 use holdfast_host::ANSWER_WITHIN;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::software::{Entry, Files, Tree};
 use holdfast_system::{Limit, Program};
 
 use super::reachable;
-use crate::local::Target;
+use crate::local::{Daemon, Target};
 use crate::output::say;
 use crate::{escape, procedure, question};
 
@@ -27,7 +29,7 @@ pub struct SyncFiles {
     /// Do not ask
     #[arg(long, short)]
     yes: bool,
-    /// Copy from this node although it is not active
+    /// Copy from this node although it is not active, or its compose files are older than the data
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -49,6 +51,15 @@ impl SyncFiles {
             self.force || status.active == status.asked,
             "this node is not active. Run the command on the active node, or add --force if this one has the right files"
         );
+        if !self.force {
+            let surveyed = surveyed_status(&Daemon::connect(config.socket.clone()).await?).await?;
+            if let Some(alarm) = super::active_agent(&surveyed).and_then(outdated_files) {
+                bail!(escape::printable(&format!(
+                    "{}. {} Nothing was changed",
+                    alarm.what, alarm.advice
+                )));
+            }
+        }
         let (mut changes, mut failures) = (Vec::new(), Vec::new());
         for node in
             (0..config.cluster.nodes.len()).filter(|node| *node != config.this && !config.cluster.nodes[*node].removed)

@@ -17,7 +17,7 @@ use crate::agent::AgentLink;
 use crate::local::LocalNode;
 use crate::orders::Register;
 use crate::peers::{Peers, admit};
-use crate::software::load_image;
+use crate::software::{load_image, mark_as_copy};
 use crate::sync::blocking;
 
 pub use holdfast_host::{
@@ -74,6 +74,7 @@ impl Machine for HostService {
             let (name, socket) = (image.name.clone(), image.docker_socket.clone());
             let loaded = load_image(&self.peers, &source, image, &socket).await;
             loaded.map_err(|error| refusal(&error.context(format!("copying the image {name}"))))?;
+            mark_as_copy(&name, &socket).await;
             notes.push(format!("Copied the image {name}."));
         }
         Ok(Response::new(Equipped { notes }))

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, anyhow};
 use holdfast_proto::control::{RecordedImage, Role};
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{Chunk, ImageRequest};
+use holdfast_system::docker::COPY_REPOSITORY;
 use holdfast_system::program::Piped;
 use holdfast_system::{Limit, Program};
 use tokio::sync::{Semaphore, mpsc};
@@ -130,11 +131,27 @@ async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage) -> Resul
             };
             load_image(peers, &source.name, request, &image.docker_socket).await?;
             let reported = timeout(REPORTED_WITHIN, until(|| !is_lacking())).await;
-            reported.map_err(|_| anyhow!("Docker has loaded it, but with other contents than the recorded ones"))
+            reported.map_err(|_| anyhow!("Docker has loaded it, but with other contents than the recorded ones"))?;
+            let all = Vec::from_iter(agent.state().agent.iter().flat_map(|report| report.images.clone()));
+            if let Some(copy) = all
+                .iter()
+                .find(|it| it.content == image.content && it.docker_socket == image.docker_socket)
+            {
+                mark_as_copy(&copy.id, &copy.docker_socket).await;
+            }
+            anyhow::Ok(())
         };
         outcome = copy.await.with_context(|| format!("from {}", source.name));
     }
     outcome
+}
+
+/// Lets vip-agent remove the image with this name or id when it is old. An image without the mark merely stays.
+pub(crate) async fn mark_as_copy(image: &str, socket: &str) {
+    let mark = format!("{COPY_REPOSITORY}:{:.12}", blake3::hash(image.as_bytes()).to_hex());
+    if let Err(error) = async { anyhow::Ok(docker(socket, &["tag", "--", image, &mark])?.finish().await?) }.await {
+        tracing::warn!(image, "cannot mark the image as a copy: {error:#}");
+    }
 }
 
 pub(crate) async fn load_image(peers: &Peers, source: &str, request: ImageRequest, socket: &str) -> Result<()> {

@@ -16,7 +16,7 @@ use holdfast_status::internal::UnitState;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-pub(crate) use self::images::{fetch_images, load_image};
+pub(crate) use self::images::{fetch_images, load_image, mark_as_copy};
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
 use crate::orders::Register;

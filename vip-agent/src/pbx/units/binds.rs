@@ -119,12 +119,12 @@ impl Binds {
 
     fn keep_blocking(&self) -> Vec<(String, Fault)> {
         let mut problems = Vec::new();
-        if self.cluster.is_fenced() && !self.of(|_| true).is_empty() {
+        if self.cluster.mandate().is_fenced && !self.of(|_| true).is_empty() {
             let _changing = lock(&self.changing);
             if let Err(error) = detach_dead(&self.replicated()).and_then(|()| self.mark()) {
                 warn!(%error, "cannot detach the replicated directories");
             }
-        } else if self.cluster.is_writable() {
+        } else if self.cluster.mandate().is_writable {
             let advice = "Import the directory with `holdfast import --into`, or remove it from `binds`.";
             let failures = self.bind_missing(|_| true).into_iter();
             problems.extend(failures.map(|(unit, what)| (unit, misconfigured(what, advice))));

@@ -18,6 +18,7 @@ pub(crate) mod packages;
 mod pid_files;
 mod reaper;
 mod reclaim;
+mod records;
 mod runner;
 mod sandbox;
 mod set;

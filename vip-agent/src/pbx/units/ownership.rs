@@ -50,8 +50,8 @@ impl Ownership {
 
     /// Asks the unit for its state, and again if the answer may have been about the wrong processes. `runs` reads an answer.
     pub(super) async fn ask<T, F: Future<Output = T>>(&self, question: impl Fn() -> F, runs: impl Fn(&T) -> bool) -> T {
-        let is_active = self.sandbox.is_some() && self.cluster.is_active();
-        let in_maintenance = self.cluster.is_in_maintenance();
+        let is_active = self.sandbox.is_some() && self.cluster.mandate().is_active;
+        let in_maintenance = self.cluster.mandate().is_in_maintenance;
         if is_active && in_maintenance {
             self.with_reclaimer(|it, cgroup| it.reclaim(cgroup)).await;
         }

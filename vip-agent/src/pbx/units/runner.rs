@@ -34,7 +34,7 @@ const SLOW_PROBE: Duration = Duration::from_millis(500);
 enum Control {
     Command(Command),
     Systemd(Systemd),
-    Compose(Arc<Compose>),
+    Compose(Compose),
     Ocf(Ocf),
 }
 
@@ -117,7 +117,7 @@ impl Runner {
         self.settings.set(unit.clone());
     }
 
-    pub(crate) fn compose(&self) -> Option<&Arc<Compose>> {
+    pub(crate) fn compose(&self) -> Option<&Compose> {
         match &self.control {
             Control::Compose(compose) => Some(compose),
             _ => None,
@@ -126,12 +126,10 @@ impl Runner {
 
     pub(crate) fn problems(&self) -> Vec<Fault> {
         match &self.control {
-            Control::Compose(compose) => compose.problems(),
-
             Control::Command(command) if !command.has_kill_command() => {
                 Vec::from_iter(self.ownership.problem(&self.name))
             }
-            Control::Ocf(_) | Control::Command(_) | Control::Systemd(_) => Vec::new(),
+            _ => Vec::new(),
         }
     }
 
@@ -171,7 +169,7 @@ impl Runner {
             Control::Command(command) => command.cgroup(),
             Control::Systemd(systemd) => systemd.cgroup().await?,
             Control::Ocf(ocf) => ocf.cgroup(),
-            Control::Compose(compose) => return Ok(compose.cgroups().await),
+            Control::Compose(compose) => return Ok(compose.cgroups()),
         };
         Ok(cgroup.map(|cgroup| vec![cgroup]))
     }
@@ -186,13 +184,15 @@ impl Runner {
 
     async fn freeze(&self) -> Result<()> {
         info!(unit = self.name, "freezing");
-        if let Some(compose) = self.compose() {
-            compose.prepare_freeze().await?;
-        }
-        self.freezer
-            .freeze(self.cgroups().await?.ok_or_else(|| Error::Unhealthy {
+        let freeze = |cgroups: Option<Vec<PathBuf>>| {
+            self.freezer.freeze(cgroups.ok_or_else(|| Error::Unhealthy {
                 what: "its processes are not all in a known cgroup (v2)".to_owned(),
             })?)
+        };
+        match self.compose() {
+            Some(compose) => compose.freeze(freeze).await,
+            None => freeze(self.cgroups().await?),
+        }
     }
 
     fn thaw(&self) -> Result<()> {
@@ -260,9 +260,9 @@ impl Runner {
                 info!(unit = self.name, "running its `revive` command");
                 command.revive().await
             }
-            (Control::Compose(compose), Verb::RestartService(id)) => compose.restart_service(id, Mode::Restart),
+            (Control::Compose(compose), Verb::RestartService(id)) => compose.restart_service(id, Mode::Restart).await,
             (Control::Compose(compose), Verb::RestartServiceGracefully(id)) => {
-                compose.restart_service(id, Mode::GracefulRestart)
+                compose.restart_service(id, Mode::GracefulRestart).await
             }
             _ => Err(Error::Unhealthy {
                 what: "this kind of unit can only be restarted as a whole".to_owned(),
@@ -278,7 +278,7 @@ impl Runner {
             Control::Command(command) if self.has_nothing_to_stop(command) => command.clean_up(within).await,
             Control::Command(command) => command.stop(within).await,
             Control::Systemd(systemd) => systemd.stop().await,
-            Control::Compose(compose) => compose.stop(within).await,
+            Control::Compose(compose) => compose.stop().await,
             Control::Ocf(ocf) => ocf.stop(within).await,
         }
     }
@@ -350,7 +350,7 @@ impl Runner {
     }
 
     /// Reports each stop that others ask for, and as `Intervention::Restart` each start.
-    pub(super) async fn watch_interventions(&self, report: impl Fn(Option<String>, Intervention)) {
+    pub(super) async fn watch_interventions(&self, report: impl Fn(Option<String>, Intervention) + Send + 'static) {
         match &self.control {
             Control::Systemd(systemd) => {
                 let mut watch = systemd.watch_requests();
@@ -373,10 +373,7 @@ impl Runner {
                 }
             }
             Control::Compose(compose) => {
-                let mut requests = compose.news();
-                while let Some((service, request)) = requests.recv().await {
-                    report(Some(service), request);
-                }
+                compose.report_interventions(move |service, request| report(Some(service), request));
             }
             Control::Command(_) | Control::Ocf(_) => {}
         }
@@ -388,7 +385,7 @@ impl Runner {
             Control::Systemd(systemd) if check.engine_error.is_none() && !matches!(check.seen, Seen::Unclear(_)) => {
                 check.intervention = systemd.intervention().await;
             }
-            Control::Compose(compose) => compose.add_interventions(&mut check.services),
+            Control::Compose(compose) => compose.add_interventions(&mut check.services).await,
             _ => {}
         }
         check

@@ -80,7 +80,7 @@ impl Version {
     }
 
     pub(super) fn is_in_doubt(&self, unit: &str) -> bool {
-        self.cluster.is_upgrading(unit)
+        self.cluster.records().is_upgrading(unit)
     }
 
     /// Takes in a phase that may be over before the next survey. Returns false if the unit must be stopped.
@@ -90,26 +90,30 @@ impl Version {
     }
 
     fn recorded(&self, unit: &str) -> String {
-        self.cluster.value(&Record::Version(unit).to_string())
+        self.cluster
+            .records()
+            .get(&Record::Version(unit).to_string())
+            .to_owned()
     }
 
     /// Applies the rules.
     fn follow(&self, unit: &str, installed: &str, phase: Phase) -> Option<Change> {
         let (mut matched, recorded) = (lock(&self.matched), self.recorded(unit));
-        if !self.cluster.is_active() {
+        if !self.cluster.mandate().is_active {
             matched.clear();
             return None;
         }
         let change = decide(&recorded, installed, &matched, self.is_in_doubt(unit), phase);
         match change {
             Some(Change::Record) => {
-                self.cluster
-                    .record(Record::Version(unit).to_string(), installed.to_owned());
-                self.cluster.record_upgrade(unit, String::new());
+                self.cluster.record_all([
+                    (Record::Version(unit).to_string(), installed.to_owned()),
+                    (Record::Upgrade(unit).to_string(), String::new()),
+                ]);
             }
             Some(Change::BeginUpgrade) => {
                 let why = format!("its software was changed from {recorded} to {installed} on the active node");
-                self.cluster.record_upgrade(unit, why);
+                self.cluster.record_all([(Record::Upgrade(unit).to_string(), why)]);
                 matched.clear();
             }
             Some(Change::RefuseStart) | None => {}
@@ -181,10 +185,10 @@ impl Version {
         let recorded = self.recorded(name);
         let (differs, is_upgrading) = (
             !recorded.is_empty() && recorded != installed,
-            self.cluster.is_upgrading(name),
+            self.cluster.records().is_upgrading(name),
         );
         let choice = |version: &str, description: &str| {
-            let mut records = self.cluster.end_of_upgrade(name);
+            let mut records = self.cluster.records().end_of_upgrade(name);
             records.insert(Record::Version(name).to_string(), version.to_owned());
             DataVersion {
                 unit: name.clone(),

@@ -1,8 +1,15 @@
-//! The state of containers, and what it means for their services . Nothing here does I/O.
+//! The state of containers, and what it means for their services. Nothing here does I/O.
+
+use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::project::Project;
+
+pub(super) const PROJECT_LABEL: &str = "com.docker.compose.project";
+pub(super) const DEFINITION_LABEL: &str = "holdfast.definition";
+/// The image as the compose file names it, because the container may have been created from an id.
+pub(super) const IMAGE_LABEL: &str = "holdfast.image";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Container {
@@ -20,6 +27,35 @@ pub(super) struct Container {
     /// The ports of the host that it publishes.
     #[serde(skip)]
     pub ports: Vec<holdfast_proto::control::Listener>,
+}
+
+impl Container {
+    /// Returns what the labels of a container tell about it, or `None` if Compose has not created it.
+    pub(super) fn labelled(id: String, mut labels: HashMap<String, String>) -> Option<Self> {
+        let is_one_off = labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True");
+        // An image that Compose has built passes the labels of its project and service on to any `docker run`.
+        if !is_one_off && !labels.contains_key("com.docker.compose.config-hash") {
+            return None;
+        }
+        let files =
+            ["config_files", "environment_file"].map(|key| labels.remove(&format!("com.docker.compose.project.{key}")));
+        Some(Self {
+            id,
+            definition: labels.remove(DEFINITION_LABEL),
+            project: labels.remove(PROJECT_LABEL)?,
+            service: labels.remove("com.docker.compose.service").filter(|_| !is_one_off),
+            files: files
+                .iter()
+                .flatten()
+                .flat_map(|list| list.split_terminator(','))
+                .map(str::to_owned)
+                .collect(),
+            name: String::new(),
+            state: State::Created,
+            image_id: String::new(),
+            ports: Vec::new(),
+        })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,5 +169,20 @@ mod tests {
             [[true, false]; 2]
         );
         assert_eq!([State::Running, State::Starting].map(is_fault), [[false, false]; 2]);
+    }
+
+    #[test]
+    fn the_labels_of_a_built_image_alone_make_no_service() {
+        let service = |keys: &[&str]| {
+            let labels = keys
+                .iter()
+                .map(|key| (format!("com.docker.compose.{key}"), "pbx".to_owned()));
+            Container::labelled("id".to_owned(), labels.collect()).map(|it| it.service)
+        };
+        assert_eq!(service(&["project", "service"]), None);
+        assert_eq!(
+            service(&["project", "service", "config-hash"]),
+            Some(Some("pbx".to_owned()))
+        );
     }
 }

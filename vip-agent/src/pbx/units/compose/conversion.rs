@@ -42,7 +42,7 @@ pub(super) struct Conversion {
     /// By container id.
     work: BTreeMap<String, Work>,
     converters: BTreeSet<String>,
-    /// The `ClusterView::epoch` in which this agent saw the conversion begin.
+    /// The `Mandate::epoch` in which this agent saw the conversion begin.
     began_in: Option<u64>,
 }
 
@@ -60,6 +60,11 @@ impl Conversion {
             }
             _ => {}
         }
+    }
+
+    /// Events may have been missed. Only those that Docker repeats count from now on.
+    pub(super) fn interrupt(&mut self) {
+        self.work.clear();
     }
 
     /// The version of the data was known until now.

@@ -23,6 +23,9 @@ pub(super) struct Service {
     pub definition: String,
     /// Its named volumes that Docker mounts from a device or another directory.
     pub device_volumes: Vec<Volume>,
+    /// The paths on the host without which Docker cannot create its container.
+    #[serde(default)]
+    pub opened_at_creation: Vec<String>,
     pub critical: bool,
     /// The service has completed when it exits with 0. Any other service is dead when it exits.
     pub one_shot: bool,
@@ -86,6 +89,7 @@ impl Project {
             let service = Service {
                 definition: blake3::hash(format!("{yaml:?}{shared:?}").as_bytes()).to_hex()[..16].to_owned(),
                 device_volumes: device_volumes(root, yaml),
+                opened_at_creation: opened_at_creation(root, yaml),
                 image: yaml["image"].as_str().map(str::to_owned),
                 container_name: yaml["container_name"].as_str().map(str::to_owned),
                 critical: !non_critical.contains(name),
@@ -231,6 +235,39 @@ fn device_volumes(root: &Yaml, service: &Yaml) -> Vec<Volume> {
         .into_iter()
         .flatten()
         .filter_map(volume)
+        .collect()
+}
+
+/// Docker checks the source of a bind that it may not create. It also mounts a volume to fill it from the image, which a
+/// standby can prevent only for `device_volumes`.
+fn opened_at_creation(root: &Yaml, service: &Yaml) -> Vec<String> {
+    let spared = device_volumes(root, service);
+    let path = |yaml: &Yaml| {
+        // Compose 1 prints the short syntax.
+        let source = yaml["source"].as_str().or_else(|| yaml.as_str()?.split(':').next())?;
+        let may_create = yaml["bind"]["create_host_path"]
+            .as_bool()
+            .unwrap_or(yaml["bind"].as_hash().is_some_and(|it| it.is_empty()));
+        match yaml["type"].as_str() {
+            Some("bind") => (!may_create).then(|| source.to_owned()),
+            _ if spared.iter().any(|it| Some(&*it.target) == yaml["target"].as_str()) => None,
+            _ => root["volumes"][source]["driver_opts"]["device"]
+                .as_str()
+                .map(str::to_owned),
+        }
+    };
+    let files = ["secrets", "configs"]
+        .into_iter()
+        .filter(|key| !service[*key].is_badvalue());
+    let files = files
+        .flat_map(|key| entries(&root[key]))
+        .filter_map(|(_, it)| it["file"].as_str().map(str::to_owned));
+    service["volumes"]
+        .as_vec()
+        .into_iter()
+        .flatten()
+        .filter_map(path)
+        .chain(files)
         .collect()
 }
 

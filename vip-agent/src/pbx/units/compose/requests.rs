@@ -11,8 +11,9 @@ use crate::core::Intervention;
 
 /// A container that still runs this long after its stop signal has ignored it.
 const STOPS_WITHIN: Duration = Duration::from_secs(600);
-/// After `die`, the event `stop` and its confirmation come within this time.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
+/// After `die`, the event `stop` comes within this time.
+const REPORTED_WITHIN: Duration = Duration::from_secs(5);
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
 /// Compose starts a container that it has created once its dependencies are ready.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -22,15 +23,27 @@ pub(super) enum Action {
     Start,
     StopSignal,
     Die,
+    Stop,
+    Destroy,
     /// The engine has reported `stop`, and has answered a new connection since.
     ConfirmedStop,
+    /// It has reported `stop` because it or the machine shuts down.
+    EngineEnds,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Request {
-    Starting { until: BootMs },
+    Starting {
+        until: BootMs,
+    },
     Started,
-    Stopping { until: BootMs },
+    Stopping {
+        until: BootMs,
+    },
+    /// The engine has reported `stop`. This holds even while the engine is too slow to count as up.
+    Unconfirmed {
+        until: BootMs,
+    },
     Stopped(u64),
 }
 
@@ -43,8 +56,6 @@ pub(super) struct Requests {
     own_stops: BTreeSet<String>,
     /// The containers that were seen running, and whose `die` has not been heard.
     pub(super) running: BTreeSet<String>,
-    /// The containers that are known to have no restart policy.
-    pub(super) without_policy: BTreeSet<String>,
 }
 
 impl Requests {
@@ -59,7 +70,10 @@ impl Requests {
 
     /// Returns true if somebody else has caused the event.
     pub(super) fn hear(&mut self, service: &str, id: &str, action: Action, now: BootMs) -> bool {
-        let is_stopping = matches!(self.by_service.get(service), Some(Request::Stopping { .. }));
+        let is_stopping = matches!(
+            self.by_service.get(service),
+            Some(Request::Stopping { .. } | Request::Unconfirmed { .. })
+        );
         let request = match action {
             Action::Create => Some(Request::Starting {
                 until: now.plus(STARTS_WITHIN),
@@ -74,9 +88,20 @@ impl Requests {
             }),
             Action::Die => {
                 self.running.remove(id);
-                is_stopping.then_some(Request::Stopping {
-                    until: now.plus(CONFIRMED_WITHIN),
+                // It may come after `stop`.
+                matches!(self.by_service.get(service), Some(Request::Stopping { .. })).then_some(Request::Stopping {
+                    until: now.plus(REPORTED_WITHIN),
                 })
+            }
+            Action::Stop => is_stopping.then_some(Request::Unconfirmed {
+                until: now.plus(CONFIRMED_WITHIN),
+            }),
+            Action::EngineEnds => is_stopping.then_some(Request::Stopping { until: now }),
+            Action::Destroy => {
+                for ids in [&mut self.own_starts, &mut self.own_stops, &mut self.running] {
+                    ids.remove(id);
+                }
+                None
             }
             Action::ConfirmedStop => {
                 self.stops += 1;
@@ -89,20 +114,9 @@ impl Requests {
         request.is_some()
     }
 
-    /// The agent has refused the start of this service.
-    pub(super) fn refuse(&mut self, service: &str) {
-        self.by_service.remove(service);
-    }
-
-    pub(super) fn forget_container(&mut self, id: &str) {
-        for ids in [
-            &mut self.own_starts,
-            &mut self.own_stops,
-            &mut self.running,
-            &mut self.without_policy,
-        ] {
-            ids.remove(id);
-        }
+    /// The agent has refused the start of this service. Returns true the first time.
+    pub(super) fn refuse(&mut self, service: &str) -> bool {
+        self.by_service.remove(service).is_some()
     }
 
     /// The events have ended, so only the confirmed stops still hold.
@@ -110,7 +124,8 @@ impl Requests {
         self.by_service
             .retain(|_, request| matches!(request, Request::Stopped(_)));
         self.running.clear();
-        self.without_policy.clear();
+        self.own_starts.clear();
+        self.own_stops.clear();
     }
 
     /// The agent starts the whole project, which overrules all earlier requests.
@@ -125,6 +140,7 @@ impl Requests {
             Request::Starting { until } | Request::Stopping { until } => {
                 (now < until && is_engine_up).then_some(Intervention::Restart)
             }
+            Request::Unconfirmed { until } => (now < until).then_some(Intervention::Restart),
             Request::Started => self.by_service.remove(service).map(|_| Intervention::Restart),
         }
     }
@@ -151,6 +167,7 @@ mod tests {
             (&[Die, ConfirmedStop], [None, None]),
             (&[StopSignal], [restart, restart]),
             (&[StopSignal, Die], [restart, None]),
+            (&[StopSignal, Die, Stop], [restart, restart]),
             (&[StopSignal, Die, ConfirmedStop], [stop, stop]),
             (&[StopSignal, Die, Start, ConfirmedStop], [restart, None]),
             (&[Create, StopSignal, Die, ConfirmedStop, Start], [restart, None]),

@@ -9,22 +9,34 @@ use tracing::warn;
 
 use crate::handoff;
 
-/// Returns the value of the previous agent, if any. Changes are written in the background. Must be called inside a runtime.
-pub(super) fn open<T: Serialize + DeserializeOwned + Send + Sync + 'static>(file: PathBuf) -> watch::Sender<Option<T>> {
-    let stored = std::fs::read(&file)
-        .ok()
-        .and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    let (value, mut changes) = watch::channel(stored);
-    tokio::spawn(async move {
-        while changes.changed().await.is_ok() {
-            let (path, text) = (
-                file.clone(),
-                serde_json::json!(*changes.borrow_and_update()).to_string(),
-            );
-            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || handoff::replace(&path, &text)).await {
-                warn!(%error, "cannot write {} for the next agent", file.display());
+pub(super) struct Saved<T>(watch::Sender<Option<T>>);
+
+impl<T: Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync + 'static> Saved<T> {
+    /// Reads the value of the previous agent, if any. Changes are written in the background. Must be called inside a runtime.
+    pub(super) fn open(file: PathBuf) -> Self {
+        let stored = std::fs::read(&file)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let (value, mut changes) = watch::channel(stored);
+        tokio::spawn(async move {
+            while changes.changed().await.is_ok() {
+                let (path, text) = (
+                    file.clone(),
+                    serde_json::json!(*changes.borrow_and_update()).to_string(),
+                );
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || handoff::replace(&path, &text)).await {
+                    warn!(%error, "cannot write {} for the next agent", file.display());
+                }
             }
-        }
-    });
-    value
+        });
+        Self(value)
+    }
+
+    pub(super) fn get(&self) -> Option<T> {
+        self.0.borrow().clone()
+    }
+
+    pub(super) fn set(&self, value: Option<T>) {
+        self.0.send_if_modified(|last| std::mem::replace(last, value) != *last);
+    }
 }

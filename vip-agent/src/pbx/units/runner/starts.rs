@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use holdfast_status::internal::Record;
 use tokio::io::AsyncWriteExt as _;
 use tracing::{info, warn};
 use vip_agent_core::internal::Starts;
@@ -31,10 +30,10 @@ impl Runner {
             return;
         };
         let withdraw = async {
-            let mut starts = self.cluster.starts();
-            starts.mark_changed();
-            while starts.changed().await.is_ok() {
-                let is_kept = || *starts.borrow() != Starts::Forbidden && service.permit.file().exists();
+            let mut mandates = self.cluster.mandates();
+            mandates.mark_changed();
+            while mandates.changed().await.is_ok() {
+                let is_kept = || self.cluster.mandate().starts != Starts::Forbidden && service.permit.file().exists();
                 if let Err(error) = service.permit.set(is_kept) {
                     warn!(unit = self.name, %error, "cannot withdraw its permit");
                 }
@@ -74,10 +73,10 @@ impl Runner {
         if requester == Requester::Agent && service.permit.file().exists() {
             return Ok(());
         }
-        let mut starts = self.cluster.starts();
-        drop(tokio::time::timeout(ROLE_KNOWN_WITHIN, starts.wait_for(|it| *it != Starts::Unknown)).await);
-        let is_stopped = !self.cluster.value(&Record::Stopped(&self.name).to_string()).is_empty();
-        if let Some(why) = refusal(*starts.borrow(), is_stopped, requester) {
+        let mut mandates = self.cluster.mandates();
+        drop(tokio::time::timeout(ROLE_KNOWN_WITHIN, mandates.wait_for(|it| it.starts != Starts::Unknown)).await);
+        let is_stopped = self.cluster.mandate().stops.contains(&self.name);
+        if let Some(why) = refusal(self.cluster.mandate().starts, is_stopped, requester) {
             return Err(Error::Unhealthy { what: why.to_owned() });
         }
         self.binds.prepare(&self.name).await?;
@@ -95,7 +94,7 @@ impl Runner {
         };
         let granted = service
             .permit
-            .set(|| *self.cluster.starts().borrow() != Starts::Forbidden);
+            .set(|| self.cluster.mandate().starts != Starts::Forbidden);
         granted.map_err(|source| Error::Io {
             doing: format!("creating {}", service.permit.file().display()),
             source,

@@ -59,6 +59,10 @@ impl History {
         }
     }
 
+    pub(super) fn is_up(&self) -> bool {
+        self.state == Some(State::Up)
+    }
+
     pub(super) fn is_known(&self) -> bool {
         self.state.is_some()
     }

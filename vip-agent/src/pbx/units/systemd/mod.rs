@@ -290,6 +290,20 @@ impl Systemd {
         Ok(!matches!(self.state().await?.as_str(), "inactive" | "failed"))
     }
 
+    /// Returns true if the service has run, and was stopped instead of having failed. It asks nothing while it runs.
+    pub(super) async fn is_stopped_on_purpose(&self) -> bool {
+        if signals::with_history(&lock(&self.known_path), |it| it.is_up()) == Some(true) {
+            return false;
+        }
+        let asked = async {
+            self.watch().await?;
+            let has_run =
+                u64::try_from(self.property("Unit", "ActiveExitTimestampMonotonic").await?).is_ok_and(|it| it > 0);
+            Result::Ok(has_run && matches!(self.state().await?.as_str(), "inactive" | "deactivating"))
+        };
+        matches!(tokio::time::timeout(Duration::from_secs(1), asked).await, Ok(Ok(true)))
+    }
+
     /// Returns true if the kernel shows that the service has ended.
     pub(super) fn has_exited(&self) -> bool {
         lock(&self.known_cgroup)

@@ -1,4 +1,4 @@
-//! Keeps the record of the images that belong to the data. Every node starts those, whatever its tags and files say.
+//! The record of the images that belong to the data. Every node starts those, whatever its tags and files say.
 //!
 //! 1. The active node records the image that each service runs. Only a start by hand can therefore change it.
 //! 2. A service that does not run follows the running services with the same `image:`, if they all agree.
@@ -7,23 +7,18 @@
 //! 4. After a successful `conversion`, the first service with the new image ends the upgrade. It also ends if the old
 //!    services have all kept running. Otherwise only an operator's `holdfast pbx accept` ends it.
 //! 5. Without a record, the image is the one that has the name on this node. Nothing is ever pulled.
+//! 6. The compose files with which an image has changed belong to the data too, and so do later edits of them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 
-use holdfast_status::internal::{Fault, Record};
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 
-use super::container::{Container, State};
-use super::conversion::Conversion;
-use super::engine::Image;
+use super::calls::Image;
 use super::project::Project;
-use super::{Compose, lock};
-use crate::clock;
-use crate::error::Result;
-use crate::pbx::units::misconfigured;
+
+/// The record has the digests of at most this many current files, and of as many superseded ones.
+const DIGESTS_MAX: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Pin {
@@ -40,17 +35,64 @@ impl Pin {
         Self { name, content, version }
     }
 
-    /// Returns the name without its registry, namespace, tag and digest.
     fn repository(&self) -> &str {
-        let last = self.name.rsplit('/').next().unwrap_or_default();
-        last.split([':', '@']).next().unwrap_or_default()
+        repository(&self.name)
+    }
+}
+
+/// Returns an image's name without its registry, namespace, tag and digest.
+pub(super) fn repository(name: &str) -> &str {
+    let last = name.rsplit('/').next().unwrap_or_default();
+    last.split([':', '@']).next().unwrap_or_default()
+}
+
+/// The digests of the compose files that active nodes have had, the newest first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct FileHistory {
+    /// The files with which the images last changed, and their later edits.
+    current: Vec<String>,
+    superseded: Vec<String>,
+    /// The node that had the newest files first.
+    pub node: String,
+}
+
+impl FileHistory {
+    /// `was_current` tells whether these files are an edit of current ones. All are current until an upgrade changes them.
+    pub(super) fn is_current(&self, digest: &String, was_current: bool) -> bool {
+        self.superseded.is_empty()
+            || self.current.contains(digest)
+            || (was_current && !self.superseded.contains(digest))
+    }
+
+    pub(super) fn add(&mut self, digest: &String, node: &str) {
+        if !self.current.contains(digest) {
+            self.current.insert(0, digest.clone());
+            self.current.truncate(DIGESTS_MAX);
+            node.clone_into(&mut self.node);
+        }
+    }
+
+    pub(super) fn upgrade(&mut self, digest: &String, node: &str) {
+        let earlier = self.current.drain(..).chain(self.superseded.drain(..));
+        self.superseded = earlier.filter(|it| it != digest).take(DIGESTS_MAX).collect();
+        self.add(digest, node);
+    }
+
+    pub(super) fn upgraded_with_latest(&self) -> Self {
+        let mut upgraded = self.clone();
+        self.current
+            .first()
+            .into_iter()
+            .for_each(|it| upgraded.upgrade(it, &self.node));
+        upgraded
     }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Pins {
     /// Finds the record again after the unit has been renamed.
-    file: PathBuf,
+    pub file: PathBuf,
     pub services: BTreeMap<String, Pin>,
     /// The other version of each image, by its content: that of an unfinished upgrade, or else the previous one.
     #[serde(default)]
@@ -61,6 +103,11 @@ pub(super) struct Pins {
     /// A service of the old image was down during the unfinished upgrade.
     #[serde(default)]
     was_stopped: bool,
+    /// The content of the image that each service had before its present one.
+    #[serde(default)]
+    pub previous: BTreeMap<String, String>,
+    #[serde(default)]
+    pub files: FileHistory,
 }
 
 /// Returns the first pin if all have its content.
@@ -69,7 +116,7 @@ fn agreed<'a>(mut pins: impl Iterator<Item = &'a Pin>) -> Option<&'a Pin> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Data {
+pub(super) enum Data {
     Known,
     InDoubt,
     /// A conversion has succeeded, and its script has yet to start the services.
@@ -78,7 +125,7 @@ enum Data {
 
 impl Pins {
     /// Applies the rules. `images` has the `image:` of each service.
-    fn learn(
+    pub(super) fn learn(
         &mut self,
         data: Data,
         images: &BTreeMap<String, String>,
@@ -120,13 +167,23 @@ impl Pins {
         Data::Known
     }
 
-    fn is_other_version(&self, image: &Pin) -> bool {
+    /// Returns true for the content of a recorded image, or of a previous one.
+    pub(super) fn keeps(&self, content: &String) -> bool {
+        let pinned = self
+            .services
+            .values()
+            .chain(self.other.values())
+            .map(|pin| &pin.content);
+        pinned.chain(self.previous.values()).any(|it| it == content)
+    }
+
+    pub(super) fn is_other_version(&self, image: &Pin) -> bool {
         self.services.values().all(|pin| pin.content != image.content)
             && self.services.values().any(|pin| pin.repository() == image.repository())
     }
 
     /// Returns true if somebody may start a service from this image.
-    fn admits(&self, data: Data, image: &Pin) -> bool {
+    pub(super) fn admits(&self, data: Data, image: &Pin) -> bool {
         let is_old = self.other.contains_key(&image.content);
         match data {
             Data::Known => true,
@@ -148,9 +205,11 @@ impl Pins {
         let before = std::mem::replace(&mut self.services, services);
         let replaced = before.into_iter().filter_map(|(service, old)| {
             let new = self.services.get(&service).filter(|new| new.content != old.content)?;
+            self.previous.insert(service, old.content.clone());
             Some((new.content.clone(), old))
         });
         let other = BTreeMap::from_iter(replaced);
+        self.previous.retain(|service, _| self.services.contains_key(service));
         if !other.is_empty() {
             (self.other, self.changed_unix_ms) = (other, unix_ms);
         }
@@ -168,190 +227,6 @@ impl Pins {
         };
         let siblings = self.services.iter().filter(is_sibling).map(|(_, pin)| pin);
         self.services.get(service).or_else(|| agreed(siblings))
-    }
-}
-
-/// The image that a service would start from.
-pub(crate) struct ServiceImage {
-    pub service: String,
-    pub critical: bool,
-    pub name: String,
-    pub is_pinned: bool,
-    /// `None` if Docker does not answer, and `Some(None)` if this node has no such image.
-    pub found: Option<Option<Image>>,
-}
-
-impl Compose {
-    pub(super) fn pins_key(&self) -> String {
-        Record::Images(&self.unit).to_string()
-    }
-
-    pub(super) fn pins(&self) -> Pins {
-        let records = self
-            .cluster
-            .records()
-            .into_iter()
-            .filter(|(key, _)| matches!(Record::parse(key), Some(Record::Images(_))));
-        let mut all: BTreeMap<String, Pins> = records
-            .filter_map(|(key, text)| Some((key, serde_json::from_str(&text).ok()?)))
-            .collect();
-        all.remove(&self.pins_key())
-            .or_else(|| all.into_values().find(|pins| pins.file == self.config.file))
-            .unwrap_or_default()
-    }
-
-    /// Records the images of the containers that run, and of the one that somebody has just created or started.
-    pub(super) async fn learn_images(&self, containers: &[Container], created: Option<&str>) -> Result<()> {
-        let (mut running, mut visitors) = (BTreeMap::new(), Vec::new());
-        let (started, latest) = (self.supervised()?, self.project());
-        let services = started.services.iter().chain(latest.iter().flat_map(|it| &it.services));
-        let images = BTreeMap::from_iter(services.filter_map(|(name, it)| Some((name.clone(), it.image.clone()?))));
-        let is_by_hand = |it: &Container| Some(it.id.as_str()) == created;
-        // A refusal must not wait for the other containers, or fail with one that has just been removed.
-        let others = containers.iter().filter(|it| it.state.runs() && !is_by_hand(it));
-        for container in containers.iter().filter(|it| is_by_hand(it)).chain(others) {
-            let Some(image) = self.engine.image_by_id(&container.image_id).await? else {
-                continue;
-            };
-            let pin = Pin::new(self.details(&container.id).await?.image_name, image);
-            match &container.service {
-                Some(service) if is_by_hand(container) && !self.pins().admits(self.data(), &pin) => {
-                    return self.refuse(service, container).await;
-                }
-                Some(_) if !container.state.runs() => {}
-                Some(service) if images.contains_key(service) => drop(running.insert(service.clone(), pin)),
-                _ => visitors.push((&container.id, pin)),
-            }
-        }
-        // The lock also keeps a check and an event from changing the record at the same time.
-        let mut conversion = lock(&self.conversion);
-        let mut pins = Pins {
-            file: self.config.file.clone(),
-            ..self.pins()
-        };
-        visitors.retain(|(_, pin)| pins.is_other_version(pin) && running.values().all(|it| it.content != pin.content));
-        let runs_other_image = !visitors.is_empty() || running.values().any(|pin| pins.is_other_version(pin));
-        self.runs_other_image.store(runs_other_image, Ordering::Relaxed);
-        if (running.is_empty() && visitors.is_empty()) || !self.cluster.is_active() {
-            return Ok(());
-        }
-        if !self.cluster.is_upgrading(&self.unit) {
-            conversion.begin(self.cluster.epoch());
-        }
-        visitors.iter().for_each(|(id, _)| conversion.add_converter(id));
-        let (before, converters) = (
-            self.data_after(&conversion),
-            Vec::from_iter(visitors.iter().map(|it| &it.1)),
-        );
-        match (
-            before,
-            pins.learn(before, &images, &running, &converters, clock::now().unix.0),
-        ) {
-            (Data::Known, Data::InDoubt) => {
-                let name = &converters[0].name;
-                let why = format!("a container with another version of the image {name} may have converted it");
-                self.cluster.record_upgrade(&self.unit, why);
-            }
-            (Data::Converted, Data::Known) => self.cluster.record_upgrade(&self.unit, String::new()),
-            _ => {}
-        }
-        // The records under the unit's earlier names are kept current too, because a name may be used again.
-        let text = serde_json::json!(pins).to_string();
-        let is_own = |old: &str| {
-            self.config.project.is_none()
-                && serde_json::from_str::<Pins>(old).is_ok_and(|old| old.file == self.config.file)
-        };
-        let earlier = self
-            .cluster
-            .records()
-            .into_iter()
-            .filter(|(_, old)| is_own(old))
-            .map(|(key, _)| key);
-        for key in earlier.chain([self.pins_key()]) {
-            self.cluster.record(key, text.clone());
-        }
-        Ok(())
-    }
-
-    fn data(&self) -> Data {
-        self.data_after(&lock(&self.conversion))
-    }
-
-    fn data_after(&self, conversion: &Conversion) -> Data {
-        match self.cluster.is_upgrading(&self.unit) {
-            false => Data::Known,
-            true if conversion.has_succeeded(self.cluster.epoch()) => Data::Converted,
-            true => Data::InDoubt,
-        }
-    }
-
-    /// A container that has never run is removed, so that its start fails.
-    async fn refuse(&self, service: &str, container: &Container) -> Result<()> {
-        warn!(
-            unit = self.unit,
-            "refusing the start of {service}, because the version of the data is not known"
-        );
-        let ended = match container.state {
-            State::Created => self.engine.remove(&container.id).await,
-            _ => self.kill_where(|it| it.id == container.id).await,
-        };
-        lock(&self.requests).refuse(service);
-        ended
-    }
-
-    /// Returns the image, and whether `name` refers to it.
-    pub(super) async fn find_image(&self, name: &str, pin: Option<&Pin>) -> Result<Option<(Image, bool)>> {
-        let named = self.engine.image(name).await?;
-        Ok(match pin {
-            Some(pin) if named.as_ref().is_none_or(|it| it.content != pin.content) => {
-                self.engine.image_with(&pin.content).await?.map(|image| (image, false))
-            }
-            _ => named.map(|image| (image, true)),
-        })
-    }
-
-    /// The comparison with the active node reports what only a standby lacks.
-    pub(crate) fn missing_image(&self, images: &[ServiceImage]) -> Option<Fault> {
-        let image = images
-            .iter()
-            .find(|it| it.critical && matches!(it.found, Some(None)) && self.cluster.is_active())?;
-        let what = format!(
-            "unit {} could not be started again, because this node lacks its image {}",
-            self.unit, image.name
-        );
-        Some(misconfigured(
-            what,
-            "If no other node has it, load the image or correct the compose file.",
-        ))
-    }
-
-    pub(crate) async fn images(&self) -> Vec<ServiceImage> {
-        let Some(project) = self.project() else {
-            return Vec::new();
-        };
-        let (pins, mut known, mut images) = (self.pins(), BTreeMap::new(), Vec::new());
-        for (service, settings) in &project.services {
-            let Some(name) = &settings.image else { continue };
-            let pin = pins.of(&project, service);
-            let name = pin.map_or(name, |pin| &pin.name);
-            let found = match known.get(&(name, pin)) {
-                Some(found) => Option::clone(found),
-                None => self
-                    .find_image(name, pin)
-                    .await
-                    .ok()
-                    .map(|found| found.map(|(image, _)| image)),
-            };
-            known.insert((name, pin), found.clone());
-            images.push(ServiceImage {
-                service: service.clone(),
-                critical: settings.critical,
-                name: name.clone(),
-                is_pinned: pin.is_some(),
-                found,
-            });
-        }
-        images
     }
 }
 
@@ -428,5 +303,20 @@ mod tests {
     fn the_record_of_an_earlier_release_is_read() {
         let text = r#"{"file":"/opt/a.yml","services":{"a":{"name":"vendor/pbx:old","content":"old"}}}"#;
         assert_eq!(serde_json::from_str::<Pins>(text).unwrap().services["a"], pin("old"));
+    }
+
+    #[test]
+    fn only_the_files_of_the_last_upgrade_and_their_edits_are_current() {
+        let (mut files, [old, new, edit]) = (FileHistory::default(), ["old", "new", "edit"].map(String::from));
+        files.add(&old, "n1");
+        files.upgrade(&old, "n1");
+        assert!(files.is_current(&edit, false));
+        files.add(&new, "n2");
+        files = files.upgraded_with_latest();
+        let judge = |was_current| [&old, &new, &edit].map(|it| files.is_current(it, was_current));
+        assert_eq!(
+            (judge(false), judge(true), &*files.node),
+            ([false, true, false], [false, true, true], "n2")
+        );
     }
 }

@@ -1,0 +1,78 @@
+//! What the role and the orders mean for the units' runners. They keep no account of either themselves.
+
+use std::collections::BTreeSet;
+
+use super::starts::Starts;
+use super::{Core, Goal};
+use crate::clock::Now;
+use crate::lease::{Facts, Role};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Mandate {
+    /// The name of this node.
+    pub node: String,
+    pub goal: Goal,
+    pub starts: Starts,
+    /// The node is active or suspended.
+    pub has_role: bool,
+    pub is_active: bool,
+    /// It is active, and has read the register from its peers.
+    pub is_confirmed: bool,
+    pub is_standby: bool,
+    /// The mount serves.
+    pub is_writable: bool,
+    /// The node has no role, and nothing of the PBX runs here.
+    pub is_fenced: bool,
+    pub is_in_maintenance: bool,
+    /// Each `UNIT` or `UNIT/SERVICE` that somebody has stopped through systemd or Docker.
+    pub stops: BTreeSet<String>,
+    /// Changes when another node or a restore may change the data.
+    pub epoch: u64,
+    /// Absent without a role, and if the role is older than this agent.
+    pub role_began: Option<Now>,
+}
+
+/// The parts of a mandate that depend on earlier facts.
+#[derive(Default)]
+pub(super) struct RoleHistory {
+    epoch: u64,
+    began: Option<Now>,
+}
+
+fn has_role(facts: &Facts) -> bool {
+    !matches!(facts.role, Role::Standby | Role::Lost)
+}
+
+impl RoleHistory {
+    pub(super) fn hear(&mut self, now: Now, last: Option<&Facts>, facts: &Facts) {
+        let is_new = last.map_or(facts.role == Role::Promoting, |last| !has_role(last));
+        self.began = if is_new { Some(now) } else { self.began }.filter(|_| has_role(facts));
+        let state = |facts: &Facts| (has_role(facts), facts.orders.stopped);
+        self.epoch += u64::from(last.map(state) != Some(state(facts)));
+    }
+}
+
+impl Core {
+    /// Returns the mandate as of the last step.
+    #[doc(hidden)]
+    pub fn mandate(&self) -> Mandate {
+        let (facts, orders) = (self.facts.as_ref(), self.orders.current());
+        let role = facts.map(|it| it.role);
+        let is_active = matches!(role, Some(Role::Promoting | Role::Active | Role::Handover));
+        Mandate {
+            node: facts.map(|it| it.node.clone()).unwrap_or_default(),
+            goal: self.pbx.goal(),
+            starts: self.starts,
+            has_role: facts.is_some_and(has_role),
+            is_active,
+            is_confirmed: is_active && !orders.unconfirmed,
+            is_standby: role == Some(Role::Standby),
+            is_writable: facts.is_some_and(|it| it.writable) && matches!(role, Some(Role::Promoting | Role::Active)),
+            is_fenced: self.is_fenced(self.last_step),
+            is_in_maintenance: orders.maintenance,
+            stops: self.pbx.stops().collect(),
+            epoch: self.role_history.epoch,
+            role_began: self.role_history.began,
+        }
+    }
+}

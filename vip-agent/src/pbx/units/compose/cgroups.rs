@@ -1,0 +1,82 @@
+//! Finds the containers' cgroups, so that they can be watched, frozen and killed without Docker.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use rustix::process::Pid;
+use walkdir::WalkDir;
+
+use super::calls::Processes;
+use super::container::Container;
+use super::process;
+use crate::pbx::units::{cgroup, lock};
+
+/// Docker uses this hierarchy on a machine without cgroup v2.
+const CGROUP_V1: &str = "/sys/fs/cgroup/pids";
+
+/// Where each container's cgroup was last found, by its id. The lock is never held during a search.
+#[derive(Default)]
+pub(super) struct Cgroups(Mutex<BTreeMap<String, PathBuf>>);
+
+impl Cgroups {
+    pub(super) fn look(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes> {
+        let cgroups = self.find(containers.iter().map(|(id, _)| id).collect());
+        let state = |(id, main): &(String, Option<i32>)| {
+            let is_stopped = |pid| process::is_in_container(pid, id) && process::is_stopped(pid);
+            let state = match cgroup::members_below(cgroups.get(id)?).is_empty() {
+                true => Processes::Ended,
+                false if main.and_then(Pid::from_raw).is_some_and(is_stopped) => Processes::Suspended,
+                false => Processes::Alive,
+            };
+            Some((id.clone(), state))
+        };
+        containers.iter().filter_map(state).collect()
+    }
+
+    pub(super) fn kill(&self, containers: &[String]) {
+        self.populated(containers).iter().for_each(|it| cgroup::kill_all(it));
+    }
+
+    pub(super) fn freezable(&self, containers: &[String]) -> Option<Vec<PathBuf>> {
+        Some(self.populated(containers))
+            .filter(|all| !all.is_empty() && all.iter().all(|it| it.join("cgroup.freeze").exists()))
+    }
+
+    pub(super) fn retain(&self, containers: &[Container]) {
+        lock(&self.0).retain(|id, _| containers.iter().any(|it| it.id == *id));
+    }
+
+    fn populated(&self, containers: &[String]) -> Vec<PathBuf> {
+        let all = self.find(containers.iter().collect()).into_values();
+        all.filter(|it| !cgroup::members_below(it).is_empty()).collect()
+    }
+
+    /// Docker names a container's cgroup after its id, with either cgroup driver.
+    fn find(&self, mut wanted: Vec<&String>) -> BTreeMap<String, PathBuf> {
+        let mut found = lock(&self.0).clone();
+        found.retain(|id, _| wanted.contains(&id));
+        wanted.retain(|id| !found.get(*id).is_some_and(|known| known.exists()));
+        if wanted.is_empty() {
+            return found;
+        }
+        let roots = cgroup::directory("/").into_iter().chain([CGROUP_V1.into()]);
+        let mut directories = roots
+            .flat_map(|root| {
+                WalkDir::new(root)
+                    .into_iter()
+                    .filter_entry(|it| it.file_type().is_dir())
+            })
+            .flatten();
+        while !wanted.is_empty()
+            && let Some(directory) = directories.next()
+        {
+            let name = directory.file_name().to_string_lossy();
+            for id in wanted.extract_if(.., |id| name.contains(id.as_str())) {
+                found.insert(id.clone(), directory.path().to_owned());
+            }
+        }
+        lock(&self.0).extend(found.clone());
+        found
+    }
+}

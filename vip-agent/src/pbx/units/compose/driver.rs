@@ -1,0 +1,225 @@
+//! The one task of a compose unit. It feeds the owner and carries out its effects, and decides nothing.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use futures::future::{AbortHandle, Abortable, BoxFuture, OptionFuture, abortable};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use holdfast_config::{Unit, UnitControl, preflight};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::Compose;
+use super::calls::{Answer, Call, Event, Failure};
+use super::engine::Engine;
+use super::host::Host;
+use super::owner::{Command, Effect, Input, Owner, Reply, Settings, Step};
+use crate::clock::BootMs;
+use crate::core::Intervention;
+use crate::pbx::units::{Binds, ClusterView, UnitContext};
+
+type Replier = oneshot::Sender<Result<Reply, String>>;
+type Subscriber = Box<dyn Fn(String, Intervention) + Send>;
+type Answering = BoxFuture<'static, (u64, Result<Answer, Failure>)>;
+
+pub(super) enum Message {
+    Command(Command, Replier),
+    Reconfigure(Box<Unit>),
+    Subscribe(Subscriber),
+}
+
+/// What the handle can read without the task.
+#[derive(Default)]
+pub(super) struct Published {
+    /// The ids of the containers that fencing must reach.
+    pub containers: Vec<String>,
+    pub outage: Option<String>,
+}
+
+pub(super) struct Driver {
+    owner: Owner,
+    settings: Arc<Settings>,
+    binds: Arc<Binds>,
+    cluster: Arc<ClusterView>,
+    engine: Arc<Engine>,
+    host: Arc<dyn Host>,
+    messages: mpsc::UnboundedReceiver<Message>,
+    published: watch::Sender<Published>,
+    events: (mpsc::UnboundedSender<Event>, mpsc::UnboundedReceiver<Event>),
+    calls: FuturesUnordered<Abortable<Answering>>,
+    cancels: BTreeMap<u64, AbortHandle>,
+    commands: u64,
+    repliers: BTreeMap<u64, Replier>,
+    subscriber: Option<Subscriber>,
+    /// The interventions that wait for the subscriber.
+    news: Vec<(String, Intervention)>,
+}
+
+impl Driver {
+    pub(super) fn new(
+        unit: &Unit,
+        config: &holdfast_config::Compose,
+        context: &UnitContext,
+        engine: Engine,
+        host: Arc<dyn Host>,
+    ) -> (Compose, Self) {
+        let (sender, messages) = mpsc::unbounded_channel();
+        let this = Self {
+            owner: Owner::new(host.inherited()),
+            settings: Arc::new(Settings {
+                unit: unit.clone(),
+                compose: config.clone(),
+                socket: preflight::docker_socket(config)
+                    .unwrap_or_default()
+                    .display()
+                    .to_string(),
+                mount: context.binds.mount().to_owned(),
+                replicated: context.binds.replicated(),
+                run: context.run.clone(),
+            }),
+            binds: context.binds.clone(),
+            cluster: context.cluster.clone(),
+            engine: engine.into(),
+            host: host.clone(),
+            messages,
+            published: watch::Sender::default(),
+            events: mpsc::unbounded_channel(),
+            calls: FuturesUnordered::new(),
+            cancels: BTreeMap::new(),
+            commands: 0,
+            repliers: BTreeMap::new(),
+            subscriber: None,
+            news: Vec::new(),
+        };
+        this.publish();
+        (
+            Compose {
+                host,
+                messages: sender,
+                published: this.published.subscribe(),
+            },
+            this,
+        )
+    }
+
+    pub(super) async fn run(mut self) {
+        let (mut mandates, mut input) = (self.cluster.mandates(), Input::Tick);
+        loop {
+            let timer = OptionFuture::from(self.feed(input).map(|at| self.host.sleep_until(at)));
+            input = tokio::select! {
+                biased;
+                Some(event) = self.events.1.recv() => Input::Event(event),
+                message = self.messages.recv() => match message {
+                    Some(message) => self.hear(message),
+                    None => return,
+                },
+                Some(answered) = self.calls.next() => answered.map_or(Input::Tick, |(number, answer)| {
+                    self.cancels.remove(&number);
+                    Input::Answer(number, answer)
+                }),
+                Ok(()) = mandates.changed() => Input::Tick,
+                Some(()) = timer => Input::Tick,
+            };
+            // The events of a stream must be heard before its end.
+            while matches!(input, Input::Answer(..))
+                && let Ok(event) = self.events.1.try_recv()
+            {
+                self.feed(Input::Event(event));
+            }
+        }
+    }
+
+    fn hear(&mut self, message: Message) -> Input {
+        match message {
+            Message::Command(command, replier) => {
+                if command == Command::Survey {
+                    Arc::make_mut(&mut self.settings).replicated = self.binds.replicated();
+                }
+                self.commands += 1;
+                self.repliers.insert(self.commands, replier);
+                return Input::Command(self.commands, command);
+            }
+            Message::Reconfigure(unit) => {
+                let settings = Arc::make_mut(&mut self.settings);
+                if let UnitControl::Compose(config) = &unit.control {
+                    settings.compose.clone_from(config);
+                }
+                settings.unit = *unit;
+            }
+            Message::Subscribe(subscriber) => {
+                self.news
+                    .drain(..)
+                    .for_each(|(service, intervention)| subscriber(service, intervention));
+                self.subscriber = Some(subscriber);
+            }
+        }
+        Input::Tick
+    }
+
+    /// Returns when the next step is due.
+    fn feed(&mut self, input: Input) -> Option<BootMs> {
+        let (mut inputs, mut wake) = (VecDeque::from([input]), None);
+        while let Some(input) = inputs.pop_front() {
+            let (mandate, settings) = (self.cluster.mandate(), self.settings.clone());
+            let mut step = Step {
+                now: self.host.now(),
+                mandate: &mandate,
+                settings: &settings,
+                records: self.cluster.records(),
+                effects: Vec::new(),
+                wake: None,
+            };
+            self.owner.step(&mut step, input);
+            // Fencing must know a container before it is started.
+            self.publish();
+            self.host.hand_over(self.owner.handover());
+            // The end of an upgrade and its images must reach the daemon together.
+            self.cluster
+                .record_all(step.effects.iter().filter_map(|effect| match effect {
+                    Effect::Record(key, value) => Some((key.clone(), value.clone())),
+                    _ => None,
+                }));
+            inputs.extend(step.effects.into_iter().filter_map(|effect| self.carry_out(effect)));
+            wake = step.wake;
+        }
+        wake
+    }
+
+    fn publish(&self) {
+        self.published.send_replace(Published {
+            containers: self.owner.container_ids().into_iter().cloned().collect(),
+            outage: self.owner.outage(),
+        });
+    }
+
+    /// Returns the answer to a call that needs no waiting.
+    fn carry_out(&mut self, effect: Effect) -> Option<Input> {
+        match effect {
+            Effect::Call(number, Call::Look(containers)) => {
+                return Some(Input::Answer(
+                    number,
+                    Ok(Answer::Processes(self.host.look(&containers))),
+                ));
+            }
+            Effect::Call(number, call) => {
+                let answering = match call {
+                    Call::Docker(request) => self.engine.clone().request(request, self.events.0.clone()).boxed(),
+                    call => self.host.clone().call(call, self.settings.clone()),
+                };
+                let (answering, cancel) = abortable(answering.map(move |answer| (number, answer)).boxed());
+                self.calls.push(answering);
+                self.cancels.insert(number, cancel);
+            }
+            Effect::Cancel(number) => self.cancels.remove(&number)?.abort(),
+            Effect::Kill(containers) => self.host.kill(&containers),
+            // The core abandons a command when it gives the next one.
+            Effect::Reply(number, reply) => drop(self.repliers.remove(&number)?.send(reply)),
+            Effect::Intervened(service, intervention) => match &self.subscriber {
+                Some(subscriber) => subscriber(service, intervention),
+                None => self.news.push((service, intervention)),
+            },
+            Effect::Record(..) => {}
+        }
+        None
+    }
+}

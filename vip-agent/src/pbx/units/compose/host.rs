@@ -1,0 +1,232 @@
+//! Everything that a compose unit needs besides Docker: the clock, the kernel, files and the Compose program.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use holdfast_config::compose::review;
+use holdfast_config::{Compose, preflight};
+use holdfast_system::docker;
+
+use super::calls::{Answer, Call, Failure, Files, Processes, Up};
+use super::cgroups::Cgroups;
+use super::container::Container;
+use super::owner::{Handover, Settings};
+use super::project::{Project, directory_name};
+use super::saved::Saved;
+use crate::clock::{self, BootMs, Now};
+use crate::error::{Error, Result};
+use crate::handoff;
+use crate::pbx::probes::{output_of, run};
+use crate::pbx::units::setting::Setting;
+use crate::pbx::units::spawn::off_runtime;
+use crate::pbx::units::{Environment, systemd};
+
+const RESOLVE_WITHIN: Duration = Duration::from_secs(30);
+/// The keys that make Compose read further files.
+const REFERENCES: [&str; 4] = ["env_file", "label_file", "extends", "include"];
+
+/// The simulation has a host of its own. No method but `call` may wait for a disk or a program.
+pub(super) trait Host: Send + Sync {
+    fn now(&self) -> Now;
+    fn sleep_until(&self, at: BootMs) -> BoxFuture<'static, ()>;
+    /// Answers `Call::Look`.
+    fn look(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes>;
+    fn kill(&self, containers: &[String]);
+    /// See `Compose::cgroups`.
+    fn cgroups(&self, containers: &[String]) -> Option<Vec<PathBuf>>;
+    fn inherited(&self) -> Handover;
+    fn hand_over(&self, handover: &Handover);
+    /// Answers any call that is neither for Docker nor for the kernel.
+    fn call(
+        self: Arc<Self>,
+        call: Call,
+        settings: Arc<Settings>,
+    ) -> BoxFuture<'static, std::result::Result<Answer, Failure>>;
+}
+
+pub(super) struct Server {
+    environment: Environment,
+    /// The Compose command, once it has been found.
+    program: Setting<Option<&'static [&'static str]>>,
+    cgroups: Cgroups,
+    containers: Saved<Vec<Container>>,
+    started: Saved<Project>,
+    completed: Saved<BTreeSet<String>>,
+    passive_since: Saved<u64>,
+    handed_over: Setting<Option<Handover>>,
+}
+
+impl Host for Server {
+    fn now(&self) -> Now {
+        clock::now()
+    }
+
+    fn sleep_until(&self, at: BootMs) -> BoxFuture<'static, ()> {
+        tokio::time::sleep(at.since(clock::now().boot)).boxed()
+    }
+
+    fn look(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes> {
+        self.cgroups.look(containers)
+    }
+
+    fn kill(&self, containers: &[String]) {
+        self.cgroups.kill(containers);
+    }
+
+    fn cgroups(&self, containers: &[String]) -> Option<Vec<PathBuf>> {
+        self.cgroups.freezable(containers)
+    }
+
+    fn inherited(&self) -> Handover {
+        Handover {
+            containers: self.containers.get().map(Arc::from),
+            started: self.started.get().map(Arc::new),
+            completed: self.completed.get().unwrap_or_default(),
+            passive_since: self.passive_since.get(),
+        }
+    }
+
+    fn hand_over(&self, handover: &Handover) {
+        if Option::as_ref(&self.handed_over.get()) != Some(handover) {
+            self.passive_since.set(handover.passive_since);
+            self.containers.set(handover.containers.as_deref().map(<[_]>::to_vec));
+            self.started.set(handover.started.as_deref().cloned());
+            self.completed.set(Some(handover.completed.clone()));
+            self.cgroups.retain(handover.containers.as_deref().unwrap_or_default());
+            self.handed_over.set(Some(handover.clone()));
+        }
+    }
+
+    fn call(
+        self: Arc<Self>,
+        call: Call,
+        settings: Arc<Settings>,
+    ) -> BoxFuture<'static, std::result::Result<Answer, Failure>> {
+        let answer = async move {
+            match call {
+                Call::IsShuttingDown => Ok(Answer::Flag(Some(
+                    systemd::is_booted() && systemd::is_shutting_down().await,
+                ))),
+                Call::ReadFiles => off_runtime(move || Ok(Answer::Files(read_files(&settings.compose)))).await,
+                Call::Review(text) => {
+                    off_runtime(move || {
+                        Ok(Answer::Remarks(review(
+                            &text,
+                            &settings.unit,
+                            &settings.mount,
+                            &settings.replicated,
+                        )))
+                    })
+                    .await
+                }
+                Call::Resolve(_, non_critical) => self.resolve(&settings.compose, &non_critical).await,
+                Call::Up(up) => self.up(&settings, up).await.map(Answer::Done),
+                Call::Docker(_) | Call::Look(_) => unreachable!("the driver makes these calls"),
+            }
+        };
+        answer.map(|it| it.map_err(|error| error.sentence().into())).boxed()
+    }
+}
+
+impl Server {
+    /// Must be called inside a runtime.
+    pub(super) fn new(unit: &str, config: &Compose, environment: Environment, run: &Path) -> Self {
+        let (environment, file) = (environment.with("PWD", config.directory().display()), |kind| {
+            run.join(format!("{unit}.{kind}"))
+        });
+        Self {
+            environment: match preflight::docker_socket(config) {
+                Some(socket) => environment.with("DOCKER_HOST", format!("unix://{}", socket.display())),
+                None => environment,
+            },
+            program: Setting::new(None),
+            cgroups: Cgroups::default(),
+            containers: Saved::open(file("containers")),
+            started: Saved::open(file("project")),
+            completed: Saved::open(file("completed")),
+            passive_since: Saved::open(file("passive")),
+            handed_over: Setting::new(None),
+        }
+    }
+
+    async fn resolve(&self, config: &Compose, non_critical: &[String]) -> Result<Answer> {
+        let words = self.command(config, config.project.as_deref(), &["config"]).await?;
+        // The program may have been replaced by the other one.
+        let text = output_of(&words, &self.environment, RESOLVE_WITHIN)
+            .await
+            .inspect_err(|_| self.program.set(None))?;
+        let name = config.project.clone().unwrap_or_else(|| directory_name(&config.file));
+        let project = Project::parse(&text, &name, non_critical).map_err(|why| Error::Unhealthy {
+            what: format!("reading {}: {why}", config.file.display()),
+        })?;
+        Ok(Answer::Project((project.into(), text.into())))
+    }
+
+    async fn up(&self, settings: &Settings, up: Up) -> Result<()> {
+        let file = settings
+            .run
+            .join(format!("{}@{}.json", settings.unit.name, up.services[0]));
+        let name = file.display().to_string();
+        let doing = format!("writing {name}");
+        off_runtime(move || handoff::replace(&file, &up.overrides).map_err(|source| Error::Io { doing, source }))
+            .await?;
+        let mut arguments = vec!["--file", &name, "up", "--no-deps"];
+        arguments.extend(if up.starts {
+            ["--detach", "--no-recreate"]
+        } else {
+            ["--no-start", "--force-recreate"]
+        });
+        arguments.extend(up.services.iter().map(String::as_str));
+        let words = self.command(&settings.compose, Some(&up.project), &arguments).await?;
+        run(&words, &self.environment, settings.unit.start_timeout).await
+    }
+
+    async fn command(&self, config: &Compose, project: Option<&str>, arguments: &[&str]) -> Result<Vec<String>> {
+        let (config, known) = (config.clone(), *self.program.get());
+        let (program, files) = off_runtime(move || {
+            let program = known.map_or_else(|| docker::Compose::find().map(|it| it.words), Ok);
+            Ok((
+                program.map_err(|error| Error::Unhealthy {
+                    what: error.to_string(),
+                })?,
+                config.files(),
+            ))
+        })
+        .await?;
+        self.program.set(Some(program));
+        let (mut words, files) = (
+            program.to_vec(),
+            Vec::from_iter(files.iter().map(|file| file.to_string_lossy())),
+        );
+        words.extend(files.iter().flat_map(|file| ["--file", file]));
+        words.extend(project.into_iter().flat_map(|name| ["--project-name", name]));
+        Ok(words.iter().chain(arguments).map(|word| (*word).to_owned()).collect())
+    }
+}
+
+/// Compose reports a file that cannot be read.
+fn read_files(config: &Compose) -> Files {
+    let paths = [config.files(), vec![config.file.with_file_name(".env")]].concat();
+    let contents = Vec::from_iter(paths.iter().map(|file| fs::read(file).unwrap_or_default()));
+    let hashes = Vec::from_iter(contents.iter().flat_map(|bytes| *blake3::hash(bytes).as_bytes()));
+    let edited = |file: &PathBuf| file.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok();
+    Files {
+        digest: blake3::hash(&hashes).to_hex()[..16].to_owned(),
+        has_references: contents.iter().any(|bytes| {
+            REFERENCES
+                .iter()
+                .any(|key| String::from_utf8_lossy(bytes).contains(key))
+        }),
+        edited_unix_ms: paths
+            .iter()
+            .filter_map(edited)
+            .max()
+            .map_or(0, |time| time.as_millis() as u64),
+        paths,
+    }
+}

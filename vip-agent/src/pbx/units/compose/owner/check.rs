@@ -1,0 +1,154 @@
+//! Tells the core the state of the unit and of its services. The unit's probes are not considered.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::launch::Stage;
+use super::{Owner, Poll, Since, Step, wait_until};
+use crate::clock::BootMs;
+use crate::core::{Check, Goal, Seen, ServiceSeen};
+use crate::pbx::units::compose::container::{self, Container, State, of_service};
+use crate::pbx::units::compose::project::Project;
+
+/// The kernel shows the end of a container a moment before Docker reports it.
+const EXIT_HEARD_WITHIN: Duration = Duration::from_millis(500);
+
+pub(super) struct Checking {
+    since: Since,
+    /// When it first had the containers.
+    listed: Option<BootMs>,
+}
+
+impl Checking {
+    pub(super) fn new(since: Since) -> Self {
+        Self { since, listed: None }
+    }
+}
+
+impl Owner {
+    pub(super) fn poll_runs(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
+        let runs = self.containers(step, since)?.iter().any(|it| it.state.runs());
+        if !runs {
+            self.await_missed_events(step, since)?;
+        }
+        Ok((std::mem::take(&mut self.events.has_killed_stray) && step.mandate.goal == Goal::Kill) || runs)
+    }
+
+    pub(super) fn poll_check(&mut self, step: &mut Step<'_>, checking: &mut Checking) -> Poll<Check> {
+        if self.is_preparing_start() {
+            return Ok(Seen::Unhealthy("its containers are being created".into()).into());
+        }
+        let containers = self.containers(step, checking.since)?;
+        self.await_missed_events(step, checking.since)?;
+        self.await_exits(step, &containers, *checking.listed.get_or_insert(step.now.boot))?;
+        self.follow_file(&containers);
+        self.images.due.get_or_insert(checking.since);
+
+        // A service that was started after the list was made must not be judged by that list.
+        let mut stages = self.launches.stages.clone();
+        let unseen = self
+            .launches
+            .shown_from
+            .iter()
+            .filter(|(_, least)| **least > self.view.list_number());
+        stages.extend(
+            unseen
+                .filter(|_| self.outage().is_none())
+                .map(|(name, _)| (name.clone(), Stage::Waiting)),
+        );
+        let runs = containers.iter().any(|it| it.state.runs()) || stages.values().any(|it| *it == Stage::Waiting);
+        let project = match self.supervised(step) {
+            Err(_) if !runs => return Ok(Seen::NotRunning.into()),
+            known => known?,
+        };
+        // A database that recovers may need longer than Docker's health check allows, so the start timeout decides.
+        let is_awaited = |name: &str| {
+            matches!(
+                stages.get(name),
+                Some(Stage::Waiting | Stage::Started | Stage::NotReady)
+            ) && project.condition_on(name).is_some()
+        };
+        let mut containers = containers.to_vec();
+        let slow = self.apply_health(step, &mut containers, is_awaited);
+        let services = project.services.keys().map(|name| {
+            let has = |state| of_service(&containers, name).any(|it| it.state == state);
+            let is_starting = stages.get(name) == Some(&Stage::Waiting)
+                || has(State::Starting)
+                || (is_awaited(name) && has(State::Unhealthy));
+            ServiceSeen {
+                is_slow: slow.contains(name),
+                ..self.judge(&project, &containers, name, is_starting)
+            }
+        });
+        let seen = if runs { Seen::Healthy } else { Seen::NotRunning };
+        Ok(Check {
+            services: services.collect(),
+            ..seen.into()
+        })
+    }
+
+    fn judge(&mut self, project: &Project, containers: &[Container], name: &String, is_starting: bool) -> ServiceSeen {
+        let service = &project.services[name];
+        let has_completed = service.one_shot && self.has_completed(name, containers);
+        let fault = container::fault(project, containers, name).filter(|_| !is_starting && !has_completed);
+        ServiceSeen {
+            id: self.service_id(name),
+            name: name.clone(),
+            fault: fault.map(|why| match self.launches.stages.get(name) {
+                Some(Stage::Refused(refusal)) => refusal.clone(),
+                _ => why,
+            }),
+            is_starting,
+            critical: service.critical,
+            depends_on: project
+                .critical_dependencies(name)
+                .into_iter()
+                .map(|other| self.service_id(other))
+                .collect(),
+            ..ServiceSeen::default()
+        }
+    }
+
+    /// Waits for the events about the containers that have ended, because only they tell a stop from a crash.
+    fn await_exits(&mut self, step: &mut Step<'_>, containers: &[Container], listed: BootMs) -> Poll {
+        let running = containers.iter().filter(|it| it.state.runs() && it.service.is_some());
+        let running = BTreeSet::from_iter(running.map(|it| it.id.clone()));
+        let has_ended = |id: &String| {
+            !running.contains(id)
+                && self
+                    .view
+                    .inspected
+                    .get(id)
+                    .is_none_or(|it| *it <= self.view.list_number())
+        };
+        if self.events.is_following() && self.outage().is_none() && self.events.requests.running.iter().any(has_ended) {
+            wait_until(step.has_passed(listed, EXIT_HEARD_WITHIN))?;
+        }
+        self.events.requests.running = running;
+        Ok(())
+    }
+
+    fn has_completed(&mut self, name: &str, containers: &[Container]) -> bool {
+        let states = of_service(containers, name)
+            .map(|it| it.state)
+            .filter(|it| *it != State::Exited(None));
+        match states.map(|it| it == State::Exited(Some(0))).min() {
+            Some(true) => drop(self.handover.completed.insert(name.to_owned())),
+            Some(false) => drop(self.handover.completed.remove(name)),
+            None => {}
+        }
+        self.handover.completed.contains(name)
+    }
+
+    fn service_id(&mut self, name: &String) -> u16 {
+        let position = self
+            .service_ids
+            .iter()
+            .position(|known| known == name)
+            .unwrap_or_else(|| {
+                self.service_ids.push(name.clone());
+                self.service_ids.len() - 1
+            });
+        position.try_into().unwrap_or(u16::MAX)
+    }
+}

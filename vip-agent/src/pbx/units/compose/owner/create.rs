@@ -1,0 +1,227 @@
+//! Creates containers with the Compose program, one run at a time. A container that runs is never replaced.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::{Mode, Owner, Poll, Since, Step, all, wait_until};
+use crate::pbx::units::compose::calls::{Call, Image, Request, Up};
+use crate::pbx::units::compose::container::{Container, DEFINITION_LABEL, IMAGE_LABEL, of_service};
+use crate::pbx::units::compose::project::Project;
+
+pub(super) struct Creation {
+    project: Arc<Project>,
+    /// The services for which Compose has not been run yet.
+    names: Vec<String>,
+    /// Decides which containers are outdated. Without it, all are.
+    mode: Option<Mode>,
+    pub since: Since,
+    running: Option<Call>,
+}
+
+impl Creation {
+    /// Creates the containers of these services that are missing or outdated.
+    pub(super) fn new<'a>(
+        project: &Arc<Project>,
+        names: impl IntoIterator<Item = &'a str>,
+        mode: Mode,
+        since: Since,
+    ) -> Self {
+        Self {
+            project: project.clone(),
+            names: names.into_iter().map(str::to_owned).collect(),
+            mode: Some(mode),
+            since,
+            running: None,
+        }
+    }
+
+    pub(super) fn forced(project: &Arc<Project>, name: &str, since: Since) -> Self {
+        Self {
+            mode: None,
+            ..Self::new(project, [name], Mode::Start, since)
+        }
+    }
+}
+
+impl Owner {
+    pub(super) fn poll_creation(&mut self, step: &mut Step<'_>, creation: &mut Creation) -> Poll {
+        loop {
+            if let Some(call) = &creation.running {
+                self.ledger.ask::<()>(step, call.clone(), creation.since.number)?;
+                (creation.running, creation.since) = (None, self.recent(step));
+            }
+            let (project, since, outdated) = (&creation.project, creation.since, self.outdated(step, creation)?);
+            let Some(group) = project
+                .creation_groups(outdated.iter().map(String::as_str).collect())
+                .into_iter()
+                .next()
+            else {
+                return Ok(());
+            };
+            // The vendor's script may be using the same names.
+            if step.mandate.is_active && self.is_data_in_doubt(step, since)? {
+                return Ok(());
+            }
+            wait_until(
+                !self
+                    .ledger
+                    .under_way
+                    .keys()
+                    .any(|it| matches!(it, Call::Up(Up { starts: false, .. }))),
+            )?;
+            // The active node keeps the directory that its PBX has been using, as Compose does.
+            if step.mandate.is_standby {
+                self.remove_outdated_volumes(step, project, since)?;
+            }
+            self.free_names(step, project, &group, since)?;
+            creation.running = Some(self.up(step, project, &group, false, since)?);
+            creation.since = self.fresh(step);
+            creation.names.retain(|name| !group.contains(&name.as_str()));
+        }
+    }
+
+    pub(super) fn outdated(&mut self, step: &mut Step<'_>, creation: &Creation) -> Poll<Vec<String>> {
+        let (containers, mut outdated) = (self.listed(step, creation.since)?, Vec::new());
+        for name in &creation.names {
+            let own = Vec::from_iter(of_service(&containers, name));
+            if !own.iter().any(|it| it.state.runs())
+                && all(own.iter().map(|it| self.is_current(step, it, name, creation)))?
+                    .into_iter()
+                    .min()
+                    != Some(true)
+            {
+                outdated.push(name.clone());
+            }
+        }
+        Ok(outdated)
+    }
+
+    fn is_current(
+        &mut self,
+        step: &mut Step<'_>,
+        container: &Container,
+        name: &str,
+        creation: &Creation,
+    ) -> Poll<bool> {
+        let (service, follows_file) = (&creation.project.services[name], creation.mode == Some(Mode::Start));
+        if creation.mode.is_none() || (follows_file && container.definition.as_ref() != Some(&service.definition)) {
+            return Ok(false);
+        }
+        let wanted = match (self.pins(step).of(&creation.project, name), &service.image) {
+            (Some(pin), _) => Some(pin.content.clone()),
+            (None, Some(image)) if follows_file => self
+                .docker::<Option<Image>>(step, Request::Image(image.clone()), creation.since)?
+                .map(|it| it.content),
+            // Only Compose knows the image that it builds.
+            (None, _) => return Ok(!follows_file),
+        };
+        Ok(wanted.is_some()
+            && self
+                .image_by_id(step, &container.image_id, creation.since)?
+                .map(|it| it.content)
+                == wanted)
+    }
+
+    /// A service or project that was renamed leaves a stopped container whose name is needed now.
+    fn free_names(&mut self, step: &mut Step<'_>, project: &Project, names: &[&str], since: Since) -> Poll {
+        for old in self.view.all.clone().iter().filter(|it| !it.state.runs()) {
+            let is_own =
+                old.project == project.name || old.files.iter().any(|file| step.settings.compose.file == *file);
+            let is_replaced_by = |name: &&str| {
+                project.services[*name].container_name.as_ref() == Some(&old.name)
+                    && (old.project != project.name || old.service.as_deref() != Some(name))
+            };
+            if is_own && names.iter().any(is_replaced_by) {
+                self.docker::<()>(step, Request::Remove(old.id.clone()), since)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the key and the name of each volume that does not lead to its `device`, and whether it leads to another.
+    /// Compose itself goes on using such a volume.
+    pub(super) fn outdated_volumes<'a>(
+        &mut self,
+        step: &mut Step<'_>,
+        project: &'a Project,
+        since: Since,
+    ) -> Poll<Vec<(&'a String, &'a String, bool)>> {
+        if project.devices.is_empty() {
+            return Ok(Vec::new());
+        }
+        let present: BTreeMap<String, Option<String>> = self.docker(step, Request::Volumes, since)?;
+        let outdated = project.devices.iter().filter_map(|(key, (name, wanted))| {
+            let device = present.get(name).filter(|it| it.as_ref() != Some(wanted))?;
+            Some((key, name, device.is_some()))
+        });
+        Ok(outdated.collect())
+    }
+
+    /// Only a volume with a device is removed, because it has no data of its own.
+    fn remove_outdated_volumes(&mut self, step: &mut Step<'_>, project: &Project, since: Since) -> Poll {
+        let containers = self.listed(step, since)?;
+        for (key, name, has_device) in self.outdated_volumes(step, project, since)? {
+            let users = Vec::from_iter(containers.iter().filter(|container| {
+                let service = container.service.as_ref().and_then(|it| project.services.get(it));
+                service.is_some_and(|it| it.device_volumes.iter().any(|volume| volume.source == *key))
+            }));
+            if has_device && !users.iter().any(|it| it.state.runs()) {
+                all(users
+                    .iter()
+                    .map(|it| self.docker::<()>(step, Request::Remove(it.id.clone()), since)))?;
+                self.docker::<()>(step, Request::RemoveVolume(name.clone()), since)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the call that creates or starts these services from the data's images.
+    pub(super) fn up(
+        &mut self,
+        step: &mut Step<'_>,
+        project: &Project,
+        names: &[&str],
+        starts: bool,
+        since: Since,
+    ) -> Poll<Call> {
+        let services = all(names
+            .iter()
+            .map(|name| Ok((name, self.overrides(step, project, name, since)?))))?;
+        Ok(Call::Up(Up {
+            project: project.name.clone(),
+            services: names.iter().map(|name| (*name).to_owned()).collect(),
+            overrides: json!({ "services": BTreeMap::from_iter(services) }).to_string(),
+            starts,
+        }))
+    }
+
+    fn overrides(&mut self, step: &mut Step<'_>, project: &Project, name: &str, since: Since) -> Poll<Value> {
+        let (service, pins) = (&project.services[name], self.pins(step));
+        let pin = pins.of(project, name);
+        let mut overrides = json!({ "restart": "no", "labels": { DEFINITION_LABEL: service.definition } });
+        if let Some(reference) = pin.map(|pin| &pin.name).or(service.image.as_ref()) {
+            let (image, is_named) = self.find_image(step, reference, pin, since)?.ok_or_else(|| match pin {
+                Some(_) => format!("this node lacks the version of the image {reference} that belongs to the data"),
+                None => format!("this node has no image {reference}; load it on all nodes"),
+            })?;
+            overrides["image"] = json!(if is_named { reference } else { &image.id });
+            overrides["pull_policy"] = json!("never");
+            overrides["labels"][IMAGE_LABEL] = json!(reference);
+        }
+        if step.mandate.is_standby && !service.device_volumes.is_empty() {
+            // Docker would mount these volumes to fill them from the image, but a standby's mount shows no files.
+            overrides["volumes"] = Value::from_iter(service.device_volumes.iter().map(|it| {
+                json!({
+                    "type": "volume",
+                    "source": it.source,
+                    "target": it.target,
+                    "read_only": it.read_only,
+                    "volume": { "nocopy": true },
+                })
+            }));
+        }
+        Ok(overrides)
+    }
+}

@@ -1,0 +1,239 @@
+//! Follows Docker's events. They keep the list of containers current, and show what others ask of Docker.
+//!
+//! After a gap, such as a restart of this agent, Docker repeats the events since the agent last acted itself.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use super::{Effect, Job, Owner, Poll, Since, Step, ended, wait_until};
+use crate::clock::BootMs;
+use crate::core::{Goal, Intervention};
+use crate::pbx::units::compose::calls::{ANSWER_WITHIN, Call, Cause, Event, Request};
+use crate::pbx::units::compose::container::Container;
+use crate::pbx::units::compose::conversion;
+use crate::pbx::units::compose::requests::{Action, Requests};
+
+const RECONNECT_AFTER: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+enum Connection {
+    #[default]
+    New,
+    Lost(BootMs),
+    /// The fields are those of the request, and its least number.
+    Replaying(u64, u64, u64),
+    Following(u64, u64),
+}
+
+#[derive(Default)]
+pub(super) struct Listener {
+    connection: Connection,
+    pub requests: Requests,
+    /// The stops that wait for their confirmation, by container id, each with its service.
+    unconfirmed: BTreeMap<String, (String, Since)>,
+    /// Somebody has started a container without the role, and the core has yet to learn of that.
+    pub has_killed_stray: bool,
+}
+
+impl Listener {
+    pub(super) fn is_following(&self) -> bool {
+        matches!(self.connection, Connection::Following(..))
+    }
+}
+
+fn work_event(action: &str, attributes: &HashMap<String, String>) -> Option<conversion::Event> {
+    use conversion::Event::*;
+    let is_success = attributes.get("exitCode").is_some_and(|code| code == "0");
+    Some(match action.split(':').next()? {
+        "create" => Created,
+        "exec_start" => CommandBegan,
+        "exec_die" => CommandEnded { is_success },
+        "health_status" => HealthChecked,
+        "kill" => Signalled,
+        "die" => Ended { is_success },
+        "destroy" => Removed,
+        _ => return None,
+    })
+}
+
+impl Owner {
+    pub(super) fn poll_events(&mut self, step: &mut Step<'_>) {
+        while let Ok(next) = self.poll_connection(step) {
+            self.events.connection = next;
+        }
+        for (id, (service, mut since)) in std::mem::take(&mut self.events.unconfirmed) {
+            let Ok(is_requested) = self.is_requested(step, &mut since) else {
+                self.events.unconfirmed.insert(id, (service, since));
+                continue;
+            };
+            let (requests, now) = (&mut self.events.requests, step.now.boot);
+            if requests.hear(
+                &service,
+                &id,
+                if is_requested {
+                    Action::ConfirmedStop
+                } else {
+                    Action::EngineEnds
+                },
+                now,
+            ) && let Some(stop @ Intervention::Stop(_)) = requests.report(&service, true, now)
+            {
+                step.effects.push(Effect::Intervened(service, stop));
+            }
+        }
+    }
+
+    /// Returns the connection's next state.
+    fn poll_connection(&mut self, step: &mut Step<'_>) -> Poll<Connection> {
+        let (now, next) = (step.now, self.ledger.next);
+        Ok(match self.events.connection {
+            Connection::New => {
+                let from = self.handover.passive_since.map_or(now.unix.0, |it| it.min(now.unix.0));
+                Connection::Replaying(from, now.unix.0, next)
+            }
+            Connection::Lost(at) => wait_until(step.has_passed(at, RECONNECT_AFTER)).map(|()| Connection::New)?,
+            Connection::Replaying(from, until, least) => {
+                let Ok(missed) = ended(self.ledger.ask::<Vec<Event>>(step, Request::Replay(from, until), least))?
+                else {
+                    return Ok(Connection::Lost(now.boot));
+                };
+                // What the agent has done meanwhile overrules them.
+                let are_current = self.handover.passive_since == Some(from);
+                for event in missed.into_iter().filter(|_| are_current) {
+                    self.note_event(step, event);
+                }
+                self.view.changed = next;
+                self.view.inspected.values_mut().for_each(|least| *least = next);
+                Connection::Following(until, next)
+            }
+            Connection::Following(from, least) => {
+                let _ = ended(self.ledger.ask::<()>(step, Request::Follow(from), least))?;
+                self.events.unconfirmed.clear();
+                self.events.requests.interrupt();
+                self.images.conversion.interrupt();
+                Connection::Lost(now.boot)
+            }
+        })
+    }
+
+    /// Neither the end of the engine nor that of the machine is a request to keep a container stopped. An engine that shuts
+    /// down closes its socket before it stops its containers. One that is merely slow is asked again.
+    fn is_requested(&mut self, step: &mut Step<'_>, since: &mut Since) -> Poll<bool> {
+        match ended(self.ledger.ask::<Option<bool>>(step, Request::Version, since.number))?.map_err(|it| it.cause) {
+            Err(Cause::Slow) => {
+                *since = self.fresh(step);
+                self.is_requested(step, since)
+            }
+            Err(Cause::Other) => Ok(false),
+            Ok(_) | Err(Cause::Refused) => {
+                Ok(self
+                    .ledger
+                    .ask::<Option<bool>>(step, Call::IsShuttingDown, since.number)?
+                    != Some(true))
+            }
+        }
+    }
+
+    pub(super) fn hear_event(&mut self, step: &mut Step<'_>, event: Event) {
+        let Some((container, action, is_foreign)) = self.note_event(step, event) else {
+            return;
+        };
+        if action == Action::Start && step.mandate.goal == Goal::Kill {
+            self.events.has_killed_stray |= is_foreign;
+            step.effects.push(Effect::Kill(vec![container.id]));
+        } else if is_foreign && matches!(action, Action::Create | Action::Start) {
+            // The peers must hear of another image before it has changed the data.
+            self.images.arrivals.insert(container.id, self.ledger.next);
+            let started = container.service.filter(|_| action == Action::Start);
+            step.effects
+                .extend(started.map(|service| Effect::Intervened(service, Intervention::Restart)));
+        }
+    }
+
+    /// Returns what has happened to a container of the project, and whether somebody else has caused that.
+    fn note_event(
+        &mut self,
+        step: &Step<'_>,
+        Event { action, id, attributes }: Event,
+    ) -> Option<(Container, Action, bool)> {
+        if let Some(event) = work_event(&action, &attributes) {
+            self.images.conversion.hear(&id, event);
+        }
+        if action == "exec_die" {
+            self.health
+                .get_mut(&id)?
+                .hear_end(attributes.get("execID")?, attributes.get("exitCode")? == "0");
+        }
+        if action.starts_with("exec_") {
+            return None;
+        }
+        self.view.changed = self.ledger.next;
+        let signal = attributes.get("signal").and_then(|it| it.parse::<i32>().ok());
+        let container = self
+            .select(step, vec![Container::labelled(id.clone(), attributes)?])
+            .pop()?;
+        if matches!(action.as_str(), "create" | "start" | "update") {
+            self.view.inspected.insert(id.clone(), self.ledger.next);
+        }
+        // Without an inspection, any signal that a program can catch may be its stop signal. Only `stop` confirms that.
+        let stop_signal = self.last_details(step, &id).map(|it| it.stop_signal);
+        let is_stop_signal = stop_signal.map_or(
+            ![libc::SIGKILL, libc::SIGHUP, libc::SIGSTOP].map(Some).contains(&signal),
+            |it| signal == Some(it),
+        );
+        let action = match action.as_str() {
+            "create" if container.definition.is_none() => Action::Create,
+            "start" => Action::Start,
+            "kill" if is_stop_signal => Action::StopSignal,
+            "die" => Action::Die,
+            "stop" => Action::Stop,
+            "destroy" => Action::Destroy,
+            _ => return None,
+        };
+        let requests = &mut self.events.requests;
+        let is_foreign = container
+            .service
+            .as_ref()
+            .is_none_or(|name| requests.hear(name, &id, action, step.now.boot));
+        match (action, &container.service) {
+            (Action::Die, _) => drop(self.health.remove(&id)),
+            (Action::Stop, Some(service)) if is_foreign => {
+                drop(self.events.unconfirmed.insert(id, (service.clone(), self.fresh(step))))
+            }
+            _ => {}
+        }
+        Some((container, action, is_foreign))
+    }
+
+    /// Waits until the events that were missed have been heard, because only they tell a stop from a crash.
+    pub(super) fn await_missed_events(&self, step: &mut Step<'_>, since: Since) -> Poll {
+        let are_heard = self.events.is_following() && self.events.unconfirmed.is_empty();
+        let matter = self.handover.passive_since.is_some() && matches!(step.mandate.goal, Goal::Run | Goal::Leave);
+        wait_until(are_heard || !matter || self.outage().is_some() || step.has_passed(since.at, ANSWER_WITHIN))
+    }
+
+    pub(super) fn interventions(&mut self, step: &Step<'_>) -> BTreeMap<String, Intervention> {
+        let (is_engine_up, requests) = (self.outage().is_none(), &mut self.events.requests);
+        let report = |name: &String| Some((name.clone(), requests.report(name, is_engine_up, step.now.boot)?));
+        self.service_ids.iter().filter_map(report).collect()
+    }
+
+    /// Keeps the time from which missed events count. None count that this agent may have caused or overruled.
+    pub(super) fn note_passivity(&mut self, step: &Step<'_>) {
+        let is_acting = self
+            .jobs
+            .values()
+            .any(|job| matches!(job, Job::Start(_) | Job::Stop(_) | Job::Kill(_)))
+            || self
+                .ledger
+                .under_way
+                .keys()
+                .any(|call| matches!(call, Call::Docker(Request::Stop(..))));
+        self.handover.passive_since = match step.mandate.goal {
+            _ if is_acting => None,
+            Goal::Stop | Goal::Kill => None,
+            Goal::Run => self.handover.passive_since.or(Some(step.now.unix.0 + 1)),
+            Goal::Leave | Goal::Hold => self.handover.passive_since,
+        };
+    }
+}

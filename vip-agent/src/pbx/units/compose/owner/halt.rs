@@ -1,0 +1,246 @@
+//! Stops and kills containers. Neither needs the compose file or the mount, and a kill needs no Docker.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Effect, Owner, Poll, Since, Step, Unready, all, ended, wait_until};
+use crate::clock::BootMs;
+use crate::pbx::units::compose::calls::{ANSWER_WITHIN, Call, Request};
+use crate::pbx::units::compose::container::{Container, State};
+
+/// Shorter than the time after which the core repeats a kill.
+const KILL_WITHIN: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(50);
+/// The non-critical services get this long to stop while calls still work. After that, nothing waits for them.
+const NON_CRITICAL_HEAD_START: Duration = Duration::from_secs(1);
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Every container of the project, orphans included.
+    All,
+    Service(String),
+}
+
+impl Scope {
+    fn has(&self, container: &Container) -> bool {
+        match self {
+            Self::All => true,
+            Self::Service(name) => container.service.as_ref() == Some(name),
+        }
+    }
+}
+
+pub(super) struct Kill {
+    scope: Scope,
+    began: BootMs,
+    /// The present attempt, and whether Docker was still starting a container when it began.
+    round: Option<(Since, bool)>,
+    refusal: Option<String>,
+}
+
+impl Kill {
+    pub(super) fn new(step: &Step<'_>, scope: Scope) -> Self {
+        Self {
+            scope,
+            began: step.now.boot,
+            round: None,
+            refusal: None,
+        }
+    }
+}
+
+/// Waits until Docker has noticed the end of some containers and released their volumes. If it never does, as after a
+/// crash of containerd, they are removed.
+pub(super) struct Release {
+    scope: Scope,
+    began: BootMs,
+    round: Since,
+}
+
+impl Release {
+    pub(super) fn new(scope: Scope, since: Since) -> Self {
+        Self {
+            scope,
+            began: since.at,
+            round: since,
+        }
+    }
+}
+
+pub(super) struct Stop {
+    began: BootMs,
+    phase: StopPhase,
+}
+
+enum StopPhase {
+    Settling,
+    Listing(Since),
+    /// These requests are awaited, for at most this long. The remaining levels follow, the last one first.
+    Stopping(Vec<Request>, Since, Option<Duration>, Vec<Vec<Container>>),
+    Killing(Kill),
+}
+
+impl Stop {
+    pub(super) fn new(step: &Step<'_>) -> Self {
+        Self {
+            began: step.now.boot,
+            phase: StopPhase::Settling,
+        }
+    }
+}
+
+impl Owner {
+    /// Docker completes a start even if nobody waits for it. One that is overdue is killed as a stray.
+    pub(super) fn is_starting(&self, step: &mut Step<'_>) -> bool {
+        let mut starts = self
+            .ledger
+            .under_way
+            .iter()
+            .filter(|(call, _)| matches!(call, Call::Docker(Request::Start(_))));
+        starts.any(|(_, (_, made))| !step.has_passed(*made, ANSWER_WITHIN))
+    }
+
+    /// Ends when none of the containers runs any more.
+    pub(super) fn poll_kill(&mut self, step: &mut Step<'_>, kill: &mut Kill) -> Poll {
+        while !step.has_passed(kill.began, KILL_WITHIN) {
+            let (since, was_starting) = *kill.round.get_or_insert_with(|| {
+                let known = self.handover.containers.iter().flat_map(|all| all.iter());
+                step.effects.push(Effect::Kill(
+                    known.filter(|it| kill.scope.has(it)).map(|it| it.id.clone()).collect(),
+                ));
+                (self.fresh(step), kill.scope == Scope::All && self.is_starting(step))
+            });
+            let containers = self.containers(step, since)?;
+            let running = Vec::from_iter(containers.iter().filter(|it| kill.scope.has(it) && it.state.runs()));
+            if running.is_empty() && !was_starting {
+                return Ok(());
+            }
+            // This reaches what has no cgroup at the moment, such as a container that Docker is about to restart.
+            if let Err(Unready::Failed(failure)) = all(running
+                .iter()
+                .map(|it| self.docker::<()>(step, Request::Kill(it.id.clone()), since)))
+            {
+                kill.refusal = Some(failure.why);
+            }
+            wait_until(step.has_passed(since.at, POLL))?;
+            kill.round = None;
+        }
+        Err(kill
+            .refusal
+            .take()
+            .unwrap_or_else(|| format!("its containers have not ended within {KILL_WITHIN:?}"))
+            .into())
+    }
+
+    pub(super) fn poll_release(&mut self, step: &mut Step<'_>, release: &mut Release) -> Poll {
+        loop {
+            let containers = self.listed(step, release.round)?;
+            let vanished = Vec::from_iter(
+                containers
+                    .iter()
+                    .filter(|it| it.state == State::Vanished && release.scope.has(it)),
+            );
+            if vanished.is_empty() || step.has_passed(release.began, KILL_WITHIN) {
+                return all(vanished
+                    .iter()
+                    .map(|it| self.docker::<()>(step, Request::Remove(it.id.clone()), release.round)))
+                .map(drop);
+            }
+            wait_until(step.has_passed(release.round.at, POLL))?;
+            release.round = self.recent(step);
+        }
+    }
+
+    /// Stops each critical service before those that it depends on, and kills what remains.
+    pub(super) fn poll_stop(&mut self, step: &mut Step<'_>, stop: &mut Stop) -> Poll {
+        let within = step.settings.unit.stop_timeout;
+        loop {
+            stop.phase = match &mut stop.phase {
+                StopPhase::Settling => {
+                    wait_until(!self.is_starting(step)).map(|()| StopPhase::Listing(self.fresh(step)))?
+                }
+                StopPhase::Listing(since) => {
+                    let containers = ended(self.listed(step, *since))?
+                        .ok()
+                        .filter(|_| self.outage().is_none());
+                    let running = Vec::from_iter(
+                        containers
+                            .unwrap_or_default()
+                            .iter()
+                            .filter(|it| it.state.runs())
+                            .cloned(),
+                    );
+                    all(running.iter().map(|it| ended(self.details(step, &it.id, *since))))?;
+                    let (non_critical, levels) = self.order_of_stop(step, running);
+                    let requests = non_critical
+                        .iter()
+                        .map(|it| self.stop_request(step, it, within))
+                        .collect();
+                    StopPhase::Stopping(requests, self.fresh(step), Some(NON_CRITICAL_HEAD_START), levels)
+                }
+                StopPhase::Stopping(requests, since, limit, levels) => {
+                    // A container that Docker fails to stop is killed below, and an error is reported from there.
+                    let answers = all(requests
+                        .iter()
+                        .map(|it| ended(self.ledger.ask::<()>(step, it.clone(), since.number))));
+                    wait_until(answers.is_ok() || limit.is_some_and(|limit| step.has_passed(since.at, limit)))?;
+                    match levels.pop() {
+                        Some(level) => {
+                            let grace = grace(within, step.now.boot.since(stop.began), levels.len() + 1);
+                            let requests = level.iter().map(|it| self.stop_request(step, it, grace)).collect();
+                            StopPhase::Stopping(requests, self.fresh(step), None, std::mem::take(levels))
+                        }
+                        None => StopPhase::Killing(Kill::new(step, Scope::All)),
+                    }
+                }
+                StopPhase::Killing(kill) => return self.poll_kill(step, kill),
+            };
+        }
+    }
+
+    /// Returns the containers that are not critical, and the others by their level of dependencies.
+    fn order_of_stop(&self, step: &Step<'_>, running: Vec<Container>) -> (Vec<Container>, Vec<Vec<Container>>) {
+        let Some(project) = self.supervised(step).ok().filter(|it| !it.names(true).is_empty()) else {
+            return (Vec::new(), vec![running]);
+        };
+        let mut levels = BTreeMap::<Option<usize>, Vec<Container>>::new();
+        for container in running {
+            let level = |name: &String| project.services.get(name)?.critical.then(|| project.level(name));
+            levels
+                .entry(container.service.as_ref().and_then(level))
+                .or_default()
+                .push(container);
+        }
+        (levels.remove(&None).unwrap_or_default(), levels.into_values().collect())
+    }
+
+    /// Returns the request that stops a container, and notes that this stop is the agent's own.
+    pub(super) fn stop_request(&mut self, step: &Step<'_>, container: &Container, grace: Duration) -> Request {
+        if container.state.is_frozen() {
+            return Request::Kill(container.id.clone());
+        }
+        self.events.requests.expect_stop(&container.id);
+        let own = self.last_details(step, &container.id).and_then(|it| it.stop_within);
+        Request::Stop(container.id.clone(), own.map_or(grace, |own| own.min(grace)))
+    }
+}
+
+/// How long the next level may take to stop. A tenth of the stop timeout is kept for killing what remains.
+fn grace(stop_timeout: Duration, elapsed: Duration, levels_left: usize) -> Duration {
+    let left = (stop_timeout - stop_timeout / 10).saturating_sub(elapsed);
+    left / u32::try_from(levels_left).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_levels_share_the_stop_timeout_and_pass_on_what_they_do_not_use() {
+        let seconds = Duration::from_secs;
+        assert_eq!(grace(seconds(30), seconds(0), 3), seconds(9));
+        assert_eq!(grace(seconds(30), seconds(1), 2), seconds(13));
+        assert_eq!(grace(seconds(30), seconds(18), 1), seconds(9));
+        assert_eq!(grace(seconds(30), seconds(40), 1), seconds(0));
+    }
+}

@@ -1,0 +1,272 @@
+//! Finds images, and applies the rules of `pins` to the containers on the active node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_status::internal::Record;
+use tracing::warn;
+
+use super::{Effect, Owner, Poll, Since, Step, all, ended};
+use crate::core::Goal;
+use crate::pbx::units::compose::calls::{Call, Files, Image, Request};
+use crate::pbx::units::compose::container::{Container, State};
+use crate::pbx::units::compose::conversion::Conversion;
+use crate::pbx::units::compose::pins::{Data, Pin, Pins};
+use crate::pbx::units::records::Records;
+
+#[derive(Default)]
+pub(super) struct Learner {
+    /// The records as they were last parsed.
+    parsed: (Records, Arc<Pins>),
+    pub conversion: Conversion,
+    /// The containers that were created or started and have not been judged, each with the least list that shows it.
+    pub arrivals: BTreeMap<String, u64>,
+    pub due: Option<Since>,
+    /// After a failure, the arrivals wait for the next check.
+    has_failed: bool,
+    /// The last look has found no container that runs another version of a recorded image.
+    pub runs_only_recorded: bool,
+    /// When the images were last listed to find old ones.
+    pub swept: Option<Since>,
+    /// This node's files were current when they were last read, for the images that changed at this time.
+    pub had_current_files: Option<u64>,
+}
+
+/// Returns the records of all units' images, each with its key.
+pub(super) fn all_pins(records: &Records) -> BTreeMap<String, Pins> {
+    let texts = records
+        .iter()
+        .filter(|(key, _)| matches!(Record::parse(key), Some(Record::Images(_))));
+    texts
+        .filter_map(|(key, text)| Some((key.clone(), serde_json::from_str(text).ok()?)))
+        .collect()
+}
+
+/// Returns true if the compose files should be equal on all nodes, and so belong to the data's version.
+pub(super) fn are_files_compared(step: &Step<'_>) -> bool {
+    let file = &step.settings.compose.file;
+    step.settings.unit.compare.iter().any(|it| file.starts_with(it)) && !step.settings.is_replicated(file)
+}
+
+impl Owner {
+    pub(super) fn pins(&mut self, step: &Step<'_>) -> Arc<Pins> {
+        if self.images.parsed.0 != step.records {
+            let (mut all, file) = (all_pins(&step.records), &step.settings.compose.file);
+            let own = all.remove(&Record::Images(step.unit()).to_string());
+            let own = own.or_else(|| all.into_values().find(|pins| pins.file == *file));
+            self.images.parsed = (step.records.clone(), Arc::new(own.unwrap_or_default()));
+        }
+        self.images.parsed.1.clone()
+    }
+
+    /// The records under the unit's earlier names are kept current too, because a name may be used again.
+    pub(super) fn record_pins(&mut self, step: &mut Step<'_>, mut pins: Pins) {
+        let (config, key) = (&step.settings.compose, Record::Images(step.unit()).to_string());
+        pins.file.clone_from(&config.file);
+        if pins != *self.pins(step) || step.records.get(&key).is_empty() {
+            let earlier = all_pins(&step.records)
+                .into_iter()
+                .filter(|(_, old)| config.project.is_none() && old.file == config.file);
+            for key in earlier.map(|(key, _)| key).chain([key]) {
+                step.record(key, serde_json::json!(pins).to_string());
+            }
+        }
+    }
+
+    /// Docker is asked only once about each id.
+    pub(super) fn image_by_id(&mut self, step: &mut Step<'_>, id: &str, since: Since) -> Poll<Option<Image>> {
+        match self.ledger.known(step, Request::Image(id.to_owned()), 0) {
+            Some(Some(image)) => Ok(Some(image)),
+            _ => self.docker(step, Request::Image(id.to_owned()), since),
+        }
+    }
+
+    /// Returns the image, and whether `name` refers to it. An image that has lost its name is found too.
+    pub(super) fn find_image(
+        &mut self,
+        step: &mut Step<'_>,
+        name: &str,
+        pin: Option<&Pin>,
+        since: Since,
+    ) -> Poll<Option<(Image, bool)>> {
+        let named: Option<Image> = self.docker(step, Request::Image(name.to_owned()), since)?;
+        let Some(pin) = pin.filter(|pin| named.as_ref().is_none_or(|it| it.content != pin.content)) else {
+            return Ok(named.map(|image| (image, true)));
+        };
+        for (id, _) in self
+            .docker::<Arc<[(String, Vec<String>)]>>(step, Request::Images, since)?
+            .iter()
+        {
+            if let Some(image) = self
+                .image_by_id(step, id, since)?
+                .filter(|it| it.content == pin.content)
+            {
+                return Ok(Some((image, false)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns true if nothing may be started. A container that may be a converter is judged first.
+    pub(super) fn is_data_in_doubt(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
+        let is_visitor = |it: &Container| it.service.is_none() && (it.state.runs() || it.state == State::Created);
+        if self.listed(step, since)?.iter().any(is_visitor) {
+            self.learn(step, since)?;
+        }
+        Ok(step.is_upgrading())
+    }
+
+    pub(super) fn poll_images(&mut self, step: &mut Step<'_>) {
+        if step.mandate.goal == Goal::Kill {
+            self.images.arrivals.clear();
+            self.images.due = None;
+        }
+        loop {
+            let arrival = self.images.arrivals.values().max().filter(|_| !self.images.has_failed);
+            self.images.due = self.images.due.or(arrival.map(|list| Since {
+                list: *list,
+                ..self.fresh(step)
+            }));
+            let Some(Ok(outcome)) = self.images.due.map(|since| ended(self.learn(step, since))) else {
+                return;
+            };
+            (self.images.due, self.images.has_failed) = (None, outcome.is_err());
+        }
+    }
+
+    fn pin_of(&mut self, step: &mut Step<'_>, container: &Container, since: Since) -> Poll<Option<Pin>> {
+        let (image, details) = (
+            self.image_by_id(step, &container.image_id, since),
+            self.details(step, &container.id, since),
+        );
+        let name = self
+            .last_details(step, &container.id)
+            .map_or(details, Ok)?
+            .image_name
+            .clone();
+        Ok(image?.map(|image| Pin::new(name, image)))
+    }
+
+    /// Judges the arrivals, and records the images of the containers that run.
+    fn learn(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
+        // A new agent does not know the records yet.
+        super::wait_until(step.mandate.has_role)?;
+        let (containers, started) = (self.listed(step, since)?, self.supervised(step)?);
+        let arrivals = Vec::from_iter(containers.iter().filter(|it| self.images.arrivals.contains_key(&it.id)));
+        // A refusal must not wait for the other containers, or fail with one that has just been removed.
+        let refused = all(arrivals.iter().map(|it| self.refuse(step, it, since)))?;
+        let others = containers.iter().filter(|it| it.state.runs() && !arrivals.contains(it));
+        let subjects = Vec::from_iter(
+            arrivals
+                .iter()
+                .zip(refused)
+                .filter(|it| !it.1)
+                .map(|it| *it.0)
+                .chain(others),
+        );
+        let found = all(subjects.iter().map(|it| self.pin_of(step, it, since)))?;
+
+        let services = started
+            .services
+            .iter()
+            .chain(self.file.project.iter().flat_map(|it| &it.services));
+        let images = BTreeMap::from_iter(services.filter_map(|(name, it)| Some((name.clone(), it.image.clone()?))));
+        let (mut running, mut visitors) = (BTreeMap::new(), Vec::new());
+        for (container, pin) in subjects
+            .into_iter()
+            .zip(found)
+            .filter_map(|(container, pin)| Some((container, pin?)))
+        {
+            match &container.service {
+                Some(_) if !container.state.runs() => {}
+                Some(service) if images.contains_key(service) => drop(running.insert(service.clone(), pin)),
+                _ => visitors.push((&container.id, pin)),
+            }
+        }
+        let pins = self.pins(step);
+        visitors.retain(|(_, pin)| pins.is_other_version(pin) && running.values().all(|it| it.content != pin.content));
+        self.images.runs_only_recorded = visitors.is_empty() && !running.values().any(|pin| pins.is_other_version(pin));
+        if !running.is_empty() || !visitors.is_empty() {
+            self.record_images(step, &images, &running, &visitors, since)?;
+        }
+        let listed = self.view.list_number();
+        self.images.arrivals.retain(|_, least| *least > listed);
+        Ok(())
+    }
+
+    fn record_images(
+        &mut self,
+        step: &mut Step<'_>,
+        images: &BTreeMap<String, String>,
+        running: &BTreeMap<String, Pin>,
+        converters: &[(&String, Pin)],
+        since: Since,
+    ) -> Poll {
+        if !step.is_upgrading() {
+            self.images.conversion.begin(step.mandate.epoch);
+        }
+        converters
+            .iter()
+            .for_each(|(id, _)| self.images.conversion.add_converter(id));
+        let (before, converters) = (self.data(step), Vec::from_iter(converters.iter().map(|it| &it.1)));
+        let mut pins = Pins::clone(&self.pins(step));
+        let after = pins.learn(before, images, running, &converters, step.now.unix.0);
+        if pins.changed_unix_ms != self.pins(step).changed_unix_ms && are_files_compared(step) {
+            let files: Files = self.ledger.ask(step, Call::ReadFiles, since.number)?;
+            pins.files.upgrade(&files.digest, &step.mandate.node);
+            self.images.had_current_files = Some(pins.changed_unix_ms);
+        }
+        let key = Record::Upgrade(step.unit()).to_string();
+        match (before, after) {
+            (Data::Known, Data::InDoubt) => {
+                step.record(
+                    key,
+                    format!(
+                        "a container with another version of the image {} may have converted it",
+                        converters[0].name
+                    ),
+                );
+            }
+            (Data::Converted, Data::Known) => step.record(key, String::new()),
+            _ => {}
+        }
+        self.record_pins(step, pins);
+        Ok(())
+    }
+
+    fn data(&self, step: &Step<'_>) -> Data {
+        match step.is_upgrading() {
+            false => Data::Known,
+            true if self.images.conversion.has_succeeded(step.mandate.epoch) => Data::Converted,
+            true => Data::InDoubt,
+        }
+    }
+
+    /// Ends a service's container that may not run on the data, and returns true for such a one. One that has never run
+    /// is removed, so that its start fails.
+    fn refuse(&mut self, step: &mut Step<'_>, container: &Container, since: Since) -> Poll<bool> {
+        let Some(service) = container.service.as_ref().filter(|_| step.is_upgrading()) else {
+            return Ok(false);
+        };
+        if self
+            .pin_of(step, container, since)?
+            .is_none_or(|pin| self.pins(step).admits(self.data(step), &pin))
+        {
+            return Ok(false);
+        }
+        if self.events.requests.refuse(service) {
+            warn!(
+                unit = step.unit(),
+                "refusing the start of {service}, because the version of the data is not known"
+            );
+        }
+        let id = container.id.clone();
+        step.effects.push(Effect::Kill(vec![id.clone()]));
+        let request = if container.state == State::Created {
+            Request::Remove(id)
+        } else {
+            Request::Kill(id)
+        };
+        self.docker(step, request, since).map(|()| true)
+    }
+}

@@ -1,0 +1,329 @@
+//! All decisions about a compose project. This is a pure state: it takes commands, events and answers, and returns calls,
+//! replies and records. The role and the orders come with each step, from the core.
+//!
+//! 1. No container is started unless the core wants the PBX to run. Without the role, one that starts is killed.
+//! 2. No container is started from another image than the data's, or while the data's version is in doubt (`pins`).
+//! 3. A stop that somebody has requested is told from a crash (`requests`), and its service is not started again.
+//! 4. A standby reports each reason for which it could not start a critical service (`standby`).
+//!
+//! Every step polls every job. A job asks for what it needs through `ledger`, and is pending until that has come.
+
+mod check;
+mod create;
+mod events;
+mod files;
+mod halt;
+mod health;
+mod images;
+mod launch;
+mod ledger;
+mod problems;
+mod standby;
+mod start;
+mod survey;
+mod versions;
+mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_config::Unit;
+use holdfast_proto::control::Listener;
+use vip_agent_core::internal::Mandate;
+
+pub(crate) use self::launch::Mode;
+use self::ledger::{Ledger, Since};
+use super::calls::{Answer, Call, Event, Failure};
+use super::container::Container;
+use super::project::Project;
+use crate::clock::{BootMs, Now};
+use crate::core::{Check, Intervention};
+use crate::pbx::software::Surveyed;
+use crate::pbx::units::records::Records;
+
+#[derive(Clone)]
+pub(super) struct Settings {
+    pub unit: Unit,
+    pub compose: holdfast_config::Compose,
+    pub socket: String,
+    pub mount: PathBuf,
+    /// The links and binds of all units.
+    pub replicated: Vec<PathBuf>,
+    /// The directory for the files that override the compose file.
+    pub run: PathBuf,
+}
+
+impl Settings {
+    fn is_replicated(&self, path: &Path) -> bool {
+        self.replicated
+            .iter()
+            .chain([&self.mount])
+            .any(|it| path.starts_with(it))
+    }
+}
+
+/// What the next agent inherits.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct Handover {
+    /// The project's containers in Docker's last list, if it has ever answered since the machine booted.
+    pub containers: Option<Arc<[Container]>>,
+    /// The version of the file that the containers were started from.
+    pub started: Option<Arc<Project>>,
+    /// The one-shot services that have completed since the start. A prune removes their containers.
+    pub completed: BTreeSet<String>,
+    /// Every stop since this time, in milliseconds since 1970, was somebody else's.
+    pub passive_since: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Command {
+    /// Each of these three takes the place of the one before.
+    Start,
+    Stop,
+    Kill,
+    Restart(u16, Mode),
+    /// Ends all starts, so that a hold can freeze every container.
+    Settle,
+    Runs,
+    Check,
+    Interventions,
+    Ports,
+    Survey,
+}
+
+pub(super) enum Reply {
+    Done,
+    Runs(bool),
+    Check(Check),
+    Interventions(BTreeMap<String, Intervention>),
+    Ports(Vec<Listener>),
+    Survey(Surveyed),
+}
+
+pub(super) enum Input {
+    /// Time has passed, or the mandate has changed.
+    Tick,
+    /// The reply has the same number.
+    Command(u64, Command),
+    Answer(u64, Result<Answer, Failure>),
+    Event(Event),
+}
+
+pub(super) enum Effect {
+    /// The answer must have the same number.
+    Call(u64, Call),
+    Cancel(u64),
+    /// Kills the processes of these containers, without Docker.
+    Kill(Vec<String>),
+    Reply(u64, Result<Reply, String>),
+    Record(String, String),
+    /// Somebody else has stopped or started this service.
+    Intervened(String, Intervention),
+}
+
+/// What one step is given, and what it returns.
+pub(super) struct Step<'a> {
+    pub now: Now,
+    pub mandate: &'a Mandate,
+    pub settings: &'a Settings,
+    pub records: Records,
+    pub effects: Vec<Effect>,
+    /// When the next step is due if nothing happens.
+    pub wake: Option<BootMs>,
+}
+
+impl<'a> Step<'a> {
+    fn unit(&self) -> &'a str {
+        &self.settings.unit.name
+    }
+
+    /// Returns true if this much time has passed. Otherwise it asks for a step at that time.
+    fn has_passed(&mut self, since: BootMs, duration: Duration) -> bool {
+        let due = since.plus(duration);
+        if self.now.boot < due {
+            self.wake = Some(self.wake.map_or(due, |wake| wake.min(due)));
+        }
+        self.now.boot >= due
+    }
+
+    fn record(&mut self, key: String, value: String) {
+        if self.records.set(&key, &value) {
+            self.effects.push(Effect::Record(key, value));
+        }
+    }
+
+    fn is_upgrading(&self) -> bool {
+        self.records.is_upgrading(self.unit())
+    }
+
+    fn is_stopped(&self, service: &str) -> bool {
+        self.mandate.stops.contains(&format!("{}/{service}", self.unit()))
+    }
+}
+
+/// Why a job has no result.
+enum Unready {
+    Pending,
+    Failed(Failure),
+}
+
+type Poll<T = ()> = Result<T, Unready>;
+
+impl From<String> for Unready {
+    fn from(why: String) -> Self {
+        Self::Failed(why.into())
+    }
+}
+
+fn wait_until(holds: bool) -> Poll {
+    if holds { Ok(()) } else { Err(Unready::Pending) }
+}
+
+/// Waits for a result, and leaves a failure to the caller.
+fn ended<T>(poll: Poll<T>) -> Poll<Result<T, Failure>> {
+    match poll {
+        Ok(value) => Ok(Ok(value)),
+        Err(Unready::Failed(failure)) => Ok(Err(failure)),
+        Err(Unready::Pending) => Err(Unready::Pending),
+    }
+}
+
+/// Polls all of these, so that their calls run at the same time.
+fn all<T>(polls: impl IntoIterator<Item = Poll<T>>) -> Poll<Vec<T>> {
+    Vec::from_iter(polls).into_iter().collect()
+}
+
+enum Job {
+    Start(start::Start),
+    Stop(halt::Stop),
+    Kill(halt::Kill),
+    Settle,
+    Runs { since: Since, was_starting: bool },
+    Check(check::Checking),
+    Ports(Since),
+    Survey(Box<survey::Survey>),
+}
+
+#[derive(Default)]
+pub(super) struct Owner {
+    ledger: Ledger,
+    handover: Handover,
+    /// By the number of the command.
+    jobs: BTreeMap<u64, Job>,
+    view: view::View,
+    file: files::Resolved,
+    events: events::Listener,
+    launches: launch::Launches,
+    /// By container id.
+    health: BTreeMap<String, health::OwnCheck>,
+    images: images::Learner,
+    standby: standby::Readiness,
+    /// Every service that has been seen. Its position is its id.
+    service_ids: Vec<String>,
+}
+
+impl Owner {
+    pub(super) fn new(handover: Handover) -> Self {
+        Self {
+            handover,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn handover(&self) -> &Handover {
+        &self.handover
+    }
+
+    pub(super) fn step(&mut self, step: &mut Step<'_>, input: Input) {
+        match input {
+            Input::Tick => {}
+            Input::Command(number, command) => self.hear_command(step, number, command),
+            Input::Answer(number, answer) => self.hear_answer(step, number, answer),
+            Input::Event(event) => self.hear_event(step, event),
+        }
+        self.expire_calls(step);
+        self.poll_events(step);
+        self.poll_images(step);
+        self.poll_health(step);
+        for number in Vec::from_iter(self.jobs.keys().copied()) {
+            let Some(mut job) = self.jobs.remove(&number) else {
+                continue;
+            };
+            match ended(self.poll_job(step, &mut job)) {
+                Ok(reply) => step.effects.push(Effect::Reply(number, reply.map_err(|it| it.why))),
+                Err(_) => drop(self.jobs.insert(number, job)),
+            }
+        }
+        self.poll_launches(step);
+        // A job or a launch may have given these two more work.
+        self.poll_health(step);
+        self.poll_images(step);
+        self.note_passivity(step);
+    }
+
+    fn hear_command(&mut self, step: &mut Step<'_>, number: u64, command: Command) {
+        if matches!(command, Command::Start | Command::Stop | Command::Kill) {
+            let replaced: BTreeMap<_, _>;
+            (replaced, self.jobs) = (take(&mut self.jobs).into_iter())
+                .partition(|(_, job)| matches!(job, Job::Start(_) | Job::Stop(_) | Job::Kill(_)));
+            let refuse = |number| Effect::Reply(number, Err("another command has taken its place".to_owned()));
+            step.effects.extend(replaced.into_keys().map(refuse));
+        }
+        if matches!(
+            command,
+            Command::Start | Command::Stop | Command::Kill | Command::Settle
+        ) {
+            self.cancel_launches(step);
+        }
+        let job = match command {
+            Command::Start => Job::Start(self.begin_start(step)),
+            Command::Stop => Job::Stop(halt::Stop::new(step)),
+            Command::Kill => Job::Kill(halt::Kill::new(step, halt::Scope::All)),
+            Command::Settle => Job::Settle,
+            Command::Runs => Job::Runs {
+                was_starting: self.is_starting(step),
+                since: self.fresh(step),
+            },
+            Command::Check => Job::Check(check::Checking::new(self.recent(step))),
+            Command::Ports => Job::Ports(self.recent(step)),
+            Command::Survey => Job::Survey(survey::Survey::new(self.recent(step)).into()),
+            Command::Restart(id, mode) => {
+                let begun = self.restart_service(step, id, mode);
+                return step.effects.push(Effect::Reply(number, begun.map(|()| Reply::Done)));
+            }
+            Command::Interventions => {
+                let found = self.interventions(step);
+                return step
+                    .effects
+                    .push(Effect::Reply(number, Ok(Reply::Interventions(found))));
+            }
+        };
+        self.jobs.insert(number, job);
+    }
+
+    fn poll_job(&mut self, step: &mut Step<'_>, job: &mut Job) -> Poll<Reply> {
+        match job {
+            Job::Start(start) => self.poll_start(step, start).map(|()| Reply::Done),
+            Job::Stop(stop) => self.poll_stop(step, stop).map(|()| Reply::Done),
+            Job::Kill(kill) => self.poll_kill(step, kill).map(|()| Reply::Done),
+            Job::Settle if self.is_preparing_start() => Err("it was still being started".to_owned().into()),
+            Job::Settle => wait_until(!self.is_starting(step)).map(|()| Reply::Done),
+            Job::Runs { since, was_starting } => Ok(Reply::Runs(self.poll_runs(step, *since)? || *was_starting)),
+            Job::Check(checking) => self.poll_check(step, checking).map(Reply::Check),
+            Job::Ports(since) => Ok(Reply::Ports(
+                self.listed(step, *since)?
+                    .iter()
+                    .flat_map(|it| it.ports.clone())
+                    .collect(),
+            )),
+            Job::Survey(survey) => self.poll_survey(step, survey).map(Reply::Survey),
+        }
+    }
+
+    fn is_preparing_start(&self) -> bool {
+        self.jobs.values().any(|job| matches!(job, Job::Start(_)))
+    }
+}

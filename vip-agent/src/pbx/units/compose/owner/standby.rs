@@ -1,0 +1,139 @@
+//! Creates the containers in advance on a standby, so that a failover only starts them, and finds out whether it could.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::create::Creation;
+use super::halt::{Release, Scope};
+use super::{Mode, Owner, Poll, Since, Step, ended};
+use crate::clock::BootMs;
+use crate::pbx::units::compose::calls::Request;
+use crate::pbx::units::compose::container::of_service;
+use crate::pbx::units::compose::project::Project;
+
+const TRY_AGAIN: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+pub(super) struct Readiness {
+    /// When and why the critical containers (true) and the others (false) could not be created.
+    failures: BTreeMap<bool, (BootMs, String)>,
+    /// When the images were last tried.
+    tried: Option<Since>,
+}
+
+pub(super) enum Preparation {
+    Releasing(Release),
+    /// The flag tells whether these are the critical containers.
+    Planning(bool),
+    Creating(bool, Creation),
+    Done,
+}
+
+impl Preparation {
+    pub(super) fn new(since: Since) -> Self {
+        Self::Releasing(Release::new(Scope::All, since))
+    }
+
+    fn after(critical: bool) -> Self {
+        if critical { Self::Planning(false) } else { Self::Done }
+    }
+}
+
+impl Owner {
+    /// Returns the project if its containers may be created now. The operator may be running Compose during maintenance.
+    fn preparable(&self, step: &Step<'_>) -> Option<Arc<Project>> {
+        let is_free = step.mandate.is_standby && !step.mandate.is_in_maintenance && self.outage().is_none();
+        self.file
+            .project
+            .clone()
+            .filter(|_| is_free && !step.settings.is_replicated(&step.settings.compose.file))
+    }
+
+    pub(super) fn poll_preparation(
+        &mut self,
+        step: &mut Step<'_>,
+        preparation: &mut Preparation,
+        since: Since,
+    ) -> Poll {
+        while let Some(project) = self.preparable(step) {
+            *preparation = match preparation {
+                Preparation::Releasing(release) => {
+                    ended(self.poll_release(step, release)).map(|_| Preparation::Planning(true))?
+                }
+                Preparation::Planning(critical) => {
+                    let mut names = Vec::new();
+                    for name in project.names(*critical) {
+                        names.extend(self.can_be_prepared(step, &project, name, since)?.then_some(name));
+                    }
+                    match self.standby.failures.get(critical) {
+                        Some((at, _)) if since.at.since(*at) < TRY_AGAIN => Preparation::after(*critical),
+                        _ => Preparation::Creating(
+                            *critical,
+                            Creation::new(&project, names, Mode::Start, self.recent(step)),
+                        ),
+                    }
+                }
+                Preparation::Creating(critical, creation) => {
+                    match ended(self.poll_creation(step, creation))? {
+                        Ok(()) => drop(self.standby.failures.remove(critical)),
+                        // The core reports a Docker that is down.
+                        Err(_) if self.outage().is_some() => {}
+                        Err(failure) => {
+                            tracing::info!(
+                                unit = step.unit(),
+                                "cannot create the containers in advance: {}",
+                                failure.why
+                            );
+                            self.standby.failures.insert(*critical, (step.now.boot, failure.why));
+                        }
+                    }
+                    Preparation::after(*critical)
+                }
+                Preparation::Done => break,
+            };
+        }
+        Ok(())
+    }
+
+    /// Only services that have run are prepared, because their volumes need no initial contents any more.
+    fn can_be_prepared(&mut self, step: &mut Step<'_>, project: &Project, name: &str, since: Since) -> Poll<bool> {
+        let needs_mount = project.services[name]
+            .opened_at_creation
+            .iter()
+            .any(|it| step.settings.is_replicated(Path::new(it)));
+        match self.pins(step).of(project, name).filter(|_| !needs_mount) {
+            Some(pin) => Ok(self.find_image(step, &pin.name, Some(pin), since)?.is_some()),
+            None => Ok(false),
+        }
+    }
+
+    /// Returns why this standby could not create a critical container. Docker lists an image whose layers it lacks or
+    /// could not unpack, so an image without a container is tried.
+    pub(super) fn obstacle(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Option<String>> {
+        if !step.mandate.is_standby {
+            self.standby = Readiness::default();
+            return Ok(None);
+        }
+        if let Some((_, why)) = self.standby.failures.get(&true) {
+            return Ok(Some(why.clone()));
+        }
+        self.standby.tried.take_if(|it| since.at.since(it.at) >= TRY_AGAIN);
+        let (containers, tried) = (self.listed(step, since)?, *self.standby.tried.get_or_insert(since));
+        let (pins, non_critical) = (self.pins(step), &step.settings.compose.non_critical);
+        for (name, pin) in pins.services.iter().filter(|(name, _)| !non_critical.contains(name)) {
+            if let Some((image, _)) = self.find_image(step, &pin.name, Some(pin), since)?
+                && of_service(&containers, name).all(|it| it.image_id != image.id)
+                && self
+                    .ledger
+                    .known::<()>(step, Request::TryImage(image.id.clone()), 0)
+                    .is_none()
+                && let Err(failure) = ended(self.docker::<()>(step, Request::TryImage(image.id), tried))?
+            {
+                return Ok(Some(format!("the image {} is not usable: {}", pin.name, failure.why)));
+            }
+        }
+        Ok(None)
+    }
+}

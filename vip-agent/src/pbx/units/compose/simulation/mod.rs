@@ -1,0 +1,271 @@
+//! Plays the vendor's `stop`, `restart` and `upgrade` against fake engines, with a lost lease, a failover or a restart of the
+//! agent at each step. Time is simulated. These rules must always hold:
+//!
+//! 1. Without the role, containers are frozen or killed by the fencing deadline, even if Docker and the owner's task hang.
+//!    The agent starts none on data of another version.
+//! 2. A requested stop is no fault, and is not undone once a quorum has recorded it.
+//! 3. A standby that could take over can start the PBX.
+//!
+//! `HOLDFAST_COMPOSE_SEEDS=FIRST..END` chooses other seeds. A seed also selects the step, the mishap and the engines' faults.
+
+mod agent;
+mod machine;
+mod vendor;
+mod world;
+
+use holdfast_fake_docker::Faults;
+use holdfast_proto::control::Role;
+use holdfast_status::Kind;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use self::agent::Agent;
+use self::machine::SERVICES;
+use self::vendor::{HALF_CONVERTED, RESTART, STOP, Step, UPGRADE};
+use self::world::{GRACE_MS, LEASE_MS, World};
+use crate::pbx::units::lock;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mishap {
+    LostLease,
+    Failover,
+    AgentRestart,
+}
+
+/// A script, the step during which the mishap comes, and how the engines behave meanwhile.
+type Case = (&'static [Step], usize, Mishap, Faults);
+
+fn cases() -> Vec<Case> {
+    let mut all = Vec::new();
+    for faults in [Faults::None, Faults::Delays, Faults::Failures] {
+        for script in [STOP, RESTART, UPGRADE] {
+            let mishaps = [Mishap::LostLease, Mishap::Failover, Mishap::AgentRestart];
+            all.extend((0..script.len()).flat_map(|step| mishaps.map(|mishap| (script, step, mishap, faults))));
+        }
+    }
+    all
+}
+
+impl World {
+    async fn serving(seed: u64) -> Self {
+        let mut world = Self::new(seed);
+        assert!(world.pass_until(5000, Self::serves).await);
+        world.pass(2000).await;
+        world
+    }
+
+    async fn finish<T>(&mut self, task: tokio::task::JoinHandle<T>) -> T {
+        assert!(
+            self.pass_until(120_000, |_| task.is_finished()).await,
+            "the script hangs"
+        );
+        task.await.unwrap()
+    }
+
+    fn set_faults(&self, faults: Faults) {
+        self.nodes
+            .iter()
+            .for_each(|it| it.machine.docker.state().faults = faults);
+    }
+
+    async fn suffer(&mut self, mishap: Mishap, random: &mut StdRng) {
+        let node = self.active;
+        if mishap == Mishap::AgentRestart {
+            println!("{} n{node}: the agent ends", self.now());
+            self.nodes[node].agent = None;
+            self.pass(random.random_range(200..2500)).await;
+            self.nodes[node].agent = Some(Agent::start(&self.nodes[node].machine));
+            return self.pass(1000).await;
+        }
+        self.set_role(Role::Suspended, Some(LEASE_MS + GRACE_MS));
+        self.pass(if mishap == Mishap::Failover {
+            LEASE_MS
+        } else {
+            LEASE_MS + GRACE_MS - 100
+        })
+        .await;
+        if random.random() {
+            self.nodes[node].machine.docker.state().paused_until = self.now() + 4000;
+            self.agent(node).is_stalled.send_replace(true);
+        }
+        if mishap == Mishap::Failover {
+            self.fail_over();
+        }
+        self.pass(1000).await;
+        self.agent(node).is_stalled.send_replace(false);
+        self.pass(random.random_range(0..6000)).await;
+        if mishap == Mishap::LostLease {
+            self.set_role(Role::Active, None);
+        }
+    }
+
+    /// Does what the manual says after an upgrade that may have failed, until the PBX serves.
+    async fn operate(&mut self) {
+        self.finish(tokio::spawn(self.vendor("").remove_converter()))
+            .await
+            .unwrap();
+        self.pass(6000).await;
+        if self.recorded("upgrade/pbx").is_some() {
+            self.finish(tokio::spawn(self.vendor("").play(&[Step::Stop])))
+                .await
+                .unwrap();
+            self.pass(6000).await;
+            let version = lock(&self.data).version.replace(HALF_CONVERTED, "1");
+            lock(&self.data).version.clone_from(&version);
+            let offered = lock(&self.agent(self.active).surveyed).versions.clone();
+            self.record(
+                offered
+                    .into_iter()
+                    .find(|it| it.name == version)
+                    .expect("the data's version is offered")
+                    .records,
+            );
+        }
+        self.record(
+            SERVICES
+                .map(|name| (format!("stopped/pbx/{name}"), String::new()))
+                .into(),
+        );
+        self.revision += 1;
+        assert!(
+            self.pass_until(90_000, Self::serves).await,
+            "the PBX does not come back"
+        );
+    }
+}
+
+async fn play(seed: u64, (script, step, mishap, faults): Case) {
+    let (mut world, random) = (World::serving(seed).await, &mut StdRng::seed_from_u64(seed));
+    world.nodes[1].is_full = mishap != Mishap::Failover && random.random_ratio(1, 3);
+    world.set_faults(faults);
+    let is_going_on = world
+        .finish(tokio::spawn(world.vendor("2").play(&script[..step])))
+        .await
+        .is_ok();
+    let rest = tokio::spawn(world.vendor("2").play(if is_going_on { &script[step..] } else { &[] }));
+    world.pass(random.random_range(0..1500)).await;
+    world.suffer(mishap, random).await;
+    let _ = world.finish(rest).await;
+    world.set_faults(Faults::None);
+    world.pass(6000).await;
+    // An engine that fails, and a hold that cannot freeze the unit, are faults of their own.
+    if faults < Faults::Failures && mishap == Mishap::AgentRestart {
+        assert!(!world.has_seen_fault, "rule 2: the script has counted as a fault");
+        let is_recorded = SERVICES
+            .iter()
+            .all(|name| world.recorded(&format!("stopped/pbx/{name}")).is_some());
+        assert!(script != STOP || is_recorded, "rule 2: the stop is not recorded");
+    }
+    world.operate().await;
+
+    // A standby has two rounds of its survey to learn of a change.
+    world.pass(11_000).await;
+    let standby = 1 - world.active;
+    if !world.agent(standby).could_take_over() {
+        world.nodes[standby]
+            .machine
+            .docker
+            .state()
+            .images
+            .iter_mut()
+            .for_each(|it| it.is_unpacked = true);
+        assert!(
+            world.pass_until(40_000, |it| it.agent(standby).could_take_over()).await,
+            "the standby stays unready"
+        );
+    }
+    world.fail_over();
+    assert!(
+        world.pass_until(10_000, World::serves).await,
+        "rule 3: the standby could not start the PBX"
+    );
+}
+
+#[test]
+fn the_vendors_scripts_survive_a_mishap_at_every_step() {
+    let (cases, chosen) = (cases(), std::env::var("HOLDFAST_COMPOSE_SEEDS").unwrap_or_default());
+    let seeds = chosen.split_once("..").map_or(0..cases.len(), |(first, end)| {
+        first.parse().unwrap()..end.parse().unwrap()
+    });
+    let fails = |seed: &usize| {
+        let (case, runtime) = (cases[seed % cases.len()], || {
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap()
+        });
+        println!("seed {seed}: {:?}, {:?}, {:?}", case.0[case.1], case.2, case.3);
+        std::panic::catch_unwind(|| runtime().block_on(play(*seed as u64, case))).is_err()
+    };
+    assert_eq!(Vec::from_iter(seeds.filter(fails)), [0; 0], "these seeds have failed");
+}
+
+#[tokio::test]
+async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
+    let mut world = World::serving(0).await;
+    for release in ["2", "3", "4", "5"] {
+        world
+            .finish(tokio::spawn(world.vendor(release).play(UPGRADE)))
+            .await
+            .unwrap();
+        world.pass(11_000).await;
+        assert!(world.serves() && !world.has_seen_fault);
+        // The site's own container keeps the first copy.
+        let _ = world.nodes[1]
+            .machine
+            .docker
+            .state()
+            .create("site", serde_json::json!({"Image": "pbx:22"}));
+    }
+    world.fail_over();
+    world.pass(40_000).await;
+    let images = |node: usize| {
+        Vec::from_iter(
+            world.nodes[node]
+                .machine
+                .docker
+                .state()
+                .images
+                .iter()
+                .map(|it| it.version.clone()),
+        )
+        .join(" ")
+    };
+    assert_eq!([images(0), images(1)], ["db 1 2 3 4 5", "db 1 2 4 5"]);
+    let advice = |world: &World| {
+        let problems = &lock(&world.agent(1).surveyed).problems;
+        Some(
+            problems
+                .iter()
+                .find(|it| it.kind == Kind::VersionDiffers)?
+                .alarm
+                .clone()?
+                .advice,
+        )
+    };
+    assert!(advice(&world).unwrap().contains("`holdfast pbx sync --force` on n0"));
+    for (file, is_outdated) in [("1, edited", true), ("5", false), ("5, edited", false), ("4", true)] {
+        *lock(&world.nodes[1].machine.file) = file.into();
+        world.pass(6000).await;
+        assert_eq!(advice(&world).is_some(), is_outdated, "{file}");
+    }
+}
+
+#[tokio::test]
+async fn a_stop_outlasts_a_slow_engine_and_a_standby_runs_nothing() {
+    let mut world = World::serving(0).await;
+    let [active, standby] = [0, 1].map(|node| world.nodes[node].machine.docker.clone());
+    let paused_until = world.now() + 12_000;
+    let stop = async move {
+        active
+            .stop("calls", 0)
+            .await
+            .map(|()| active.state().paused_until = paused_until)
+    };
+    world.finish(tokio::spawn(stop)).await.unwrap();
+    standby.state().start("calls").unwrap();
+    world.pass(50).await;
+    assert!(!standby.state().container("calls").unwrap().has_processes);
+    world.pass(15_000).await;
+    assert!(world.recorded("stopped/pbx/calls").is_some() && !world.has_seen_fault);
+}

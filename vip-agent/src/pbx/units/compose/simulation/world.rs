@@ -1,0 +1,296 @@
+//! Two simulated servers, a model of their daemons, and the rules that must hold at every moment.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex};
+
+use holdfast_fake_docker::Docker;
+use holdfast_proto::control::{LeaseFacts, Role};
+use holdfast_status::Kind;
+use holdfast_system::docker::{COPY_REPOSITORY, ImageContent};
+use tokio::sync::watch;
+use vip_agent_core::{Facts, role_report};
+
+use super::agent::Agent;
+use super::machine::{Machine, SERVICES};
+use super::vendor::{Data, Vendor};
+use crate::clock::BootMs;
+use crate::core::Event;
+use crate::pbx::units::compose::host::Host as _;
+use crate::pbx::units::lock;
+
+const TICK_MS: u64 = 50;
+pub(super) const LEASE_MS: u64 = 1000;
+pub(super) const GRACE_MS: u64 = 2000;
+/// A container that starts after the deadline, or that Docker has not shown yet, is found by a patrol.
+const STRAY_MS: u64 = 12_000;
+/// The sockets are idle when nothing has passed through them for this many turns of the runtime.
+const IDLE_TURNS: u32 = 8;
+
+pub(super) struct Node {
+    pub machine: Arc<Machine>,
+    pub agent: Option<Agent>,
+    pub role: Role,
+    /// When its containers must be frozen or dead, and those that the agent knew just before that.
+    pub deadline: Option<(u64, Vec<String>)>,
+    /// It cannot unpack the images that it copies.
+    pub is_full: bool,
+    /// When its engine or its agent last was out of action.
+    impaired_ms: u64,
+    term: u64,
+}
+
+pub(super) struct World {
+    pub nodes: [Node; 2],
+    pub active: usize,
+    pub data: Arc<Mutex<Data>>,
+    /// The records on a quorum, each with the time since which it has had a value.
+    pub register: BTreeMap<String, (u64, String)>,
+    /// An agent has restarted something because of a fault.
+    pub has_seen_fault: bool,
+    /// The revision of the last `holdfast pbx start` and `holdfast clear`.
+    pub revision: u64,
+    clock: watch::Sender<u64>,
+    _sockets: tempfile::TempDir,
+}
+
+impl World {
+    pub(super) fn new(seed: u64) -> Self {
+        let (clock, sockets) = (watch::Sender::new(1_000_000), tempfile::tempdir().unwrap());
+        let nodes = [0, 1].map(|number| {
+            let machine = Arc::new(Machine {
+                docker: Docker::new(clock.subscribe(), seed * 2 + number),
+                socket: sockets.path().join(format!("n{number}")),
+                clock: clock.subscribe(),
+                file: Mutex::new("1".into()),
+                handover: Mutex::default(),
+            });
+            machine.docker.listen(&machine.socket).unwrap();
+            machine.docker.state().load("db:14", "db", true);
+            machine.docker.state().load("pbx:22", "1", true);
+            let role = if number == 0 { Role::Active } else { Role::Standby };
+            Node {
+                agent: Some(Agent::start(&machine)),
+                machine,
+                role,
+                deadline: None,
+                is_full: false,
+                impaired_ms: 0,
+                term: 1,
+            }
+        });
+        let data = Arc::new(Mutex::new(Data {
+            version: "1".into(),
+            writer: Some(0),
+        }));
+        Self {
+            nodes,
+            active: 0,
+            data,
+            register: BTreeMap::new(),
+            has_seen_fault: false,
+            revision: 0,
+            clock,
+            _sockets: sockets,
+        }
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        *self.clock.borrow()
+    }
+
+    pub(super) fn agent(&self, node: usize) -> &Agent {
+        self.nodes[node].agent.as_ref().unwrap()
+    }
+
+    pub(super) fn vendor(&self, release: &str) -> Vendor {
+        Vendor {
+            node: self.active,
+            machine: self.nodes[self.active].machine.clone(),
+            data: self.data.clone(),
+            release: release.into(),
+        }
+    }
+
+    /// Gives the active node this role. Its containers must be fenced after `fenced_in_ms`.
+    pub(super) fn set_role(&mut self, role: Role, fenced_in_ms: Option<u64>) {
+        let (now, node) = (self.now(), &mut self.nodes[self.active]);
+        println!("{now} n{}: {role:?}", self.active);
+        node.term = if node.role == Role::Standby { now } else { node.term };
+        (node.role, node.deadline) = (role, fenced_in_ms.map(|ms| (now + ms, Vec::new())));
+        lock(&self.data).writer = (role == Role::Active).then_some(self.active);
+    }
+
+    pub(super) fn fail_over(&mut self) {
+        self.set_role(Role::Standby, Some(0));
+        self.active = 1 - self.active;
+        self.set_role(Role::Active, None);
+    }
+
+    pub(super) fn record(&mut self, records: HashMap<String, String>) {
+        for (key, value) in BTreeMap::from_iter(records) {
+            let now = self.now();
+            let (since, known) = self.register.entry(key.clone()).or_default();
+            if known.is_empty() != value.is_empty() {
+                println!("{now} record {key}: {value:.40}");
+                *since = now;
+            }
+            *known = value;
+        }
+    }
+
+    /// Returns since when a record has been set.
+    pub(super) fn recorded(&self, key: &str) -> Option<u64> {
+        self.register.get(key).filter(|it| !it.1.is_empty()).map(|it| it.0)
+    }
+
+    /// Returns true if the active node runs every service, and with the data's version.
+    pub(super) fn serves(&self) -> bool {
+        let (mut state, data) = (self.nodes[self.active].machine.docker.state(), lock(&self.data));
+        SERVICES.iter().all(|name| {
+            state.container(name).is_ok_and(|it| {
+                it.has_processes && !it.is_frozen && ["db", &data.version].contains(&&*it.image.version)
+            })
+        })
+    }
+
+    pub(super) async fn pass(&mut self, ms: u64) {
+        self.pass_until(ms, |_| false).await;
+    }
+
+    /// Returns false if the time is over first.
+    pub(super) async fn pass_until(&mut self, ms: u64, holds: impl Fn(&Self) -> bool) -> bool {
+        for _ in 0..ms / TICK_MS {
+            self.clock.send_modify(|now| *now += TICK_MS);
+            (0..2).for_each(|node| self.run_daemon(node));
+            self.settle().await;
+            (0..2).for_each(|node| self.check_rules(node));
+            if holds(self) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Lets everything happen that takes no time.
+    async fn settle(&mut self) {
+        let (mut idle, mut seen) = (0, 0);
+        while idle < IDLE_TURNS {
+            tokio::task::yield_now().await;
+            self.nodes
+                .iter_mut()
+                .flat_map(|it| &mut it.agent)
+                .for_each(Agent::hear_outcomes);
+            let traffic = self.nodes.iter().map(|it| it.machine.docker.state().traffic).sum();
+            idle = if std::mem::replace(&mut seen, traffic) == traffic {
+                idle + 1
+            } else {
+                0
+            };
+        }
+    }
+
+    fn run_daemon(&mut self, number: usize) {
+        let (now, node) = (self.now(), &mut self.nodes[number]);
+        node.machine.docker.tick();
+        let (Some(agent), is_active) = (&mut node.agent, node.role == Role::Active) else {
+            return;
+        };
+        if let Some((_, known)) = node.deadline.as_mut().filter(|it| now <= it.0 + TICK_MS) {
+            *known = agent.compose.containers();
+        }
+        let facts = LeaseFacts {
+            node: format!("n{number}"),
+            role: node.role.into(),
+            term: node.term,
+            lease_until_ms: if is_active { now + LEASE_MS } else { 0 },
+            grace_until_ms: node.deadline.as_ref().map_or(0, |it| it.0),
+            hold_ms: 60_000,
+            writable: is_active,
+            stop_revision: self.revision,
+            clear_revision: self.revision,
+            records: self
+                .register
+                .iter()
+                .map(|(key, it)| (key.clone(), it.1.clone()))
+                .collect(),
+            ..LeaseFacts::default()
+        };
+        agent.hear(Event::Facts(Facts::new(&facts, BootMs(now))));
+        let mut report = role_report(&agent.core, node.machine.now());
+        report.records.extend(agent.cluster.changed_records());
+        self.has_seen_fault |= report.notices.iter().any(|it| it.id == Kind::UnitRestarted);
+        if is_active {
+            self.record(report.records);
+        }
+        self.copy_images(number);
+    }
+
+    fn copy_images(&self, number: usize) {
+        let content = |version: &String| {
+            ImageContent {
+                labels: [("version".into(), version.clone())].into(),
+                ..ImageContent::default()
+            }
+            .digest()
+        };
+        let [mut own, peer] = [number, 1 - number].map(|it| self.nodes[it].machine.docker.state());
+        for lacking in lock(&self.agent(number).surveyed)
+            .images
+            .iter()
+            .filter(|it| it.id.is_empty())
+        {
+            let version = &peer
+                .images
+                .iter()
+                .chain(&own.images)
+                .find(|it| content(&it.version) == lacking.content)
+                .unwrap()
+                .version
+                .clone();
+            if own.images.iter().all(|it| it.version != *version) {
+                own.load(
+                    &format!("{COPY_REPOSITORY}:{version}"),
+                    version,
+                    !self.nodes[number].is_full,
+                );
+            }
+        }
+    }
+
+    fn check_rules(&mut self, number: usize) {
+        let (now, machine) = (self.now(), self.nodes[number].machine.clone());
+        let mut state = machine.docker.state();
+        for (asked_ms, started) in state.requested_starts.drain(..) {
+            let (name, software, data) = (&started.name, &*started.image.version, &lock(&self.data).version);
+            println!("{now} n{number}: starts {name} {software}");
+            assert!(
+                ["db", data].contains(&software),
+                "rule 1: n{number} has started {name} {software} on the data {data}"
+            );
+            let stopped_ms = self.recorded(&format!("stopped/pbx/{name}"));
+            assert!(
+                stopped_ms.is_none_or(|it| it >= asked_ms),
+                "rule 2: n{number} has undone the stop of {name}"
+            );
+        }
+        let node = &mut self.nodes[number];
+        if state.is_paused() || state.is_down() || node.agent.as_ref().is_none_or(|it| *it.is_stalled.borrow()) {
+            node.impaired_ms = now;
+        }
+        let Some((deadline, known)) = &node.deadline else {
+            return;
+        };
+        for it in state.containers.iter().filter(|it| it.has_processes && !it.is_frozen) {
+            let due = match it.started_ms.unwrap() {
+                started if started < *deadline && known.contains(&it.id) => deadline + 2 * TICK_MS,
+                started => started.max(*deadline).max(node.impaired_ms) + STRAY_MS,
+            };
+            assert!(
+                now <= due,
+                "rule 1: {} runs on n{number} {} ms after the fencing deadline",
+                it.name,
+                now - deadline
+            );
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The cluster's records, as one agent knows them at one moment. A copy is cheap.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use holdfast_status::internal::Record;
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Records(Arc<HashMap<String, String>>);
+
+impl From<HashMap<String, String>> for Records {
+    fn from(all: HashMap<String, String>) -> Self {
+        Self(all.into())
+    }
+}
+
+impl Records {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.0.iter()
+    }
+
+    /// Returns an empty text if there is no such record.
+    pub(super) fn get(&self, key: &str) -> &str {
+        self.0.get(key).map_or("", String::as_str)
+    }
+
+    /// Returns true if that changes the record.
+    pub(super) fn set(&mut self, key: &str, value: &str) -> bool {
+        let is_change = self.get(key) != value;
+        if is_change {
+            Arc::make_mut(&mut self.0).insert(key.to_owned(), value.to_owned());
+        }
+        is_change
+    }
+
+    pub(super) fn is_upgrading(&self, unit: &str) -> bool {
+        !self.get(&Record::Upgrade(unit).to_string()).is_empty()
+    }
+
+    /// Returns the changes that end an unfinished upgrade, together with the stops that its script has left.
+    pub(super) fn end_of_upgrade(&self, unit: &str) -> HashMap<String, String> {
+        let is_of_unit = |path: &str| path.split('/').next() == Some(unit);
+        let ends = |key: &&String| matches!(Record::parse(key), Some(Record::Stopped(path) | Record::Upgrade(path)) if is_of_unit(path));
+        let keys = self.0.keys().filter(ends).filter(|_| self.is_upgrading(unit));
+        keys.map(|key| (key.clone(), String::new())).collect()
+    }
+}
