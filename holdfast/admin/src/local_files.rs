@@ -1,9 +1,10 @@
 //! Fetches the files that were changed in a node's local directories, and copies them into the replicated ones.
 
 use std::ffi::OsStr;
+use std::fs::Metadata;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
@@ -76,7 +77,8 @@ impl LocalFiles<'_> {
             new.remove_file()?;
         }
         let replace = async {
-            self.create(change, &new).await?;
+            self.create(change, &new, target.find()?.filter(Metadata::is_file))
+                .await?;
             keep(&target, &kept.join(link_target("".as_ref(), &full_path(change))))?;
             anyhow::Ok(new.rename(&target, RenameFlags::empty())?)
         };
@@ -84,8 +86,9 @@ impl LocalFiles<'_> {
         Ok(target.sync_parent()?)
     }
 
-    async fn create(&self, change: &Change, new: &RootedPath) -> Result<()> {
-        let like = change.access.unwrap_or_default();
+    /// A file keeps the owner of the one that it replaces, and gives others only the rights that both files give them.
+    async fn create(&self, change: &Change, new: &RootedPath, replaced: Option<Metadata>) -> Result<()> {
+        let mut like = change.access.unwrap_or_default();
         if FileType::from_raw_mode(like.mode) == FileType::Symlink {
             let mut target = Vec::new();
             self.fetch(change, &mut target).await?;
@@ -93,6 +96,15 @@ impl LocalFiles<'_> {
             let link = new.node()?;
             ensure!(link.metadata()?.is_symlink(), "something has replaced the new link");
             return Ok(link.set_owner(like.uid, like.gid)?);
+        }
+        if let Some(old) = replaced {
+            let group = if old.gid() == like.gid {
+                like.mode & 0o070
+            } else {
+                (like.mode & 0o007) << 3
+            };
+            (like.uid, like.gid, like.mode) =
+                (old.uid(), old.gid(), old.mode() & (0o700 | group | (like.mode & 0o007)));
         }
         let mut file = new.create_new()?;
         self.fetch(change, &mut file).await?;

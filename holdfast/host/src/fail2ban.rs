@@ -25,6 +25,8 @@ const CLIENT: &str = "fail2ban-client";
 const OWN_FILE: &str = "jail.d/zz-holdfast.local";
 const EMPTY_LOG: &str = "holdfast-empty.log";
 const HEADING: &str = "# Written by Holdfast, which keeps this file in step with the others. Change those instead.\n";
+/// The line that lists the cluster's addresses as they were when the node was last prepared.
+const ADDRESSES: &str = "# Addresses: ";
 
 /// The state of this server's fail2ban. Two values are equal unless fail2ban was restarted or its settings changed
 /// between them.
@@ -227,7 +229,9 @@ impl Fail2ban {
             .0
             .iter()
             .map(|it| (it.0.clone(), it.1.guards_pbx(config) || lacks_log(it)));
-        self.write_settings(config, &wanted.collect())?;
+        let (exempt, writing) = (Vec::from_iter(addresses(config).map(|it| it.to_string())), self.lock()?);
+        self.write_settings(&exempt.join(" "), &wanted.collect())?;
+        drop(writing);
         let fault = self.jails()?.fault(config);
         ensure!(
             fault.is_none(),
@@ -237,7 +241,6 @@ impl Fail2ban {
         );
         if self.stays_up() {
             self.client(&["reload"])?;
-            let exempt = Vec::from_iter(addresses(config).map(|it| it.to_string()));
             let banned = Vec::from_iter(["unban"].into_iter().chain(exempt.iter().map(String::as_str)));
             self.client(&banned)?;
         } else {
@@ -249,10 +252,22 @@ impl Fail2ban {
     /// Carries a change of the site's settings into Holdfast's file, which would otherwise override it.
     #[doc(hidden)]
     pub fn refresh(&self, config: &Config) -> Result<()> {
-        let own = fs::read_to_string(self.directory.join(OWN_FILE)).unwrap_or_default();
+        if !self.directory.join(OWN_FILE).exists() {
+            return Ok(());
+        }
+        let _writing = self.lock()?;
+        let own = fs::read_to_string(self.directory.join(OWN_FILE))
+            .unwrap_or_default()
+            .replace("\n# [", "\n[");
+        // A procedure prepares the node for addresses that `config` does not have yet.
+        let configured = Vec::from_iter(addresses(config).map(|it| it.to_string())).join(" ");
+        let exempt = own
+            .lines()
+            .find_map(|it| it.strip_prefix(ADDRESSES))
+            .unwrap_or(&configured);
         let sections = own.split("\n[").skip(1).filter_map(|section| section.split_once("]\n"));
         let wanted = BTreeMap::from_iter(sections.map(|(name, keys)| (name.to_owned(), keys.contains(EMPTY_LOG))));
-        if !wanted.is_empty() && self.write_settings(config, &wanted)? {
+        if !wanted.is_empty() && self.write_settings(exempt, &wanted)? {
             return if self.stays_up() {
                 self.client(&["reload"]).map(drop)
             } else {
@@ -262,21 +277,31 @@ impl Fail2ban {
         Ok(())
     }
 
+    /// Keeps the daemon and a command from writing Holdfast's file at once.
+    fn lock(&self) -> Result<fs::File> {
+        let directory = fs::File::open(&self.directory)?;
+        directory.lock()?;
+        Ok(directory)
+    }
+
     /// Writes Holdfast's file for these jails, each with whether it needs the empty log. Returns true if it has changed.
-    fn write_settings(&self, config: &Config, wanted: &BTreeMap<String, bool>) -> Result<bool> {
+    fn write_settings(&self, addresses: &str, wanted: &BTreeMap<String, bool>) -> Result<bool> {
         // A dump lists only the logs that exist, but it shows any other setting as it is.
         let probes = wanted
             .iter()
             .filter(|it| *it.1)
             .map(|it| format!("[{}]\nignorecommand = %(logpath)s\n", it.0));
         let site = self.site_jails(&String::from_iter(probes))?;
-        let (empty, mut text) = (self.directory.join(EMPTY_LOG), HEADING.to_owned());
+        let (empty, mut text) = (
+            self.directory.join(EMPTY_LOG),
+            format!("{HEADING}{ADDRESSES}{addresses}\n"),
+        );
+        // A comment remembers a jail that is switched off, for when it is switched on again.
+        for (name, needs_log) in wanted.iter().filter(|it| !site.0.contains_key(it.0)) {
+            text += &format!("\n# [{name}]\n# {}\n", if *needs_log { EMPTY_LOG } else { "disabled" });
+        }
         for (name, jail) in site.0.iter().filter(|(name, _)| wanted.contains_key(*name)) {
-            let exempt = jail
-                .ignored
-                .iter()
-                .cloned()
-                .chain(addresses(config).map(|it| it.to_string()));
+            let exempt = jail.ignored.iter().cloned().chain([addresses.to_owned()]);
             text += &format!(
                 "\n[{name}]\nignoreip = {}\n",
                 Vec::from_iter(exempt).join(" ").replace('%', "%%")
@@ -326,6 +351,23 @@ impl Fail2ban {
 pub(crate) fn remove_settings() -> Result<()> {
     let file = RootedPath::entry(&Path::new(DIRECTORY).join(OWN_FILE))?;
     Ok(file.find()?.map_or(Ok(()), |_| file.remove_file())?)
+}
+
+/// Reduces Holdfast's file to the logs. A former standby lacks the PBX's log, so fail2ban needs the empty one to start.
+pub(crate) fn keep_only_logs() -> Result<()> {
+    let file = Path::new(DIRECTORY).join(OWN_FILE);
+    let Ok(own) = fs::read_to_string(&file) else {
+        return Ok(());
+    };
+    let kept = Vec::from_iter(
+        own.lines()
+            .filter(|it| !it.starts_with('#') && !it.starts_with("ignoreip")),
+    );
+    let text = format!(
+        "# Left by Holdfast. Delete this file when these logs exist.\n{}\n",
+        kept.join("\n")
+    );
+    Ok(atomic_file::write(&file, text.as_bytes(), 0o600)?)
 }
 
 fn start_if_failed() -> Result<()> {

@@ -81,7 +81,8 @@ pub fn mark(config: &Config, left: Left) -> Result<()> {
 
 /// Stops and disables Holdfast's services, detaches its mounts, and removes its empty mount points.
 pub fn stop_holdfast(config: &Config) -> Result<()> {
-    disable_holdfast()?;
+    OWN_SERVICES.into_iter().try_for_each(services::disable)?;
+    crate::fail2ban::keep_only_logs()?;
     remove_mounts(config)
 }
 

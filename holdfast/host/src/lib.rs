@@ -8,6 +8,8 @@ pub mod backups;
 pub mod compared;
 #[doc(hidden)]
 pub mod compat;
+#[doc(hidden)]
+pub mod databases;
 pub mod equipment;
 #[doc(hidden)]
 pub mod exposure;

@@ -5,8 +5,6 @@
 
 pub mod asterisk;
 mod data;
-#[doc(hidden)]
-pub mod databases;
 pub mod freepbx;
 pub mod jobs;
 pub(crate) mod left_behind;

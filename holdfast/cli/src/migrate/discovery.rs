@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use holdfast_admin::migrate::{asterisk, databases, ownership};
+use holdfast_admin::migrate::{asterisk, ownership};
 use holdfast_config::{ClassRule, Unit, UnitControl, edit};
 use holdfast_host::migration::binds;
-use holdfast_host::services;
+use holdfast_host::{databases, services};
 
 use crate::output::say;
 use crate::{escape, question};
@@ -35,6 +35,18 @@ impl Discovery<'_> {
         // A named directory may be a link to a volume.
         taken.extend(named.iter().flat_map(|it| it.canonicalize()));
         let known = taken.len();
+        for database in self
+            .databases()
+            .filter(|it| !taken.iter().any(|above| it.starts_with(above)))
+        {
+            if let Some(inside) = taken.iter().find(|it| it.starts_with(&database)) {
+                bail!(
+                    "{} is inside the database's directory {}. Name that one instead. Nothing was changed",
+                    escape::path(inside),
+                    escape::path(&database)
+                );
+            }
+        }
         for directory in found {
             let is_settled = taken
                 .iter()
@@ -69,13 +81,30 @@ impl Discovery<'_> {
 
     /// Returns the future configuration with what the nodes must have in common, and what each keeps for itself.
     pub(super) fn complete(&self, file: &Path, mut text: String) -> Result<String> {
-        let bound = binds(&holdfast_config::parse_without_keys(file, &text)?.units);
+        let future = holdfast_config::parse_without_keys(file, &text)?;
+        let bound = binds(&future.units);
         for (index, unit) in self.units.iter().enumerate() {
             let UnitControl::Systemd { unit: service } = &unit.control else {
                 continue;
             };
             let mut settings = databases::of_service(service).settings;
             settings.retain(|file| !bound.iter().chain(&unit.compare).any(|it| file.starts_with(it)));
+            for shared in &settings {
+                let contents = String::from_utf8_lossy(&std::fs::read(shared)?).into_owned();
+                if let Some(node) = future
+                    .cluster
+                    .nodes
+                    .iter()
+                    .find(|it| databases::names_address(&contents, it.address))
+                {
+                    bail!(
+                        "{} sets the database's directory, so all servers need it, but it also has the address of {}. \
+                         Move that line into a file of its own on each server. Nothing was changed",
+                        escape::path(shared),
+                        node.name
+                    );
+                }
+            }
             text = edit::with_paths(file, &text, (index, "compare"), &settings)?;
             if [services::FREEPBX, "asterisk.service"].contains(&service.as_str()) {
                 let mut packaged = asterisk::packaged();

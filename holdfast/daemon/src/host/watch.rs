@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_config::Config;
 use holdfast_host::fail2ban::{Fail2ban, Jails};
-use holdfast_host::{firewall, survey};
+use holdfast_host::{databases, firewall, survey};
 use holdfast_proto::control::Notice;
 use holdfast_status::Kind;
 
@@ -17,6 +17,7 @@ use crate::sync::{blocking, lock};
 const EVERY: Duration = Duration::from_secs(3);
 /// After a failure, the call to fail2ban or the firewall is retried once in this many rounds.
 const RETRY_ROUNDS: u32 = 20;
+const DATABASE_ROUNDS: u32 = 10;
 
 #[derive(Clone, Default)]
 pub(crate) struct Surveyed {
@@ -32,6 +33,8 @@ struct Watcher {
     /// The PBX's run (see `survey`) whose log files fail2ban has opened.
     opened: Option<u64>,
     failure: Option<String>,
+    /// What the databases' settings name outside the replicated directories. The agent watches a PBX that runs.
+    unreplicated: Vec<String>,
     has_tried_firewall: bool,
     rounds: u32,
 }
@@ -75,6 +78,12 @@ impl Watcher {
         pbx_jails.retain(|_| found.as_ref().is_some_and(Fail2ban::runs));
         let mut notices = survey::with_jails(config, jails);
         notices.extend(self.failure.iter().map(|what| Kind::Fail2banNotGuarding.notice(what)));
+        if run.is_some() {
+            self.unreplicated.clear();
+        } else if self.rounds.is_multiple_of(DATABASE_ROUNDS) {
+            self.unreplicated = databases::unreplicated(config);
+        }
+        notices.extend(self.unreplicated.iter().map(|what| Kind::UnitLocalData.notice(what)));
         Surveyed { notices, pbx_jails }
     }
 }

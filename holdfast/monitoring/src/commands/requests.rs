@@ -72,6 +72,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             DrillRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
             command("drill")
         }),
+        "local_files.LocalFiles/Dismiss" => CommandOfAnyNode(|_| command("pbx local")),
         "recordings.Recordings/Purge" => Command(purge),
         "recordings.Recordings/Reindex" => Command(|bytes| {
             let is_new = ReindexRequest::decode(bytes).ok()?.new_archive;
@@ -159,6 +160,8 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         | "diagnostics.Diagnostics/ConnectBack"
         | "diagnostics.Diagnostics/Locate"
         | "events.Events/Read"
+        | "local_files.LocalFiles/List"
+        | "local_files.LocalFiles/Read"
         | "recordings.Recordings/Fetch"
         | "recordings.Recordings/List"
         | "recordings.Retention/Deletions"

@@ -77,6 +77,14 @@ fn registrations_voicemail_call_records_and_recordings_survive_a_cut() {
         n3,
         "holdfast wait; holdfast config validate --strict; test ! -L /etc/asterisk",
     );
+    write(n2, "/etc/mysql/mariadb.conf.d/99.cnf", "[mysqld]\ndatadir = /opt\n");
+    write(n2, "/etc/fail2ban/jail.d/off.local", "[asterisk]\nenabled = false\n");
+    wait_output(n2, "cat /etc/fail2ban/jail.d/zz-holdfast.local", "# [asterisk]");
+    wait_output(n1, "holdfast status || true", "mariadb.service name /opt");
+    sh(
+        n2,
+        "rm /etc/mysql/mariadb.conf.d/99.cnf /etc/fail2ban/jail.d/off.local; holdfast wait",
+    );
 
     sh(n2, "! systemctl is-active mariadb.socket");
     let network = Network::new(machines.switch_netns(), [10, 0, 0, 254].into(), VIP.parse().unwrap());

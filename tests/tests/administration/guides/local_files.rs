@@ -13,7 +13,7 @@ keep_local = ["/var/lib/pbx/manual"]
 const PREPARE: &str =
     "mkdir -p /srv/faxes /etc/pbx /var/lib/pbx/manual; hostname >/var/lib/pbx/manual/version; echo old >/etc/pbx/plan
 sed -i 's|exec 3>>calls|& 4>>/srv/faxes/queue|' /etc/systemd/system/pbx.service; systemctl daemon-reload";
-const STATUS: &str = "holdfast status || true";
+const STATUS: &str = r"holdfast status | tr -s '\n ' ' '";
 
 #[test]
 fn what_is_not_replicated_is_reported_until_it_is_taken_in() {
@@ -69,16 +69,17 @@ fn what_is_not_replicated_is_reported_until_it_is_taken_in() {
     );
     sh(
         n2,
-        "systemd-run --unit editor --working-directory /etc/pbx sh -c 'trap \"touch late\" TERM; sleep 1h'; holdfast switchover n2",
+        "systemd-run --unit editor --working-directory /etc/pbx sh -c 'trap \"echo x >late\" TERM; sleep 1h'; holdfast switchover n2",
     );
     sh(
         n2,
         "grep fax /srv/faxes/1; grep n2 /var/lib/pbx/manual/version; grep n1 /srv/holdfast/var/lib/pbx/manual/version",
     );
+    sh(n2, "install -m 600 /dev/null /etc/pbx/late");
     wait_output(n2, STATUS, "of editor.service) uses the local /etc/pbx");
     sh(
         n2,
-        "systemctl stop editor; holdfast pbx local --copy --yes; test -e /etc/pbx/late",
+        "systemctl stop editor; holdfast pbx local --copy --force --yes; stat -c %a.%s /etc/pbx/late | grep -x 600.2",
     );
     wait_ok(n2);
     sh(n1, "holdfast switchover n1; grep n1 /var/lib/pbx/manual/version");

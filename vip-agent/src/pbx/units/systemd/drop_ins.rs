@@ -156,7 +156,11 @@ fn text(service: &str, conditions: &[(&str, PathBuf)]) -> String {
         )
     };
     let conditions = String::from_iter([&permit].into_iter().chain(conditions).map(line));
-    format!("[Unit]\nWants={HELPER}{service}\nAfter={HELPER}{service}\n{conditions}")
+    // In newer versions of systemd, `Restart=` ignores conditions. A site's drop-in can also reset them all by accident.
+    format!(
+        "[Unit]\nWants={HELPER}{service}\nAfter={HELPER}{service}\n{conditions}[Service]\nExecCondition=+/usr/bin/test -e {:?}\n",
+        permit.1
+    )
 }
 
 fn helper() -> Result<String> {

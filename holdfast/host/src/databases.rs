@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use holdfast_host::migration::list;
-use holdfast_host::services::properties;
-use holdfast_host::{files, output};
+use holdfast_config::Config;
 use holdfast_system::processes::Process;
+
+use crate::migration::list;
+use crate::services::{self, properties};
+use crate::{escape, files, output};
 
 pub const MYSQL_DATA: &str = "/var/lib/mysql";
 const MYSQL_SETTINGS: [&str; 3] = ["/etc/my.cnf", "/etc/my.cnf.d", "/etc/mysql"];
@@ -43,6 +45,41 @@ pub fn of_service(service: &str) -> Database {
     };
     found.directories.retain(|it| it.is_dir());
     found
+}
+
+/// Describes each directory that a critical database would use on this node, and that is not replicated.
+pub fn unreplicated(config: &Config) -> Vec<String> {
+    let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let shared = config.units.iter().flat_map(|it| it.binds.iter().chain(&it.links));
+    let shared = Vec::from_iter(shared.chain([&config.mount.path]));
+    let is_replicated = |path: &Path| {
+        shared
+            .iter()
+            .any(|it| path.starts_with(it) || resolve(path).starts_with(resolve(it)))
+    };
+    let mut found = Vec::new();
+    for unit in config.own_units().iter().filter(|it| it.critical) {
+        for service in services::of(std::slice::from_ref(unit)) {
+            let local = of_service(service)
+                .directories
+                .into_iter()
+                .filter(|it| !is_replicated(it) && !unit.accepts_local(it));
+            found.extend(local.map(|it| {
+                format!(
+                    "the settings of {service} name {}, which is not replicated",
+                    escape::path(it)
+                )
+            }));
+        }
+    }
+    found
+}
+
+/// Returns true if a line of these settings has the address outside its comment.
+pub fn names_address(settings: &str, address: std::net::IpAddr) -> bool {
+    let lines = settings.lines().filter_map(|line| line.split(['#', ';']).next());
+    let mut words = lines.flat_map(|line| line.split([' ', '\t', '=', ',', '"', '\'']));
+    words.any(|word| word.parse() == Ok(address))
 }
 
 /// Each of these servers works in its data directory. That outranks a setting that was changed since its start.
@@ -137,6 +174,19 @@ fn postgresql(server: &Process, instance: &str) -> Database {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_counts_only_as_a_whole_word_outside_comments() {
+        let lines = [
+            "bind-address=10.0.0.1",
+            "listen_addresses = 'localhost,10.0.0.1'",
+            "a = 10.0.0.11 # 10.0.0.1",
+        ];
+        assert_eq!(
+            lines.map(|it| names_address(it, [10, 0, 0, 1].into())),
+            [true, true, false]
+        );
+    }
 
     #[test]
     fn options_are_read_in_each_spelling() {
