@@ -79,6 +79,7 @@ histories: setup
 
 mutations: setup
 	@$(quick) SEEDS=$(or $(SEEDS),3000) scripts/mutations.sh
+	@$(quick) scripts/compose-mutations.sh
 
 fuzz: setup
 	@SECONDS_EACH=$(or $(SECONDS_EACH),60) TARGET=$(TARGET) scripts/fuzz.sh

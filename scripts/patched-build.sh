@@ -2,6 +2,7 @@
 # Builds a patched copy of the committed tree. The binaries go to $patched_programs of env.sh, so that they are
 # never taken for those of this tree.
 # Usage: patched-build.sh CARGO_ARGUMENT... <PATCH
+# With TESTS_OF=PACKAGE, it builds that package's unit tests instead.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
@@ -17,4 +18,7 @@ git archive HEAD | tar --extract --touch --directory "$copy"
 cd "$copy"
 git apply
 # Without --workspace the dependencies would get other features and be compiled again.
-cargo build --target-dir "$(dirname "$patched_programs")" --profile "$profile" --locked --workspace "$@"
+command=(build --workspace)
+# The second package has the same effect on the features; see its manifest.
+[[ -z ${TESTS_OF:-} ]] || command=(test --no-run --lib --package "$TESTS_OF" --package holdfast-compatibility)
+cargo "${command[@]}" --target-dir "$(dirname "$patched_programs")" --profile "$profile" --locked "$@"

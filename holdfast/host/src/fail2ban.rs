@@ -280,7 +280,7 @@ impl Fail2ban {
     /// Keeps the daemon and a command from writing Holdfast's file at once.
     fn lock(&self) -> Result<fs::File> {
         let directory = fs::File::open(&self.directory)?;
-        directory.lock()?;
+        rustix::fs::flock(&directory, rustix::fs::FlockOperation::LockExclusive)?;
         Ok(directory)
     }
 

@@ -1,5 +1,6 @@
 //! A compose unit on three real Docker engines.
 
+mod contract;
 mod portsip;
 mod vendor;
 

@@ -116,7 +116,10 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
         Request::Replay(from, until) => Answer::Events(events(docker, from, Some(until)).try_collect().await?),
         Request::Follow(from) => Answer::Done(
             events(docker, from, None)
-                .try_for_each(|it| future::ok(sink.send(it).unwrap_or(())))
+                .try_for_each(|it| {
+                    drop(sink.send(it));
+                    future::ok(())
+                })
                 .await?,
         ),
         Request::Version => {

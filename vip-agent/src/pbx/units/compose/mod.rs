@@ -121,9 +121,9 @@ impl Compose {
         self.published.borrow().containers.clone()
     }
 
-    /// Whether any container of the project runs or is about to.
+    /// Whether any container of the project runs or is about to. A hold depends on this, so the kernel is asked first.
     pub(crate) async fn runs(&self) -> Result<bool> {
-        Ok(matches!(self.ask(Command::Runs).await?, Reply::Runs(true)))
+        Ok(self.cgroups().is_some() || matches!(self.ask(Command::Runs).await?, Reply::Runs(true)))
     }
 
     pub(crate) async fn check(&self) -> Result<Check> {

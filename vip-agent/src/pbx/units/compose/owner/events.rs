@@ -198,7 +198,7 @@ impl Owner {
         match (action, &container.service) {
             (Action::Die, _) => drop(self.health.remove(&id)),
             (Action::Stop, Some(service)) if is_foreign => {
-                drop(self.events.unconfirmed.insert(id, (service.clone(), self.fresh(step))))
+                self.events.unconfirmed.insert(id, (service.clone(), self.fresh(step)));
             }
             _ => {}
         }

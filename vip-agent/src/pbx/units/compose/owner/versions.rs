@@ -214,7 +214,7 @@ impl Owner {
             };
             match ended(self.docker::<Option<Image>>(step, Request::Image(name.clone()), since))? {
                 Ok(Some(image)) if image.content != pin.content => {
-                    drop(services.insert(service.clone(), Pin::new(name.clone(), image)))
+                    services.insert(service.clone(), Pin::new(name.clone(), image));
                 }
                 Ok(None) => lacking_image.clone_from(name),
                 Ok(Some(_)) | Err(_) => continue,

@@ -164,7 +164,7 @@ impl Owner {
             // The event about a change may come after the answer.
             (Call::Up(_), _) => (view.changed, view.created) = (next, next),
             (Call::Docker(Request::Start(_) | Request::Stop(..) | Request::Kill(_) | Request::Remove(_)), _) => {
-                view.changed = next
+                view.changed = next;
             }
             _ => {}
         }

@@ -71,7 +71,7 @@ impl Agent {
                 unit: 0,
                 service: Some(service),
                 intervention,
-            }))
+            }));
         });
         let (mut driver, mut is_stalled) = (Box::pin(driver.run()), this.is_stalled.subscribe());
         this.tasks.spawn(async move {
