@@ -25,14 +25,15 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
     add_unexplained(&cluster, &links, &mut problems);
     problems.extend(procedures::problems(&cluster));
     planned::review(&cluster, &mut problems);
-    if cluster
+    if let Some(alarm) = cluster
         .active()
         .and_then(|node| crate::software::outdated_files(node.agent()?))
-        .is_some()
     {
         for problem in problems.iter_mut().filter(|it| it.id == Kind::SoftwareDiffers) {
-            "The active node's files are outdated. Follow the advice of `version-differs` first."
-                .clone_into(&mut problem.advice);
+            problem.advice = format!(
+                "The active node's files may be outdated. Follow the advice of `{}` first.",
+                alarm.id
+            );
         }
     }
 

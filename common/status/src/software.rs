@@ -15,7 +15,7 @@ pub fn missing_required(status: &NodeStatus) -> Option<&Software> {
         .find(|item| item.required && item.digest == MISSING)
 }
 
-/// Returns the active node's alarm about compose files that are older than the data. Those must replace no others.
+/// Returns the active node's alarm about compose files that are, or may be, older than the data. Those must replace no others.
 #[doc(hidden)]
 pub fn outdated_files(active: &AgentReport) -> Option<&Notice> {
     active.notices.iter().find(|notice| {
@@ -23,7 +23,7 @@ pub fn outdated_files(active: &AgentReport) -> Option<&Notice> {
             .software
             .iter()
             .any(|it| it.key.starts_with(&format!("{}/image/", notice.subject)));
-        notice.id == Kind::VersionDiffers
+        (notice.id == Kind::VersionDiffers || notice.id == Kind::UpgradeUnfinished)
             && is_compose
             && !active.versions.iter().any(|it| it.unit == notice.subject && it.is_edit)
     })

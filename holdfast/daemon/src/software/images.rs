@@ -76,15 +76,28 @@ fn lacking(agent: &AgentLink) -> Vec<RecordedImage> {
 }
 
 pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
-    let mut retry = RETRY_FIRST;
+    let (mut retry, mut unmarked) = (RETRY_FIRST, Vec::<RecordedImage>::new());
     loop {
         let mut failure = None;
         for image in lacking(&agent) {
-            if let Err(error) = fetch(&peers, &agent, &image).await {
+            if let Err(error) = fetch(&peers, &agent, &image, &mut unmarked).await {
                 failure = Some(format!(
                     "the image {} could not be copied to this node: {error:#}",
                     image.name
                 ));
+            }
+        }
+        // Only the agent can tell a copy's id, and it first creates the containers.
+        let reported = Vec::from_iter(agent.state().agent.iter().flat_map(|report| report.images.clone()));
+        for image in reported.iter().filter(|it| !it.id.is_empty()) {
+            if unmarked
+                .extract_if(.., |it| {
+                    it.content == image.content && it.docker_socket == image.docker_socket
+                })
+                .count()
+                > 0
+            {
+                mark_as_copy(&image.id, &image.docker_socket).await;
             }
         }
         agent.state().image_failure.clone_from(&failure);
@@ -107,7 +120,7 @@ async fn until(holds: impl Fn() -> bool) {
 
 /// Copies an image from a peer. If no peer is known to have the image, this does nothing, because the status reports
 /// that case separately.
-async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage) -> Result<()> {
+async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage, loaded: &mut Vec<RecordedImage>) -> Result<()> {
     let is_lacking = || lacking(agent).iter().any(|it| it.content == image.content);
     let mut sources = Vec::new();
     for name in peers.client.names() {
@@ -130,15 +143,9 @@ async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage) -> Resul
                 ..ImageRequest::default()
             };
             load_image(peers, &source.name, request, &image.docker_socket).await?;
+            loaded.extend((!loaded.contains(image)).then(|| image.clone()));
             let reported = timeout(REPORTED_WITHIN, until(|| !is_lacking())).await;
             reported.map_err(|_| anyhow!("Docker has loaded it, but with other contents than the recorded ones"))?;
-            let all = Vec::from_iter(agent.state().agent.iter().flat_map(|report| report.images.clone()));
-            if let Some(copy) = all
-                .iter()
-                .find(|it| it.content == image.content && it.docker_socket == image.docker_socket)
-            {
-                mark_as_copy(&copy.id, &copy.docker_socket).await;
-            }
             anyhow::Ok(())
         };
         outcome = copy.await.with_context(|| format!("from {}", source.name));

@@ -80,7 +80,7 @@ impl Client<'_> {
 
     fn exec(&mut self, script: &str) {
         let created = self.note(
-            "POST /containers/a/exec",
+            "POST /containers/app/exec",
             &json!({"Cmd": ["/bin/sh", "-c", script]}),
             &[],
         );
@@ -129,6 +129,7 @@ fn transcript(socket: &Path) -> Vec<String> {
         unix_ms() - 1000,
     );
     client.get("/version", &["/Components/0/Name", "/Components/1/Name"]);
+    client.get("/networks/absent", &[]);
     client.get("/images/absent:1/json", &[]);
     let image = client.get("/images/pbx:1/json", &["/RootFS/Type"])["Id"]
         .as_str()
@@ -141,15 +142,15 @@ fn transcript(socket: &Path) -> Vec<String> {
         "HostConfig": {"NetworkMode": "host", "RestartPolicy": {"Name": "always"}},
     });
     for (name, config) in [
-        ("a", &config),
-        ("a", &config),
-        ("b", &json!({"Image": image, "Cmd": ["x"]})),
+        ("app", &config),
+        ("app", &config),
+        ("site", &json!({"Image": image, "Cmd": ["x"]})),
     ] {
         client.note(&format!("POST /containers/create?name={name}"), config, &[]);
     }
     for _ in 0..2 {
         client.get(
-            "/containers/a/json",
+            "/containers/app/json",
             &[
                 "/Config/Image",
                 "/Config/StopTimeout",
@@ -159,15 +160,15 @@ fn transcript(socket: &Path) -> Vec<String> {
             ],
         );
         client.note(
-            "POST /containers/a/update",
+            "POST /containers/app/update",
             &json!({"RestartPolicy": {"Name": "no"}}),
             &[],
         );
     }
     let [start, stop, kill] = [
-        "POST /containers/a/start",
-        "POST /containers/a/stop?t=20",
-        "POST /containers/a/kill",
+        "POST /containers/app/start",
+        "POST /containers/app/stop?t=20",
+        "POST /containers/app/kill",
     ];
     client.exec("exit 0");
     client.change(&[kill, start, start]);
@@ -182,7 +183,7 @@ fn transcript(socket: &Path) -> Vec<String> {
         "DELETE /images/pbx:1",
         "DELETE /images/copy:1",
     ]);
-    client.change(&[start, "DELETE /containers/a?force=true", start]);
+    client.change(&[start, "DELETE /containers/app?force=true", start]);
     client.get(
         &format!("/containers/json?all=true&filters=%7B%22ancestor%22:%5B%22{image}%22%5D%7D"),
         &["/0/Names", "/1"],
@@ -191,7 +192,7 @@ fn transcript(socket: &Path) -> Vec<String> {
         client.get("/images/json?all=true", &["/0/RepoTags"]);
         client.get("/volumes", &["/Volumes/0/Name", "/Volumes/0/Options/device"]);
         client.change(&[
-            "DELETE /containers/b?force=true",
+            "DELETE /containers/site?force=true",
             "DELETE /images/copy:1",
             "DELETE /volumes/data",
         ]);

@@ -21,6 +21,8 @@ pub(super) enum Call {
     Look(Vec<(String, Option<i32>)>),
     /// Asks whether the machine is being shut down.
     IsShuttingDown,
+    /// Asks whether a local path exists.
+    Exists(String),
     ReadFiles,
     /// Runs `config`. The fields are the digest of the files, and the services that are not critical.
     Resolve(String, Vec<String>),
@@ -61,6 +63,7 @@ pub(super) enum Request {
     RemoveImage(String, Vec<String>),
     /// Creates a container from the image with this id, and removes it.
     TryImage(String),
+    HasNetwork(String),
     Volumes,
     /// Takes a volume's name. A volume that is in use stays.
     RemoveVolume(String),
@@ -84,6 +87,7 @@ impl Request {
             Self::Tag(..) => "naming an image",
             Self::RemoveImage(..) => "removing an image",
             Self::TryImage(_) => "creating a container",
+            Self::HasNetwork(_) => "inspecting a network",
             Self::Volumes => "listing volumes",
             Self::RemoveVolume(_) => "removing a volume",
         }

@@ -172,6 +172,10 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
             Err(error) if status_of(&error) == Some(NOT_FOUND) => Answer::Image(None),
             found => Answer::Image(Some(image(found?))),
         },
+        Request::HasNetwork(name) => match docker.inspect_network(&name, None).await {
+            Err(error) if status_of(&error) == Some(NOT_FOUND) => Answer::Flag(Some(false)),
+            found => found.map(|_| Answer::Flag(Some(true)))?,
+        },
         Request::Images => {
             let all = docker
                 .list_images(Some(ListImagesOptions {

@@ -112,6 +112,7 @@ impl Host for Server {
                 Call::IsShuttingDown => Ok(Answer::Flag(Some(
                     systemd::is_booted() && systemd::is_shutting_down().await,
                 ))),
+                Call::Exists(path) => off_runtime(move || Ok(Answer::Flag(Path::new(&path).try_exists().ok()))).await,
                 Call::ReadFiles => off_runtime(move || Ok(Answer::Files(read_files(&settings.compose)))).await,
                 Call::Review(text) => {
                     off_runtime(move || {
@@ -124,13 +125,34 @@ impl Host for Server {
                     })
                     .await
                 }
-                Call::Resolve(_, non_critical) => self.resolve(&settings.compose, &non_critical).await,
+                Call::Resolve(_, non_critical) => self.resolve(settings, &non_critical).await,
                 Call::Up(up) => self.up(&settings, up).await.map(Answer::Done),
                 Call::Docker(_) | Call::Look(_) => unreachable!("the driver makes these calls"),
             }
         };
         answer.map(|it| it.map_err(|error| error.sentence().into())).boxed()
     }
+}
+
+/// Resolves a site's own links, and stops where they lead to the replicated data, which a standby cannot read.
+fn follow_links(path: &str, settings: &Settings) -> String {
+    const LINKS_MAX: usize = 40;
+    let (mut done, mut rest, mut links) = (PathBuf::new(), PathBuf::from(path), 0);
+    while let Some(first) = rest.iter().next().map(PathBuf::from) {
+        rest = rest.iter().skip(1).collect();
+        let next = done.join(&first);
+        if first == Path::new("..") {
+            done.pop();
+        } else if links < LINKS_MAX
+            && !settings.is_replicated(&next)
+            && let Ok(target) = next.read_link()
+        {
+            (rest, links) = (target.join(rest), links + 1);
+        } else {
+            done = next;
+        }
+    }
+    done.to_string_lossy().into_owned()
 }
 
 impl Server {
@@ -154,17 +176,24 @@ impl Server {
         }
     }
 
-    async fn resolve(&self, config: &Compose, non_critical: &[String]) -> Result<Answer> {
+    async fn resolve(&self, settings: Arc<Settings>, non_critical: &[String]) -> Result<Answer> {
+        let config = &settings.compose;
         let words = self.command(config, config.project.as_deref(), &["config"]).await?;
         // The program may have been replaced by the other one.
         let text = output_of(&words, &self.environment, RESOLVE_WITHIN)
             .await
             .inspect_err(|_| self.program.set(None))?;
         let name = config.project.clone().unwrap_or_else(|| directory_name(&config.file));
-        let project = Project::parse(&text, &name, non_critical).map_err(|why| Error::Unhealthy {
+        let mut project = Project::parse(&text, &name, non_critical).map_err(|why| Error::Unhealthy {
             what: format!("reading {}: {why}", config.file.display()),
         })?;
-        Ok(Answer::Project((project.into(), text.into())))
+        off_runtime(move || {
+            for path in project.services.values_mut().flat_map(|it| &mut it.opened_at_creation) {
+                *path = follow_links(path, &settings);
+            }
+            Ok(Answer::Project((project.into(), text.into())))
+        })
+        .await
     }
 
     async fn up(&self, settings: &Settings, up: Up) -> Result<()> {

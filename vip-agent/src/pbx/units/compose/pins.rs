@@ -41,7 +41,7 @@ impl Pin {
 }
 
 /// Returns an image's name without its registry, namespace, tag and digest.
-pub(super) fn repository(name: &str) -> &str {
+fn repository(name: &str) -> &str {
     let last = name.rsplit('/').next().unwrap_or_default();
     last.split([':', '@']).next().unwrap_or_default()
 }
@@ -63,6 +63,10 @@ impl FileHistory {
         self.superseded.is_empty()
             || self.current.contains(digest)
             || (was_current && !self.superseded.contains(digest))
+    }
+
+    pub(super) fn is_superseded(&self, digest: &String) -> bool {
+        self.superseded.contains(digest)
     }
 
     pub(super) fn add(&mut self, digest: &String, node: &str) {

@@ -26,6 +26,9 @@ pub(super) struct Service {
     /// The paths on the host without which Docker cannot create its container.
     #[serde(default)]
     pub opened_at_creation: Vec<String>,
+    /// The networks that it uses and Compose does not create.
+    #[serde(default)]
+    pub external_networks: Vec<String>,
     pub critical: bool,
     /// The service has completed when it exits with 0. Any other service is dead when it exits.
     pub one_shot: bool,
@@ -90,6 +93,7 @@ impl Project {
                 definition: blake3::hash(format!("{yaml:?}{shared:?}").as_bytes()).to_hex()[..16].to_owned(),
                 device_volumes: device_volumes(root, yaml),
                 opened_at_creation: opened_at_creation(root, yaml),
+                external_networks: external_networks(root, yaml),
                 image: yaml["image"].as_str().map(str::to_owned),
                 container_name: yaml["container_name"].as_str().map(str::to_owned),
                 critical: !non_critical.contains(name),
@@ -238,6 +242,25 @@ fn device_volumes(root: &Yaml, service: &Yaml) -> Vec<Volume> {
         .collect()
 }
 
+fn external_networks(root: &Yaml, service: &Yaml) -> Vec<String> {
+    let external = entries(&service["networks"]).filter_map(|(key, _)| {
+        let network = &root["networks"][key.as_str()];
+        network["external"]
+            .as_bool()?
+            .then(|| network["name"].as_str().unwrap_or(&key).to_owned())
+    });
+    external.collect()
+}
+
+/// Returns the services whose volumes or namespaces this one uses. Their containers must exist first.
+fn shared_with(service: &Yaml) -> impl Iterator<Item = &str> {
+    let namespaces = ["network_mode", "ipc", "pid"]
+        .into_iter()
+        .filter_map(|key| service[key].as_str()?.strip_prefix("service:"));
+    let volumes = service["volumes_from"].as_vec().into_iter().flatten();
+    namespaces.chain(volumes.filter_map(|it| it.as_str()?.trim_start_matches("service:").split(':').next()))
+}
+
 /// Docker checks the source of a bind that it may not create. It also mounts a volume to fill it from the image, which a
 /// standby can prevent only for `device_volumes`.
 fn opened_at_creation(root: &Yaml, service: &Yaml) -> Vec<String> {
@@ -256,18 +279,23 @@ fn opened_at_creation(root: &Yaml, service: &Yaml) -> Vec<String> {
                 .map(str::to_owned),
         }
     };
-    let files = ["secrets", "configs"]
-        .into_iter()
-        .filter(|key| !service[*key].is_badvalue());
-    let files = files
-        .flat_map(|key| entries(&root[key]))
-        .filter_map(|(_, it)| it["file"].as_str().map(str::to_owned));
+    let files = ["secrets", "configs"].into_iter().flat_map(|key| {
+        let used = service[key].as_vec().into_iter().flatten();
+        used.filter_map(move |it| {
+            root[key][it["source"].as_str().or(it.as_str())?]["file"]
+                .as_str()
+                .map(str::to_owned)
+        })
+    });
     service["volumes"]
         .as_vec()
         .into_iter()
         .flatten()
         .filter_map(path)
         .chain(files)
+        // A network share is no path.
+        .filter(|it| it.starts_with('/') && !it.starts_with("//"))
+        .chain(shared_with(service).flat_map(|other| opened_at_creation(root, &root["services"][other])))
         .collect()
 }
 
@@ -290,6 +318,21 @@ fn dependencies(service: &Yaml) -> BTreeMap<String, Dependency> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_needs_its_external_networks_and_the_paths_of_those_that_it_shares_with() {
+        let text = "
+networks: {lan: {external: true, name: office}, own: {}}
+secrets: {key: {file: /key}, unused: {file: /unused}}
+services:
+  a: {networks: {lan: null, own: null}, secrets: [{source: key}], volumes: [{type: bind, source: /data}]}
+  b: {network_mode: 'service:a'}
+  c: {volumes_from: ['b:ro']}
+";
+        let services = Project::parse(text, "pbx", &[]).unwrap().services;
+        assert_eq!(services["a"].external_networks, ["office"]);
+        assert_eq!(services["c"].opened_at_creation, ["/data", "/key"]);
+    }
 
     /// Three levels of services, of which `board` is not critical.
     fn pbx() -> Project {

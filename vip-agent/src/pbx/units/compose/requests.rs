@@ -93,6 +93,8 @@ impl Requests {
                     until: now.plus(REPORTED_WITHIN),
                 })
             }
+            // Each request causes its own `stop`, so that of somebody else's request still counts.
+            Action::Stop if self.own_stops.remove(id) => None,
             Action::Stop => is_stopping.then_some(Request::Unconfirmed {
                 until: now.plus(CONFIRMED_WITHIN),
             }),
@@ -174,6 +176,18 @@ mod tests {
         ] {
             assert_eq!(after(&mut Requests::default(), actions), expected, "{actions:?}");
         }
+    }
+
+    #[test]
+    fn an_ignored_signal_does_not_turn_the_agents_stop_into_a_request() {
+        let mut requests = Requests::default();
+        after(&mut requests, &[StopSignal]);
+        requests.expect_stop("id");
+        after(&mut requests, &[StopSignal, Die]);
+        assert_eq!(
+            [Stop; 2].map(|it| requests.hear("a", "id", it, BootMs(0))),
+            [false, true]
+        );
     }
 
     #[test]

@@ -175,10 +175,10 @@ impl Owner {
         if matches!(action.as_str(), "create" | "start" | "update") {
             self.view.inspected.insert(id.clone(), self.ledger.next);
         }
-        // Without an inspection, any signal that a program can catch may be its stop signal. Only `stop` confirms that.
+        // Without an inspection, only the usual stop signals count. Others rotate logs or reload settings.
         let stop_signal = self.last_details(step, &id).map(|it| it.stop_signal);
         let is_stop_signal = stop_signal.map_or(
-            ![libc::SIGKILL, libc::SIGHUP, libc::SIGSTOP].map(Some).contains(&signal),
+            [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT].map(Some).contains(&signal),
             |it| signal == Some(it),
         );
         let action = match action.as_str() {

@@ -211,10 +211,23 @@ impl Owner {
         let (before, converters) = (self.data(step), Vec::from_iter(converters.iter().map(|it| &it.1)));
         let mut pins = Pins::clone(&self.pins(step));
         let after = pins.learn(before, images, running, &converters, step.now.unix.0);
-        if pins.changed_unix_ms != self.pins(step).changed_unix_ms && are_files_compared(step) {
+        let old = self.pins(step);
+        let has_changed = pins.changed_unix_ms != old.changed_unix_ms;
+        if (has_changed || before == Data::Converted) && are_files_compared(step) {
             let files: Files = self.ledger.ask(step, Call::ReadFiles, since.number)?;
-            pins.files.upgrade(&files.digest, &step.mandate.node);
-            self.images.had_current_files = Some(pins.changed_unix_ms);
+            // Older files become the right ones again only together with the previous images.
+            let is_rollback = pins
+                .services
+                .iter()
+                .any(|(name, pin)| old.previous.get(name) == Some(&pin.content));
+            let is_outdated = pins.files.is_superseded(&files.digest);
+            if has_changed && (is_rollback || !is_outdated) {
+                pins.files.upgrade(&files.digest, &step.mandate.node);
+                self.images.had_current_files = Some(pins.changed_unix_ms);
+            } else if !is_outdated {
+                // The vendor's script writes its file before the services start, and a failover may come between.
+                pins.files.add(&files.digest, &step.mandate.node);
+            }
         }
         let key = Record::Upgrade(step.unit()).to_string();
         match (before, after) {

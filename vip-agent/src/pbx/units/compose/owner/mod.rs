@@ -57,7 +57,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    fn is_replicated(&self, path: &Path) -> bool {
+    pub(super) fn is_replicated(&self, path: &Path) -> bool {
         self.replicated
             .iter()
             .chain([&self.mount])

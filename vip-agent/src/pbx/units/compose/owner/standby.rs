@@ -9,7 +9,7 @@ use super::create::Creation;
 use super::halt::{Release, Scope};
 use super::{Mode, Owner, Poll, Since, Step, ended};
 use crate::clock::BootMs;
-use crate::pbx::units::compose::calls::Request;
+use crate::pbx::units::compose::calls::{Call, Request};
 use crate::pbx::units::compose::container::of_service;
 use crate::pbx::units::compose::project::Project;
 
@@ -42,9 +42,12 @@ impl Preparation {
 }
 
 impl Owner {
-    /// Returns the project if its containers may be created now. The operator may be running Compose during maintenance.
+    /// Returns the project if its containers may be created now. The operator may be running Compose during maintenance,
+    /// so only an attempt that has failed is repeated then.
     fn preparable(&self, step: &Step<'_>) -> Option<Arc<Project>> {
-        let is_free = step.mandate.is_standby && !step.mandate.is_in_maintenance && self.outage().is_none();
+        let is_free = step.mandate.is_standby
+            && (!step.mandate.is_in_maintenance || self.standby.failures.contains_key(&true))
+            && self.outage().is_none();
         self.file
             .project
             .clone()
@@ -132,6 +135,36 @@ impl Owner {
                 && let Err(failure) = ended(self.docker::<()>(step, Request::TryImage(image.id), tried))?
             {
                 return Ok(Some(format!("the image {} is not usable: {}", pin.name, failure.why)));
+            }
+        }
+        self.missing_resource(step, tried)
+    }
+
+    /// Names a network or a local path that a critical service needs. It may have been removed since the container's creation.
+    fn missing_resource(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Option<String>> {
+        let (project, settings) = (self.file.project.clone(), step.settings);
+        for service in project
+            .iter()
+            .flat_map(|it| it.services.values())
+            .filter(|it| it.critical)
+        {
+            for name in &service.external_networks {
+                if self.docker::<Option<bool>>(step, Request::HasNetwork(name.clone()), since)? == Some(false) {
+                    return Ok(Some(format!("Docker has no network {name}")));
+                }
+            }
+            for path in service
+                .opened_at_creation
+                .iter()
+                .filter(|it| !settings.is_replicated(Path::new(it)))
+            {
+                if self
+                    .ledger
+                    .ask::<Option<bool>>(step, Call::Exists(path.clone()), since.number)?
+                    == Some(false)
+                {
+                    return Ok(Some(format!("{path} does not exist")));
+                }
             }
         }
         Ok(None)

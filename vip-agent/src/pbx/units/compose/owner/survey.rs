@@ -50,8 +50,8 @@ impl Owner {
         ))?;
         if let Ok(Some(why)) = ended(self.obstacle(step, since))? {
             let what = format!("the containers of unit {} cannot be created here: {why}", step.unit());
-            let advice = "Check Docker and its free space on that node. If an image is incomplete, remove it, and Holdfast \
-                          copies it again.";
+            let advice = "Check Docker and its free space on that node. If an image is incomplete, remove it by its id \
+                          with `docker rmi --force`, and Holdfast copies it again.";
             found
                 .problems
                 .push(unavailable(step.unit(), what, settings.unit.critical).advise(advice));

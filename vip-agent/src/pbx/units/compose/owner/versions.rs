@@ -13,11 +13,18 @@ use super::images::{all_pins, are_files_compared};
 use super::{Owner, Poll, Since, Step, ended};
 use crate::pbx::software::Surveyed;
 use crate::pbx::units::compose::calls::{Image, Request};
-use crate::pbx::units::compose::pins::{FileHistory, Pin, Pins, repository};
+use crate::pbx::units::compose::pins::{FileHistory, Pin, Pins};
 
 /// What an operator accepts in order to make this node's compose files the right ones.
 const OWN_FILES: &str = "files";
 const SWEEP_EVERY: Duration = Duration::from_secs(30);
+
+/// Returns an image's name as Docker lists it, without its tag and digest.
+fn repository(name: &str) -> &str {
+    let name = name.trim_start_matches("docker.io/").trim_start_matches("library/");
+    let last = name.rfind('/').unwrap_or(0);
+    name[last..].find([':', '@']).map_or(name, |end| &name[..last + end])
+}
 
 fn version(step: &Step<'_>, pins: &Pins, name: String, description: String) -> DataVersion {
     let mut records = step.records.end_of_upgrade(step.unit());

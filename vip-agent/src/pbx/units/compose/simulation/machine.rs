@@ -154,7 +154,7 @@ impl Host for Machine {
                 }
                 Call::Review(_) => Answer::Remarks(holdfast_config::compose::Remarks::default()),
                 Call::Up(up) => Answer::Done(self.up(up).await.map_err(|it| format!("Compose has failed: {it:?}"))?),
-                Call::Docker(_) | Call::Look(_) => unreachable!(),
+                Call::Exists(_) | Call::Docker(_) | Call::Look(_) => unreachable!(),
             })
         })
     }

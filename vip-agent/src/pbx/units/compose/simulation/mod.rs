@@ -249,6 +249,19 @@ async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
         world.pass(6000).await;
         assert_eq!(advice(&world).is_some(), is_outdated, "{file}");
     }
+    // Another service's new image does not make the old file the right one.
+    let machine = world.nodes[1].machine.clone();
+    machine.docker.state().load("db:14", "newer", true);
+    let replace = async move {
+        machine
+            .create(machine::FILE, "database", &serde_json::Value::Null)
+            .await
+            .unwrap();
+        machine.docker.state().start("database").unwrap();
+    };
+    world.finish(tokio::spawn(replace)).await;
+    world.pass(11_000).await;
+    assert!(world.register["images/pbx"].1.contains("newer") && advice(&world).is_some());
 }
 
 #[tokio::test]
