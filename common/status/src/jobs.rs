@@ -12,6 +12,8 @@ use crate::{Kind, orders, words};
 pub const BACKUP: &str = "backup";
 /// A nightly backup may take twelve hours longer than the one before.
 const DEFAULT_MAX_AGE_S: u64 = 36 * 3600;
+/// A job that has started claims its turn within this time.
+const FIRST_BEGINS_WITHIN_S: u64 = 10;
 
 pub fn last_success<'a>(given: &'a Orders, job: &str) -> Option<&'a Order> {
     Key::JobSuccess(job).get(given)
@@ -56,16 +58,23 @@ pub fn failure_notices(given: &Orders, node: &str) -> Vec<Notice> {
     failures.into_iter().map(notice).collect()
 }
 
-/// Describes the problem if backups are set up and none is recent enough.
-pub fn overdue(given: &Orders, now_unix_ms: u64) -> Option<String> {
-    let max_age_s = Key::BackupMaxAge
+/// Returns the age at which a backup is overdue, or `None` if no backups are expected.
+pub(crate) fn max_age_s(given: &Orders) -> Option<u64> {
+    let ordered = Key::BackupMaxAge
         .in_force(given)
         .and_then(|order| order.value.parse().ok());
-    let max_age_s = Some(max_age_s.unwrap_or(DEFAULT_MAX_AGE_S)).filter(|limit| *limit > 0)?;
+    Some(ordered.unwrap_or(DEFAULT_MAX_AGE_S)).filter(|limit| *limit > 0)
+}
+
+/// Describes the problem if backups are set up and none is recent enough.
+pub fn overdue(given: &Orders, now_unix_ms: u64) -> Option<String> {
+    let max_age_s = max_age_s(given)?;
     let Some(success) = last_success(given, BACKUP) else {
-        return Key::BackupsSetUp
-            .in_force(given)
-            .map(|_| "backups are set up, but none has ever succeeded".into());
+        let is_under_way = Key::all(given)
+            .any(|(key, order)| order.on && matches!(key, Key::Turn(Pair(BACKUP, _)) | Key::Procedures(_)));
+        let limit_s = if is_under_way { max_age_s } else { FIRST_BEGINS_WITHIN_S };
+        let waited_s = now_unix_ms.abs_diff(Key::BackupsSetUp.in_force(given)?.unix_ms) / 1000;
+        return (waited_s > limit_s).then(|| "backups are set up, but none has ever succeeded".into());
     };
     // A time far in the future comes from a wrong clock and proves nothing.
     let age_s = now_unix_ms.abs_diff(success.unix_ms) / 1000;

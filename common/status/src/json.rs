@@ -35,6 +35,7 @@ pub fn json(status: &ClusterStatus) -> Value {
             "node": success.node,
             "succeeded_unix_ms": success.unix_ms,
             "taken_unix_ms": crate::jobs::taken_unix_ms(success),
+            "verified_unix_ms": crate::backups::verified_unix_ms(&cluster.orders).filter(|_| name == crate::jobs::BACKUP),
         })).collect::<Vec<_>>(),
         "recordings": cluster.active().and_then(|node| node.status.recordings.as_ref()).map(recordings),
         "nodes": cluster.nodes.iter().map(|it| node(&cluster, it)).collect::<Vec<_>>(),

@@ -61,6 +61,8 @@ keys! {
         Reserved = "register/reserved",
         BackupsSetUp = "backup/set-up",
         BackupMaxAge = "backup/max-age-s",
+        /// The value has the confirmed rules that delete local recordings and kept versions.
+        DeletionRules = "recordings/rules",
         ---
         /// A stop that only this node obeys, and that ends when another leads. Its value is the revision that `Stop` had.
         LocalStop(&'a str) = "stop-on/",
@@ -85,6 +87,8 @@ keys! {
         /// The field is a node and a job.
         JobFailure(Pair<'a>) = "snapshot-failed/",
         BackupCannotStart(&'a str) = "backup/cannot-start/",
+        /// The field is the name of a `backups::State`.
+        BackupState(&'a str) = "backup/state/",
         /// The field is a job and the node that claims it.
         Turn(Pair<'a>) = "turn/",
         /// The value is the fingerprint of the key with which the node has called last.

@@ -4,6 +4,8 @@
 
 mod agent_report;
 mod assess;
+#[doc(hidden)]
+pub mod backups;
 pub mod catalog;
 #[doc(hidden)]
 pub mod compat;

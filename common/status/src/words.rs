@@ -90,6 +90,20 @@ pub fn refusal(status: &tonic::Status) -> String {
     }
 }
 
+/// Leaves out the middle of a text that is too long for a status message, such as one with a user's path.
+#[doc(hidden)]
+pub fn abridge(text: &str) -> String {
+    const END_CHARS: usize = 400;
+    match text
+        .char_indices()
+        .nth(END_CHARS)
+        .zip(text.char_indices().nth_back(END_CHARS))
+    {
+        Some(((head, _), (tail, _))) if head < tail => format!("{}...{}", &text[..head], &text[tail..]),
+        _ => text.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

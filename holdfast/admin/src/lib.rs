@@ -12,6 +12,7 @@ pub mod client;
 #[doc(hidden)]
 pub mod compat;
 pub mod configure;
+mod directory_lock;
 pub mod doctor;
 pub mod enrolment;
 pub mod error;

@@ -102,11 +102,17 @@ impl Nodes<'_> {
     }
 
     pub async fn review_retention(&self, confirmed: Option<ExpiryPolicy>) -> Result<Reviewed> {
+        self.review(ReviewRequest {
+            confirmed,
+            ..ReviewRequest::default()
+        })
+        .await
+    }
+
+    #[doc(hidden)]
+    pub async fn review(&self, request: ReviewRequest) -> Result<Reviewed> {
         let request = async |to| {
-            let mut answers = RetentionClient::new(to)
-                .review(ReviewRequest { confirmed })
-                .await?
-                .into_inner();
+            let mut answers = RetentionClient::new(to).review(request).await?.into_inner();
             let answer = answers.message().await?;
             answers.message().await.map(|_| answer)
         };

@@ -13,10 +13,8 @@ pub trait Observer: Sync {
     fn shows_progress(&self) -> bool;
 }
 
-#[cfg(test)]
 pub(crate) struct Silent;
 
-#[cfg(test)]
 impl Observer for Silent {
     fn note(&self, _: &str) {}
     fn progress(&self, _: u64, _: u64, _: String) {}

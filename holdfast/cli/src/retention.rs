@@ -4,16 +4,20 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::Config;
-use holdfast_proto::recordings::Reviewed;
+use holdfast_daemon::report::internal::Key;
+use holdfast_daemon::report::view::Cluster;
+use holdfast_proto::recordings::{ReviewRequest, Reviewed};
+use holdfast_recordings::internal::DeletionRules;
 
-use crate::local::{self, Target};
+use crate::local::{self, Daemon, Target};
 use crate::output::say;
 use crate::procedure::config_file;
 use crate::{question, words};
 
 /// Show how many recordings `archive.keep_for` deletes, and confirm it. This works on any node
 ///
-/// Nothing expires until a new or shorter period has been confirmed here or in `holdfast config apply`.
+/// Nothing expires until a new or shorter period has been confirmed here or in `holdfast config apply`. The same holds
+/// for an edit with which `archive.delete_after_s`, `recordings.keep_s` or `recordings.keep_mib` deletes more.
 #[derive(Args)]
 #[command(after_help = "Example:\n  holdfast recordings retention")]
 pub struct Retention {
@@ -37,6 +41,7 @@ impl Retention {
 
     pub(crate) fn run(&self) -> Result<()> {
         let config = self.config()?;
+        self.confirm_rules(&config, self.yes)?;
         self.confirm(&config, local::run(Nodes(&config).review_retention(None))?)
     }
 
@@ -47,13 +52,19 @@ impl Retention {
             accept_clock: false,
             target,
         };
-        let Some(config) = this
-            .config()
-            .ok()
-            .filter(|it| it.recordings.archive.as_ref().is_some_and(|it| it.keep_for.is_some()))
-        else {
+        let Ok(config) = this.config() else {
             return Ok(());
         };
+        // A script's `config apply` is its confirmation.
+        this.confirm_rules(&config, !question::is_at_terminal())?;
+        if config
+            .recordings
+            .archive
+            .as_ref()
+            .is_none_or(|it| it.keep_for.is_none())
+        {
+            return Ok(());
+        }
         let reviewed = local::run(async {
             // The active node looks at its file once a second.
             tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
@@ -66,6 +77,29 @@ impl Retention {
         }
     }
 
+    /// Confirms the rules that delete local files and kept versions, if they delete more than before.
+    fn confirm_rules(&self, config: &Config, yes: bool) -> Result<()> {
+        let status = local::block_on(async { Daemon::connect(self.target.resolve()?).await?.cluster().await })?;
+        let confirmed = Cluster::of(&status)
+            .in_force(Key::DeletionRules)
+            .and_then(|it| DeletionRules::parse(&it.value));
+        let wanted = DeletionRules::of(&config.recordings);
+        let Some(keys) = confirmed.and_then(|it| it.exceeded_by(&wanted)) else {
+            return Ok(());
+        };
+        ensure!(
+            yes || question::confirm(&format!(
+                "The edit of {keys} deletes more recordings than before. Put it into effect?"
+            ))?,
+            "the edit of {keys} waits until you confirm it with `holdfast recordings retention`"
+        );
+        local::run(Nodes(config).review(ReviewRequest {
+            confirmed_rules: wanted.text(),
+            confirmed: None,
+        }))?;
+        Ok(say(&format!("The edit of {keys} is confirmed."))?)
+    }
+
     fn confirm(&self, config: &Config, reviewed: Reviewed) -> Result<()> {
         let Reviewed {
             policy: Some(policy),
@@ -75,6 +109,9 @@ impl Retention {
             later,
             held,
             protected,
+            stuck,
+            why_stuck,
+            may_lack_holds,
         } = reviewed
         else {
             return Ok(say("archive.keep_for is not set, so no recording expires.")?);
@@ -86,6 +123,15 @@ impl Retention {
             words::duration(policy.period_ms / 1000),
             jiff::Timestamp::from_millisecond(policy.unix_ms.cast_signed())?
         ))?;
+        if stuck > 0 {
+            say(&format!("{stuck:>8}  have expired, but cannot be deleted now"))?;
+            why_stuck
+                .lines()
+                .try_for_each(|line| say(&format!("          {line}")))?;
+        }
+        if may_lack_holds {
+            say("WARNING: a restore could not bring back the legal holds. Set them again before you confirm.")?;
+        }
         ensure!(
             clock_ahead_ms == 0 || self.accept_clock,
             "nothing expires, because the clock has jumped by {}, or no node was active for that long. Correct the clock. If that \

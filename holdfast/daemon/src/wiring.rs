@@ -69,6 +69,7 @@ use crate::{
     space, status,
 };
 use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
+use holdfast_proto::internal::backups::holds_server::HoldsServer;
 use holdfast_status::internal::Key;
 
 /// Creates the parts. Returns them as the `Sources` that the status reads, together with the repairer.
@@ -87,16 +88,18 @@ pub(crate) fn create(
         integrity.clone(),
         monitor.clone(),
     ));
-    let (live, backup) = (local.live.clone(), Arc::<backup::Facts>::default());
+    let confirmed = Arc::new(crate::recordings::Confirmed::new(local.live.clone(), register.clone()));
+    let (rules, backup) = (confirmed.clone(), Arc::<backup::Facts>::default());
     let recordings = Arc::new(Sessions::new(
         local.handle.clone(),
         local.node().name.clone(),
-        Arc::new(move || live.now().config.recordings.clone()),
+        Arc::new(move || rules.settings()),
         Arc::new(|part| tracing::error!(part, "restarting this part after a panic")),
         Surroundings {
             live: local.live.clone(),
             peers: peers.clone(),
             backup: backup.clone(),
+            confirmed,
         },
     ));
     let parts = Sources {
@@ -167,12 +170,23 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
     .add_service(RetentionServer::new(RetentionService(RecordingsService(
         parts.recordings.clone(),
     ))))
+    .add_service(HoldsServer::new(RetentionService(RecordingsService(
+        parts.recordings.clone(),
+    ))))
     .add_service(software::server(local(), peers(), register(), parts.agent.clone()))
     .add_service(DiagnosticsServer::new(DiagnosticsService(local())))
     .add_service(ConnectionsServer::new(ConnectionsService::start(
         &parts.local,
         &parts.peers,
     )));
+    let snapshots = Arc::new(snapshot::Context {
+        local: local(),
+        peers: peers(),
+        register: register(),
+        integrity: parts.integrity.clone(),
+        snapshots: parts.snapshots.clone(),
+        claimed: Default::default(),
+    });
     let socket = both
         .clone()
         .add_service(CoordinatorServer::new(CoordinatorService {
@@ -181,13 +195,8 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
             register: register(),
             participant: parts.installer.clone(),
         }))
-        .add_service(snapshot::server(Arc::new(snapshot::Context {
-            local: local(),
-            peers: peers(),
-            register: register(),
-            integrity: parts.integrity.clone(),
-            snapshots: parts.snapshots.clone(),
-        })))
+        .add_service(snapshot::server(snapshots.clone()))
+        .add_service(snapshot::jobs_server(snapshots))
         .add_service(PlacesServer::new(MembershipService {
             local: local(),
             peers: peers(),

@@ -1,7 +1,7 @@
 //! One node's part in `holdfast backup setup`.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::preflight::files::find_program;
@@ -72,6 +72,20 @@ pub fn keep_password(config_file: &Path, password: &str) -> Result<()> {
     }
 }
 
+fn schedule_file() -> PathBuf {
+    Path::new(SYSTEMD).join(format!("{TIMER}.d/setup.conf"))
+}
+
+/// Returns the schedule that an earlier setup has written.
+#[doc(hidden)]
+pub fn installed_calendar() -> Option<String> {
+    let text = fs::read_to_string(schedule_file()).ok()?;
+    text.lines()
+        .rev()
+        .find_map(|line| line.strip_prefix("OnCalendar="))
+        .map(str::to_owned)
+}
+
 pub fn set_up(config_file: &Path, settings: &BackupSettings) -> Result<BackupsSetUp> {
     ensure!(
         find_program("restic").is_some(),
@@ -115,7 +129,7 @@ pub fn set_up(config_file: &Path, settings: &BackupSettings) -> Result<BackupsSe
                 "# Written by `holdfast backup setup`.\n[Timer]\nOnCalendar=\nOnCalendar={}\n",
                 settings.calendar
             );
-            write_file(&Path::new(SYSTEMD).join(format!("{TIMER}.d/setup.conf")), &text, 0o644)?;
+            write_file(&schedule_file(), &text, 0o644)?;
             systemctl::run(&["enable", TIMER])?;
             systemctl::run(&["restart", TIMER])?;
         }

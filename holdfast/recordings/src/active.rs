@@ -44,6 +44,9 @@ pub struct Report {
     pub backlog_age_ms: u64,
     pub is_scan_done: bool,
     pub protected_files: u64,
+    /// The files that `archive.delete_after_s` leaves, because they have a date in the future.
+    pub misdated_files: u64,
+    pub has_misdated_version: bool,
     pub census: Option<ArchiveCensus>,
     /// This covers the uploads since the census.
     pub last_upload_unix_ms: u64,

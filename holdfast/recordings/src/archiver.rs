@@ -248,17 +248,18 @@ impl<A: Active> Archiver<'_, A> {
             let mut outcomes = stream::iter(catalog::records(self.session))
                 .map(expire)
                 .buffer_unordered(PARALLEL);
-            let (mut protected, mut failure) = (0, None);
+            let (mut protected, mut misdated, mut failure) = (0, 0, None);
             pause = (period / 20).clamp(2 * IDLE, CHECK_EVERY);
             while let Some(outcome) = outcomes.next().await {
                 // The pause grows with the work, which bounds the CPU time and the requests that fail.
                 let hours = period.as_secs() / 3600;
                 pause += Duration::from_millis(if outcome.is_ok() { hours.clamp(1, 20) } else { 200 });
                 protected += u64::from(outcome == Ok(Expiry::Protected));
+                misdated += u64::from(outcome == Ok(Expiry::Misdated));
                 failure = outcome.err().or(failure);
             }
             let mut report = lock(&self.session.work().report);
-            report.protected_files = protected;
+            (report.protected_files, report.misdated_files) = (protected, misdated);
             set_failure(&mut report.expiry_failure, failure, self.session.unix_ms());
         }
     }

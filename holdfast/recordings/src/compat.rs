@@ -36,3 +36,14 @@ impl Archive {
         self.read_index(volume, &async || {}).await
     }
 }
+
+impl Purge {
+    /// Finds the expired contents at these paths.
+    pub fn select_expired(
+        volume: &impl Volume,
+        paths: &[bytes::Bytes],
+        deadline: &crate::policy::Deadline,
+    ) -> Result<Self> {
+        Ok(crate::purge::expired::plan(volume, paths, deadline)?.0)
+    }
+}

@@ -14,6 +14,7 @@
 //! 8. A content expires only after the confirmed period has really passed, and a prompt never does (`policy`, `purge`).
 //! 9. Nothing of a recording under a legal hold is deleted (`hold`).
 //! 10. A restore leaves out what was purged or has expired, and nothing else (`deletions`).
+//! 11. A restore brings back the holds, and never shortens a retention (`carried`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 
@@ -22,7 +23,10 @@ pub mod archive;
 pub mod archiver;
 mod audit;
 pub mod backlog;
+#[doc(hidden)]
+pub mod carried;
 pub mod catalog;
+mod clock;
 #[doc(hidden)]
 pub mod compat;
 pub mod deletions;
@@ -37,6 +41,7 @@ pub mod policy;
 pub mod purge;
 mod reindex;
 pub mod retention;
+mod rules;
 pub mod store;
 mod sync;
 mod upload;
@@ -48,6 +53,13 @@ pub use error::{Error, Result};
 pub use names::{hex, is_within};
 pub use store::Store;
 pub use volume::{Change, Directory, File, RecordingId, Version, Volume, holds_recordings};
+
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::clock::{Clock, is_in_future};
+    pub use crate::purge::expired::{Stuck, Survey};
+    pub use crate::rules::DeletionRules;
+}
 
 /// The BLAKE3 hash of a content.
 pub type Hash = [u8; 32];

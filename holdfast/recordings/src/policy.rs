@@ -16,6 +16,7 @@ use crate::retention::Retention;
 use crate::{Error, Result, Volume, archive, names};
 
 const POLICY: Bytes = Bytes::from_static(b"mrec/policy");
+const HOLDS_LOST: Bytes = Bytes::from_static(b"mrec/holds-lost");
 pub(crate) const TOLERANCE_MS: u64 = 24 * 3_600_000;
 /// A failover loses at most this much of the counted time.
 const SAVE_EVERY_MS: u64 = 60_000;
@@ -77,9 +78,22 @@ pub fn is_indexed(volume: &impl Volume, wanted: &ExpiryPolicy) -> Result<bool> {
 /// Records the policy that the operator has been shown, together with its time.
 pub fn confirm(volume: &impl Volume, shown: &ExpiryPolicy) -> Result<()> {
     let editing = volume.edit();
-    volume.commit(None, vec![put(POLICY, shown)])?;
+    volume.commit(None, vec![put(POLICY, shown), (HOLDS_LOST, None)])?;
     drop(editing);
     volume.sync()
+}
+
+/// Ends the confirmation, because a restore could not bring back the holds.
+#[doc(hidden)]
+pub fn note_lost_holds(volume: &impl Volume) -> Result<()> {
+    let _editing = volume.edit();
+    volume.commit(None, vec![(POLICY, None), (HOLDS_LOST, Some(Bytes::new()))])
+}
+
+/// Returns true from `note_lost_holds` until the next confirmation.
+#[doc(hidden)]
+pub fn may_lack_holds(volume: &impl Volume) -> Result<bool> {
+    Ok(volume.get(&HOLDS_LOST)?.is_some())
 }
 
 /// Counts the time during one period as the active node.

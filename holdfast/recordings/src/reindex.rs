@@ -16,7 +16,7 @@ use crate::archive::{self, Archive};
 use crate::catalog::{self, Listed, put};
 use crate::index::INDEX;
 use crate::watch::Watch;
-use crate::{Error, Hash, IN_FLIGHT, Result, Volume, names};
+use crate::{Error, Hash, IN_FLIGHT, Result, Volume, carried, names};
 
 /// A round keeps eight bytes for each of this many copies. A larger catalog takes several rounds.
 const COPIES_PER_ROUND: usize = if cfg!(test) { 4 } else { 2_000_000 };
@@ -167,6 +167,8 @@ impl Archive {
                         if !known.has(&name, None) && !known.has(&name, Some(&hash)) =>
                     {
                         self.assign(&mut copy, &hash);
+                        changes.extend(carried::apply(volume, &hash, &mut copy)?);
+                        added += 1;
                         changes.push(put(catalog::free_key(volume, &path, &hash, &changes)?, &copy));
                     }
                     (name, Err(error)) if failures.len() < FAILURES_KEPT => failures.push((name, error)),
@@ -174,7 +176,6 @@ impl Archive {
                 }
             }
             if !changes.is_empty() {
-                added += changes.len() as u64;
                 volume.commit(None, changes)?;
                 // These are the changes above. A name is listed only once, so they need no memory.
                 known.watch.take();

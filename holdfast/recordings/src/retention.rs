@@ -5,6 +5,7 @@ use holdfast_config::recordings::Archive as Settings;
 
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, file_key, put};
+use crate::clock::is_in_future;
 use crate::{File, Result, Volume, is_within, moves};
 
 /// Which local files may be deleted, and when.
@@ -23,6 +24,8 @@ pub enum Expiry {
     Protected,
     /// The file must be uploaded again.
     CopyMissing,
+    /// The file stays, because the date of its upload or last use is in the future.
+    Misdated,
 }
 
 impl Retention {
@@ -59,7 +62,7 @@ impl Retention {
         let since_ms = catalog::record(volume, file.ino)?
             .opened_unix_ms
             .max(listed.copy.verified_unix_ms);
-        let is_unused = !file.is_in_use && since_ms.saturating_add(self.period_ms) <= volume.unix_ms();
+        let is_unused = !file.is_in_use && since_ms < volume.horizon_unix_ms(self.period_ms);
         Ok(self.covers(file)
             && is_unused
             && !crate::hold::is_on(&listed.copy)
@@ -98,7 +101,12 @@ impl Archive {
             let _editing = volume.edit();
             return note_use(volume, [ino].into_iter()).map(|()| Expiry::Stays);
         }
+        let opened_unix_ms = catalog::record(volume, ino)?.opened_unix_ms;
         for mut listed in catalog::follow(volume, &file)? {
+            let is_current = holds(&self.known, &listed.copy) && file.seal == Some(listed.hash);
+            if is_current && is_in_future(opened_unix_ms.max(listed.copy.verified_unix_ms), volume.unix_ms()) {
+                return Ok(Expiry::Misdated);
+            }
             if !holds(&self.known, &listed.copy) || !retention.is_due(volume, &file, &listed)? {
                 continue;
             }

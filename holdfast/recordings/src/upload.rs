@@ -6,7 +6,7 @@ use holdfast_proto::recordings::ArchivedCopy;
 use crate::archive::Archive;
 use crate::catalog::{self, Listed, file_key, put};
 use crate::store::{Mode, Pieces};
-use crate::{Error, File, Hash, PIECE, Result, Volume, names, policy};
+use crate::{Error, File, Hash, PIECE, Result, Volume, carried, hold, names, policy};
 
 /// Keeps other uploads from choosing an object's name.
 struct Reservation<'a>(&'a Archive, String);
@@ -33,7 +33,10 @@ impl Archive {
             return Ok(false);
         };
         let hold = copies.iter().find_map(|listed| listed.copy.hold.clone());
-        let first_upload_unix_ms = first_upload(volume, file, &copies)?;
+        let hold = hold.or(carried::hold_of(volume, &hash)?);
+        let (carried_time, removal) = carried::time_of(volume, &hash, &file.attributes)?.unzip();
+        let known_time = first_upload(volume, file, &copies)?.max(carried_time);
+        let first_upload_unix_ms = known_time.map_or_else(|| policy::upload_time(volume), Ok)?;
         let mut own = None;
         for mut listed in copies.into_iter().filter(|listed| listed.hash == hash) {
             if listed.is_intact() {
@@ -74,6 +77,7 @@ impl Archive {
             }
         }
         self.publish(volume, &mut listed, volume.unix_ms()).await?;
+        removal.map(|change| volume.commit(None, vec![change])).transpose()?;
         Ok(mode.is_some())
     }
 
@@ -115,15 +119,12 @@ impl Archive {
 }
 
 /// Neither a repeated upload, nor another archive, nor the repair of a header begins the retention period again.
-fn first_upload(volume: &impl Volume, file: &File, copies: &[Listed]) -> Result<u64> {
+fn first_upload(volume: &impl Volume, file: &File, copies: &[Listed]) -> Result<Option<u64>> {
     let record = catalog::record(volume, file.ino)?;
     let is_repaired = record.repair.is_some() && file.seal.is_some_and(|seal| record.sealed_as == seal[..]);
     let is_same = |it: &&Listed| Some(it.hash) == file.seal || (is_repaired && it.copy.attributes == record.found);
     let earlier = copies.iter().filter(is_same).filter(|it| it.copy.verified_unix_ms > 0);
-    earlier
-        .filter_map(|it| policy::first_upload(&it.copy))
-        .max()
-        .map_or_else(|| policy::upload_time(volume), Ok)
+    Ok(earlier.filter_map(|it| policy::first_upload(&it.copy)).max())
 }
 
 fn add(volume: &impl Volume, file: &File, hash: Hash, copy: ArchivedCopy) -> Result<Listed> {
@@ -132,10 +133,9 @@ fn add(volume: &impl Volume, file: &File, hash: Hash, copy: ArchivedCopy) -> Res
     let mut record = catalog::record(volume, file.ino)?;
     record.copies.retain(|other| *other != key);
     record.copies.push(key.clone());
-    volume.commit(
-        Some(file),
-        vec![put(key.clone(), &copy), put(file_key(file.ino), &record)],
-    )?;
+    let mut changes = vec![put(key.clone(), &copy), put(file_key(file.ino), &record)];
+    changes.extend(copy.hold.is_some().then(|| hold::mark(file.id, true)));
+    volume.commit(Some(file), changes)?;
     Ok(Listed { key, path, hash, copy })
 }
 

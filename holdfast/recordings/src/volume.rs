@@ -46,6 +46,11 @@ pub type Change = (Bytes, Option<Bytes>);
 
 pub trait Volume {
     fn unix_ms(&self) -> u64;
+    /// A date before this one is really older than the period. The default suits a clock that never steps.
+    #[doc(hidden)]
+    fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
+        (self.unix_ms() + 1).saturating_sub(period_ms)
+    }
     /// The guard is held from reading a record until its change is committed.
     fn edit(&self) -> MutexGuard<'_, ()>;
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>>;

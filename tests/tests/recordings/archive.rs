@@ -329,6 +329,38 @@ fn only_what_is_confirmed_and_not_held_expires(lab: &Lab, keys: &str, store: &im
 }
 
 #[test]
+fn a_saved_file_deletes_nothing_and_expiry_accounts_for_moved_and_linked_recordings() {
+    let (root, lab) = (tempfile::tempdir().unwrap(), lab(options()));
+    let active = ready(&lab);
+    directory_of("recordings", &active.mnt());
+    record(&active, 1..4);
+    configure(&active, &format!("url = {:?}", root.path()));
+    wait_archived(&active, 3);
+    let [moved, linked, plain] = [1, 2, 3].map(|number| calls(&active).join(name(number)));
+    fs::rename(moved, active.mnt().join("training.wav")).unwrap();
+    fs::hard_link(&linked, active.mnt().join("link.wav")).unwrap();
+    let mut file = fs::File::options().append(true).open(active.files().config()).unwrap();
+    writeln!(file, "delete_after_s = 1").unwrap();
+    wait_problem(&active, "deletion-unconfirmed", &["!", "archive.delete_after_s"]);
+    holdfast_tests::clock::pause(seconds(4));
+    assert!(plain.exists());
+    run(&active, &["retention", "--yes"], Path::new(""));
+    wait_until("the deletion", || !plain.exists());
+
+    writeln!(file, "keep_for = 1").unwrap();
+    wait_problem(&active, "recordings-not-expiring", &["confirmed"]);
+    let shown = run(&active, &["retention", "--yes"], Path::new(""));
+    assert!(
+        shown.contains("2  are deleted at once") && shown.contains("other names"),
+        "{shown}"
+    );
+    wait_problem(&active, "recordings-not-expiring", &["!", &name(2)]);
+    let is_archived = |number| root.path().join("recordings").join(name(number)).exists();
+    assert_eq!([1, 2, 3].map(is_archived), [false, true, false]);
+    assert!(active.mnt().join("training.wav").exists() && linked.exists());
+}
+
+#[test]
 fn a_hold_covers_the_same_content_when_it_returns_as_another_file() {
     let (root, lab) = (tempfile::tempdir().unwrap(), lab(options()));
     let active = ready(&lab);

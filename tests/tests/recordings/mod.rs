@@ -64,7 +64,7 @@ pub(crate) fn listed(node: &Node, path: &Path, part: &str) -> Vec<Value> {
     document[part].as_array().unwrap().clone()
 }
 
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     wait_for(what, 3 * PATIENCE, || Ok(holds().then_some(()))).unwrap();
 }
 

@@ -51,7 +51,7 @@ fn back_up_from_all(lab: &Lab, directory: &Path) {
     }
 }
 
-fn tags(node: &Node, directory: &Path) -> Vec<String> {
+pub(super) fn tags(node: &Node, directory: &Path) -> Vec<String> {
     let listed = sh(
         node,
         directory,
@@ -62,7 +62,7 @@ fn tags(node: &Node, directory: &Path) -> Vec<String> {
 }
 
 /// Returns the restic option that backdates a backup by this many days.
-fn days_ago(days: u32) -> String {
+pub(super) fn days_ago(days: u32) -> String {
     format!("--time \"$(date -d '{days} days ago' '+%F %T')\"")
 }
 
@@ -215,7 +215,7 @@ fn a_dead_nodes_lock_does_not_block_the_takeover_and_the_failed_prune_is_reporte
             .success()
     );
     assert_eq!(tags(&active, work), ["complete"; 2]);
-    wait_problem(&active, "backup-failed", &["!", "restic forget"]);
+    wait_problem(&active, "backup-prune-failed", &["!", "restic forget"]);
 }
 
 #[test]
@@ -253,11 +253,10 @@ fn a_job_prunes_only_old_backups_of_its_own_file_system() {
             days_ago(3)
         ),
     );
-    let last_good = list(&standby);
-    assert!(
-        last_good.lines().count() == 1 && listed.ends_with(&last_good),
-        "{last_good}"
-    );
+    // The last backup is the newest, although its date is earlier.
+    let left = list(&standby);
+    let (recent, last_good) = left.trim().split_once('\n').unwrap();
+    assert!(left.lines().count() == 2 && listed.contains(recent), "{left}");
     assert!(sh(&standby, work, "holdfast events").contains("backup release upgrade"));
     drop(lost);
 

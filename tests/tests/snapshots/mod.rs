@@ -2,7 +2,9 @@
 
 mod backup;
 mod ending;
+mod holds;
 mod links;
+mod repository;
 mod restore;
 mod run;
 mod site;

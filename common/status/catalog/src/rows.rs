@@ -345,6 +345,27 @@ catalog! {
         advice: "Run `systemctl start holdfast-backup`, and check `holdfast-backup.timer` on each node. `holdfast \
             backup expect` changes the limit.",
     }
+    BackupCheckFailed, BACKUP_CHECK_FAILED = "backup-check-failed", Data, Alarm {
+        text: "The daily [check](backup-rules.md#the-daily-check) failed twice in a row. Later backups may need the damaged \
+            data too, so only a check that passes ends this.",
+        advice: "Run `holdfast backup check`. If it finds damage, run `holdfast backup setup NEW_REPOSITORY` with an empty \
+            one, and keep the old one for its earlier backups.",
+    }
+    BackupPruneFailed, BACKUP_PRUNE_FAILED = "backup-prune-failed", Data, Alarm {
+        text: "[Expired backups](backup-rules.md#which-backups-are-removed) stay in the repository. The job tries again \
+            every hour.",
+        advice: "Run `holdfast backup run`, and fix what it reports. The lock of a dead node expires after 30 minutes. If \
+            the repository is damaged, run `holdfast backup setup NEW_REPOSITORY`.",
+    }
+    BackupPartial, BACKUP_PARTIAL = "backup-partial", Data, Alarm {
+        text: "The last backup can be restored, but lacks [very long paths](backup-rules.md#very-long-paths), the legal \
+            holds or the server's settings.",
+        advice: "Fix what the message names, and run `holdfast backup run`.",
+    }
+    BackupMisdated, BACKUP_MISDATED = "backup-misdated", Data, Info {
+        text: "A backup has a date in the future. That does not make it the latest, but it does not expire before then.",
+        advice: "Correct the clock. If that is right, remove the backup with `restic forget ID`.",
+    }
     RestoreUnfinished, RESTORE_UNFINISHED = "restore-unfinished", Data, Alarm {
         text: "A restore is running or was [interrupted](backup.md#an-interrupted-restore). No node starts the PBX.",
         advice: "The active node completes it. If it cannot, run `holdfast backup restore` there.",
@@ -800,6 +821,14 @@ catalog! {
     RecordingsNotExpiring, RECORDINGS_NOT_EXPIRING = "recordings-not-expiring", Host, Alarm {
         text: "`archive.keep_for` is set, but recordings do not [expire](recordings.md#retention).",
         advice: "Fix what the message names. `holdfast recordings retention` shows what is due, and asks for a confirmation.",
+    }
+    DeletionUnconfirmed, DELETION_UNCONFIRMED = "deletion-unconfirmed", Host, Alarm {
+        text: "The active node's file has a rule that deletes more than was [confirmed](recording-rules.md#confirmed-rules).",
+        advice: "Undo the edit, or confirm it with `holdfast config apply` on that node.",
+    }
+    RecordingsMisdated, RECORDINGS_MISDATED = "recordings-misdated", Host, Info {
+        text: "A kept version or an archived file has a date in the future, and its period begins only then.",
+        advice: "Correct the clock. If that is right, nothing is lost, and the data only stays longer.",
     }
     RecorderWaiting, RECORDER_WAITING = "recorder-waiting", Host, Info {
         text: "A thread that records several calls spends most of its time waiting for the mount. It may fall behind, \

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use holdfast_config::recordings::Recordings as Settings;
 use holdfast_proto::recordings::Interruption;
 use holdfast_recordings::active::Work;
+use holdfast_recordings::internal::Clock;
 use holdfast_replicator::Handle;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_storage::types::Ino;
@@ -48,6 +49,7 @@ pub struct Session {
     /// A directory and a name for each recording that has or had several names.
     links: Mutex<HashMap<Ino, (Ino, Bytes)>>,
     work: Work,
+    clock: Mutex<Clock>,
     has_ended: AtomicBool,
 }
 
@@ -63,6 +65,7 @@ impl Session {
             editing: Mutex::default(),
             links: Mutex::default(),
             work: Work::default(),
+            clock: Mutex::default(),
             has_ended: AtomicBool::new(false),
         }
     }

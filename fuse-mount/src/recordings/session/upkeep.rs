@@ -13,6 +13,7 @@ use holdfast_config::recordings::{Archive, Recordings as Settings};
 use holdfast_logging::escape::escape;
 use holdfast_proto::recordings::ArchivedCopy;
 use holdfast_recordings::active::{Active as _, Claim};
+use holdfast_recordings::internal::is_in_future;
 use holdfast_recordings::{Volume as _, archive, catalog, hold, retention};
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::write::request::Wait;
@@ -119,7 +120,7 @@ impl Upkeep {
             lock(&self.session.work.missing).clear();
             let mut report = lock(&self.session.work.report);
             (report.outage, report.expiry_failure, report.reindex_failure) = (None, None, None);
-            (report.protected_files, report.is_scan_done) = (0, false);
+            (report.protected_files, report.misdated_files, report.is_scan_done) = (0, 0, false);
             (report.census, report.last_upload_unix_ms) = (None, 0);
             drop(report);
             replace_archiver(self.settings.archive.clone());
@@ -131,7 +132,7 @@ impl Upkeep {
 
     /// Does a limited amount of each kind of work.
     pub fn tick(&mut self) -> Result<()> {
-        let followed = self.follow_directories();
+        let followed = self.count_time().and(self.follow_directories());
         self.take_changes();
         self.look_again();
         let outcome = (self.expire_versions().and(self.scan())).and(self.walk_directories());
@@ -144,6 +145,28 @@ impl Upkeep {
             && self.later.is_empty()
             && self.directories.is_empty();
         outcome
+    }
+
+    /// Advances the history of the clock. A cluster with nothing that could expire writes none.
+    fn count_time(&self) -> Result<()> {
+        let (session, settings) = (&*self.session, &self.settings);
+        let now_unix_ms = unix_ms();
+        let later = session
+            .page(VERSIONS, &[VERSIONS, &now_unix_ms.to_be_bytes()].concat(), PAGE)?
+            .pop();
+        let later = later.map(|(key, value)| Version::decode(&key, &value)).transpose()?;
+        lock(&session.work.report).has_misdated_version =
+            later.is_some_and(|it| is_in_future(it.kept_unix_ms, now_unix_ms));
+        if settings.archive.is_none() && session.kept()?.is_none_or(|kept| kept.count == 0) {
+            return Ok(());
+        }
+        let delete_after = settings.archive.as_ref().and_then(|it| it.delete_after);
+        let period = delete_after.map_or(settings.keep_for, |it| it.min(settings.keep_for));
+        // Readers must not wait for the commit.
+        let mut clock = lock(&session.clock).clone();
+        let outcome = clock.tick(session, boottime_ms(), period.as_millis() as u64);
+        *lock(&session.clock) = clock;
+        Ok(outcome?)
     }
 
     /// Applies the recorded directory renames to the catalog. While a purge removes a recording, this is left to a
@@ -502,7 +525,7 @@ impl Upkeep {
     fn expire_versions(&mut self) -> Result<()> {
         let session = &self.session;
         let until_ms = boottime_ms() + 4 * WORK_MS;
-        let oldest_unix_ms = unix_ms().saturating_sub(self.settings.keep_for.as_millis() as u64);
+        let oldest_unix_ms = session.horizon_unix_ms(self.settings.keep_for.as_millis() as u64);
         let mut bytes_max = self.settings.keep_bytes;
         let view = session.handle.view().latest();
         // Versions are not deleted early during a switchover, because the next active node may have room for them.
@@ -530,7 +553,7 @@ impl Upkeep {
                 break;
             };
             let version = Version::decode(&key, &value)?;
-            if kept.bytes <= bytes_max && version.kept_unix_ms > oldest_unix_ms {
+            if kept.bytes <= bytes_max && version.kept_unix_ms >= oldest_unix_ms {
                 break;
             }
             from = after(&key);

@@ -161,6 +161,12 @@ impl Volume for Session {
         holdfast_replicator::runtime::clock::unix_ms()
     }
 
+    fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
+        let by_wall_clock = self.unix_ms().saturating_sub(period_ms);
+        // The clock may have stepped back since the last tick.
+        lock(&self.clock).horizon_unix_ms(period_ms).min(by_wall_clock)
+    }
+
     fn edit(&self) -> MutexGuard<'_, ()> {
         lock(&self.editing)
     }

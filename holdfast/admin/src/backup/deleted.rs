@@ -19,10 +19,12 @@ use holdfast_recordings::deletions::{self, Deletion, digest, identity};
 use rustix::fs::{OFlags, RenameFlags};
 use tonic::transport::Channel;
 
+use super::inventory::walk;
 use super::site::{self, Site};
-use super::{Backup, Failed, Repository};
+use super::{Backup, Failed, Repository, checksums};
 use crate::client::{Daemon, block_on};
 use crate::nodes::Nodes;
+use crate::restore::is_too_long;
 use crate::{escape, words};
 
 /// These two lists lie in a backup next to the server's settings.
@@ -32,23 +34,21 @@ const RECORDS: &str = "deletions";
 const RECORDS_WITH_ARCHIVE_MAX: usize = 100_000;
 
 fn for_each_file(top: &RootedPath, mut each: impl FnMut(u128, &RootedPath) -> Result<()>) -> Result<()> {
-    let mut pending = vec![top.clone()];
-    while let Some(directory) = pending.pop() {
-        for entry in directory.entries()? {
-            let (name, kind) = entry?;
-            let path = directory.join(name);
-            if kind.is_dir() {
-                pending.push(path);
-            } else if kind.is_file() {
-                each(digest(path.relative().as_os_str().as_bytes()), &path)?;
-            }
+    walk(top, |path, kind| {
+        let is_saved = !is_too_long(path.relative());
+        if kind.is_file() && is_saved {
+            each(digest(path.relative().as_os_str().as_bytes()), path)?;
         }
-    }
-    Ok(())
+        Ok(is_saved)
+    })
 }
 
 /// The list gets its name only when it is complete.
-fn write_list(directory: &RootedPath, name: &str, fill: impl FnOnce(&mut BufWriter<File>) -> Result<()>) -> Result<()> {
+pub(super) fn write_list(
+    directory: &RootedPath,
+    name: &str,
+    fill: impl FnOnce(&mut BufWriter<File>) -> Result<()>,
+) -> Result<()> {
     let partial = directory.join(format!("{name}.partial"));
     let mut list = BufWriter::new(partial.create_new()?);
     fill(&mut list)?;
@@ -118,7 +118,7 @@ fn fetch_list(repository: &Repository, backup: &Backup, work: &RootedPath, name:
 }
 
 /// Returns the last element, and those 1, 3, 7 and so on before it. restic needs a minute to give up on a damaged backup.
-fn newest_then_sparser<T>(all: &[T]) -> impl Iterator<Item = &T> {
+pub(super) fn newest_then_sparser<T>(all: &[T]) -> impl Iterator<Item = &T> {
     (1_usize..)
         .zip(all.iter().rev())
         .filter_map(|(number, it)| number.is_power_of_two().then_some(it))
@@ -158,7 +158,7 @@ impl<'a> Filter<'a> {
                 "WARNING: a recording that was renamed and then deleted since this backup comes back: {error:#}."
             ));
         }
-        Self::reopen(download, work, backup.unix_ms())
+        Self::reopen(download, work, backup.made_unix_ms())
     }
 
     /// Uses what `new` has left in `work`.
@@ -235,10 +235,7 @@ impl<'a> Filter<'a> {
         without_archive: bool,
         say: &dyn Fn(&str),
     ) -> Result<Vec<Archive>> {
-        let mut later = repository.all(&backup.hostname)?;
-        later
-            .retain(|it| it.time > backup.time && backup.file_system().is_none_or(|own| it.file_system() == Some(own)));
-        later.sort_by_key(|it| it.time);
+        let later = repository.later_than(backup)?;
         let archive_of = |backup: &Backup| {
             if without_archive {
                 Ok(None)
@@ -306,9 +303,7 @@ impl<'a> Filter<'a> {
 
     /// Returns a sentence if it has removed anything.
     pub(crate) fn apply(self) -> Result<Option<String>> {
-        self.deleted
-            .iter()
-            .try_for_each(|path| self.download.join(path).remove_file())?;
+        checksums::remove(self.download, &self.deleted)?;
         let count = words::count(self.deleted.len() as u64, "recording");
         Ok((!self.deleted.is_empty()).then(|| format!("Left out, as purged or expired since the backup: {count}.")))
     }

@@ -9,13 +9,15 @@ use holdfast_beneath::RootedPath;
 use holdfast_system::program::Output;
 use rustix::fs::RenameFlags;
 
-use super::repository::Entry;
-use super::{Backup, Repository, SNAPSHOT};
+use super::origin::ENTRIES;
+use super::repository::{Entry, literal};
+use super::{Backup, Repository, SNAPSHOT, checksums};
 use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
 use crate::{Observer, escape, words};
 
 /// The patterns that one run of restic gets, which keeps its command line short.
 const PATTERNS_MAX: usize = 500;
+const DEFAULT_ACL: &str = "system.posix_acl_default";
 
 /// What a selection takes from a backup.
 #[derive(Default)]
@@ -80,15 +82,28 @@ impl Survey {
 
 /// Returns the pattern that matches only this path of the mount.
 fn pattern(path: &str) -> String {
-    let quoted = path
-        .chars()
-        .flat_map(|c| ["*?[\\".contains(c).then_some('\\'), Some(c)]);
-    format!("/{SNAPSHOT}/{}", String::from_iter(quoted.flatten()))
+    format!("/{SNAPSHOT}/{}", literal(path))
+}
+
+/// Calls `each` for the entries of a backup. It fails if the backup has fewer than the job has counted in the snapshot.
+pub(super) fn ensure_whole(repository: &Repository, backup: &Backup, mut each: impl FnMut(Entry)) -> Result<()> {
+    let (top, mut found) = (format!("/{SNAPSHOT}/"), 0);
+    repository.walk(backup, None, |entry| {
+        found += u64::from(entry.path.starts_with(&top));
+        each(entry);
+    })?;
+    let expected = backup.tagged(ENTRIES).unwrap_or(0);
+    ensure!(
+        found >= expected,
+        "the backup {:.8} is incomplete: restic saved {found} of {expected} files and directories. Use another one",
+        backup.id
+    );
+    Ok(())
 }
 
 /// Downloads into `work`, a directory for this purpose alone, and returns the top of the backup's files as a root.
 ///
-/// A finished download of the same selection is reused.
+/// A finished download of the same selection is reused if it is intact.
 pub fn download(
     repository: &Repository,
     backup: &Backup,
@@ -97,14 +112,27 @@ pub fn download(
     work: &RootedPath,
     observer: &dyn Observer,
 ) -> Result<RootedPath> {
+    download_with_empty(repository, backup, rules, &[], mount, work, observer)
+}
+
+/// Like `download`, but the excepted directories that `empty` names are there without their contents.
+pub(super) fn download_with_empty(
+    repository: &Repository,
+    backup: &Backup,
+    rules: &Rules,
+    empty: &[String],
+    mount: &RootedPath,
+    work: &RootedPath,
+    observer: &dyn Observer,
+) -> Result<RootedPath> {
     let (selection, mut survey) = (&rules.selection, Survey::default());
-    repository.walk(backup, None, |entry| survey.add(&entry, rules))?;
+    ensure_whole(repository, backup, |entry| survey.add(&entry, rules))?;
     ensure!(
         !(selection.is_everything() && survey.tops.is_empty()),
         "the backup has no /{SNAPSHOT}, so the shipped job did not make it"
     );
     survey.check(selection, mount)?;
-    let fetched = fetch(repository, backup, selection, &survey, work, observer);
+    let fetched = fetch(repository, backup, selection, empty, &survey, work, observer);
     fetched.with_context(|| format!("downloading to {}", escape::path(work.path())))
 }
 
@@ -112,6 +140,7 @@ fn fetch(
     repository: &Repository,
     backup: &Backup,
     selection: &Selection,
+    empty: &[String],
     survey: &Survey,
     work: &RootedPath,
     observer: &dyn Observer,
@@ -132,7 +161,15 @@ fn fetch(
         ),
     });
     if finished.find()?.is_some() {
-        return Ok(finished.to_root()?);
+        observer.note("Verifying the earlier download.");
+        if let Some(files) = finished.to_root().ok().filter(checksums::is_intact) {
+            return Ok(files);
+        }
+        observer.note("It has changed, so it is not used.");
+    }
+    // The files would inherit this ACL.
+    if work.node()?.attribute_names()?.iter().any(|name| name == DEFAULT_ACL) {
+        work.node()?.remove_attribute(DEFAULT_ACL)?;
     }
     for earlier in work.entries()? {
         work.join(earlier?.0).remove_tree()?;
@@ -154,6 +191,7 @@ fn fetch(
         false => paths.chunks(PATTERNS_MAX).collect(),
     };
     let partial = work.join("partial");
+    let pattern = |path: &String| pattern(path) + if empty.contains(path) { "/*" } else { "" };
     for paths in runs {
         let mut restore = repository.reader(&["restore", &backup.id, "--verify"]);
         restore
@@ -174,7 +212,8 @@ fn fetch(
     // After a power failure, the final name must not lead to incomplete files.
     rustix::fs::syncfs(top.open_directory()?)?;
     top.rename(&finished, RenameFlags::NOREPLACE)?;
-    Ok(finished.to_root()?)
+    let files = finished.to_root()?;
+    checksums::record(&files).map(|()| files)
 }
 
 pub fn check_room(directory: &RootedPath, needed: u64) -> Result<()> {

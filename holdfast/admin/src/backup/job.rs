@@ -1,25 +1,30 @@
-//! The commands that change the repository: saving, releasing and pruning backups.
+//! Saves a backup, and releases one that is kept.
+//!
+//! restic also saves a backup from which unreadable files are missing. A backup is therefore tagged `incomplete` until
+//! restic has succeeded. An append-only repository would keep both records, and its server's expiry could choose the
+//! wrong one. There a backup is `complete` from the start, and a further tag lets a restore see whether that is true.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use holdfast_beneath::RootedPath;
 use holdfast_host::SET_ASIDE;
-use jiff::Timestamp;
-use serde::Deserialize;
+use holdfast_status::backups::{AppendOnly, LastBackup};
 
-use super::origin::{COMPLETE, FILE_SYSTEM, INCOMPLETE, KEEP, SPARED_FOR, prunable};
-use super::{Backup, Failed, Origin, Repository, SNAPSHOT};
+use super::download::ensure_whole;
+use super::inventory::Inventory;
+use super::locks::{self, Need};
+use super::origin::{COMPLETE, ENTRIES, FILE_SYSTEM, INCOMPLETE, KEEP, NUMBER, now};
+use super::repository::literal;
+use super::state::Records;
+use super::{Backup, Failed, Repository, SNAPSHOT, SiteFiles, prune};
+use crate::observer::Silent;
+use crate::{Observer, words};
 
 /// The exit code with which newer restic releases report that another process has a lock.
 const LOCKED: u8 = 11;
-/// A dead node's lock expires after 30 minutes.
-const LOCK_ATTEMPTS: u32 = 120;
-const LOCK_PAUSE: Duration = Duration::from_secs(30);
-/// Pruning reads much of the repository, so frequent backups are removed a day's worth at a time.
-const PRUNE_EVERY: jiff::SignedDuration = jiff::SignedDuration::from_hours(23);
 
 /// The snapshot that is backed up.
 pub struct Source<'a> {
@@ -42,135 +47,195 @@ pub fn check_name(repository: &Repository, host: &str, name: &str) -> Result<()>
     Ok(())
 }
 
-/// Waits while a prune or a check has the exclusive lock. Older restic releases have no exit code for that.
-fn wait_for_access(repository: &Repository) -> Result<()> {
-    for _ in 0..LOCK_ATTEMPTS {
-        // A node that crashed during a backup leaves a stale lock. Locks that are in use are kept.
-        repository.finish(&mut repository.restic(&["unlock"]))?;
-        let ask = |mut restic: holdfast_system::Program| restic.output_to(super::repository::ANSWER).capture();
-        if ask(repository.reader(&["list", "locks", "--quiet"]))?.output.is_empty()
-            || ask(repository.restic(&["cat", "config"]))?.status.success()
-        {
-            break;
+pub struct Job<'a> {
+    pub repository: &'a Repository,
+    pub source: &'a Source<'a>,
+    pub keep: Option<&'a str>,
+    /// Further options for `restic backup`.
+    pub options: &'a [OsString],
+    pub observer: &'a dyn Observer,
+}
+
+fn is_append_only(repository: &Repository, records: &Records<'_>) -> Result<bool> {
+    records
+        .read::<AppendOnly>()?
+        .0
+        .map_or(Ok(false), |id| Ok(id == repository.id()?))
+}
+
+impl Job<'_> {
+    /// Backs the snapshot up, and returns the backup as the repository lists it. `settings` is the job's file.
+    pub fn run(&self, socket: &Path, settings: &Path) -> Result<Backup> {
+        let (repository, records) = (self.repository, Records::new(socket, self.repository, settings));
+        let site = SiteFiles::write(self.source.path, socket, self.observer)
+            .context("describing the server for the backup")?;
+        let inventory = Inventory::of(&RootedPath::open_root(self.source.path)?).context("reading the snapshot")?;
+        let mut arguments = vec![site.argument()];
+        if let Some(left_out) = &inventory.left_out {
+            self.observer
+                .note(&format!("Warning: this backup lacks {}.", left_out.describe()));
+            arguments.push(self.exclusion(&left_out.pattern())?);
         }
-        let _ = crossbeam_channel::after(LOCK_PAUSE).recv();
+        let was_append_only = is_append_only(repository, &records)?;
+        let (saved, all) = self.save(&arguments, was_append_only.then_some(inventory.entries))?;
+        let twin = all.iter().find(|it| Some(&it.id) == saved.original.as_ref());
+        let is_append_only = twin.map_or(Ok(was_append_only), |it| prune::is_refused(repository, &it.id))?;
+        if !was_append_only {
+            records.write(&AppendOnly(is_append_only.then(|| repository.id()).transpose()?))?;
+        }
+        if is_append_only {
+            let kept = self
+                .keep
+                .map(|name| format!(" Give it `--keep-tag {KEEP}{name}`, or this backup expires there."));
+            self.observer.note(&format!(
+                "The repository is append-only, so its server must do the pruning, with `restic forget --prune`.{}",
+                kept.unwrap_or_default()
+            ));
+        }
+        let own = all.iter().filter(|it| it.file_system() == saved.file_system());
+        let misdated = own.filter(|it| it.is_in_future(now())).max_by_key(|it| it.time);
+        let lacks = inventory.left_out.map(|it| it.describe()).or(site.lacks.clone());
+        records.write(&LastBackup {
+            lacks: lacks.map(|it| words::abridge(&it)),
+            misdated: misdated.map(|it| format!("{:.8} from {:.0}", it.id, it.time)),
+        })?;
+        Ok(saved)
     }
-    Ok(())
+
+    /// Returns the option that leaves out what a pattern matches from the top of the snapshot, and nowhere else.
+    fn exclusion(&self, pattern: &str) -> Result<String> {
+        let top = std::fs::canonicalize(self.source.path).context("the snapshot has ended")?;
+        Ok(format!("--exclude={}/{pattern}", literal(&top.to_string_lossy())))
+    }
+
+    /// Returns the new backup, and all of this host. An append-only repository needs the number of the snapshot's `entries`.
+    pub(crate) fn save(&self, arguments: &[String], entries: Option<u64>) -> Result<(Backup, Vec<Backup>)> {
+        let (repository, source) = (self.repository, self.source);
+        locks::wait(repository, Need::SharedAccess, self.observer)?;
+        let before = repository.all(source.cluster)?;
+        let number = before
+            .iter()
+            .filter_map(|it| it.tagged(NUMBER))
+            .max()
+            .map_or(1, |last| last.saturating_add(1));
+        let file_system = Some(source.file_system_created_ns).filter(|created_ns| *created_ns > 0);
+        let origin = Vec::from_iter(
+            file_system
+                .map(|it| format!("{FILE_SYSTEM}{it}"))
+                .into_iter()
+                .chain([format!("{NUMBER}{number}")]),
+        );
+        let incomplete = [&[INCOMPLETE.to_owned(), source.node.to_owned()], &origin[..]].concat();
+        let mut complete = [&[COMPLETE.to_owned()], &origin[..]].concat();
+        complete.extend(self.keep.map(|name| format!("{KEEP}{name}")));
+        let configured = repository
+            .words("HOLDFAST_BACKUP_OPTIONS")
+            .into_iter()
+            .map(OsString::from);
+        let options = Vec::from_iter(configured.chain(self.options.iter().cloned()));
+        let excludes = |option: &OsString| {
+            ["-e", "--exclude", "--iexclude"]
+                .iter()
+                .any(|it| option.to_string_lossy().starts_with(it))
+        };
+        complete.extend(
+            entries
+                .filter(|_| !options.iter().any(excludes))
+                .map(|it| format!("{ENTRIES}{it}")),
+        );
+        let tags = if entries.is_some() { &complete } else { &incomplete };
+
+        // The backup names the directory from outside, because that also saves the owner and mode of the directory itself.
+        // With the cluster's name as the host, it builds on the previous backup, whichever node made that.
+        let mut backup = repository.restic(&["backup", "--host", source.cluster, "--tag", &tags.join(",")]);
+        backup
+            .arg(self.exclusion(SET_ASIDE)?)
+            .args(arguments)
+            .args(options)
+            .arg(SNAPSHOT);
+        let outcome = repository
+            .finish(backup.current_dir(source.path.join("..")))
+            .and_then(|()| {
+                let first = source
+                    .path
+                    .read_dir()
+                    .and_then(|mut entries| entries.next().transpose());
+                first.map(drop).context("the snapshot has ended")
+            });
+        let before = HashSet::<_>::from_iter(before.iter().map(|it| &it.id));
+        let find_new = || {
+            let all = repository.all(source.cluster)?;
+            let saved = all
+                .iter()
+                .find(|it| !before.contains(&it.id) && tags.iter().all(|tag| it.has(tag)));
+            anyhow::Ok((
+                saved
+                    .context("restic has ended without an error, but the repository has no new backup")?
+                    .clone(),
+                all,
+            ))
+        };
+        if entries.is_none() {
+            let (saved, _) = outcome.and_then(|()| find_new())?;
+            return retag(repository, &saved, &complete, self.observer).context("marking the backup as complete");
+        }
+        let found = match find_new() {
+            Ok(found) => found,
+            Err(error) => return outcome.and(Err(error)),
+        };
+        if let Err(error) = outcome.and_then(|()| ensure_whole(repository, &found.0, drop)) {
+            retag(repository, &found.0, &incomplete, self.observer)
+                .with_context(|| format!("{error:#}; marking the backup as incomplete"))?;
+            return Err(error);
+        }
+        Ok(found)
+    }
 }
 
-/// Backs the snapshot up, and returns the backup as the repository lists it. `options` go to `restic backup`.
-pub fn save(repository: &Repository, source: &Source<'_>, keep: Option<&str>, options: &[OsString]) -> Result<Backup> {
-    wait_for_access(repository)?;
-    let before = HashSet::<_>::from_iter(repository.all(source.cluster)?.into_iter().map(|backup| backup.id));
-    let origin = Some(source.file_system_created_ns).filter(|created_ns| *created_ns > 0);
-    let origin = origin.map(|created_ns| format!("{FILE_SYSTEM}{created_ns}"));
-    let tags = Vec::from_iter([INCOMPLETE, source.node].into_iter().chain(origin.as_deref()));
-
-    // The backup names the directory from outside, because that also saves the owner and mode of the directory itself.
-    // With the cluster's name as the host, it builds on the previous backup, whichever node made that.
-    let mut backup = repository.restic(&["backup", "--host", source.cluster, "--tag", &tags.join(",")]);
-    backup.args(["--exclude", &format!("{SNAPSHOT}/{SET_ASIDE}")]);
-    backup
-        .args(repository.words("HOLDFAST_BACKUP_OPTIONS"))
-        .args(options)
-        .arg(SNAPSHOT);
-    repository.finish(backup.current_dir(source.path.join("..")))?;
-
-    // restic also saves a backup from which unreadable files are missing. Only one that gets here is fit for a restore.
-    let first = source
-        .path
-        .read_dir()
-        .and_then(|mut entries| entries.next().transpose());
-    first.context("the snapshot has ended")?;
-    let is_new = |backup: &Backup| !before.contains(&backup.id) && tags.iter().all(|tag| backup.has(tag));
-    let saved = repository.all(source.cluster)?.into_iter().find(is_new);
-    let saved = saved.context("restic has ended without an error, but the repository has no new backup")?;
-    let kept = keep.map(|name| format!("{KEEP}{name}"));
-    let tags = [COMPLETE.to_owned()].into_iter().chain(origin).chain(kept);
-    retag(repository, &saved, &Vec::from_iter(tags)).context("marking the backup as complete")
-}
-
-/// Replaces a backup's tags, which gives it another id. restic only warns if it cannot, so this looks for the result.
-fn retag(repository: &Repository, backup: &Backup, tags: &[String]) -> Result<Backup> {
+/// Replaces a backup's tags, which gives it another id. Returns it, and all backups of its host.
+fn retag(
+    repository: &Repository,
+    backup: &Backup,
+    tags: &[String],
+    observer: &dyn Observer,
+) -> Result<(Backup, Vec<Backup>)> {
     // The lock of a node that has just died would block an exclusive lock. Tagging needs none, because it saves a new
     // record before it removes the old one. Newer restic releases lock anyway.
-    for attempt in 1.. {
-        let outcome = repository.finish(&mut repository.reader(&["tag", "--set", &tags.join(","), &backup.id]));
-        let code = outcome
-            .as_ref()
-            .err()
-            .and_then(|error| error.downcast_ref())
-            .map(Failed::code);
-        if code != Some(LOCKED) || attempt == LOCK_ATTEMPTS {
-            outcome?;
-            break;
-        }
-        let _ = crossbeam_channel::after(LOCK_PAUSE).recv();
-        repository.finish(&mut repository.restic(&["unlock"]))?;
-    }
-    let is_it = |found: &Backup| (found.time, &found.tree, &found.tags[..]) == (backup.time, &backup.tree, tags);
-    let found = repository.all(&backup.hostname)?.into_iter().find(is_it);
-    found.context("the repository does not show the new tags; check that it has space and can be written")
+    let tag = || repository.finish(&mut repository.reader(&["tag", "--set", &tags.join(","), &backup.id]));
+    tag().or_else(|error| match error.downcast_ref().map(Failed::code) {
+        Some(LOCKED) => locks::wait(repository, Need::ExclusiveAccess, observer).and_then(|()| tag()),
+        _ => Err(error),
+    })?;
+    // restic only warns if it cannot save the new record, or remove the old one.
+    let all = repository.all(&backup.hostname)?;
+    let found = all
+        .iter()
+        .find(|it| (it.time, &it.tree, &it.tags[..]) == (backup.time, &backup.tree, tags));
+    let found =
+        found.context("the repository does not show the new tags; check that it has space and can be written")?;
+    Ok((found.clone(), all))
+}
+
+/// Fails if the repository is known to be append-only, where a release would only add a twin.
+pub fn check_releasable(repository: &Repository, name: &str, socket: &Path, settings: &Path) -> Result<()> {
+    ensure!(
+        !is_append_only(repository, &Records::new(socket, repository, settings))?,
+        "the repository is append-only. Run `restic tag --remove {KEEP}{name}` on its server instead"
+    );
+    Ok(())
 }
 
 /// Makes a kept backup an ordinary one, and returns it.
 pub fn release(repository: &Repository, host: &str, name: &str) -> Result<Backup> {
-    let kept = repository
-        .all(host)?
-        .into_iter()
-        .find(|backup| backup.kept_as() == Some(name));
+    let is_kept = |backup: &Backup| backup.kept_as() == Some(name);
+    let kept = repository.all(host)?.into_iter().find(is_kept);
     let kept = kept.with_context(|| format!("no backup is kept as {name:?}; see `holdfast backup list`"))?;
     let tags = kept.tags.iter().filter(|tag| !tag.starts_with(KEEP)).cloned();
-    retag(repository, &kept, &Vec::from_iter(tags))
-}
-
-/// One group in the answer of `restic forget`.
-#[derive(Deserialize)]
-struct Group {
-    remove: Option<Vec<Backup>>,
-}
-
-/// Removes the expired backups of one file system, and returns their number.
-///
-/// restic only evaluates `HOLDFAST_BACKUP_KEEP`. `prunable` decides, so no option can remove more than its rules allow.
-pub fn prune(repository: &Repository, host: &str, own: u64, now: Timestamp) -> Result<usize> {
-    let policy = repository.words("HOLDFAST_BACKUP_KEEP");
-    if policy.is_empty() || own == 0 {
-        return Ok(0);
-    }
-    let expired_among = |tag: &str, grouping: &str| {
-        let mut forget = repository.reader(&[
-            "forget",
-            "--dry-run",
-            "--host",
-            host,
-            "--tag",
-            tag,
-            "--group-by",
-            grouping,
-        ]);
-        let groups: Vec<Group> = repository.query(forget.args(&policy))?;
-        anyhow::Ok(groups.into_iter().flat_map(|group| group.remove).flatten())
-    };
-    let listed = repository.classified(host, own)?;
-    let mut expired = HashSet::from_iter(expired_among(&format!("{FILE_SYSTEM}{own}"), "host,tags")?.map(|it| it.id));
-    // The backups of earlier releases age together with the later ones. restic cannot select just these two kinds.
-    for tag in [COMPLETE, INCOMPLETE] {
-        let is_untagged = |backup: &Backup| backup.has(tag) && backup.file_system().is_none();
-        if listed
-            .iter()
-            .any(|it| it.origin == Origin::Own && is_untagged(&it.backup))
-        {
-            expired.extend(expired_among(tag, "host")?.filter(is_untagged).map(|it| it.id));
-        }
-    }
-    let ids = prunable(&listed, &expired, now);
-    let is_overdue =
-        |backup: &Backup| ids.contains(&&*backup.id) && now.duration_since(backup.time) > SPARED_FOR + PRUNE_EVERY;
-    if !listed.iter().any(|it| is_overdue(&it.backup)) {
-        return Ok(0);
-    }
-    // With ids, restic ignores the policy. Its other options, such as --max-unused, still apply.
-    repository.finish(repository.restic(&["forget", "--prune"]).args(&policy).args(&ids))?;
-    Ok(ids.len())
+    let (released, all) = retag(repository, &kept, &Vec::from_iter(tags), &Silent)?;
+    ensure!(
+        !all.iter().any(is_kept),
+        "the backup is still kept, because the repository has not removed its record. Run `restic forget {:.8}` on its server",
+        kept.id
+    );
+    Ok(released)
 }

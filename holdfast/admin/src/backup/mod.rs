@@ -1,18 +1,34 @@
-//! Makes, lists, prunes and downloads backups with restic.
+//! Makes, lists, checks, prunes and downloads backups with restic.
 //!
 //! A backup's host is the cluster's name, and its files are below `/backup`. `docs/formats.md` lists its tags.
 
+pub(crate) mod checksums;
 pub(crate) mod deleted;
-mod download;
-mod job;
+pub(crate) mod download;
+pub(crate) mod holds;
+mod inventory;
+pub(crate) mod job;
+mod locks;
 mod origin;
+pub(crate) mod prune;
 mod repository;
 mod site;
 mod standalone;
+mod state;
+mod upkeep;
 
+#[doc(hidden)]
+pub mod internal {
+    pub use super::job::{Job, check_releasable};
+    pub use super::upkeep::{Occasion, Upkeep};
+}
+
+#[doc(hidden)]
+pub use crate::compat::{prune, save};
 pub use download::{check_room, download};
-pub use job::{Source, check_name, prune, release, save};
+pub use job::{Source, check_name, release};
 pub use origin::{Backup, Listed, Origin};
+pub(crate) use repository::names_repository;
 pub use repository::{Failed, Repository};
 pub use site::SiteFiles;
 pub use standalone::Standalone;

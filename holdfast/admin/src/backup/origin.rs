@@ -1,10 +1,13 @@
-//! Decides which file system a backup belongs to, and which backups may be pruned. The rules are:
+//! Decides which file system a backup belongs to, their order, and which backups may be pruned. The rules are:
 //!
 //! 1. A file system is known by the time of its creation, and a backup has that in a tag.
 //! 2. A backup of an earlier release has no such tag. It belongs to the only file system of its host that is known to
 //!    have existed then. With none or several, its origin is unknown.
 //! 3. A job prunes only backups of its own file system.
 //! 4. It spares those of the last two days, those that are kept by name, and the newest complete one of the others.
+//! 5. An incomplete backup expires when a newer complete one is two days old.
+//! 6. A backup gets a higher number than all that its host has in the repository, and the numbers give the order.
+//!    A backup of an earlier release follows those that are not dated after it, unless its own date is in the future.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -13,13 +16,18 @@ use holdfast_monitoring::events::time;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Deserializer, de};
 
+use crate::clock::Clock;
 use crate::escape;
 
 pub(super) const COMPLETE: &str = "complete";
 pub(super) const INCOMPLETE: &str = "incomplete";
 pub(super) const FILE_SYSTEM: &str = "filesystem=";
 pub(super) const KEEP: &str = "keep=";
+pub(super) const NUMBER: &str = "number=";
+pub(super) const ENTRIES: &str = "entries=";
 
+/// Clocks may differ by this much before a date counts as being in the future.
+const CLOCKS_APART: SignedDuration = SignedDuration::from_mins(10);
 pub(super) const SPARED_FOR: SignedDuration = SignedDuration::from_hours(48);
 /// No release existed before 2026. An earlier creation time comes from a wrong clock, and proves nothing for rule 2.
 const PLAUSIBLE_FROM_NS: u64 = 1_767_225_600_000_000_000;
@@ -35,9 +43,34 @@ pub struct Backup {
     pub(super) tree: String,
     #[serde(default)]
     pub(super) tags: Vec<String>,
+    /// The id that it had before its tags were first changed.
+    pub(super) original: Option<String>,
+    /// It is tagged `complete`, but has a twin that says otherwise. An append-only repository keeps both.
+    #[serde(skip)]
+    pub(super) is_withdrawn: bool,
+    /// The date of a neighbour, if its own cannot be right.
+    #[serde(skip)]
+    estimated_time: Option<Timestamp>,
+}
+
+pub(super) fn now() -> Timestamp {
+    Timestamp::from_millisecond(Clock::read().now_unix_ms.cast_signed()).unwrap_or_default()
 }
 
 impl Backup {
+    /// Returns about when the backup was really made.
+    pub(crate) fn made_unix_ms(&self) -> u64 {
+        self.estimated_time
+            .unwrap_or(self.time)
+            .as_millisecond()
+            .try_into()
+            .unwrap_or(0)
+    }
+
+    pub(super) fn is_in_future(&self, now: Timestamp) -> bool {
+        self.time.duration_since(now) > CLOCKS_APART
+    }
+
     pub(crate) fn unix_ms(&self) -> u64 {
         self.time.as_millisecond().try_into().unwrap_or(0)
     }
@@ -53,17 +86,23 @@ impl Backup {
     }
 
     pub fn is_complete(&self) -> bool {
-        self.has(COMPLETE)
+        self.has(COMPLETE) && !self.is_withdrawn
     }
 
     pub fn kept_as(&self) -> Option<&str> {
-        self.tags.iter().find_map(|tag| tag.strip_prefix(KEEP))
+        self.tags
+            .iter()
+            .find_map(|tag| tag.strip_prefix(KEEP))
+            .filter(|_| !self.is_withdrawn)
     }
 
     pub(crate) fn file_system(&self) -> Option<u64> {
-        self.tags
-            .iter()
-            .find_map(|tag| tag.strip_prefix(FILE_SYSTEM)?.parse().ok())
+        self.tagged(FILE_SYSTEM)
+    }
+
+    /// Returns the number in the tag with this prefix.
+    pub(super) fn tagged(&self, prefix: &str) -> Option<u64> {
+        self.tags.iter().find_map(|tag| tag.strip_prefix(prefix)?.parse().ok())
     }
 }
 
@@ -76,6 +115,9 @@ impl fmt::Display for Backup {
             self.id,
             escape::printable(&self.hostname)
         )?;
+        if self.is_in_future(now()) {
+            write!(out, " (in the future, so a clock is or was wrong)")?;
+        }
         self.kept_as()
             .map_or(Ok(()), |name| write!(out, ", kept as {}", escape::printable(name)))
     }
@@ -110,6 +152,12 @@ pub struct Listed {
 }
 
 impl Listed {
+    /// Returns true if its date is in the future.
+    #[doc(hidden)]
+    pub fn is_misdated(&self) -> bool {
+        self.backup.is_in_future(now())
+    }
+
     /// Returns one element of `holdfast backup list --json`.
     #[doc(hidden)]
     pub fn json(&self) -> serde_json::Value {
@@ -132,7 +180,7 @@ pub(super) fn is_since(time: Timestamp, created_ns: u64) -> bool {
     time.as_nanosecond() >= i128::from(created_ns)
 }
 
-/// Finds the origins of one host's backups, and returns them oldest first. `own` is 0 if the caller has no file system.
+/// Finds the origins of one host's backups, and returns them by date. `own` is 0 if the caller has no file system.
 ///
 /// A backup's time comes from another clock than a file system's creation. `has_newer_files` decides for the backups
 /// that seem too old, and is asked only until its first no.
@@ -171,21 +219,57 @@ pub(super) fn classify(
     listed
 }
 
-/// Returns the ids of the backups that the operator's policy has expired and that the rules let go.
+/// Sorts by the creation of the file system, and then by rule 6.
+pub(super) fn sort(mut listed: Vec<Listed>, own: u64, now: Timestamp) -> Vec<Listed> {
+    let numbered = Vec::from_iter(
+        listed
+            .iter()
+            .filter_map(|it| Some((it.origin, it.backup.time, it.backup.tagged(NUMBER)?))),
+    );
+    listed.sort_by_cached_key(|Listed { backup, origin }| {
+        let created_ns = match origin {
+            Origin::Unknown => 0,
+            Origin::Other(created_ns) => *created_ns,
+            Origin::Own => own,
+        };
+        let earlier = numbered
+            .iter()
+            .filter(|(of, time, _)| of == origin && *time <= backup.time);
+        let by_date = || (!backup.is_in_future(now)).then(|| earlier.map(|it| it.2).max().unwrap_or(0));
+        (
+            created_ns,
+            backup.tagged(NUMBER).or_else(by_date),
+            backup.time,
+            backup.is_complete(),
+        )
+    });
+    for same in listed.chunk_by_mut(|one, other| one.origin == other.origin) {
+        let (mut previous, last) = (Timestamp::UNIX_EPOCH, same[same.len() - 1].backup.time);
+        for Listed { backup, .. } in same {
+            match backup.is_in_future(now.min(last)) {
+                true => backup.estimated_time = Some(previous),
+                false => previous = backup.time,
+            }
+        }
+    }
+    listed
+}
+
+/// Returns the ids of the backups that the rules let go. `expired` has the verdict of the operator's policy.
 pub(super) fn prunable<'a>(listed: &'a [Listed], expired: &HashSet<String>, now: Timestamp) -> Vec<&'a str> {
-    let own = listed.iter().filter(|it| it.origin == Origin::Own).map(|it| &it.backup);
-    let ordinary = Vec::from_iter(own.filter(|backup| backup.kept_as().is_none()));
-    let newest = ordinary
-        .iter()
-        .rfind(|backup| backup.is_complete())
-        .map(|backup| &backup.id);
-    let may_go = |backup: &&Backup| {
-        expired.contains(&backup.id) && now.duration_since(backup.time) > SPARED_FOR && Some(&backup.id) != newest
+    let own = Vec::from_iter(listed.iter().filter(|it| it.origin == Origin::Own).map(|it| &it.backup));
+    let is_old = |backup: &Backup| now.duration_since(backup.time) > SPARED_FOR;
+    let newest = own.iter().rposition(|it| it.is_complete() && it.kept_as().is_none());
+    let newest_old = own.iter().rposition(|it| it.is_complete() && is_old(it));
+    let may_go = |(position, backup): &(usize, &Backup)| match backup.is_complete() {
+        _ if backup.kept_as().is_some() => false,
+        true => expired.contains(&backup.id) && is_old(backup) && Some(*position) != newest,
+        false => Some(*position) < newest_old,
     };
-    ordinary
-        .into_iter()
+    own.into_iter()
+        .enumerate()
         .filter(may_go)
-        .map(|backup| backup.id.as_str())
+        .map(|(_, it)| it.id.as_str())
         .collect()
 }
 
@@ -209,10 +293,13 @@ mod tests {
             time: at(ns),
             tree,
             tags,
+            original: None,
+            is_withdrawn: false,
+            estimated_time: None,
         }
     }
 
-    /// Clusters of one name are lost, replaced and upgraded. The policy expires everything, so only the rules protect.
+    /// Clusters of one name are lost, replaced and upgraded. The policy expires all complete backups, so only the rules protect.
     #[test]
     fn a_job_prunes_its_own_old_backups_and_nothing_else() {
         let mut pruned_untagged = 0;
@@ -235,12 +322,21 @@ mod tests {
                     continue;
                 }
                 let listed = classify(repository.iter().map(|(it, _)| it.clone()).collect(), own, |_| false);
-                let expired = repository.iter().map(|(it, _)| it.id.clone()).collect();
+                let expired = repository
+                    .iter()
+                    .filter(|(it, _)| it.is_complete())
+                    .map(|(it, _)| it.id.clone())
+                    .collect();
                 let gone = prunable(&listed, &expired, at(now));
                 let is_ordinary = |(it, of): &&(Backup, u64)| *of == own && it.kept_as().is_none();
                 let last_good = repository.iter().filter(is_ordinary).rfind(|(it, _)| it.is_complete());
                 let is_old = |(it, _): &&(Backup, u64)| {
-                    it.time < at(now - 48 * HOUR_NS) && last_good.is_none_or(|(good, _)| good.id != it.id)
+                    let mut complete = repository
+                        .iter()
+                        .filter(|(other, of)| *of == own && other.is_complete());
+                    let deciding = complete.find(|(other, _)| other.time >= it.time);
+                    deciding.is_some_and(|(other, _)| other.time < at(now - 48 * HOUR_NS))
+                        && last_good.is_none_or(|(good, _)| good.id != it.id)
                 };
                 let expected = Vec::from_iter(repository.iter().filter(is_ordinary).filter(is_old).map(|(it, _)| it));
                 assert_eq!(gone, Vec::from_iter(expected.iter().map(|it| &it.id)), "seed {seed}");
@@ -249,6 +345,37 @@ mod tests {
             }
         }
         assert!(pruned_untagged > 0);
+    }
+
+    #[test]
+    fn the_order_is_that_in_which_the_backups_were_made_whatever_the_clocks_said() {
+        let start = PLAUSIBLE_FROM_NS;
+        let made = [
+            (50, None),
+            (9000, None),
+            (60, Some(1)),
+            (61, None),
+            (8000, Some(2)),
+            (70, Some(3)),
+        ];
+        let made = made.map(|(hour, number)| {
+            let tags = [format!("{FILE_SYSTEM}{start}")]
+                .into_iter()
+                .chain(number.map(|it| format!("{NUMBER}{it}")));
+            backup(start + hour * HOUR_NS, tags.collect())
+        });
+        let listed = sort(
+            classify(made.to_vec(), start, |_| false),
+            start,
+            at(start + 99 * HOUR_NS),
+        );
+        assert!(
+            listed
+                .iter()
+                .map(|it| &it.backup.id)
+                .eq([1, 0, 2, 3, 4, 5].map(|it| &made[it].id))
+        );
+        assert_eq!(listed[4].backup.made_unix_ms(), made[3].unix_ms());
     }
 
     #[test]

@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::SNAPSHOT;
-use super::origin::{Backup, COMPLETE, INCOMPLETE, Listed, classify, is_since, rfc3339};
+use super::origin::{Backup, COMPLETE, INCOMPLETE, Listed, classify, is_since, now, rfc3339, sort};
 use crate::escape;
 
 const LOCATIONS: [&str; 2] = ["RESTIC_REPOSITORY", "RESTIC_REPOSITORY_FILE"];
@@ -53,9 +53,6 @@ pub(super) struct Entry {
     pub(super) uid: u32,
     #[serde(default)]
     pub(super) gid: u32,
-    /// As Go's `FileMode` has it.
-    #[serde(default)]
-    pub(super) mode: u32,
     #[serde(rename = "type")]
     pub(super) kind: String,
     #[serde(deserialize_with = "rfc3339")]
@@ -64,6 +61,19 @@ pub(super) struct Entry {
 
 pub struct Repository {
     environment: HashMap<OsString, OsString>,
+}
+
+/// Returns true for the variables that select a repository and its password.
+pub(crate) fn names_repository(name: &str) -> bool {
+    name.starts_with("RESTIC_REPOSITORY") || name.starts_with("RESTIC_PASSWORD")
+}
+
+/// Returns restic's pattern for exactly this text.
+pub(super) fn literal(text: &str) -> String {
+    text.chars()
+        .flat_map(|c| ["*?[\\".contains(c).then_some('\\'), Some(c)])
+        .flatten()
+        .collect()
 }
 
 /// Returns the environment after a shell has read the file.
@@ -110,6 +120,43 @@ impl Repository {
         Ok(Self {
             environment: read_settings(file.path())?,
         })
+    }
+
+    /// Opens the repository that the operator has named. The file, if it exists, supplies the variables that the
+    /// environment lacks, such as the credentials.
+    #[doc(hidden)]
+    pub fn at(location: &str, password_file: &str, settings: &Path) -> Result<Self> {
+        let read = settings.exists().then(|| read_settings(settings)).transpose();
+        let mut environment = read
+            .with_context(|| format!("reading {}", escape::path(settings)))?
+            .unwrap_or_default();
+        environment.extend(env::vars_os());
+        environment.retain(|name, _| !names_repository(&name.to_string_lossy()));
+        environment.insert("RESTIC_REPOSITORY".into(), location.into());
+        environment.insert("RESTIC_PASSWORD_FILE".into(), password_file.into());
+        Ok(Self { environment })
+    }
+
+    /// Returns false if the job's settings name another repository. Status is only about theirs.
+    pub(super) fn is_that_of(&self, settings: &Path) -> bool {
+        read_settings(settings).ok().is_none_or(|theirs| {
+            LOCATIONS
+                .map(OsStr::new)
+                .iter()
+                .all(|name| theirs.get(*name) == self.environment.get(*name))
+        })
+    }
+
+    /// Returns the id that restic gave the repository when it created it.
+    pub(super) fn id(&self) -> Result<String> {
+        let config: serde_json::Value = self.query(&mut self.reader(&["cat", "config"]))?;
+        Ok(config["id"].as_str().context("restic has printed no id")?.to_owned())
+    }
+
+    /// Returns the names of the repository's files of one kind, such as `locks`.
+    pub(super) fn list(&self, kind: &str) -> Result<BTreeSet<String>> {
+        let output = Self::judge(self.reader(&["list", kind, "--quiet"]).output_to(ANSWER).capture())?;
+        Ok(String::from_utf8_lossy(&output).lines().map(str::to_owned).collect())
     }
 
     /// Returns the names of the clusters that have complete backups.
@@ -203,18 +250,36 @@ impl Repository {
         let mut backups: Vec<Backup> =
             self.query(&mut self.reader(&["snapshots", "--tag", COMPLETE, "--tag", INCOMPLETE]))?;
         backups.retain(|backup| backup.hostname == host);
+        let withdrawn = BTreeSet::from_iter(
+            backups
+                .iter()
+                .filter(|it| it.has(INCOMPLETE))
+                .filter_map(|it| it.original.clone()),
+        );
+        backups
+            .iter_mut()
+            .for_each(|it| it.is_withdrawn = withdrawn.contains(&it.id));
         Ok(backups)
     }
 
     /// Like `all`, oldest first and with their origins. `own` is the creation time of the caller's file system.
-    pub(super) fn classified(&self, host: &str, own: u64) -> Result<Vec<Listed>> {
+    pub(crate) fn classified(&self, host: &str, own: u64) -> Result<Vec<Listed>> {
         let has_newer_files = |backup: &Backup| {
             let mut is_newer = false;
             let note = |entry: Entry| is_newer |= entry.path == format!("/{SNAPSHOT}") && is_since(entry.ctime, own);
             // A damaged backup must not hide the others.
             self.walk(backup, Some("/"), note).is_ok() && is_newer
         };
-        Ok(classify(self.all(host)?, own, has_newer_files))
+        Ok(sort(classify(self.all(host)?, own, has_newer_files), own, now()))
+    }
+
+    /// Returns the backups of the same file system that were made after this one, oldest first.
+    pub(super) fn later_than(&self, backup: &Backup) -> Result<Vec<Backup>> {
+        let listed = self.classified(&backup.hostname, 0)?.into_iter().map(|it| it.backup);
+        let later = listed.skip_while(|it| it.id != backup.id).skip(1);
+        Ok(later
+            .filter(|it| backup.file_system().is_none_or(|own| it.file_system() == Some(own)))
+            .collect())
     }
 
     /// Returns the complete backups of one host, oldest first. It is an error if there is none.

@@ -56,7 +56,7 @@ impl Site {
         Self::of(repository, backup)?.map_or(Ok(None), |site| Ok(site.config()?.recordings.archive))
     }
 
-    fn config(&self) -> Result<Config> {
+    pub(super) fn config(&self) -> Result<Config> {
         holdfast_config::parse_without_keys(&self.config_file, &self.configuration)
             .context("reading the configuration in the backup")
     }
@@ -152,7 +152,11 @@ impl Site {
 }
 
 /// The directory that restic reads beside the snapshot. It is removed with this value.
-pub struct SiteFiles(RootedPath);
+pub struct SiteFiles {
+    directory: RootedPath,
+    /// What could not be gathered, and why.
+    pub(super) lacks: Option<String>,
+}
 
 impl SiteFiles {
     /// Its path as restic gets it. restic builds on the previous backup only if that had the same paths.
@@ -161,17 +165,20 @@ impl SiteFiles {
     }
 
     pub fn write(snapshot: &Path, socket: &Path, observer: &dyn Observer) -> Result<Self> {
-        let this = Self(
-            RootedPath::open_root(snapshot.ancestors().nth(2).context("the snapshot has no parent")?)?.join(DIRECTORY),
-        );
-        if this.0.find()?.is_some() {
-            this.0.remove_tree()?;
+        let parent = RootedPath::open_root(snapshot.ancestors().nth(2).context("the snapshot has no parent")?)?;
+        let mut this = Self {
+            directory: parent.join(DIRECTORY),
+            lacks: None,
+        };
+        if this.directory.find()?.is_some() {
+            this.directory.remove_tree()?;
         }
-        this.0.create_directory()?;
+        this.directory.create_directory()?;
         if let Err(error) = this.fill(snapshot, socket) {
             observer.note(&format!(
                 "Warning: this backup has all data, but not all of the server's settings: {error:#}"
             ));
+            this.lacks = Some(format!("some of the server's settings or lists: {error:#}"));
         }
         Ok(this)
     }
@@ -179,7 +186,7 @@ impl SiteFiles {
     fn fill(&self, snapshot: &Path, socket: &Path) -> Result<()> {
         let write = |path: &Path, contents: &[u8]| {
             let file = self
-                .0
+                .directory
                 .join(PathBuf::from_iter(path.strip_prefix("/").unwrap_or(path).components()));
             file.parent()
                 .iter()
@@ -190,7 +197,8 @@ impl SiteFiles {
         write(FACTS.as_ref(), &serde_json::to_vec(&site)?)?;
         write(&site.config_file, site.configuration.as_bytes())?;
         let config = holdfast_config::load(&site.config_file)?;
-        let lists = super::deleted::write_lists(&self.0, snapshot, &config);
+        let lists = super::deleted::write_lists(&self.directory, snapshot, &config)
+            .and(super::holds::write(&self.directory, &config));
         let nodes = Nodes(&config);
         let mut seen = std::collections::BTreeSet::new();
         for tree in block_on(async { nodes.equipment(nodes.active().await?).await })?.trees {
@@ -203,13 +211,13 @@ impl SiteFiles {
                 }
             }
         }
-        lists.context("listing the recordings and their deletions")
+        lists.context("listing the recordings, their holds and their deletions")
     }
 }
 
 impl Drop for SiteFiles {
     fn drop(&mut self) {
         // The next backup removes what is left.
-        let _ = self.0.remove_tree();
+        let _ = self.directory.remove_tree();
     }
 }

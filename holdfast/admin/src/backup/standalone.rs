@@ -1,7 +1,7 @@
 //! `holdfast backup restore --to DIR`: restores a backup into a plain directory, without a daemon.
 //!
 //! 1. Nothing gets into the directory before it has been downloaded and verified. Nothing there is ever overwritten.
-//! 2. The recordings come last, so that the PBX can start before. If the repository has faults, all is verified first.
+//! 2. The recordings come last, so that the PBX can start before.
 //! 3. The same command continues after an interruption, even while the PBX runs.
 
 use std::collections::BTreeSet;
@@ -14,15 +14,20 @@ use holdfast_system::program::Output;
 use rustix::fs::{FlockOperation, RenameFlags};
 
 use super::deleted::Filter;
-use super::repository::Entry;
-use super::{Backup, Failed, Repository, SNAPSHOT, check_room, download, site, site::Site};
+use super::download::download_with_empty;
+use super::holds::Holds;
+use super::origin::now;
+use super::{Backup, Failed, Repository, SNAPSHOT, check_room, checksums, site, site::Site};
 use crate::clock::Clock;
-use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection};
+use crate::import::attributes;
+use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
 use crate::{Observer, escape, words};
 
 const WORK: &str = ".holdfast-restore";
 /// A link to the backup's id, which exists once the directory may have files of it.
 const BEGUN: &str = "begun";
+/// It exists while the files that the PBX needs first are being moved into the directory.
+const MOVING: &str = "moving";
 const DAMAGED: &str =
     "the backup cannot be read whole. Name an earlier one, or leave out the files that restic names with --except";
 
@@ -42,7 +47,7 @@ struct Contents {
     bytes: u64,
     owners: BTreeSet<(u32, u32)>,
     /// The directories that come last. Their paths are relative.
-    recordings: Vec<Entry>,
+    recordings: Vec<String>,
     /// Some recordings share a directory with a database or with everything else.
     has_early_recordings: bool,
     has_other_files: bool,
@@ -76,7 +81,11 @@ impl Standalone<'_> {
             "{name} has a part of another backup. Repeat the command without an id, or use another directory"
         );
         let age = words::duration(Clock::read().now_unix_ms.saturating_sub(backup.unix_ms()) / 1000);
-        (self.say)(&format!("Restoring backup {backup} into {name}. It is {age} old."));
+        let age = (!backup.is_in_future(now())).then(|| format!(" It is {age} old."));
+        (self.say)(&format!(
+            "Restoring backup {backup} into {name}.{}",
+            age.unwrap_or_default()
+        ));
         let (site, selection) = (
             Site::of(self.repository, backup).context(DAMAGED)?,
             Selection::new(self.to, &[], self.except)?,
@@ -88,6 +97,7 @@ impl Standalone<'_> {
         }
         self.describe(site.as_ref(), &contents);
         if self.dry_run {
+            self.describe_holds(backup)?;
             (self.say)("Nothing was changed, because this was a dry run.");
             return Ok(());
         }
@@ -152,16 +162,13 @@ impl Standalone<'_> {
             found
                 .essential
                 .extend(path.parent().filter(|_| is_database).map(Path::to_owned));
-            match found.recordings.iter().position(|it| path.starts_with(&it.path)) {
+            match found.recordings.iter().position(|it| path.starts_with(it)) {
                 Some(position) if is_database => {
                     found.recordings.remove(position);
                     found.has_early_recordings = true;
                 }
                 None if entry.kind == "dir" && named.contains(&escape::path(path)) => match path.parent() {
-                    Some(_) => found.recordings.push(Entry {
-                        path: path.display().to_string(),
-                        ..entry
-                    }),
+                    Some(_) => found.recordings.push(path.display().to_string()),
                     None => found.has_early_recordings = true,
                 },
                 None => found.has_other_files |= entry.kind != "dir",
@@ -189,6 +196,23 @@ impl Standalone<'_> {
         ));
     }
 
+    fn describe_holds(&self, backup: &Backup) -> Result<()> {
+        let holds = Holds::of(self.repository, backup)?;
+        let lines = holds.describe(true);
+        lines.iter().for_each(|line| (self.say)(line));
+        if !lines.is_empty() {
+            (self.say)(
+                "Nothing enforces these holds in a plain directory. A later cluster without the old archive needs them set again.",
+            );
+        }
+        if holds.may_lack_some() {
+            (self.say)(
+                "WARNING: the backups do not list all legal holds. Only the archive has them, if there were any.",
+            );
+        }
+        Ok(())
+    }
+
     fn restore(
         &self,
         backup: &Backup,
@@ -197,23 +221,28 @@ impl Standalone<'_> {
         selection: &Selection,
         (target, work): (&RootedPath, &RootedPath),
     ) -> Result<()> {
-        let (repository, late) = (
-            self.repository,
-            Vec::from_iter(contents.recordings.iter().map(|it| it.path.clone())),
-        );
-        let fetch = |part: &str, selection, has_recordings: bool| {
+        let (repository, late) = (self.repository, &contents.recordings);
+        let fetch = |part: &str, selection, empty: &[String], has_recordings: bool| {
             let rules = Rules {
                 selection,
                 ..Rules::default()
             };
-            let files =
-                download(repository, backup, &rules, target, &work.join(part), self.observer).map_err(|error| {
-                    if error.is::<Failed>() {
-                        error.context(DAMAGED)
-                    } else {
-                        error
-                    }
-                })?;
+            let files = download_with_empty(
+                repository,
+                backup,
+                &rules,
+                empty,
+                target,
+                &work.join(part),
+                self.observer,
+            )
+            .map_err(|error| {
+                if error.is::<Failed>() {
+                    error.context(DAMAGED)
+                } else {
+                    error
+                }
+            })?;
             if has_recordings {
                 let mut filter = Filter::new(repository, backup, &files, work, self.say)?;
                 let archives = filter.ask_backups(repository, backup, self.without_archive, self.say)?;
@@ -222,67 +251,33 @@ impl Standalone<'_> {
             }
             anyhow::Ok(files)
         };
-        let fetch_late = || {
-            (!late.is_empty())
-                .then(|| {
-                    fetch(
-                        "recordings",
-                        Selection {
-                            only: late.clone(),
-                            ..selection.clone()
-                        },
-                        true,
-                    )
-                })
-                .transpose()
+        // A root cannot be renamed, so this returns the files by their name in `work`.
+        let verified = |part: &str, files: RootedPath| {
+            checksums::ensure_unchanged(&files)?;
+            anyhow::Ok(work.join(part).join(files.path().file_name().unwrap_or_default()))
         };
-        let first = work.join("verified");
-        if work.join(BEGUN).find()?.is_none() {
-            let files = fetch(
-                "first",
-                Selection {
-                    only: Vec::new(),
-                    except: [&selection.except[..], &late].concat(),
-                },
-                contents.has_early_recordings,
-            )?;
-            if !late.is_empty()
-                && repository
-                    .finish(
-                        repository
-                            .reader(&["check", "--with-cache", "--quiet"])
-                            .output_to(Output::Discarded),
-                    )
-                    .is_err()
-            {
-                (self.say)("The repository has faults, so the recordings are verified first too.");
-                fetch_late()?;
-            }
-            for Entry {
-                path, uid, gid, mode, ..
-            } in &contents.recordings
-            {
-                // Go has the set-group-id bit at 22, and the sticky bit at 20.
-                let mode = mode & 0o777 | (mode >> 22 & 1) << 10 | (mode >> 20 & 1) << 9;
-                files
-                    .join(path)
-                    .create_directories(&mut |new| new.set_directory_access((*uid, *gid), mode))?;
-            }
+        // Release 0.3.0 kept the files that it had yet to move in `verified`.
+        let is_moving =
+            work.join(MOVING).find()?.is_some() || aside::measure(&work.join("verified")).is_ok_and(|it| it.0 > 0);
+        let has_begun = work.join(BEGUN).find()?.is_some();
+        if is_moving || !has_begun {
+            let early = Selection {
+                only: Vec::new(),
+                except: [&selection.except[..], late].concat(),
+            };
+            let files = fetch("first", early, late, contents.has_early_recordings)?;
             if site.is_some() {
                 self.restore_settings(backup, target)?;
             }
-            if first.find()?.is_some() {
-                first.remove_tree()?;
+            let files = verified("first", files)?;
+            work.join(MOVING).create_directory()?;
+            if !has_begun {
+                work.join(BEGUN).create_symlink(backup.id.as_ref())?;
             }
-            work.join("first")
-                .join(files.path().file_name().unwrap_or_default())
-                .rename(&first, RenameFlags::NOREPLACE)?;
-            work.join(BEGUN).create_symlink(backup.id.as_ref())?;
             rustix::fs::syncfs(work.open_directory()?)?;
-        }
-        if let Some(top) = first.find()? {
-            merge(&first, target)?;
-            target.set_directory_access((top.uid(), top.gid()), top.mode())?;
+            merge(&files, target, Pbx::Stopped)?;
+            rustix::fs::syncfs(work.open_directory()?)?;
+            work.join(MOVING).remove_directory()?;
         }
         if let Some(path) = contents.essential.iter().find(|it| target.join(it).metadata().is_err()) {
             bail!(
@@ -294,8 +289,18 @@ impl Standalone<'_> {
         (self.say)(
             "The database and the settings are restored and verified. Make sure that the old site is off, then start the PBX.",
         );
-        if let Some(files) = fetch_late()? {
-            merge(&files, target)?;
+        self.describe_holds(backup)?;
+        if !late.is_empty() {
+            let files = fetch(
+                "recordings",
+                Selection {
+                    only: late.clone(),
+                    ..selection.clone()
+                },
+                &[],
+                true,
+            )?;
+            merge(&verified("recordings", files)?, target, Pbx::MayRun)?;
             rustix::fs::syncfs(target.open_directory()?)?;
         }
         (self.say)("The restore is complete.");
@@ -340,16 +345,32 @@ impl Standalone<'_> {
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Pbx {
+    Stopped,
+    MayRun,
+}
+
 /// Moves a tree into another. A file whose name the running PBX has taken meanwhile gets a suffix.
-fn merge(from: &RootedPath, to: &RootedPath) -> Result<()> {
+fn merge(from: &RootedPath, to: &RootedPath, pbx: Pbx) -> Result<()> {
+    let saved = from.metadata()?;
     match to.find()? {
         None => Ok(from.rename(to, RenameFlags::NOREPLACE)?),
-        Some(there) if there.is_dir() && from.metadata()?.is_dir() => {
-            let names = from.entries()?.collect::<Result<Vec<_>, _>>()?;
-            names
-                .iter()
-                .try_for_each(|(name, _)| merge(&from.join(name), &to.join(name)))
+        Some(there) if there.is_dir() && saved.is_dir() => {
+            for (name, _) in from.entries()?.collect::<Result<Vec<_>, _>>()? {
+                merge(&from.join(&name), &to.join(&name), pbx)?;
+            }
+            if pbx == Pbx::Stopped {
+                attributes::set(&to.node()?, &saved, &attributes::all(&from.node()?)?)?;
+            }
+            if pbx == Pbx::Stopped || there.modified()? == saved.modified()? {
+                attributes::times(&to.node()?, &saved)?;
+            }
+            Ok(())
         }
-        Some(_) => merge(from, &to.with_suffix(".restored")),
+        // An interrupted run has moved it.
+        Some(_) if checksums::fingerprint(from)? == checksums::fingerprint(to)? => Ok(()),
+        Some(_) if pbx == Pbx::MayRun => merge(from, &to.with_suffix(".restored"), pbx),
+        Some(_) => bail!("{} differs from the backup. Move it away", escape::path(to.path())),
     }
 }

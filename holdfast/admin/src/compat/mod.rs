@@ -9,6 +9,8 @@ use anyhow::Result;
 use holdfast_beneath::RootedPath;
 
 use crate::Observer;
+use crate::backup::job::Job;
+use crate::backup::{Backup, Repository, Source};
 use crate::import::{Spared, copy_tree};
 use crate::restore::{Comparison, Kind, Plan, Rules};
 
@@ -71,4 +73,30 @@ impl Trees<'_> {
 pub fn users(directory: &Path) -> Vec<String> {
     let found = crate::migrate::users::of(directory).unwrap_or_default();
     found.iter().map(ToString::to_string).collect()
+}
+
+/// Backs the snapshot up, and returns the backup as the repository lists it. `options` go to `restic backup`.
+pub fn save(
+    repository: &Repository,
+    source: &Source<'_>,
+    keep: Option<&str>,
+    options: &[std::ffi::OsString],
+) -> Result<Backup> {
+    let job = Job {
+        repository,
+        source,
+        keep,
+        options,
+        observer: &crate::observer::Silent,
+    };
+    Ok(job.save(&[], None)?.0)
+}
+
+/// Removes the expired backups of one file system, and returns their number.
+pub fn prune(repository: &Repository, host: &str, own: u64, now: jiff::Timestamp) -> Result<usize> {
+    let expired = crate::backup::prune::due(repository, &repository.classified(host, own)?, own, now)?;
+    if !expired.is_empty() {
+        crate::backup::prune::remove(repository, &expired)?;
+    }
+    Ok(expired.len())
 }

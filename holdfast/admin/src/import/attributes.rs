@@ -13,7 +13,7 @@ use rustix::fs::{Timespec, Timestamps};
 use super::{MARK, VOLUME};
 
 /// Names and values; none where the file system has none.
-pub(super) type Attributes = BTreeMap<OsString, Vec<u8>>;
+pub(crate) type Attributes = BTreeMap<OsString, Vec<u8>>;
 
 /// What a Holdfast file system refuses, or what belongs to the source's file system alone.
 pub(super) fn is_kept(name: &OsStr) -> bool {
@@ -31,7 +31,7 @@ pub(super) fn is_kept(name: &OsStr) -> bool {
         && name != holdfast_host::RESTORE_MARKER.as_bytes()
 }
 
-pub(super) fn all(node: &Node) -> io::Result<Attributes> {
+pub(crate) fn all(node: &Node) -> io::Result<Attributes> {
     let mut found = Attributes::new();
     for name in node.attribute_names()? {
         // It may have been removed meanwhile.
@@ -53,7 +53,7 @@ pub(super) fn restrict(path: &RootedPath, source: &Metadata) -> io::Result<()> {
 }
 
 /// Everything but the times. `wanted` are the source's.
-pub(super) fn set(node: &Node, source: &Metadata, wanted: &Attributes) -> io::Result<()> {
+pub(crate) fn set(node: &Node, source: &Metadata, wanted: &Attributes) -> io::Result<()> {
     let meta = node.metadata()?;
     if (meta.uid(), meta.gid()) != (source.uid(), source.gid()) {
         node.set_owner(source.uid(), source.gid())?;
@@ -74,7 +74,7 @@ pub(super) fn set(node: &Node, source: &Metadata, wanted: &Attributes) -> io::Re
     Ok(())
 }
 
-pub(super) fn times(node: &Node, source: &Metadata) -> io::Result<()> {
+pub(crate) fn times(node: &Node, source: &Metadata) -> io::Result<()> {
     let times = Timestamps {
         last_access: Timespec {
             tv_sec: source.atime(),

@@ -4,7 +4,7 @@
 //! that agrees says that the copy was complete and verified. That is all the state there is: an interrupted pass is
 //! continued by calling it again, on whatever node is active then.
 
-mod attributes;
+pub(crate) mod attributes;
 mod file;
 mod inode;
 mod pass;
@@ -18,7 +18,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use holdfast_beneath::RootedPath;
-use rustix::fs::{FlockOperation, OFlags};
+use rustix::fs::OFlags;
 
 #[doc(hidden)]
 pub use crate::compat::mirror;
@@ -282,16 +282,8 @@ fn begin(source: &RootedPath, target: &RootedPath) -> Result<(RootedPath, File)>
             ));
         }
     }
-    let held = root.open_directory().map_err(|error| failed("opening", into, error))?;
-    match rustix::fs::flock(&held, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => {}
-        Err(rustix::io::Errno::WOULDBLOCK) => {
-            return Err(refuse(
-                "another import into this directory is running; wait until it ends",
-            ));
-        }
-        Err(error) => return Err(failed("locking", into, error)),
-    }
+    let held = crate::directory_lock::take(&root).map_err(|error| failed("locking", into, error))?;
+    let held = held.ok_or_else(|| refuse("another import into this directory is running; wait until it ends"))?;
     let is_empty = |path: &RootedPath| {
         // A volume that was just made has only lost+found.
         let is_other =

@@ -11,13 +11,15 @@ use holdfast_host::backups::{PASSWORD_FILE, assignment, keep_password, restic};
 use holdfast_host::migration::binds;
 use holdfast_proto::setup::BackupSettings;
 use holdfast_proto::setup::backup_settings::Stage;
+use holdfast_status::internal::Key;
+use holdfast_status::view::Cluster;
 use holdfast_system::program::Output;
 use holdfast_system::{Limit, Program};
 use serde::{Deserialize, Serialize};
 
 use super::session::Session;
 use super::{Context, Ended, record};
-use crate::backup::Repository;
+use crate::backup::{Repository, names_repository};
 use crate::client::block_on;
 use crate::escape;
 use crate::nodes::Nodes;
@@ -47,6 +49,10 @@ pub struct Job {
     text: String,
     password: String,
     every_s: u64,
+    /// The interval stays, and so does the limit of `holdfast backup expect` if there is one.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub keeps_limit: bool,
 }
 
 /// All nodes must start the job at the same moments, so the interval divides the hour or the day.
@@ -61,8 +67,13 @@ pub fn calendar(every_s: u64) -> Option<String> {
     }
 }
 
-fn is_replaced(name: &str) -> bool {
-    name.starts_with("RESTIC_REPOSITORY") || name.starts_with("RESTIC_PASSWORD")
+/// Returns the interval that an earlier setup has given this node's timer.
+#[doc(hidden)]
+pub fn installed_interval_s() -> Option<u64> {
+    let installed = holdfast_host::backups::installed_calendar()?;
+    (60..=24 * HOUR_S)
+        .step_by(60)
+        .find(|it| calendar(*it).as_ref() == Some(&installed))
 }
 
 /// The timer's job gets the settings from systemd, and a command gets them from the shell. Returns true if both read the line alike.
@@ -131,7 +142,7 @@ impl Job {
         variables.push(("RESTIC_REPOSITORY".to_owned(), repository.to_owned()));
         let stays = |line: &&str| {
             let name = line.split('=').next().unwrap_or_default();
-            !is_replaced(name) && variables.iter().all(|(other, _)| other != name)
+            !names_repository(name) && variables.iter().all(|(other, _)| other != name)
         };
         let mut text = String::new();
         let lines = earlier
@@ -152,6 +163,7 @@ impl Job {
             text,
             password: password.trim().to_owned(),
             every_s,
+            keeps_limit: false,
         })
     }
 
@@ -231,6 +243,13 @@ impl Job {
             Action::ScheduleBackups(node) => ask(*node, Stage::Schedule).map(drop),
             Action::BackUp => {
                 backup(cx, &["run"])?;
+                if self.keeps_limit
+                    && Cluster::of(&cx.status()?)
+                        .in_force(Key::BackupMaxAge)
+                        .is_some_and(|it| it.value != "0")
+                {
+                    return Ok(());
+                }
                 backup(
                     cx,
                     &["expect", &format!("{}s", (4 * self.every_s).clamp(HOUR_S, 36 * HOUR_S))],
@@ -262,7 +281,7 @@ fn backup(cx: &Context<'_>, arguments: &[&str]) -> Result<()> {
         .arg(&cx.config_file)
         .env_clear()
         .env("RESTIC_CACHE_DIR", Repository::CACHE)
-        .envs(std::env::vars_os().filter(|(name, _)| !is_replaced(&name.to_string_lossy())));
+        .envs(std::env::vars_os().filter(|(name, _)| !names_repository(&name.to_string_lossy())));
     Ok(program.interactive().output_to(Output::Inherited).output().map(drop)?)
 }
 

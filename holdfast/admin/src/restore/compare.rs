@@ -14,7 +14,7 @@ use holdfast_host::SET_ASIDE;
 use holdfast_proto::control::Classes;
 use rustix::fs::{OFlags, RenameFlags};
 
-use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside};
+use super::{Action, DATABASE_MARKERS, Extent, Plan, Selection, aside, is_too_long};
 use crate::import::{self, Spared};
 use crate::{Observer, escape};
 
@@ -128,7 +128,10 @@ impl Comparison<'_> {
         plan: &mut Plan,
     ) -> Result<bool> {
         let selection = &self.rules.selection;
-        if selection.extent(path) == Extent::Nothing || path == Path::new(SET_ASIDE) {
+        if selection.extent(path) == Extent::Nothing
+            || path == Path::new(SET_ASIDE)
+            || (saved.is_none() && is_too_long(path))
+        {
             plan.untouched.insert(path.to_owned());
             return Ok(live.is_some());
         }

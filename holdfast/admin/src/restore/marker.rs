@@ -9,7 +9,6 @@ use holdfast_beneath::RootedPath;
 use holdfast_host::RESTORE_MARKER;
 use holdfast_host::internal::Origin;
 use holdfast_proto::control::{ClusterStatus, NodeStatus};
-use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
 use super::Selection;
@@ -99,7 +98,9 @@ pub fn lock(path: &Path) -> Result<(RootedPath, File)> {
     let (root, mount) = opened.with_context(|| format!("opening {}", escape::path(path)))?;
     rustix::fs::fgetxattr(&root, "holdfast.class", &mut [0; 64][..])
         .with_context(|| format!("{} is not the active mount; see `holdfast status`", escape::path(path)))?;
-    rustix::fs::flock(&root, FlockOperation::NonBlockingLockExclusive)
-        .context("another restore or import is running; wait until it ends")?;
-    Ok((mount, root))
+    let held = crate::directory_lock::take(&mount).context("locking the mount")?;
+    Ok((
+        mount,
+        held.context("another restore or import is running; wait until it ends")?,
+    ))
 }

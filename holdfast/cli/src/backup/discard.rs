@@ -26,7 +26,7 @@ pub struct Discard {
 impl Discard {
     pub(super) fn run(self) -> Result<()> {
         let cluster = super::cluster(&self.target)?;
-        let (mount, root) = lock(Path::new(&active_here(&cluster)?.mount_path))?;
+        let (mount, _held) = lock(Path::new(&active_here(&cluster)?.mount_path))?;
         let top = mount.join(SET_ASIDE);
         let Some(found) = top.find()? else {
             return Ok(say("No files are set aside.")?);
@@ -68,7 +68,7 @@ impl Discard {
             if found.is_dir() && top.entries()?.next().is_none() {
                 top.remove_directory()?;
             }
-            root.sync_all()
+            mount.open_directory()?.sync_all()
         };
         let outcome = delete().with_context(|| format!("deleting in {}", escape::path(top.path())));
         let name = self.restore.as_deref().unwrap_or_default();

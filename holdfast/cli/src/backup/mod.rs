@@ -5,10 +5,11 @@ mod restore;
 mod run;
 mod setup;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use holdfast_admin::backup::internal::{Upkeep, check_releasable};
 use holdfast_admin::backup::{self, Listed, Origin, Repository};
 use holdfast_config::defaults::CONFIG_FILE;
 use holdfast_daemon::backup::SETTINGS_FILE;
@@ -19,21 +20,33 @@ use holdfast_proto::snapshot::{FinishedCommand, RecordRequest};
 
 use crate::error::Result;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
-use crate::output::say;
+use crate::output::{Terminal, say};
 use crate::words;
 
 #[derive(Subcommand)]
 pub enum Backup {
     Setup(setup::Setup),
-    /// Make a backup on this node now, and remove the expired ones. Calls are not affected
+    /// Make a backup on this node now, check the repository if that is due, and remove the expired backups. Calls are not affected
     ///
     /// It waits while another node makes one. Only backups of this file system are removed, and none of the last two
-    /// days. It exits with 0 only if it has found the new backup in the repository.
+    /// days. It exits with 0 only if it has found the new backup in the repository, and no check or removal has failed.
     #[command(after_help = "Examples:\n  holdfast backup run\n  holdfast backup run --keep before-upgrade")]
     Run(run::Run),
     /// Back up the snapshot in which this command runs. `holdfast backup run` does this
     #[command(hide = true, after_help = "Example:\n  holdfast backup save")]
     Save(run::Save),
+    /// Check the repository now, as the job does once a day. Calls and backups are not affected
+    ///
+    /// It checks the structure and reads the next share of the data, or the share that has failed. If it passes, the
+    /// alarm of an earlier check ends. It waits while another node checks or prunes.
+    #[command(after_help = "Example:\n  holdfast backup check --read-all")]
+    Check {
+        /// Download and verify all data
+        #[arg(long)]
+        read_all: bool,
+        #[command(flatten)]
+        target: Target,
+    },
     /// Let a backup that was made with --keep expire like the others
     #[command(after_help = "Example:\n  holdfast backup release before-upgrade")]
     Release {
@@ -110,8 +123,14 @@ impl Backup {
             Self::Setup(setup) => setup.run()?,
             Self::Run(run) => return run.run(),
             Self::Save(save) => return save.run(),
+            Self::Check { read_all, target } => {
+                let checked = upkeep(&repository(&target)?, &target, |it| it.check(read_all));
+                record_command(&target, "backup check".into(), &checked);
+                checked?;
+            }
             Self::Release { name, target } => {
                 let (repository, host) = (repository(&target)?, cluster(&target)?.cluster);
+                check_releasable(&repository, &name, &target.resolve()?, &settings(&target))?;
                 let released = backup::release(&repository, &host, &name);
                 record_command(&target, format!("backup release {name}"), &released);
                 say(&format!("Backup {} expires like the others now.", released?))?;
@@ -150,9 +169,34 @@ impl Backup {
     }
 }
 
+fn settings(target: &Target) -> PathBuf {
+    target
+        .config
+        .as_deref()
+        .unwrap_or(Path::new(CONFIG_FILE))
+        .with_file_name(SETTINGS_FILE)
+}
+
 fn repository(target: &Target) -> anyhow::Result<Repository> {
-    let config = target.config.as_deref().unwrap_or(Path::new(CONFIG_FILE));
-    Repository::open(&config.with_file_name(SETTINGS_FILE))
+    Repository::open(&settings(target))
+}
+
+fn upkeep(
+    repository: &Repository,
+    target: &Target,
+    work: impl FnOnce(&Upkeep<'_>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let status = cluster(target)?;
+    work(&Upkeep {
+        repository,
+        cluster: &status.cluster,
+        node: &status.asked,
+        file_system: whose(&status, None).1,
+        socket: &target.resolve()?,
+        settings: &settings(target),
+        observer: &Terminal,
+        say: &|line| drop(say(line)),
+    })
 }
 
 /// Returns the host whose backups are meant, and this file system's identity if they may be its own.

@@ -8,7 +8,6 @@ use clap::Args;
 use holdfast_admin::backup::{Backup, Listed, Repository, Standalone};
 use holdfast_admin::procedures::Console as _;
 use holdfast_admin::procedures::restore;
-use holdfast_daemon::host::backups::assignment;
 
 use crate::local::Target;
 use crate::procedure::{Flags, Screen};
@@ -73,9 +72,7 @@ impl Restore {
 
     pub(super) fn run(self) -> Result<()> {
         let repository = &match self.repository.as_ref().zip(self.password_file.as_ref()) {
-            Some((location, file)) => Repository::with_settings(
-                &(assignment("RESTIC_REPOSITORY", location)? + &assignment("RESTIC_PASSWORD_FILE", file)?),
-            )?,
+            Some((location, file)) => Repository::at(location, file, &super::settings(&self.target))?,
             None if self.to.is_some() => {
                 super::repository(&self.target).context("name the repository with --repository and --password-file")?
             }
@@ -146,6 +143,9 @@ impl Restore {
 
     fn choose(&self, mut listed: Vec<Listed>, wanted: &str, host: &str) -> Result<Backup> {
         if wanted == "latest" {
+            if let Some(misdated) = listed.iter().rfind(|it| it.is_misdated()) {
+                Screen::default().say(&format!("Note: the repository has the backup {}.", misdated.backup));
+            }
             let newest = BTreeMap::from_iter(listed.iter().map(|it| (it.origin, it)));
             if newest.len() > 1 {
                 let choices = format!(

@@ -1,4 +1,4 @@
-//! `holdfast backup run`. It starts `holdfast backup save` in a snapshot, and prunes when that has ended.
+//! `holdfast backup run`. It starts `holdfast backup save` in a snapshot, and checks and prunes when that has ended.
 
 use std::env;
 use std::ffi::OsString;
@@ -7,16 +7,14 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use holdfast_admin::backup::{self, Failed, Repository, SNAPSHOT, SiteFiles, Source};
+use holdfast_admin::backup::internal::{Job, Occasion};
+use holdfast_admin::backup::{self, Failed, SNAPSHOT, Source};
 use holdfast_proto::snapshot::record_request::Fact;
-use jiff::Timestamp;
 
-use super::{record, record_command, repository};
-use crate::clock::Clock;
+use super::{record, record_command, repository, settings, upkeep};
 use crate::local::Target;
 use crate::output::{Terminal, complain, say};
 use crate::snapshot::{self, RUN_FAILED};
-use crate::words;
 
 #[derive(Args)]
 pub struct Save {
@@ -60,19 +58,31 @@ impl Run {
             backup::check_name(&repository, &super::cluster(target)?.cluster, name)?;
         }
         report(Fact::Started(true));
-        let outcome = self.back_up(&repository);
+        let outcome = self.back_up();
         if let Some(name) = &self.save.keep {
             let outcome = outcome.as_ref().map_err(|(error, _)| anyhow::anyhow!("{error:#}"));
             record_command(target, format!("backup run --keep {name}"), &outcome);
         }
-        Ok(outcome.unwrap_or_else(|(error, code)| {
-            report(Fact::Failed(format!("{error:#}")));
-            exit_code(&error, code)
-        }))
+        match outcome {
+            Ok(true) => {}
+            Ok(false) => return Ok(ExitCode::SUCCESS),
+            Err((error, code)) => {
+                report(Fact::Failed(format!("{error:#}")));
+                return Ok(exit_code(&error, code));
+            }
+        }
+        // This can take hours, so it runs after the snapshot has been deleted. It records its own failures.
+        let occasion = if self.once_per_cluster {
+            Occasion::Timer
+        } else {
+            Occasion::Operator
+        };
+        let done = upkeep(&repository, target, |it| it.after_backup(occasion)).context("after the backup was saved");
+        Ok(done.map_or_else(|error| exit_code(&error, 1), |()| ExitCode::SUCCESS))
     }
 
-    /// An error comes with the exit code to use unless restic has given one.
-    fn back_up(&self, repository: &Repository) -> Result<ExitCode, (anyhow::Error, u8)> {
+    /// Returns false if another job has made the backup. An error comes with the exit code to use unless restic has given one.
+    fn back_up(&self) -> Result<bool, (anyhow::Error, u8)> {
         let run = |command| {
             Ok(snapshot::run::Run::job(
                 SNAPSHOT,
@@ -82,35 +92,15 @@ impl Run {
             )?)
         };
         let no_snapshot = |error: anyhow::Error| (error.context("taking a snapshot"), RUN_FAILED);
-        let ready = match self.save.command().and_then(run).map_err(no_snapshot)? {
-            (0, Some(ready)) => ready,
-            (0, None) if self.once_per_cluster => return Ok(ExitCode::SUCCESS),
-            (0, None) => {
-                return Err((
-                    anyhow::anyhow!("no backup was made, because the daemon is of an older release"),
-                    1,
-                ));
-            }
-            (code, _) => return Err((anyhow::anyhow!("the backup exited with {code}"), code)),
-        };
-        // Pruning can take hours, so it runs after the snapshot has been deleted.
-        let prune = || {
-            let now = Timestamp::from_millisecond(Clock::read().now_unix_ms.cast_signed())?;
-            match backup::prune(repository, &ready.cluster, ready.file_system_created_ns, now)? {
-                0 => Ok(()),
-                count => anyhow::Ok(say(&format!(
-                    "Removed {}.",
-                    words::count(count as u64, "expired backup")
-                ))?),
-            }
-        };
-        prune().map_err(|error| {
-            (
-                error.context("the backup is complete, but the expired ones were not removed"),
+        match self.save.command().and_then(run).map_err(no_snapshot)? {
+            (0, Some(_)) => Ok(true),
+            (0, None) if self.once_per_cluster => Ok(false),
+            (0, None) => Err((
+                anyhow::anyhow!("no backup was made, because the daemon is of an older release"),
                 1,
-            )
-        })?;
-        Ok(ExitCode::SUCCESS)
+            )),
+            (code, _) => Err((anyhow::anyhow!("the backup exited with {code}"), code)),
+        }
     }
 }
 
@@ -147,10 +137,14 @@ impl Save {
             node: &variable("HOLDFAST_NODE")?,
             file_system_created_ns: variable(snapshot::run::FILE_SYSTEM)?.parse()?,
         };
-        let site = SiteFiles::write(&path, &self.target.resolve()?, &Terminal)
-            .context("describing the server for the backup")?;
-        let options = [vec![site.argument().into()], self.options.clone()].concat();
-        match backup::save(&repository(&self.target)?, &source, self.keep.as_deref(), &options) {
+        let job = Job {
+            repository: &repository(&self.target)?,
+            source: &source,
+            keep: self.keep.as_deref(),
+            options: &self.options,
+            observer: &Terminal,
+        };
+        match job.run(&self.target.resolve()?, &settings(&self.target)) {
             Ok(saved) => Ok(say(&format!("Backup {saved} is in the repository.")).map(|()| ExitCode::SUCCESS)?),
             Err(error) => Ok(exit_code(&error, 1)),
         }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use holdfast_admin::backup::{Origin, Repository};
 use holdfast_admin::procedures::Ended;
-use holdfast_admin::procedures::backups::{Job, NAME, calendar};
+use holdfast_admin::procedures::backups::{Job, NAME, calendar, installed_interval_s};
 use holdfast_daemon::backup::SETTINGS_FILE;
 use holdfast_daemon::host::backups::PASSWORD_FILE;
 
@@ -15,6 +15,8 @@ use crate::local::Target;
 use crate::output::say;
 use crate::procedure::{Flags, Screen, config_file};
 use crate::{escape, question};
+
+const EVERY_S: u64 = 15 * 60;
 
 /// Set up backups on all nodes, test each node, and make the first backup. Calls are not affected
 ///
@@ -25,9 +27,9 @@ use crate::{escape, question};
 pub struct Setup {
     /// The repository, as restic names it. It should be at another site
     repository: String,
-    /// The interval, from 10m to 1d. It must divide the hour or the day
-    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = parse_interval)]
-    every: u64,
+    /// The interval, from 10m to 1d. It must divide the hour or the day [default: as before, or 15m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_interval)]
+    every: Option<u64>,
     /// The file with the repository's password [default: restic's variables, this node's password, or a new one]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
@@ -51,7 +53,9 @@ fn parse_interval(text: &str) -> Result<u64, &'static str> {
 impl Setup {
     pub(super) fn run(self) -> Result<()> {
         let config = holdfast_config::load(&config_file(&self.target, &self.target.resolve()?))?;
-        let job = Job::new(&config, &self.repository, self.password_file.as_deref(), self.every)?;
+        let every_s = self.every.or_else(installed_interval_s).unwrap_or(EVERY_S);
+        let mut job = Job::new(&config, &self.repository, self.password_file.as_deref(), every_s)?;
+        job.keeps_limit = self.every.is_none();
         say("Looking for backups in the repository. This takes up to a minute if it does not answer.")?;
         // The procedure creates a repository that cannot be opened, or reports why it cannot.
         if let Ok(repository) = job.existing() {

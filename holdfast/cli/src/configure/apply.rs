@@ -93,7 +93,7 @@ impl Apply {
             && let Err(error) = crate::retention::Retention::after_apply(self.target)
         {
             complain(&printable(&format!(
-                "The configuration is applied. About archive.keep_for: {error:#}"
+                "The configuration is applied. About the deletion of recordings: {error:#}"
             )));
         }
         Ok(if problems.is_empty() {

@@ -26,6 +26,9 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
         nodes(&mut page, &cluster, clock);
         page.gap();
         page.cut("", &footer(&cluster, clock), Style::new());
+        if jobs::last_success(&cluster.orders, jobs::BACKUP).is_some() {
+            page.cut("", &format!("{}.", text::verification(&cluster, clock)), Style::new());
+        }
         page.line("", "`holdfast status --verbose` shows the details.");
         page
     };

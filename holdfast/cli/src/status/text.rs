@@ -1,6 +1,7 @@
 //! The long form of status: the verdict, the problems, and then the details.
 
 use anstyle::{AnsiColor, Style};
+use holdfast_daemon::report::backups::{AppendOnly, State as _, verified_unix_ms};
 use holdfast_daemon::report::intended::is_intended;
 use holdfast_daemon::report::jobs;
 use holdfast_daemon::report::view::{Cluster, Node, phases};
@@ -353,6 +354,12 @@ fn snapshots(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
                 "Losing all three nodes now would lose the changes of the last {}",
                 words::duration(age_s)
             ));
+            lines.push(verification(cluster, clock));
+            lines.extend(
+                AppendOnly::of(&cluster.orders)
+                    .0
+                    .map(|_| "It is append-only, so its server must prune it".to_owned()),
+            );
         }
     }
     if !lines.is_empty() {
@@ -385,5 +392,12 @@ fn scrub(scrub: &Scrub, clock: &Clock) -> String {
         0 if scrub.next_unix_ms == 0 => "none yet".to_owned(),
         0 => format!("none yet, the first starts at {}", clock.at(scrub.next_unix_ms)),
         ended => format!("{}, {result}", clock.at(ended)),
+    }
+}
+
+pub(super) fn verification(cluster: &Cluster<'_>, clock: &Clock) -> String {
+    match verified_unix_ms(&cluster.orders) {
+        Some(unix_ms) => format!("The repository was last verified at {}", clock.at(unix_ms)),
+        None => "The repository has not been verified".to_owned(),
     }
 }

@@ -2,19 +2,21 @@
 //! again whether it is allowed.
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_fuse_mount::recordings::session::Session;
 use holdfast_logging::escape::escape;
 use holdfast_proto::recordings::ExpiryPolicy;
 use holdfast_recordings::active::{Active as _, lock};
-use holdfast_recordings::policy::{self, Deadline, Fate, Permit, Timekeeper};
+use holdfast_recordings::internal::{Stuck, Survey};
+use holdfast_recordings::policy::{self, Deadline, Permit, Timekeeper};
 use holdfast_recordings::purge::{Outcome, Purge};
-use holdfast_recordings::{Error, Volume as _, catalog, deletions};
+use holdfast_recordings::{Error, Volume as _, deletions};
 use holdfast_status::words;
 
 use crate::live::Live;
@@ -35,6 +37,7 @@ pub(crate) struct Surroundings {
     pub(crate) live: Arc<Live>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) backup: Arc<crate::backup::Facts>,
+    pub(crate) confirmed: Arc<super::Confirmed>,
 }
 
 impl Surroundings {
@@ -78,12 +81,31 @@ pub(super) fn wanted(session: &Session) -> Result<Option<ExpiryPolicy>> {
         .map_or(Ok(None), |it| policy::wanted(session, &it))?)
 }
 
+/// Returns a line for each kind of reason, with one example.
+pub(super) fn describe(stuck: &[Stuck]) -> Vec<String> {
+    let mut groups = Vec::<(&Stuck, u64)>::new();
+    for it in stuck {
+        match groups
+            .iter_mut()
+            .find(|(first, _)| discriminant(&first.why) == discriminant(&it.why))
+        {
+            Some((_, others)) => *others += 1,
+            None => groups.push((it, 0)),
+        }
+    }
+    let line = |(Stuck { path, why }, others): (&Stuck, u64)| match others {
+        0 => format!("{}: {why}", escape(path)),
+        _ => format!("{} and {others} more: {why}", escape(path)),
+    };
+    groups.into_iter().map(|it| words::abridge(&line(it))).collect()
+}
+
 struct Expirer<'a> {
     session: &'a Session,
     surroundings: &'a Surroundings,
     timekeeper: Timekeeper,
-    /// The error for the last recording of this round that could not be removed.
-    failure: Option<anyhow::Error>,
+    /// The expired recordings that the last round has left.
+    stuck: BTreeSet<Bytes>,
 }
 
 pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
@@ -92,7 +114,7 @@ pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
             session,
             surroundings,
             timekeeper: Timekeeper::default(),
-            failure: None,
+            stuck: BTreeSet::new(),
         },
         0,
     );
@@ -105,6 +127,7 @@ pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
         if !session.is_serving() {
             continue;
         }
+        surroundings.confirmed.follow_file();
         if session.settings().archive.is_some() {
             // The result is not needed now. The call stores `HOLDS_KNOWN` for later, when a node may be down.
             let _ = surroundings.ensure_holds_are_known(session);
@@ -115,7 +138,7 @@ pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
                 if due_ms == 0 {
                     report(None);
                 }
-                let failure = expirer.round(&policy, until).await.err().or(expirer.failure.take());
+                let failure = expirer.round(&policy, until).await.err();
                 due_ms = session.boottime_ms()
                     + (policy.period_ms / 20).min(if failure.is_some() {
                         RETRY_MS_MAX
@@ -144,6 +167,9 @@ impl Expirer<'_> {
         {
             Permit::Off => Ok(None),
             Permit::NotIndexed => bail!("the archive's index has not been read completely"),
+            Permit::Unconfirmed if policy::may_lack_holds(session)? => {
+                bail!("a restore could not bring back the legal holds. Set them again before you confirm")
+            }
             Permit::Unconfirmed => bail!("archive.keep_for has not been confirmed with the present settings"),
             Permit::ClockJumped(ahead_ms) => bail!(
                 "the clock has jumped by {}, or no node was active for that long",
@@ -161,53 +187,50 @@ impl Expirer<'_> {
         }
     }
 
+    /// Fails if an expired recording stays.
     async fn round(&mut self, policy: &ExpiryPolicy, until: u64) -> Result<()> {
-        let (session, deadline, mut paths) = (self.session, Deadline::new(policy, until), BTreeSet::new());
-        session.follow_directories().await?;
-        let mut copies = catalog::within(session, b"").peekable();
-        while let Some(mut listed) = copies.next().transpose()? {
-            match deadline.fate(&listed, &listed.path) {
-                Fate::Due => drop(paths.insert(listed.path)),
-                Fate::Misdated => {
-                    let _shared = session.work().catalog.read().await;
-                    policy::redate(session, &mut listed).unwrap_or_else(|error| self.fail(&listed.path, &error));
-                }
-                Fate::Later | Fate::Held | Fate::Protected => {}
+        let (session, work) = (self.session, self.session.work());
+        let (deadline, mut survey) = (Deadline::new(policy, until), Survey::default());
+        loop {
+            let (_no_reindex, shared) = (work.indexing.read().await, work.catalog.read().await);
+            let plan = survey.next_plan(session, &deadline, BATCH)?;
+            for mut listed in survey.misdated.drain(..) {
+                let failure = policy::redate(session, &mut listed).err();
+                survey.stuck.extend(failure.map(|why| Stuck { path: listed.path, why }));
             }
-            let is_full = paths.len() >= BATCH || (copies.peek().is_none() && !paths.is_empty());
-            if is_full
-                && !self
-                    .remove(policy, &deadline, &Vec::from_iter(std::mem::take(&mut paths)))
-                    .await?
-            {
+            drop(shared);
+            let Some(purge) = plan else { break };
+            if !self.remove(policy, purge, &mut survey.stuck).await? {
                 return Ok(());
             }
         }
-        Ok(deletions::forget_old(session)?)
-    }
-
-    fn fail(&mut self, path: &Bytes, error: &Error) {
-        if !matches!(error, Error::Changed | Error::Held | Error::Open) {
-            self.failure = Some(anyhow!("{}: {error}", escape(path)));
-        }
+        deletions::forget_old(session)?;
+        let stuck_before = std::mem::replace(&mut self.stuck, survey.stuck.iter().map(|it| it.path.clone()).collect());
+        let may_pass = |it: &Stuck| matches!(it.why, Error::Changed | Error::Held | Error::Open | Error::NotArchived);
+        survey
+            .stuck
+            .retain(|it| !may_pass(it) || stuck_before.contains(&it.path));
+        ensure!(survey.stuck.is_empty(), describe(&survey.stuck).join(". "));
+        Ok(())
     }
 
     /// Purges one batch of expired recordings. Returns false if it stopped early because the policy no longer allows
     /// the purge.
-    async fn remove(&mut self, policy: &ExpiryPolicy, deadline: &Deadline, paths: &[Bytes]) -> Result<bool> {
+    async fn remove(&mut self, policy: &ExpiryPolicy, mut purge: Purge, stuck: &mut Vec<Stuck>) -> Result<bool> {
         let (session, work) = (self.session, self.session.work());
-        let (_no_reindex, shared) = (work.indexing.read().await, work.catalog.read().await);
-        let mut purge = Purge::select_expired(session, paths, deadline)?;
-        drop(shared);
         let (archives, mut count) = (super::purge::archives(session, &purge).await?, 0_u64);
         let is_complete = loop {
             let _exclusive = work.catalog.write().await;
             if !self.permit()?.is_some_and(|(now, _)| policy::covers(&now, policy)) {
                 break false;
             }
-            match purge.remove_next(session, &Vec::from_iter(&archives)).await?.as_deref() {
+            match purge
+                .remove_next(session, &Vec::from_iter(&archives))
+                .await?
+                .map(|mut it| it.pop())
+            {
                 None => break true,
-                Some([.., Outcome::Failed(path, error)]) => self.fail(path, error),
+                Some(Some(Outcome::Failed(path, why))) => stuck.push(Stuck { path, why }),
                 Some(_) => count += 1,
             }
         };

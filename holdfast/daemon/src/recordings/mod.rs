@@ -2,7 +2,9 @@
 //!
 //! The crate `holdfast-recordings` decides what is uploaded and deleted, and the mount's `Session` accesses the files.
 
+mod carried;
 mod census;
+mod confirmed;
 mod expiry;
 mod notices;
 mod preview;
@@ -12,6 +14,7 @@ mod service;
 mod tally;
 mod threads;
 
+pub(crate) use confirmed::Confirmed;
 pub(crate) use expiry::Surroundings;
 pub(crate) use holdfast_fuse_mount::recordings::session::rules;
 pub(crate) use preview::preview;
@@ -105,6 +108,7 @@ impl Sessions {
         }
         self.end();
         let Some(files) = files() else { return };
+        self.surroundings.confirmed.follow_file();
         let failover = failover();
         let takeover = Interruption {
             term,
@@ -157,7 +161,9 @@ impl Sessions {
     /// Returns the notices about recordings. `is_cleared` tells whether `holdfast clear` has acknowledged an event at
     /// the given wall time.
     pub(crate) fn notices(&self, is_cleared: impl Fn(u64) -> bool) -> Vec<Notice> {
-        let facts = self.current().map(|session| notices::Facts::of(&*session));
+        let facts = self
+            .current()
+            .map(|session| notices::Facts::of(&*session, self.surroundings.confirmed.waiting_keys()));
         facts.map_or_else(Vec::new, |facts| notices::notices(facts, is_cleared))
     }
 }

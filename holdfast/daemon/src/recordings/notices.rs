@@ -20,13 +20,14 @@ pub(super) struct Facts {
     archive: Option<Archive>,
     report: Report,
     waiting_files: u64,
+    unconfirmed_keys: Option<String>,
     upload_failure: Option<(String, u64)>,
     /// The number of copies that are missing from the archive, and the path of the first.
     missing: Option<(u64, Bytes)>,
 }
 
 impl Facts {
-    pub(super) fn of(session: &impl Active) -> Self {
+    pub(super) fn of(session: &impl Active, unconfirmed_keys: Option<String>) -> Self {
         let work = session.work();
         let archive = session.settings().archive;
         let report = lock(&work.report).clone();
@@ -38,6 +39,7 @@ impl Facts {
             archive,
             report,
             waiting_files,
+            unconfirmed_keys,
             upload_failure,
             missing: missing
                 .first()
@@ -58,7 +60,7 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
     let mut raise = |kind: Kind, what: String, since_unix_ms| {
         notices.push(Notice {
             since_unix_ms,
-            ..kind.notice(what)
+            ..kind.notice(words::abridge(&what))
         });
     };
     let outage = report.outage.filter(|(_, since)| facts.now_unix_ms > since + OUTAGE_MS);
@@ -103,6 +105,21 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
             0,
         );
     }
+    if let Some(keys) = facts.unconfirmed_keys {
+        let what = format!("the edit of {keys} would delete more recordings, and waits for a confirmation");
+        raise(Kind::DeletionUnconfirmed, what, 0);
+    }
+    if report.has_misdated_version || report.misdated_files > 0 {
+        let which = match report.misdated_files {
+            0 => "a kept version".to_owned(),
+            files => words::count(files, "archived file"),
+        };
+        raise(
+            Kind::RecordingsMisdated,
+            format!("a date in the future delays the deletion of {which}"),
+            0,
+        );
+    }
     if let Some(why) = report.reindex_failure {
         let what = format!("the archive may have recordings that the cluster does not list: {why}");
         raise(Kind::ArchiveNotIndexed, what, 0);
@@ -125,6 +142,7 @@ mod tests {
             archive: None,
             report,
             waiting_files: 2,
+            unconfirmed_keys: None,
             upload_failure: None,
             missing: None,
         };

@@ -9,14 +9,15 @@ use holdfast_proto::recordings::{
     DeletionsRequest, ExpiryPolicy, HoldRequest, Item, LegalHold, Piece, ReviewRequest, Reviewed,
 };
 use holdfast_recordings::active::{Active as _, lock};
-use holdfast_recordings::policy::{self, Deadline, Fate};
+use holdfast_recordings::internal::Survey;
+use holdfast_recordings::policy::{self, Deadline};
 use holdfast_recordings::purge::{Choice, Purge};
-use holdfast_recordings::{Error, Volume as _, catalog, deletions};
+use holdfast_recordings::{Error, Volume as _, carried, deletions, is_within};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use super::expiry::{Surroundings, wanted};
+use super::expiry::{Surroundings, describe, wanted};
 use super::purge::{REINDEX_WITHIN, await_index};
 use super::service::{Answers, RecordingsService, send};
 use super::tally::Tally;
@@ -28,13 +29,15 @@ const REASON_BYTES_MAX: usize = 500;
 /// must be recent.
 const ANSWER_WITHIN_MS: u64 = 3_600_000;
 const DELETIONS_PER_PIECE: usize = 1000;
+/// Each batch reads the whole catalog, so a review takes larger ones than the expiry.
+const REVIEW_BATCH: usize = 100_000;
 const NOT_INDEXED: &str =
     "the archive's index has not been read yet; run the command again later, or see `holdfast status`";
 
 pub(crate) struct RetentionService(pub(crate) RecordingsService);
 
 impl RetentionService {
-    fn admit<T>(&self, request: &Request<T>) -> Result<Surroundings, Status> {
+    pub(super) fn admit<T>(&self, request: &Request<T>) -> Result<Surroundings, Status> {
         let surroundings = &self.0.0.surroundings;
         crate::peers::admit(&surroundings.live, request).map(|()| surroundings.clone())
     }
@@ -57,7 +60,15 @@ impl Retention for RetentionService {
     }
 
     async fn review(&self, request: Request<ReviewRequest>) -> Result<Response<Answers<Reviewed>>, Status> {
-        let (surroundings, tally) = (self.admit(&request)?, Tally::new(&request, "confirmed the expiry of"));
+        let surroundings = self.admit(&request)?;
+        if !request.get_ref().confirmed_rules.is_empty() {
+            let rules = request.into_inner().confirmed_rules;
+            return self.0.answer(move |_, sender| async move {
+                surroundings.confirmed.confirm(&rules).await?;
+                send(&sender, Reviewed::default()).await
+            });
+        }
+        let tally = Tally::new(&request, "confirmed the expiry of");
         let shown = request.into_inner().confirmed;
         self.0.answer(move |session, sender| async move {
             let answer = async {
@@ -139,8 +150,14 @@ async fn hold(
         )
         .await
     };
+    let released = if request.release {
+        carried::release(session, &request.paths)?
+    } else {
+        Vec::new()
+    };
     for path in request.paths.iter().filter(|path| !selected.has_any_within(path)) {
-        report(path.clone(), Err(Error::NoSuchRecording)).await?;
+        let was_held = released.iter().any(|it| is_within(it, path));
+        report(path.clone(), was_held.then_some(true).ok_or(Error::NoSuchRecording)).await?;
     }
     loop {
         let exclusive = session.work().catalog.write().await;
@@ -162,19 +179,20 @@ async fn review(session: &Session, surroundings: &Surroundings, shown: Option<Ex
         }
         sleep(Duration::from_millis(200)).await;
     };
-    let (deadline, mut answer) = (
-        Deadline::new(&wanted, wanted.unix_ms.saturating_sub(wanted.period_ms)),
-        Reviewed::default(),
-    );
-    for listed in catalog::within(session, b"") {
-        let listed = listed?;
-        *match deadline.fate(&listed, &listed.path) {
-            Fate::Due => &mut answer.due,
-            Fate::Later | Fate::Misdated => &mut answer.later,
-            Fate::Held => &mut answer.held,
-            Fate::Protected => &mut answer.protected,
-        } += 1;
-    }
+    let deadline = Deadline::new(&wanted, wanted.unix_ms.saturating_sub(wanted.period_ms));
+    let (shared, mut survey) = (session.work().catalog.read().await, Survey::default());
+    while survey.next_plan(session, &deadline, REVIEW_BATCH)?.is_some() {}
+    drop(shared);
+    let mut answer = Reviewed {
+        due: survey.due,
+        later: survey.later,
+        held: survey.held,
+        protected: survey.protected,
+        stuck: survey.stuck.len() as u64,
+        why_stuck: describe(&survey.stuck).join("\n"),
+        may_lack_holds: policy::may_lack_holds(session)?,
+        ..Reviewed::default()
+    };
     if let Some(shown) = shown {
         surroundings.ensure_clocks_agree()?;
         ensure!(

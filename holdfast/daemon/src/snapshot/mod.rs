@@ -6,6 +6,7 @@
 
 mod barrier;
 mod directories;
+mod jobs;
 mod once;
 mod registry;
 mod service;
@@ -15,11 +16,13 @@ pub(crate) use barrier::server as barrier_server;
 pub(crate) use directories::remove_leftovers;
 pub use holdfast_status::snapshot::{is_readable, last_successes, state};
 
+pub(crate) use jobs::server as jobs_server;
 pub(crate) use registry::Registry;
 pub use registry::check_name;
 pub(crate) use service::server;
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 
 use crate::integrity::Integrity;
 use crate::local::LocalNode;
@@ -33,4 +36,6 @@ pub(crate) struct Context {
     pub(crate) register: Arc<Register>,
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) snapshots: Arc<Registry>,
+    /// The jobs whose turn a caller on this node has or claims.
+    pub(crate) claimed: Mutex<BTreeSet<String>>,
 }

@@ -7,6 +7,7 @@ use super::Context;
 use super::registry::Reservation;
 use crate::orders::Register;
 use crate::peers::Peers;
+use crate::sync::lock;
 use holdfast_proto::control::NodeStatus;
 use holdfast_proto::snapshot::CreateRequest;
 use holdfast_replicator::register::turns;
@@ -24,8 +25,43 @@ const SAME_ROUND_MS: u64 = 5 * 60 * 1000;
 const ACTIVE_WAITS: Duration = Duration::from_secs(5);
 
 pub(super) enum Turn<'a> {
-    Mine(Reservation<'a>, turns::Turn<'a, Register>),
+    Mine(Reservation<'a>, Claim<'a>),
     DoneBy(String),
+}
+
+/// A job's turn among the nodes, and among the callers on this node. Dropping it ends the turn.
+pub(super) struct Claim<'a> {
+    // This is dropped first, because the next caller on this node writes the same key.
+    pub(super) in_cluster: turns::Turn<'a, Register>,
+    _on_node: LocalClaim<'a>,
+}
+
+struct LocalClaim<'a>(&'a Context, String);
+
+impl Drop for LocalClaim<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.claimed).remove(&self.1);
+    }
+}
+
+/// Makes one attempt. The error names the node that has the turn.
+pub(super) async fn claim<'a>(
+    context: &'a Context,
+    job: &str,
+    rivals: &mut turns::Rivals,
+) -> Result<Claim<'a>, String> {
+    if !lock(&context.claimed).insert(job.to_owned()) {
+        return Err(context.local.node().name.clone());
+    }
+    Ok(Claim {
+        _on_node: LocalClaim(context, job.to_owned()),
+        in_cluster: turns::Turn::claim(&*context.register, job, rivals).await?,
+    })
+}
+
+/// The delay is random, so that two nodes that have both withdrawn their claims do not collide again.
+pub(super) async fn pause_between_claims() {
+    sleep(Duration::from_millis(rand::random_range(300..1500))).await;
 }
 
 /// Returns a peer that has a temporary snapshot with this name. An older release does not claim its turn in the
@@ -54,18 +90,17 @@ pub(super) async fn wait_for_turn<'a>(
         if context.local.is_active() {
             sleep(ACTIVE_WAITS).await;
         }
-        let claimed = match turns::Turn::claim(&*context.register, name, &mut rivals).await {
+        let claimed = match claim(context, name, &mut rivals).await {
             Ok(turn) => {
                 let mine = Turn::Mine(context.snapshots.reserve(name, true)?, turn);
                 name_reserved_on(&context.peers, name).await.map_or(Ok(mine), Err)
             }
             Err(rival) => Err(rival),
         };
-        // Only another node's success counts. A node that is asked again after its own success runs the job again.
-        if let Some(success) =
-            jobs::last_success(&context.register.current(), name).filter(|it| it.node != context.local.node().name)
-        {
-            let is_recent = success.unix_ms.abs_diff(began_unix_ms) < SAME_ROUND_MS;
+        if let Some(success) = jobs::last_success(&context.register.current(), name) {
+            // A node that is asked again after its own success runs the job again.
+            let is_recent =
+                success.node != context.local.node().name && success.unix_ms.abs_diff(began_unix_ms) < SAME_ROUND_MS;
             let is_new = success.revision > revision_before && success.unix_ms > began_unix_ms;
             if (is_recent || is_new) && !request.even_if_done {
                 return Ok(Turn::DoneBy(success.node.clone()));
@@ -78,7 +113,6 @@ pub(super) async fn wait_for_turn<'a>(
         waiting.send_replace(format!(
             "{name} is running on {rival}; this node takes over if it fails"
         ));
-        // The delay is random, so that two nodes that have both withdrawn their claims do not collide again.
-        sleep(Duration::from_millis(rand::random_range(300..1500))).await;
+        pause_between_claims().await;
     }
 }

@@ -111,8 +111,9 @@ impl Owner {
             return self.own(&reservation).await.map(drop);
         }
         let turn = once::wait_for_turn(context, request, &self.waiting);
-        let (reservation, turn) = match self.attend(turn).await? {
-            Turn::Mine(reservation, turn) => (reservation, turn),
+        // The name is released before the turn, so that the next job on this node can have it.
+        let (turn, reservation) = match self.attend(turn).await? {
+            Turn::Mine(reservation, turn) => (turn, reservation),
             Turn::DoneBy(node) => {
                 self.send(Event::DoneBy(node));
                 return Ok(());
@@ -121,7 +122,7 @@ impl Owner {
         let began_unix_ms = holdfast_replicator::runtime::clock::unix_ms();
         let owned = tokio::select! {
             owned = self.own(&reservation) => owned,
-            never = turn.renew() => match never {},
+            never = turn.in_cluster.renew() => match never {},
         };
         let outcome = match &owned {
             Ok(Ok(0)) => Ok(began_unix_ms),

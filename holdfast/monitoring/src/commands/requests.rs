@@ -164,6 +164,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         | "local_files.LocalFiles/Read"
         | "recordings.Recordings/Fetch"
         | "recordings.Recordings/List"
+        | "backups.Holds/Export"
         | "recordings.Retention/Deletions"
         | "repair.Repair/Block"
         | "repair.Repair/Examine"
@@ -190,6 +191,9 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         | "joining.Joining/Redeem"
         | "recovery.Moves/Announce"
         | "repair.Repair/Mend"
+        | "backups.Holds/Import"
+        | "backups.Jobs/SetState"
+        | "backups.Jobs/TakeTurn"
         | "snapshot.Barrier/Place"
         | "software.Software/Restored" => Internal,
         _ => return None,

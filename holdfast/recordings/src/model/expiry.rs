@@ -1,4 +1,4 @@
-//! Rules 8 to 10, in histories with edited settings, holds, wrong clocks, failovers and the loss of the whole cluster.
+//! Rules 8 to 11, in histories with edited settings, holds, wrong clocks, failovers and the loss of the whole cluster.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,15 +6,17 @@ use std::rc::Rc;
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use holdfast_proto::internal::backups::CarriedList;
 use holdfast_proto::recordings::{ExpiryPolicy, LegalHold};
 
 use super::seams::Cluster;
 use super::world::{Node, World};
 use super::{MUTATION, Mutation, SEEDS, now};
 use crate::archive::Archive;
-use crate::policy::{self, Deadline, Fate, PLAUSIBLE_FROM_MS, Permit, Timekeeper};
+use crate::policy::{self, Deadline, PLAUSIBLE_FROM_MS, Permit, Timekeeper};
+use crate::purge::expired::Survey;
 use crate::purge::{Choice, Outcome, Purge};
-use crate::{File, Result, Volume as _, catalog, deletions};
+use crate::{File, Result, Volume as _, carried, catalog, deletions};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -35,6 +37,7 @@ struct Site {
     touched: BTreeSet<Bytes>,
     deleted: BTreeSet<(Bytes, crate::Hash)>,
     backup: (u64, Vec<(File, Node)>),
+    carried: CarriedList,
 }
 
 impl Site {
@@ -123,16 +126,20 @@ impl Site {
         let Permit::Until(until) = self.permit(archive)? else {
             return Ok(());
         };
-        let (deadline, mut paths) = (Deadline::new(&self.wanted(archive), until), Vec::new());
-        catalog::follow_directories(&self.cluster)?;
-        for mut listed in self.cluster.copies() {
-            match deadline.fate(&listed, &listed.path) {
-                Fate::Due => paths.push(listed.path),
-                Fate::Misdated => policy::redate(&self.cluster, &mut listed)?,
-                _ => {}
-            }
-        }
-        let purge = Purge::select_expired(&self.cluster, &paths, &deadline)?;
+        let (deadline, mut survey) = (Deadline::new(&self.wanted(archive), until), Survey::default());
+        let purge = survey
+            .next_plan(&self.cluster, &deadline, usize::MAX)?
+            .unwrap_or_default();
+        let counted = survey.due + survey.later + survey.held + survey.protected + survey.stuck.len() as u64;
+        assert_eq!(
+            counted,
+            self.cluster.copies().len() as u64,
+            "rule 8: a copy is not accounted for"
+        );
+        survey
+            .misdated
+            .iter_mut()
+            .try_for_each(|it| policy::redate(&self.cluster, it))?;
         held.map(|ino| self.hold(archive, ino)).transpose()?;
         self.judge(true, |site| site.remove(archive, purge))
     }
@@ -165,7 +172,7 @@ impl Site {
         self.cluster.upload(archive, ino)
     }
 
-    /// A new cluster gets the files of the backup, and has only the archive to tell it what has happened since.
+    /// A new cluster gets the files of the backup, and has only that and the archive to tell it what has happened since.
     fn restore(&mut self) {
         let (cluster, mut records) = (&self.cluster, Vec::new());
         cluster.calmly(|archive| now(deletions::archived(&*archive.store, |it| records.push(it))).unwrap());
@@ -197,6 +204,7 @@ impl Site {
             }
         }
         drop(world);
+        carried::import(cluster, &self.carried).unwrap();
         cluster.calmly(|archive| assert!(now(archive.reindex(cluster)).unwrap().1.is_empty()));
         // A file that comes back at another path than its copy's is a recording of its own.
         let copies = cluster.copies();
@@ -214,6 +222,20 @@ impl Site {
             catalog::follow(cluster, &file).unwrap();
         }
         cluster.sync().unwrap();
+    }
+
+    /// The cluster and its archive are lost right after a backup, which alone brings back the holds and the times.
+    fn lose_site(&mut self) -> Result<()> {
+        let list = carried::export(&self.cluster, true)?;
+        let mut world = self.cluster.world();
+        (world.records, world.versions, world.clock_ahead_ms, world.disks[1]) = Default::default();
+        world.fuel = u32::MAX;
+        (self.confirmed_ms, self.backup, self.deleted) = Default::default();
+        drop(world);
+        carried::import(&self.cluster, &list)?;
+        self.cluster
+            .calmly(|archive| drop(now(archive.reindex(&self.cluster)).unwrap()));
+        self.cluster.sync()
     }
 
     fn step(&mut self) -> Result<()> {
@@ -271,6 +293,7 @@ impl Site {
             })?,
             93..98 => {
                 let files = self.cluster.recordings(&Bytes::new())?.unwrap_or_default();
+                self.carried = carried::export(&self.cluster, true)?;
                 let world = self.cluster.world();
                 self.backup = (
                     world.now_ms,
@@ -281,6 +304,7 @@ impl Site {
                 );
                 self.deleted.clear();
             }
+            98 => self.lose_site()?,
             _ => self.restore(),
         }
         Ok(())
@@ -301,6 +325,13 @@ impl Site {
         self.expire(archive, None)?;
         self.cluster.world().now_ms += self.period_ms + DAY_MS;
         self.expire(archive, None)?;
+        let (wanted, mut survey) = (self.wanted(archive), Survey::default());
+        survey.next_plan(
+            &self.cluster,
+            &Deadline::new(&wanted, wanted.unix_ms - wanted.period_ms - DAY_MS),
+            usize::MAX,
+        )?;
+        assert_eq!(survey.due, 0, "rule 8: what is counted as due does not expire");
         let world = self.cluster.world();
         for ino in world.files().into_iter().filter(|ino| world.is_recording(*ino)) {
             let node = &world.nodes[ino];
@@ -334,6 +365,7 @@ fn run(seed: u64) -> Option<String> {
             touched: BTreeSet::new(),
             deleted: BTreeSet::new(),
             backup: (0, Vec::new()),
+            carried: CarriedList::default(),
         };
         site.cluster.world().now_ms = PLAUSIBLE_FROM_MS + 365 * DAY_MS;
         site.restore();
@@ -369,6 +401,7 @@ fn a_mutation_of_each_rule_is_found() {
         (Mutation::DeletePrompts, "the prompt"),
         (Mutation::IgnoreHolds, "rule 9"),
         (Mutation::HoldOnlyInCatalog, "rule 9"),
+        (Mutation::DropCarriedHolds, "rule 9"),
         (Mutation::ForgetDeletions, "came back"),
         (Mutation::OmitByName, "was left out"),
     ] {

@@ -45,6 +45,7 @@ pub(crate) enum Mutation {
     HoldOnlyInCatalog,
     ForgetDeletions,
     OmitByName,
+    DropCarriedHolds,
 }
 
 thread_local!(static MUTATION: Cell<Option<Mutation>> = const { Cell::new(None) });

@@ -6,7 +6,7 @@ use holdfast_proto::recordings::LegalHold;
 use super::{Parts, Purge};
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, put};
-use crate::{Error, Result, Volume, hold, is_within};
+use crate::{Error, Result, Volume, carried, hold, is_within};
 
 impl Purge {
     pub fn has_any_within(&self, path: &[u8]) -> bool {
@@ -84,6 +84,9 @@ fn mark(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: Option
         return Ok(false);
     }
     let mut changes = Vec::from_iter(parts.identities().into_iter().map(|id| hold::mark(id, hold.is_some())));
+    if hold.is_none() {
+        changes.extend(parts.contents().map(|hash| (carried::hold_key(&hash), None)));
+    }
     for Listed { key, copy, .. } in &mut parts.copies {
         copy.hold = match (copy.hold.take(), hold) {
             (Some(old), Some(new)) if format!("; {}; ", old.reason).contains(&format!("; {}; ", new.reason)) => {

@@ -3,6 +3,7 @@
 //! A path names the recordings that are there now, and those that were there when their files were deleted. The plan
 //! comes from the catalog alone, so uploads go on meanwhile.
 
+pub(crate) mod expired;
 mod hold;
 mod remove;
 
@@ -12,7 +13,6 @@ use bytes::Bytes;
 
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, copy_id};
-use crate::policy::{Deadline, Fate};
 use crate::watch::Watch;
 use crate::{Error, File, Hash, RecordingId, Result, Version, Volume, is_within, names};
 
@@ -44,6 +44,8 @@ struct Parts {
     file: Option<File>,
     versions: Vec<Version>,
     copies: Vec<Listed>,
+    /// The file has left the directories of recordings. It stays, and only its copies expire.
+    is_moved_out: bool,
 }
 
 impl Parts {
@@ -58,8 +60,16 @@ impl Parts {
         all.filter(|id| id.0 != 0).collect()
     }
 
+    fn contents(&self) -> impl Iterator<Item = Hash> {
+        let of_copies = self.copies.iter().map(|it| it.hash);
+        of_copies.chain(self.file.as_ref().and_then(|it| it.seal))
+    }
+
     fn is_held(&self, volume: &impl Volume) -> Result<bool> {
-        let has_held_copy = self.copies.iter().any(|it| crate::hold::is_on(&it.copy));
+        let mut has_held_copy = self.copies.iter().any(|it| crate::hold::is_on(&it.copy));
+        for hash in self.contents() {
+            has_held_copy |= crate::carried::hold_of(volume, &hash)?.is_some();
+        }
         self.identities().into_iter().try_fold(has_held_copy, |is_held, id| {
             Ok(is_held || crate::hold::is_held(volume, id)?)
         })
@@ -123,10 +133,15 @@ fn refusal(file: &File) -> Option<Error> {
 impl Purge {
     /// Finds what the paths name. This removes nothing.
     pub fn select(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>) -> Result<Self> {
+        Self::gather(volume, paths, choice, false)
+    }
+
+    fn gather(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>, is_expiry: bool) -> Result<Self> {
         catalog::follow_directories(volume)?;
         let mut purge = Self {
             watch: volume.watch_copies(),
-            is_one_content: matches!(choice, Choice::Id(_)),
+            is_one_content: is_expiry || matches!(choice, Choice::Id(_)),
+            is_expiry,
             ..Self::default()
         };
         let mut absent = Vec::new();
@@ -167,7 +182,7 @@ impl Purge {
                     .then(|| Outcome::Failed(parts.path.clone(), Error::Held)),
             );
         }
-        for path in absent {
+        for path in absent.into_iter().filter(|_| !is_expiry) {
             if purge.refusals.is_empty() && !purge.recordings.values().any(|parts| is_within(&parts.path, path)) {
                 purge
                     .refusals
@@ -186,37 +201,6 @@ impl Purge {
         }
         purge.find_references(volume, objects)?;
         Ok(purge)
-    }
-
-    /// Finds the expired contents at these paths. It needs no `check`, and each recording fails on its own.
-    pub fn select_expired(volume: &impl Volume, paths: &[Bytes], deadline: &Deadline) -> Result<Self> {
-        let mut purge = Self {
-            is_one_content: true,
-            is_expiry: true,
-            refusals: Vec::new(),
-            ..Self::select(volume, paths, Choice::All)?
-        };
-        // A restored file has yet to take over its copies. It would begin a new period if they went first.
-        let is_unmatched =
-            |parts: &&Parts| parts.copies.is_empty() && parts.file.as_ref().is_some_and(|it| !it.is_written);
-        let waiting = BTreeSet::from_iter(
-            purge
-                .recordings
-                .values()
-                .filter(is_unmatched)
-                .map(|parts| parts.path.clone()),
-        );
-        purge.recordings.retain(|_, parts| {
-            let is_due = |it: &&Listed| deadline.fate(it, &parts.path) == Fate::Due;
-            let staying = BTreeSet::from_iter(parts.copies.iter().filter(|it| !is_due(it)).map(|it| it.hash));
-            parts.copies.retain(|it| !staying.contains(&it.hash));
-            let has_expired = |seal| parts.copies.iter().any(|it| Some(it.hash) == seal);
-            parts.file.take_if(|file| !has_expired(file.seal));
-            parts.versions.retain(|version| has_expired(version.seal));
-            !parts.copies.is_empty() && !waiting.contains(&parts.path)
-        });
-        // A node that has lost its role, and so may not know all holds, fails here.
-        volume.sync().map(|()| purge)
     }
 
     /// Reads the whole catalog, unless the references to all of these objects are known.
@@ -284,7 +268,16 @@ impl Purge {
                 && record.copies.iter().any(is_affected)
                 && let Some(file) = volume.file(ino)?
             {
-                foreign.extend(catalog::owned(volume, &file)?.into_iter().map(|listed| listed.key));
+                for listed in catalog::owned(volume, &file)? {
+                    if self.is_expiry && !file.is_recording && listed.copy.recording == file.id.0 {
+                        taken.insert(listed.key.clone());
+                        let parts = self.parts(file.id, &listed.key, &file.path);
+                        parts.is_moved_out = true;
+                        parts.copies.push(listed);
+                    } else {
+                        foreign.insert(listed.key);
+                    }
+                }
                 if is_named(&file.path) {
                     let why = refusal(&file).unwrap_or(Error::Changed);
                     self.refusals.push(Outcome::Failed(file.path, why));

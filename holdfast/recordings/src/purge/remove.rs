@@ -57,6 +57,10 @@ impl Purge {
     /// A backup knows the recording by its identity. One of an earlier release or file system has only a path, which may be
     /// the present one or that of the upload.
     fn deletions(&self, parts: &Parts, unix_ms: u64) -> BTreeSet<Deletion> {
+        // A restore must bring back a file that stays.
+        if parts.is_moved_out {
+            return BTreeSet::new();
+        }
         let uploaded = parts
             .copies
             .iter()
@@ -143,7 +147,7 @@ impl Purge {
             let mut is_reached = self.forgets_unreachable;
             // The operator may have copied the object from its own archive to the others.
             for (position, archive) in archives.iter().enumerate() {
-                let found = identify(archive, listed, &referring).await?;
+                let found = identify(archive, listed, &referring, self.is_expiry).await?;
                 is_reached |= holds(&archive.known, &listed.copy)
                     || (found == Found::Own && archive.may_claim(volume, &listed.copy)?);
                 if found != Found::Other {
@@ -164,8 +168,9 @@ fn ensure_unchanged(volume: &impl Volume, file: &File) -> Result<()> {
     refusal(&now).map_or(Ok(()), Err)
 }
 
-/// `referring` are all copies with this object's name.
-async fn identify(archive: &Archive, listed: &Listed, referring: &[Listed]) -> Result<Found> {
+/// `referring` are all copies with this object's name. With `trusts_label`, an object that has the copy's label and
+/// size is not downloaded.
+async fn identify(archive: &Archive, listed: &Listed, referring: &[Listed], trusts_label: bool) -> Result<Found> {
     #[cfg(test)]
     if crate::model::Mutation::PurgeByName.is_on() {
         return Ok(Found::Own);
@@ -174,6 +179,10 @@ async fn identify(archive: &Archive, listed: &Listed, referring: &[Listed]) -> R
     let Some(found) = archive.store.stat(name).await? else {
         return Ok(Found::Nothing);
     };
+    let has_size = listed.copy.attributes.is_some_and(|it| it.size == found.size);
+    if trusts_label && has_size && found.label == Some(listed.hash) {
+        return Ok(Found::Own);
+    }
     let hash = match archive.store.hash(name).await {
         Err(Error::Rejected(why)) if why.is_cold() && found.label.is_some() => found.label,
         hash => hash?,

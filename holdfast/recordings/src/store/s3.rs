@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::stream::{self, BoxStream, LocalBoxStream, StreamExt as _, TryStreamExt as _};
 use holdfast_config::recordings::{AccessKey, Archive as Settings};
 use holdfast_logging::escape::printable;
@@ -16,6 +17,7 @@ use object_store::{
     PutPayload, RetryConfig,
 };
 use reqwest::Method;
+use serde::Deserialize;
 
 use super::http::{Client, Rejection};
 use super::{Mode, Pieces, Stat, Store, parse_label, tls, within};
@@ -34,6 +36,21 @@ pub(super) struct Bucket {
     storage_class: Option<String>,
     /// This is true until the server has refused a conditional put as not implemented.
     has_conditions: Cell<bool>,
+}
+
+/// The answer to `ListObjectsV2`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Page {
+    #[serde(default)]
+    contents: Vec<Object>,
+    next_continuation_token: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Object {
+    key: String,
 }
 
 fn failed(error: impl std::error::Error + 'static) -> Error {
@@ -180,18 +197,37 @@ impl Bucket {
             .map(drop)
     }
 
-    /// The library cannot delete a version, so this signs the request itself.
-    async fn delete_version(&self, path: &Path, version: &str) -> Result<()> {
-        let mut url = call(0, self.store.signed_url(Method::DELETE, path, Duration::from_secs(1))).await?;
-        url.query_pairs_mut().clear().append_pair("versionId", version);
+    /// Signs and sends a request that the library does not offer, and returns the body of the answer.
+    async fn request(&self, method: Method, path: &Path, query: &[(&str, &str)]) -> Result<Bytes> {
+        let mut url = call(0, self.store.signed_url(method.clone(), path, Duration::from_secs(1))).await?;
+        url.query_pairs_mut().clear().extend_pairs(query);
         let mut request = HttpRequest::new(HttpRequestBody::empty());
-        *request.method_mut() = Method::DELETE;
+        *request.method_mut() = method;
         *request.uri_mut() = url.as_str().parse().map_err(failed)?;
         let credential = call(0, self.store.credentials().get_credential()).await?;
         AwsAuthorizer::new(&credential, "s3", &self.region)
             .try_authorize(&mut request, None)
             .map_err(failed)?;
-        within(0, self.client.call(request)).await?.map(drop).map_err(failed)
+        let answer = async { self.client.call(request).await?.into_body().bytes().await };
+        within(0, answer).await?.map_err(failed)
+    }
+
+    /// Returns some names below a directory, and the token for the next page.
+    ///
+    /// The library's own listing fails at a key that is no valid path, such as `a//b`. Holdfast writes no such key, so
+    /// this skips it.
+    async fn page(&self, directory: &Path, token: Option<String>) -> Result<(Vec<String>, Option<String>)> {
+        let prefix = format!("{directory}/");
+        let mut query = vec![("list-type", "2"), ("prefix", prefix.trim_start_matches('/'))];
+        query.extend(token.as_deref().map(|token| ("continuation-token", token)));
+        let body = self.request(Method::GET, &Path::default(), &query).await?;
+        let page: Page = quick_xml::de::from_reader(&body[..]).map_err(failed)?;
+        let name = |Object { key }| {
+            let name = key.strip_prefix(&self.prefix)?.trim_start_matches('/');
+            (self.path(name).ok()?.as_ref() == key).then(|| name.to_owned())
+        };
+        let next = page.next_continuation_token.filter(|it| !it.is_empty());
+        Ok((page.contents.into_iter().filter_map(name).collect(), next))
     }
 }
 
@@ -257,7 +293,7 @@ impl Store for Bucket {
                         "the S3 server still has the object after deleting it".into(),
                     ));
                 }
-                (_, Some(version)) => self.delete_version(&path, version).await?,
+                (_, Some(version)) => drop(self.request(Method::DELETE, &path, &[("versionId", version)]).await?),
                 (_, None) => call(0, self.store.delete(&path)).await?,
             }
             deleted = Some((label, version));
@@ -266,16 +302,19 @@ impl Store for Bucket {
     }
 
     fn list(&self, directory: &str) -> LocalBoxStream<'_, Result<String>> {
-        let found = stream::iter([self.path(directory)]).map_ok(|path| timed(self.store.list(Some(&path))));
-        let relative = |name: &str| {
-            name.strip_prefix(&self.prefix)
-                .unwrap_or(name)
-                .trim_start_matches('/')
-                .to_owned()
+        let next = move |position: Option<(Result<Path>, Option<String>)>| async move {
+            let Some((directory, token)) = position else {
+                return Ok::<_, Error>(None);
+            };
+            let directory = directory?;
+            let (names, token) = self.page(&directory, token).await?;
+            Ok(Some((
+                stream::iter(names).map(Ok),
+                token.map(|it| (Ok(directory), Some(it))),
+            )))
         };
-        found
+        stream::try_unfold(Some((self.path(directory), None)), next)
             .try_flatten()
-            .map_ok(move |found| relative(found.location.as_ref()))
             .boxed_local()
     }
 }
@@ -304,6 +343,14 @@ mod tests {
                         200,
                         r#"{"AccessKeyId":"MOCKID","SecretAccessKey":"MOCKSECRET","Token":"MOCKTOKEN","Expiration":"2200-01-01T00:00:00Z"}"#,
                     ),
+                    "/calls/?list-type=2&prefix=site%2F" => (
+                        200,
+                        "<R><Contents><Key>site/a//b</Key></Contents><Contents><Key>site/a&amp;b</Key></Contents>\
+                         <NextContinuationToken>more</NextContinuationToken></R>",
+                    ),
+                    "/calls/?list-type=2&prefix=site%2F&continuation-token=more" => {
+                        (200, "<R><Contents><Key>site/c</Key></Contents></R>")
+                    }
                     _ if head.contains("if-none-match: *") => (501, ""),
                     _ => (
                         403,
@@ -320,6 +367,19 @@ mod tests {
             }
         });
         (url, requests)
+    }
+
+    #[tokio::test]
+    async fn a_listing_skips_a_foreign_key_that_is_no_path() {
+        let (url, _) = mock_server();
+        let settings = Settings {
+            endpoint: Some(url.clone()),
+            instance_metadata: true,
+            metadata_endpoint: Some(url),
+            ..Settings::at("s3://calls/site").unwrap()
+        };
+        let store = crate::store::open(&settings).unwrap();
+        assert_eq!(store.list("").try_collect::<Vec<_>>().await.unwrap(), ["a&b", "c"]);
     }
 
     #[tokio::test]

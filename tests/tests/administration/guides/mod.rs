@@ -1,6 +1,7 @@
 //! Tests that follow the manual on three booted machines. They read the commands from the manual's pages.
 
 mod asterisk;
+mod backups;
 mod course;
 mod freepbx;
 mod leaving;

@@ -36,7 +36,7 @@ impl Download<'_> {
         let mut filter = Filter::new(repository, backup, &files, work, say)?;
         // The cluster knows the recent deletions of its own file system, and the archive knows all.
         filter.ask_cluster(&cx.socket)?;
-        let is_recent = backup.unix_ms() + KEPT_FOR_MS > Clock::read().now_unix_ms;
+        let is_recent = backup.made_unix_ms() + KEPT_FOR_MS > Clock::read().now_unix_ms;
         if !(is_recent && backup.file_system() == Some(self.file_system)) {
             let mut archives = filter.ask_backups(repository, backup, self.without_archive, say)?;
             archives.extend(cx.config().ok().and_then(|config| config.recordings.archive));

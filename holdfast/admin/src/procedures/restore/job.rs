@@ -14,7 +14,7 @@ use holdfast_proto::software::software_client::SoftwareClient;
 use serde::{Deserialize, Serialize};
 
 use super::download::{Download, classes, work_directory};
-use crate::backup::{Repository, check_room, deleted::Filter};
+use crate::backup::{Repository, check_room, checksums, deleted::Filter};
 use crate::client::block_on;
 use crate::escape;
 use crate::procedures::Context;
@@ -40,6 +40,9 @@ pub(in crate::procedures) struct Job {
     /// may have finished the restore and started the PBX.
     #[serde(skip)]
     pub(super) mount: Option<(RootedPath, File)>,
+    /// This process has read every byte of the download.
+    #[serde(skip)]
+    pub(super) is_verified: bool,
 }
 
 impl Job {
@@ -79,8 +82,14 @@ impl Job {
         match action {
             Action::Download => self.download(cx, &status, &mount).context(lacks)?,
             Action::CopyBackup => {
-                // A reboot may have emptied the directory of the download.
-                if !Path::new(&self.files).exists() && Marker::read(&mount)?.is_some() {
+                let is_usable = if self.is_verified {
+                    checksums::is_unchanged
+                } else {
+                    checksums::is_intact
+                };
+                if Marker::read(&mount)?.is_some()
+                    && !RootedPath::open_root(self.files.as_ref()).is_ok_and(|it| is_usable(&it))
+                {
                     self.download(cx, &status, &mount).context(lacks)?;
                 }
                 self.copy(cx, &mount)?;
@@ -124,7 +133,8 @@ impl Job {
             is_copying: marker.copying,
         };
         check_room(mount, comparison.plan()?.bytes_needed()).context("the mount has no room for it")?;
-        (self.work, self.files, self.backup_unix_ms) = (work.path().into(), files.path().into(), backup.unix_ms());
+        (self.work, self.files, self.backup_unix_ms) = (work.path().into(), files.path().into(), backup.made_unix_ms());
+        self.is_verified = true;
         Ok(())
     }
 
@@ -177,6 +187,7 @@ impl Job {
         (marker.copying, marker.procedure) = (true, self.marker.procedure.clone());
         marker.write(mount)?;
         comparison.copy(&plan, spared, &marker.set_aside, cx.console)?;
+        checksums::ensure_unchanged(comparison.backup)?;
         self.doubt_versions(cx)?;
         Marker::remove(mount)?;
         cx.say("The restore is complete and on two disks.");

@@ -20,7 +20,7 @@ use self::download::{Download, classes, work_directory};
 pub(super) use self::job::Job;
 use super::session::Session;
 use super::{Context, Ended, record};
-use crate::backup::{Backup, Repository, check_room};
+use crate::backup::{Backup, Repository, check_room, checksums, holds::Holds};
 use crate::restore::marker::{Marker, active_here, lock, name_by_time};
 use crate::restore::{Comparison, Rules, Selection};
 use crate::runner::{Action, Check, Effect, Procedure, Step};
@@ -101,6 +101,8 @@ impl Restore<'_> {
         };
         let preview = comparison.plan()?;
         cx.say(&preview.describe(self.verbose));
+        let holds = Holds::of(self.repository, &backup)?;
+        holds.describe(self.verbose).iter().for_each(|line| cx.say(line));
         let shown = escape::path(work.path());
         let unchanged = format!("Nothing was changed. The download stays in {shown} for the next attempt");
         let (floor, and_floor) = match preview.writes_above_floor(&classes) {
@@ -118,6 +120,17 @@ impl Restore<'_> {
         } else {
             let question = "This stops the PBX and ends all calls. Continue?";
             cx.confirm(question, &format!("the restore was not confirmed. {unchanged}"))?;
+            checksums::ensure_unchanged(comparison.backup).context("nothing was changed. Run the command again")?;
+            // The holds precede the marker in the log, so every node that gets a restored file has them.
+            let is_foreign = backup.file_system() != Some(node.file_system_created_ns);
+            let archive_unix_ms = is_foreign.then(|| if self.without_archive { 0 } else { backup.made_unix_ms() });
+            let applied = holds.apply(&cx.socket, comparison.backup, archive_unix_ms);
+            if applied.context("the backup's legal holds could not be applied, so no file was restored")? {
+                cx.say(
+                    "WARNING: neither the backup nor the archive has the legal holds. No recording expires until you have \
+                     set them again and run `holdfast recordings retention`.",
+                );
+            }
         }
 
         let now = cx.status()?;
@@ -162,7 +175,8 @@ impl Restore<'_> {
             term: node.term,
             work: work.path().into(),
             files: comparison.backup.path().into(),
-            backup_unix_ms: backup.unix_ms(),
+            backup_unix_ms: backup.made_unix_ms(),
+            is_verified: true,
             mount: Some((mount, held)),
         };
         session.begin(procedure, record::Job::Restore(job.into()), Duration::ZERO, Vec::new())
@@ -212,6 +226,7 @@ pub(super) fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
         work: Default::default(),
         files: Default::default(),
         backup_unix_ms: 0,
+        is_verified: false,
     };
     let procedure = Procedure {
         id,

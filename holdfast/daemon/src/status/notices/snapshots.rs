@@ -25,6 +25,7 @@ impl Notices<'_> {
         if let Some(what) = jobs::overdue(&given, unix_ms()) {
             self.raise(Kind::BackupOverdue, what);
         }
+        self.found.extend(holdfast_status::backups::notices(&given, unix_ms()));
         if sources.backup.is_restoring.load(Ordering::Relaxed) {
             let what = "a restore from a backup is unfinished, so no node starts the PBX";
             self.raise(Kind::RestoreUnfinished, what);

@@ -147,7 +147,8 @@ function showNodes(status) {
   };
   show("nodes", ...status.nodes.map(card));
   const backup = status.backups.find((job) => job.name === "backup");
-  show("backup", `Last backup: ${backup ? `${clock(backup.succeeded_unix_ms)} on ${backup.node}` : "none"}`);
+  const verified = backup?.verified_unix_ms ? `last verified ${clock(backup.verified_unix_ms)}` : "not verified";
+  show("backup", `Last backup: ${backup ? `${clock(backup.succeeded_unix_ms)} on ${backup.node}; repository ${verified}` : "none"}`);
 }
 
 // Returns the tone and the label of the replication link between two nodes.

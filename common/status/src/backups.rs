@@ -1,0 +1,205 @@
+//! What the backup job has found out about its repository, and when it checks that again. The rules are:
+//!
+//! 1. A check is due when the newest backup is a day apart from the one that the last check saw.
+//! 2. Each check that passes moves on to the next share of the data. One that has failed repeats its share.
+//! 3. Only a check that passes ends the alarm of a check, and only a prune that succeeds ends that of a prune.
+
+use holdfast_proto::control::{Notice, Orders};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::keys::Key;
+use crate::{Kind, jobs, words};
+
+const HOUR_MS: u64 = 3_600_000;
+/// This is less than a day, so that each nightly backup is followed by a check.
+const CHECK_EVERY_MS: u64 = 23 * HOUR_MS;
+const FINISHED_WITHIN_MS: u64 = 48 * HOUR_MS;
+
+/// A record in the register. The default stands for a missing one.
+pub trait State: Default + Serialize + DeserializeOwned {
+    const NAME: &'static str;
+
+    fn of(given: &Orders) -> Self {
+        let order = Key::BackupState(Self::NAME).in_force(given);
+        order
+            .and_then(|it| serde_json::from_str(&it.value).ok())
+            .unwrap_or_default()
+    }
+}
+
+/// How the checks or the prunes have gone.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Attempts {
+    /// When the first attempt began that has not ended.
+    pub unfinished_unix_ms: Option<u64>,
+    pub ended_unix_ms: u64,
+    pub succeeded_unix_ms: Option<u64>,
+    pub failure: Option<String>,
+}
+
+impl Attempts {
+    pub fn begin(&mut self, now_unix_ms: u64) {
+        self.unfinished_unix_ms.get_or_insert(now_unix_ms);
+    }
+
+    pub fn end(&mut self, failure: Option<String>, now_unix_ms: u64) {
+        if failure.is_none() {
+            self.succeeded_unix_ms = Some(now_unix_ms);
+        }
+        self.failure = failure.map(|why| words::abridge(&why));
+        (self.unfinished_unix_ms, self.ended_unix_ms) = (None, now_unix_ms);
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.failure.is_some() || self.unfinished_unix_ms.is_some()
+    }
+
+    fn problem(&self, now_unix_ms: u64) -> Option<&str> {
+        let is_stuck = self
+            .unfinished_unix_ms
+            .is_some_and(|it| now_unix_ms > it + FINISHED_WITHIN_MS);
+        self.failure
+            .as_deref()
+            .or(is_stuck.then_some("has not finished in two days"))
+    }
+}
+
+/// One of several equal parts of the repository's data. With no parts, only the structure is checked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Share {
+    /// It counts from 1.
+    pub part: u16,
+    pub parts: u16,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Check {
+    /// restic's id of the repository.
+    pub repository: String,
+    /// The time of the newest backup that the last check saw.
+    pub backup_unix_ms: u64,
+    pub share: Share,
+    pub attempts: Attempts,
+}
+
+impl State for Check {
+    const NAME: &'static str = "check";
+}
+
+impl Check {
+    pub fn is_due(&self, repository: &str, backup_unix_ms: u64) -> bool {
+        let is_old = self.backup_unix_ms.abs_diff(backup_unix_ms) >= CHECK_EVERY_MS;
+        is_old || self.repository != repository || self.attempts.unfinished_unix_ms.is_some()
+    }
+
+    /// Returns the share that the next check reads.
+    pub fn next_share(&self, repository: &str, parts: u16) -> Share {
+        match self.repository == repository {
+            true if self.attempts.failure.is_some() => self.share,
+            true if self.share.part < parts => Share {
+                part: self.share.part + 1,
+                parts,
+            },
+            _ => Share { part: 1, parts },
+        }
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Prune(pub Attempts);
+
+impl State for Prune {
+    const NAME: &'static str = "prune";
+}
+
+/// The id of the repository, if that refuses to remove backups.
+#[derive(Default, Serialize, Deserialize)]
+pub struct AppendOnly(pub Option<String>);
+
+impl State for AppendOnly {
+    const NAME: &'static str = "append-only";
+}
+
+/// What the job noticed during the last backup.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LastBackup {
+    pub lacks: Option<String>,
+    /// The backup whose date is furthest in the future.
+    pub misdated: Option<String>,
+}
+
+impl State for LastBackup {
+    const NAME: &'static str = "last";
+}
+
+/// Returns when a check of the repository last passed.
+pub fn verified_unix_ms(given: &Orders) -> Option<u64> {
+    Check::of(given).attempts.succeeded_unix_ms
+}
+
+pub fn notices(given: &Orders, now_unix_ms: u64) -> Vec<Notice> {
+    if jobs::max_age_s(given).is_none() {
+        return Vec::new();
+    }
+    let (check, prune, last) = (Check::of(given).attempts, Prune::of(given).0, LastBackup::of(given));
+    let all = [
+        (
+            Kind::BackupCheckFailed,
+            "the backups may not restore, because the check of their repository",
+            check.problem(now_unix_ms),
+        ),
+        (
+            Kind::BackupPruneFailed,
+            "the removal of expired backups",
+            prune.problem(now_unix_ms),
+        ),
+        (Kind::BackupPartial, "the last backup lacks", last.lacks.as_deref()),
+        (
+            Kind::BackupMisdated,
+            "a backup has a date in the future:",
+            last.misdated.as_deref(),
+        ),
+    ];
+    all.into_iter()
+        .filter_map(|(kind, start, rest)| Some(kind.notice(format!("{start} {}", rest?))))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Backups follow every hour for 40 days. Returns the parts that were read, and the last state.
+    fn parts_read(damaged: u16) -> (Vec<u16>, Check) {
+        let (mut check, mut read) = (Check::default(), Vec::new());
+        for now in (0..40 * 24).map(|hour| hour * HOUR_MS) {
+            if check.is_due("id", now) {
+                (check.share, check.repository, check.backup_unix_ms) = (check.next_share("id", 30), "id".into(), now);
+                check.attempts.end((check.share.part == damaged).then(String::new), now);
+                read.push(check.share.part);
+            }
+        }
+        (read, check)
+    }
+
+    #[test]
+    fn daily_checks_read_every_share_and_stay_with_one_that_fails() {
+        assert_eq!(parts_read(0).0, Vec::from_iter((1..=30).chain(1..=12)));
+        let (read, check) = parts_read(7);
+        assert!(read[6..].iter().all(|part| *part == 7) && check.attempts.problem(0).is_some());
+        assert!(check.is_due("new", check.backup_unix_ms) && check.next_share("new", 30).part == 1);
+    }
+
+    #[test]
+    fn a_check_that_is_always_killed_is_reported() {
+        let mut attempts = Attempts::default();
+        for (day, is_reported) in [(0, false), (1, false), (3, true)] {
+            attempts.begin(day * 24 * HOUR_MS);
+            assert_eq!(attempts.problem(day * 24 * HOUR_MS).is_some(), is_reported);
+        }
+    }
+}

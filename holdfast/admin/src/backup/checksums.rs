@@ -1,0 +1,164 @@
+//! Shows whether a download still is what restic has verified. The checksums are in a file next to it.
+
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_beneath::RootedPath;
+use holdfast_recordings::deletions::digest;
+use rustix::fs::OFlags;
+use serde::{Deserialize, Serialize};
+
+use super::inventory::walk;
+use crate::import::attributes;
+
+const FILE: &str = "checksums";
+
+/// Each is the exclusive or of a digest for each path, so that a file can be taken out without reading the others.
+#[derive(Serialize, Deserialize)]
+struct Checksums {
+    /// It covers all that a restore copies.
+    contents: u128,
+    /// It covers the inode numbers and change times, which show any change that a program has made.
+    stamps: u128,
+}
+
+pub(super) fn hash_file(path: &RootedPath) -> Result<blake3::Hash> {
+    Ok(blake3::Hasher::new()
+        .update_reader(path.open_file(OFlags::RDONLY)?)?
+        .finalize())
+}
+
+/// Returns a digest of the content and the attributes, without the name.
+pub(super) fn fingerprint(path: &RootedPath) -> Result<u128> {
+    let (found, extended) = (path.metadata()?, attributes::all(&path.node()?)?);
+    let hash = found.is_file().then(|| hash_file(path)).transpose()?;
+    let target = found.is_symlink().then(|| path.read_link()).transpose()?;
+    let modified = (!found.is_dir()).then(|| (found.mtime(), found.mtime_nsec()));
+    let all = (
+        found.mode(),
+        found.uid(),
+        found.gid(),
+        found.rdev(),
+        modified,
+        extended,
+        hash,
+        target,
+    );
+    Ok(digest(format!("{all:?}").as_bytes()))
+}
+
+fn content(path: &RootedPath) -> Result<u128> {
+    Ok(digest(
+        format!("{:?}", (path.relative(), fingerprint(path)?)).as_bytes(),
+    ))
+}
+
+fn stamp(path: &RootedPath) -> Result<u128> {
+    let found = path.metadata()?;
+    Ok(digest(
+        format!(
+            "{:?}",
+            (
+                path.relative(),
+                found.ino(),
+                found.len(),
+                found.ctime(),
+                found.ctime_nsec()
+            )
+        )
+        .as_bytes(),
+    ))
+}
+
+fn sum(files: &RootedPath, each: fn(&RootedPath) -> Result<u128>) -> Result<u128> {
+    let mut sum = each(files)?;
+    walk(files, |path, _| each(path).map(|digest| sum ^= digest).map(|()| true))?;
+    Ok(sum)
+}
+
+fn location(files: &RootedPath) -> Result<RootedPath> {
+    Ok(RootedPath::open_root(files.path().parent().context("the download has no parent")?)?.join(FILE))
+}
+
+fn read(files: &RootedPath) -> Result<Checksums> {
+    Ok(serde_json::from_reader(location(files)?.open_file(OFlags::RDONLY)?)?)
+}
+
+/// A crash during this only costs another download.
+fn write(files: &RootedPath, contents: u128) -> Result<()> {
+    let checksums = Checksums {
+        contents,
+        stamps: sum(files, stamp)?,
+    };
+    let mut file = location(files)?.open_file(OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
+    file.write_all(&serde_json::to_vec(&checksums)?)?;
+    Ok(file.sync_all()?)
+}
+
+/// Records the checksums of files that restic has just verified. `files` is a root, as in the other functions.
+pub(super) fn record(files: &RootedPath) -> Result<()> {
+    write(files, sum(files, content)?)
+}
+
+/// Reads every byte.
+pub(crate) fn is_intact(files: &RootedPath) -> bool {
+    is_unchanged(files) && read(files).is_ok_and(|it| sum(files, content).ok() == Some(it.contents))
+}
+
+/// Reads no content, so it is enough only for files that this process has verified.
+pub(crate) fn is_unchanged(files: &RootedPath) -> bool {
+    read(files).is_ok_and(|it| sum(files, stamp).ok() == Some(it.stamps))
+}
+
+pub(crate) fn ensure_unchanged(files: &RootedPath) -> Result<()> {
+    ensure!(
+        is_unchanged(files),
+        "another program has changed the download, so it must be repeated"
+    );
+    Ok(())
+}
+
+/// Takes files out of the download.
+pub(super) fn remove(files: &RootedPath, paths: &[PathBuf]) -> Result<()> {
+    if paths.is_empty() {
+        return Ok(());
+    }
+    ensure_unchanged(files)?;
+    let mut contents = read(files)?.contents;
+    for path in paths.iter().map(|path| files.join(path)) {
+        contents ^= content(&path)?;
+        path.remove_file()?;
+    }
+    write(files, contents)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_download_is_intact_after_its_own_removals_but_not_after_silent_corruption() {
+        let work = tempfile::tempdir().unwrap();
+        let top = work.path().join("files");
+        fs::create_dir(&top).unwrap();
+        for name in ["purged", "table"] {
+            fs::write(top.join(name), "good").unwrap();
+        }
+        let files = &RootedPath::open_root(&top).unwrap();
+        assert!(!is_intact(files));
+        record(files).unwrap();
+        remove(files, &["purged".into()]).unwrap();
+        assert!(is_intact(files));
+        let before = files.join("table").metadata().unwrap();
+        fs::write(top.join("table"), "evil").unwrap();
+        attributes::times(&files.join("table").node().unwrap(), &before).unwrap();
+        write(files, read(files).unwrap().contents).unwrap();
+        assert!(is_unchanged(files) && !is_intact(files));
+        fs::remove_file(top.join("table")).unwrap();
+        assert!(!is_unchanged(files));
+    }
+}

@@ -1,0 +1,131 @@
+//! Waits for restic's locks, and removes those of dead processes.
+//!
+//! `restic unlock` removes a lock that is half an hour old by the clocks, or that has this host's name and no process
+//! here. A wrong clock or a second host of that name would cost a live process its lock. A live lock gets a new id every
+//! five minutes, so such a lock is watched for longer first. Only the shared lock of a backup on this host is not.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Result;
+use jiff::{SignedDuration, Timestamp};
+use serde::Deserialize;
+
+use super::Repository;
+use super::origin::{now, rfc3339};
+use crate::{Observer, escape};
+
+const PAUSE: Duration = Duration::from_secs(15);
+/// These count pauses: an hour, and six minutes.
+const PAUSES_MAX: u32 = 240;
+const PAUSES_UNTIL_DEAD: u32 = 24;
+/// restic's limit is 30 minutes. A lock must not pass that between a look and the removal.
+const OLD_AFTER: SignedDuration = SignedDuration::from_mins(29);
+
+#[derive(Deserialize)]
+struct Lock {
+    #[serde(deserialize_with = "rfc3339")]
+    time: Timestamp,
+    exclusive: bool,
+    hostname: String,
+    /// The pauses for which it has kept its id.
+    #[serde(skip)]
+    watched: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    /// `restic unlock` would remove nothing.
+    Leave,
+    Unlock,
+    /// It might remove a live lock.
+    Watch,
+}
+
+fn judge<'a>(locks: impl Iterator<Item = &'a Lock>, host: &str, now: Timestamp) -> Verdict {
+    let verdict = |lock: &Lock| match (now.duration_since(lock.time) > OLD_AFTER, lock.hostname == host) {
+        (false, false) => Verdict::Leave,
+        _ if lock.watched >= PAUSES_UNTIL_DEAD => Verdict::Unlock,
+        (false, true) if !lock.exclusive => Verdict::Unlock,
+        _ => Verdict::Watch,
+    };
+    locks.map(verdict).max().unwrap_or(Verdict::Leave)
+}
+
+/// What a command needs before it can begin.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Need {
+    SharedAccess,
+    ExclusiveAccess,
+    /// All locks that have expired are removed. It does not wait for the others.
+    ExpiredLocksRemoved,
+}
+
+/// Waits for up to an hour. After that, the command itself reports the lock.
+pub(super) fn wait(repository: &Repository, need: Need, observer: &dyn Observer) -> Result<()> {
+    let (host, mut locks) = (rustix::system::uname(), BTreeMap::new());
+    for pauses in 0..PAUSES_MAX {
+        let is_whole = read(repository, &mut locks)?;
+        let verdict = judge(locks.values(), &host.nodename().to_string_lossy(), now());
+        if verdict == Verdict::Unlock && is_whole {
+            repository.finish(&mut repository.restic(&["unlock"]))?;
+            read(repository, &mut locks)?;
+        }
+        let is_met = match need {
+            Need::SharedAccess => locks.values().all(|it| !it.exclusive),
+            Need::ExclusiveAccess => locks.is_empty(),
+            Need::ExpiredLocksRemoved => verdict != Verdict::Watch,
+        };
+        if is_met {
+            break;
+        }
+        if pauses == 0 {
+            let hosts = Vec::from_iter(locks.values().map(|it| escape::printable(&it.hostname))).join(", ");
+            observer.note(&format!("Waiting for the lock that {hosts} has in the repository."));
+        }
+        let _ = crossbeam_channel::after(PAUSE).recv();
+        locks.values_mut().for_each(|it| it.watched += 1);
+    }
+    Ok(())
+}
+
+/// Updates the locks. Returns false if one was replaced meanwhile, so that its successor is unknown.
+fn read(repository: &Repository, locks: &mut BTreeMap<String, Lock>) -> Result<bool> {
+    let ids = repository.list("locks")?;
+    locks.retain(|id, _| ids.contains(id));
+    for id in &ids {
+        // restic ignores a lock that it cannot read, such as an empty file.
+        if !locks.contains_key(id)
+            && let Ok(Some(lock)) = repository.query(&mut repository.reader(&["cat", "lock", id]))
+        {
+            locks.insert(id.clone(), lock);
+        }
+    }
+    Ok(locks.len() == ids.len() || repository.list("locks")? == ids)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_that_only_looks_dead_prevents_every_removal() {
+        let now = Timestamp::UNIX_EPOCH;
+        let lock = |minutes, hostname: &str, exclusive, watched| Lock {
+            time: now - SignedDuration::from_mins(minutes),
+            exclusive,
+            hostname: hostname.into(),
+            watched,
+        };
+        let dead = || lock(90, "peer", false, PAUSES_UNTIL_DEAD);
+        for (locks, verdict) in [
+            (vec![lock(5, "server", true, 0)], Verdict::Leave),
+            (vec![lock(5, "own", false, 0)], Verdict::Unlock),
+            (vec![dead(), lock(5, "server", true, 0)], Verdict::Unlock),
+            (vec![dead(), lock(90, "server", true, 20)], Verdict::Watch),
+            (vec![dead(), lock(5, "own", true, 0)], Verdict::Watch),
+        ] {
+            assert_eq!(judge(locks.iter(), "own", now), verdict);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Removes expired backups. restic only evaluates `HOLDFAST_BACKUP_KEEP`, and `prunable` decides, so no option can remove
+//! more than its rules allow.
+
+use std::collections::HashSet;
+
+use anyhow::{Result, ensure};
+use jiff::{SignedDuration, Timestamp};
+use serde::Deserialize;
+
+use super::origin::{COMPLETE, FILE_SYSTEM, NUMBER, SPARED_FOR, prunable};
+use super::{Backup, Listed, Origin, Repository};
+use crate::words;
+
+const POLICY: &str = "HOLDFAST_BACKUP_KEEP";
+/// Pruning reads much of the repository, so frequent backups are removed a day's worth at a time.
+const PRUNE_EVERY: SignedDuration = SignedDuration::from_hours(23);
+/// The ids or tags that one run of restic gets, which keeps its command line short.
+const ARGUMENTS_MAX: usize = 5000;
+
+/// One group in the answer of `restic forget`.
+#[derive(Deserialize)]
+struct Group {
+    remove: Option<Vec<Backup>>,
+}
+
+/// Returns the ids of the backups of the file system `own` that should be removed now.
+pub(crate) fn due(repository: &Repository, listed: &[Listed], own: u64, now: Timestamp) -> Result<Vec<String>> {
+    let policy = repository.words(POLICY);
+    let backups = Vec::from_iter(listed.iter().filter(|it| it.origin == Origin::Own).map(|it| &it.backup));
+    if policy.is_empty() || backups.is_empty() {
+        return Ok(Vec::new());
+    }
+    let expired_among = |tags: &[String]| {
+        let mut forget = repository.reader(&[
+            "forget",
+            "--dry-run",
+            "--host",
+            &backups[0].hostname,
+            "--group-by",
+            "host",
+        ]);
+        let groups: Vec<Group> =
+            repository.query(forget.args(tags.iter().flat_map(|it| ["--tag", it])).args(&policy))?;
+        anyhow::Ok(groups.into_iter().flat_map(|group| group.remove).flatten())
+    };
+    let mut tags = vec![format!("{COMPLETE},{FILE_SYSTEM}{own}")];
+    let mut expired = HashSet::<_>::from_iter(expired_among(&tags)?.map(|it| it.id));
+    // Backups with dates in the future would take the places of the right ones in the policy.
+    if backups.iter().any(|it| it.is_in_future(now)) {
+        let numbers = backups
+            .iter()
+            .filter(|it| !it.is_in_future(now))
+            .filter_map(|it| it.tagged(NUMBER));
+        tags = numbers
+            .take(ARGUMENTS_MAX)
+            .map(|it| format!("{},{NUMBER}{it}", tags[0]))
+            .collect();
+        let confirmed = HashSet::<_>::from_iter(expired_among(&tags)?.map(|it| it.id));
+        for backup in backups
+            .iter()
+            .filter(|it| it.tagged(NUMBER).is_some() && !confirmed.contains(&it.id))
+        {
+            expired.remove(&backup.id);
+        }
+    }
+    // The backups from before 0.3.0 age together with the later ones. restic cannot select just these two kinds.
+    let is_untagged = |backup: &Backup| backup.file_system().is_none();
+    if backups.iter().any(|it| is_untagged(it)) {
+        expired.extend(
+            expired_among(&[COMPLETE.to_owned()])?
+                .filter(is_untagged)
+                .map(|it| it.id),
+        );
+    }
+    let ids = prunable(listed, &expired, now);
+    let is_overdue = |it: &&Backup| {
+        (!it.is_complete() || now.duration_since(it.time) > SPARED_FOR + PRUNE_EVERY) && ids.contains(&&*it.id)
+    };
+    Ok(match backups.iter().any(is_overdue) {
+        true => ids.into_iter().map(str::to_owned).collect(),
+        false => Vec::new(),
+    })
+}
+
+/// Removes these backups, and then all data that no backup needs.
+///
+/// With `forget --prune`, restic 0.17 and 0.18 would delete the data of a backup that they have failed to remove.
+pub(crate) fn remove(repository: &Repository, ids: &[String]) -> Result<()> {
+    for ids in ids.chunks(ARGUMENTS_MAX) {
+        repository.finish(repository.restic(&["forget"]).args(ids))?;
+    }
+    let present = repository.list("snapshots")?;
+    let left = ids.iter().filter(|id| present.contains(*id)).count();
+    ensure!(
+        left == 0,
+        "`restic forget` has left {}; check the repository's permissions",
+        words::count(left as u64, "backup")
+    );
+    repository.finish(
+        repository
+            .restic(&["prune"])
+            .args(prune_options(repository.words(POLICY))),
+    )
+}
+
+/// Tries to remove one backup. Returns true if it stays although no lock is in the way.
+pub(super) fn is_refused(repository: &Repository, id: &str) -> Result<bool> {
+    Ok(!try_forget(repository, id)? && repository.list("locks")?.is_empty())
+}
+
+/// Returns true if the backup has gone. restic's exit code does not tell.
+pub(super) fn try_forget(repository: &Repository, id: &str) -> Result<bool> {
+    let _ = repository.finish(&mut repository.restic(&["forget", id]));
+    Ok(!repository.list("snapshots")?.contains(id))
+}
+
+/// Returns those of the options for `restic forget` that `restic prune` has too, with their values.
+fn prune_options(mut policy: Vec<String>) -> Vec<String> {
+    const SHARED: [&str; 6] = [
+        "--max-",
+        "--repack-",
+        "--limit-",
+        "--compression",
+        "--pack-size",
+        "--retry-lock",
+    ];
+    let mut is_shared = false;
+    policy.retain(|word| {
+        if word.starts_with('-') {
+            is_shared = SHARED.iter().any(|it| word.starts_with(it));
+        }
+        is_shared
+    });
+    policy
+}

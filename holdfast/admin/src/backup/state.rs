@@ -1,0 +1,106 @@
+//! The backup job's records in the register, and its turns among the nodes.
+
+use std::path::Path;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+
+use anyhow::{Context as _, Result};
+use holdfast_proto::internal::backups::jobs_client::JobsClient;
+use holdfast_proto::internal::backups::{self, TurnRequest};
+use holdfast_status::backups::State;
+use holdfast_status::view::Cluster;
+use tokio::sync::oneshot;
+use tonic::Code;
+
+use super::Repository;
+use crate::client::{ANSWER_WITHIN, Daemon, block_on};
+
+pub(super) struct Records<'a> {
+    socket: &'a Path,
+    /// The records are about the repository of the timer's job. For any other, they are empty and stay unchanged.
+    pub(super) apply: bool,
+}
+
+/// A job's turn. It ends with this value.
+pub(super) struct Turn {
+    taken: Receiver<Result<()>>,
+    _end: oneshot::Sender<()>,
+}
+
+impl Turn {
+    /// Returns true if the daemon has stopped, so that another node may have the turn now.
+    pub(super) fn is_lost(&self) -> bool {
+        !matches!(self.taken.try_recv(), Err(TryRecvError::Empty))
+    }
+}
+
+impl<'a> Records<'a> {
+    pub(super) fn new(socket: &'a Path, repository: &Repository, settings: &Path) -> Self {
+        Self {
+            socket,
+            apply: repository.is_that_of(settings),
+        }
+    }
+
+    pub(super) fn read<T: State>(&self) -> Result<T> {
+        let status = block_on(async { Daemon::connect(self.socket.to_owned()).await?.cluster().await })?;
+        Ok(if self.apply {
+            T::of(&Cluster::of(&status).orders)
+        } else {
+            T::default()
+        })
+    }
+
+    /// A daemon of an older release stores nothing.
+    pub(super) fn write<T: State>(&self, state: &T) -> Result<()> {
+        if !self.apply {
+            return Ok(());
+        }
+        let state = backups::State {
+            name: T::NAME.to_owned(),
+            value: serde_json::to_string(state)?,
+        };
+        block_on(async {
+            let daemon = Daemon::connect(self.socket.to_owned()).await?;
+            let call = async {
+                match JobsClient::new(daemon.channel()).set_state(state).await {
+                    Err(status) if status.code() == Code::Unimplemented => Ok(tonic::Response::new(())),
+                    answer => answer.map(|answer| answer.map(drop)),
+                }
+            };
+            Ok(daemon.answer(ANSWER_WITHIN, call).await?)
+        })
+    }
+
+    /// Returns `None` if the daemon is of an older release, or if the job is running and `wait` is false.
+    pub(super) fn take_turn(&self, job: &str, wait: bool) -> Result<Option<Turn>> {
+        let (socket, request) = (
+            self.socket.to_owned(),
+            TurnRequest {
+                job: job.to_owned(),
+                wait,
+            },
+        );
+        let ((report, taken), (_end, ended)) = (channel(), oneshot::channel());
+        std::thread::spawn(move || {
+            let hold = async {
+                let mut client = JobsClient::new(Daemon::connect(socket).await?.channel());
+                let mut stream = match client.take_turn(request).await {
+                    Err(status) if status.code() == Code::Unimplemented => return Ok(()),
+                    answer => answer?.into_inner(),
+                };
+                if stream.message().await?.is_some() && report.send(Ok(())).is_ok() {
+                    tokio::select! {
+                        _ = stream.message() => {}
+                        _ = ended => {}
+                    }
+                }
+                anyhow::Ok(())
+            };
+            if let Err(error) = block_on(hold) {
+                let _ = report.send(Err(error));
+            }
+        });
+        let answer = taken.recv().ok().transpose().context("waiting for the other nodes")?;
+        Ok(answer.map(|()| Turn { taken, _end }))
+    }
+}

@@ -1,0 +1,183 @@
+//! The legal holds and retention times that a backup carries into a cluster (rule 11).
+//!
+//! A restore stores them by content before it writes any file. Each copy takes them over when it is uploaded or found in
+//! the archive. A time's record ends then, and a hold's record when the hold is released.
+
+use bytes::Bytes;
+use holdfast_proto::internal::backups::{CarriedHold, CarriedList, CarriedTime};
+use holdfast_proto::recordings::{ArchivedCopy, Attributes, LegalHold};
+use prost::Message;
+
+use crate::catalog::{self, Listed, put};
+use crate::{Change, Error, Hash, RecordingId, Result, Volume, archive, hold, is_within, policy};
+
+const HOLDS: &[u8] = b"mrec/carried/hold/";
+const TIMES: &[u8] = b"mrec/carried/time/";
+const CHANGES_MAX: usize = 64;
+const TIMES_PER_PART: usize = 5000;
+
+pub(crate) fn hold_key(hash: &[u8]) -> Bytes {
+    [HOLDS, hash].concat().into()
+}
+
+fn time_key(hash: &[u8], mtime_s: i64, mtime_ns: u32) -> Bytes {
+    [TIMES, hash, &mtime_s.to_be_bytes(), &mtime_ns.to_be_bytes()]
+        .concat()
+        .into()
+}
+
+fn decode<T: Message + Default>(value: Bytes) -> Result<T> {
+    T::decode(value).map_err(|_| Error::Corrupt("the record of a restored hold or retention time"))
+}
+
+pub(crate) fn hold_of(volume: &impl Volume, hash: &Hash) -> Result<Option<LegalHold>> {
+    #[cfg(test)]
+    if crate::model::Mutation::DropCarriedHolds.is_on() {
+        return Ok(None);
+    }
+    let found = volume.get(&hold_key(hash))?.map(decode).transpose()?;
+    Ok(found.map(|CarriedHold { reason, unix_ms, .. }| LegalHold { reason, unix_ms }))
+}
+
+/// Returns the time from which the file's retention counts, and the change that removes its record.
+pub(crate) fn time_of(volume: &impl Volume, hash: &Hash, file: &Attributes) -> Result<Option<(u64, Change)>> {
+    let key = time_key(hash, file.mtime_s, file.mtime_ns);
+    let found = volume.get(&key)?.map(decode::<CarriedTime>).transpose()?;
+    Ok(found.map(|it| (it.first_upload_unix_ms, (key, None))))
+}
+
+/// Gives an existing copy its carried hold and time. Returns the changes to commit together with it.
+pub(crate) fn apply(volume: &impl Volume, hash: &Hash, copy: &mut ArchivedCopy) -> Result<Vec<Change>> {
+    let mut changes = Vec::new();
+    if copy.hold.is_none()
+        && let Some(carried) = hold_of(volume, hash)?
+    {
+        (copy.hold, copy.indexed_path) = (Some(carried), Bytes::new());
+        changes.push(hold::mark(RecordingId(copy.recording), copy.recording != 0));
+    }
+    if let Some((time, removal)) = time_of(volume, hash, &copy.attributes.unwrap_or_default())? {
+        if policy::first_upload(copy) < Some(time) {
+            (copy.first_upload_unix_ms, copy.indexed_path) = (time, Bytes::new());
+        }
+        changes.push(removal);
+    }
+    Ok(changes)
+}
+
+/// Returns all holds, and the times of the copies whose files Holdfast has not deleted.
+pub fn export(volume: &impl Volume, has_archive: bool) -> Result<CarriedList> {
+    let is_unread = has_archive && !archive::current(volume)?.is_some_and(|it| it.is_indexed);
+    let mut list = CarriedList {
+        times: volume
+            .scan(TIMES.into())
+            .map(|it| decode(it?.1))
+            .collect::<Result<_>>()?,
+        holds: volume
+            .scan(HOLDS.into())
+            .map(|it| decode(it?.1))
+            .collect::<Result<_>>()?,
+        may_lack_holds: is_unread || policy::may_lack_holds(volume)?,
+    };
+    for listed in catalog::within(volume, b"") {
+        let Listed { path, hash, copy, .. } = listed?;
+        let time = policy::first_upload(&copy).filter(|time| copy.left_to_user && *time != u64::MAX);
+        list.times.extend(
+            time.zip(copy.attributes)
+                .map(|(first_upload_unix_ms, file)| CarriedTime {
+                    hash: hash.into(),
+                    mtime_s: file.mtime_s,
+                    mtime_ns: file.mtime_ns,
+                    first_upload_unix_ms,
+                }),
+        );
+        list.holds
+            .extend(copy.hold.map(|LegalHold { reason, unix_ms }| CarriedHold {
+                hash: hash.into(),
+                path: path.into(),
+                reason,
+                unix_ms,
+            }));
+    }
+    Ok(list)
+}
+
+/// Divides a list into parts that each fit into a message. The last one has only `may_lack_holds`.
+pub fn split(list: &CarriedList) -> impl Iterator<Item = CarriedList> {
+    let part = |times: &[_], holds: &[_], may_lack_holds| CarriedList {
+        times: times.to_vec(),
+        holds: holds.to_vec(),
+        may_lack_holds,
+    };
+    let times = list
+        .times
+        .chunks(TIMES_PER_PART)
+        .map(move |times| part(times, &[], false));
+    let holds = list.holds.chunks(CHANGES_MAX).map(move |holds| part(&[], holds, false));
+    times.chain(holds).chain([part(&[], &[], list.may_lack_holds)])
+}
+
+/// Stores a part of a backup's list. Of two times for one file, the later stays.
+pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
+    for holds in list.holds.chunks(CHANGES_MAX) {
+        volume.commit(None, holds.iter().map(|it| put(hold_key(&it.hash), it)).collect())?;
+    }
+    let mut times = Vec::from_iter(&list.times);
+    times.sort_by_key(|it| it.first_upload_unix_ms);
+    for times in times.chunks(CHANGES_MAX) {
+        let mut changes = Vec::new();
+        for time in times {
+            let key = time_key(&time.hash, time.mtime_s, time.mtime_ns);
+            let known: CarriedTime = decode(volume.get(&key)?.unwrap_or_default())?;
+            changes.extend((known.first_upload_unix_ms < time.first_upload_unix_ms).then(|| put(key, *time)));
+        }
+        if !changes.is_empty() {
+            volume.commit(None, changes)?;
+        }
+    }
+    Ok(())
+}
+
+/// Applies what was imported to the copies that the cluster already lists.
+pub fn apply_to_catalog(volume: &impl Volume) -> Result<()> {
+    for listed in catalog::within(volume, b"") {
+        let (key, _editing) = (listed?.key, volume.edit());
+        if let Some(Listed { hash, mut copy, .. }) = catalog::get(volume, &key)? {
+            let changes = apply(volume, &hash, &mut copy)?;
+            if !changes.is_empty() {
+                volume.commit(None, [changes, vec![put(key, &copy)]].concat())?;
+            }
+        }
+    }
+    volume.note_moved_copies();
+    Ok(())
+}
+
+/// Returns true if the archive's index has been read, and lists a copy from before this time. It then has the holds of
+/// that time too.
+pub fn has_archive_from(volume: &impl Volume, unix_ms: u64) -> Result<bool> {
+    let Some(current) = archive::current(volume)?.filter(|it| it.is_indexed) else {
+        return Ok(false);
+    };
+    for listed in catalog::within(volume, b"") {
+        let copy = listed?.copy;
+        if archive::holds(&current, &copy) && !copy.attributes_unknown && (1..unix_ms).contains(&copy.verified_unix_ms)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Ends the carried holds at or below these paths, also those whose recordings were not restored. Returns their paths.
+pub fn release(volume: &impl Volume, paths: &[Bytes]) -> Result<Vec<Bytes>> {
+    let mut released = Vec::new();
+    for found in volume.scan(HOLDS.into()) {
+        let (key, value) = found?;
+        let hold: CarriedHold = decode(value)?;
+        if paths.iter().any(|path| is_within(&hold.path, path)) {
+            volume.commit(None, vec![(key, None)])?;
+            released.push(hold.path.into());
+        }
+    }
+    volume.sync().map(|()| released)
+}

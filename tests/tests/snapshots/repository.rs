@@ -1,0 +1,149 @@
+//! The backup job with a repository that is damaged or append-only, a wrong clock, and a PBX user who is in the way.
+
+use std::fs;
+use std::path::Path;
+
+use holdfast_tests::lab::{Lab, Node};
+use tempfile::TempDir;
+
+use super::backup::{days_ago, script, settings, tags};
+use super::{roles, sh, text, try_sh, without_agent};
+use crate::common::{lab_for, seconds, status, wait_problem};
+
+struct Site {
+    active: Node,
+    standby: Node,
+    _lab: Lab,
+    work: TempDir,
+}
+
+impl Site {
+    fn new() -> Self {
+        let (work, lab) = (
+            tempfile::tempdir_in("/var/tmp").unwrap(),
+            lab_for(without_agent(), seconds(900)),
+        );
+        let (active, standby) = roles(&lab);
+        sh(&active, &active.mnt(), "head -c 1M /dev/urandom >table");
+        let site = Self {
+            active,
+            standby,
+            _lab: lab,
+            work,
+        };
+        site.run("restic init; mkdir bin");
+        site
+    }
+
+    fn work(&self) -> &Path {
+        self.work.path()
+    }
+
+    fn script(&self, command: &str) -> String {
+        format!("{} set -e; PATH=$PWD/bin:$PATH; {command}", settings(self.work()))
+    }
+
+    #[track_caller]
+    fn run(&self, command: &str) -> String {
+        sh(&self.standby, self.work(), &self.script(command))
+    }
+
+    #[track_caller]
+    fn fail(&self, command: &str, because: &str) {
+        let output = try_sh(&self.standby, self.work(), &self.script(command));
+        assert!(
+            !output.status.success() && text(&output.stderr).contains(because),
+            "{output:?}"
+        );
+    }
+
+    /// Puts a script in front of restic. It calls the real one as `real`.
+    fn wrap_restic(&self, body: &str) {
+        let real = sh(&self.standby, self.work(), "command -v restic");
+        let text = format!("#!/bin/sh\nreal() {{ {} \"$@\"; }}\n{body}\n", real.trim());
+        fs::write(self.work().join("bin/restic"), text).unwrap();
+        self.run("chmod +x bin/restic");
+    }
+}
+
+#[test]
+fn only_a_check_that_passes_ends_the_alarm_of_a_damaged_repository() {
+    let site = Site::new();
+    assert!(
+        site.run(&format!("{} {}", script(), days_ago(5)))
+            .contains("part 1 of 30")
+    );
+    site.run("cp -a repository/data .; rm $(ls -S repository/data/*/* | head -1)");
+    site.fail(&script(), "may not restore");
+    site.fail(&format!("holdfast clear; {}", script()), "the last check");
+    wait_problem(&site.active, "backup-check-failed", &["!"]);
+    assert_eq!(tags(&site.standby, site.work()).len(), 3, "nothing is pruned meanwhile");
+    assert!(
+        site.run("cp -an data repository || true; holdfast backup check")
+            .contains("part 2 of 30")
+    );
+    crate::recordings::wait_until("the end of the alarm", || !status(&site.active).contains("[backup-"));
+    assert!(status(&site.active).contains("last verified"));
+}
+
+#[test]
+fn a_backup_that_restic_has_not_removed_is_an_alarm_until_a_prune_succeeds() {
+    let site = Site::new();
+    site.run(&format!("{} {}", script(), days_ago(5)));
+    site.wrap_restic(r#"case "$1 $2" in "forget --"*) ;; forget*) exit 0 ;; esac; real "$@""#);
+    site.fail(&script(), "has left 1 backup");
+    site.run(&script());
+    wait_problem(&site.active, "backup-prune-failed", &["!"]);
+    assert!(site.run("rm bin/restic; holdfast backup run").contains("Removed 1 "));
+    crate::recordings::wait_until("the end of the alarm", || !status(&site.active).contains("[backup-"));
+}
+
+#[test]
+fn an_append_only_repository_gets_no_twins_and_no_partial_backup_is_restored_from_it() {
+    let site = Site::new();
+    // Each record that restic removes comes back.
+    site.wrap_restic(
+        r#"all=$RESTIC_REPOSITORY/snapshots; mkdir -p $all.kept; cp -a $all/. $all.kept
+        [ $1 = backup ] || SKIP=; real "$@" $SKIP; code=$?; cp -a $all.kept/. $all; exit $code"#,
+    );
+    assert!(
+        site.run(&format!("{} {} 2>&1", script(), days_ago(9)))
+            .contains("its server must do the pruning")
+    );
+    assert!(!site.run("holdfast backup run --keep upgrade").contains("Removed"));
+    assert_eq!(tags(&site.standby, site.work()).len(), 3);
+    site.fail("holdfast backup release upgrade", "append-only");
+    assert!(!status(&site.active).contains("[backup-"));
+
+    site.fail("SKIP=--exclude=table holdfast backup run", "is incomplete");
+    assert_eq!(site.run("holdfast backup list").lines().count(), 2);
+    // The server's expiry keeps the wrong one of the failed backup's two records.
+    site.run("rm bin/restic; restic forget $(restic snapshots --tag incomplete --json | jq -r '.[].id')");
+    site.fail("holdfast backup restore --to restored", "is incomplete");
+}
+
+#[test]
+fn a_restore_takes_the_last_backup_whole_whatever_the_clock_and_the_pbxs_user_have_done() {
+    let site = Site::new();
+    let on_mount = |script: &str| sh(&site.active, &site.active.mnt(), script);
+    site.run("holdfast backup run -- --time \"$(date -d '30 days' '+%F %T')\"");
+    on_mount(
+        "echo new >table; mkdir -p pbx/recordings/day; setfacl -m u:33:rx,d:u:33:rx . pbx/recordings; cd pbx/recordings/day
+        perl -e 'for (1 .. 20) { mkdir chr(1) x 255; chdir chr(1) x 255 or die }'",
+    );
+    site.run(&format!("holdfast backup run & {}; wait $!", script()));
+    wait_problem(&site.active, "backup-partial", &["!", "pbx/recordings/day"]);
+    wait_problem(&site.active, "backup-misdated", &[]);
+    let describe = "cat table; getfacl . table pbx pbx/recordings pbx/recordings/day; stat -c %y pbx/recordings";
+    site.run("mkdir -p bare/data; setfacl -m d:u:44:r bare; holdfast backup restore --to bare/data");
+    assert_eq!(site.run(&format!("cd bare/data; {describe}")), on_mount(describe));
+
+    on_mount("echo damaged >table");
+    let restore = format!(
+        "flock {} holdfast backup restore --work-dir .",
+        site.active.mnt().display()
+    );
+    let script = format!("{restore} --dry-run; truncate -s 0 holdfast-restore-*/*/table; {restore} --yes");
+    sh(&site.active, site.work(), &site.script(&script));
+    assert_eq!(on_mount("cat table"), "new\n");
+}
