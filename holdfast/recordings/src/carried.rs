@@ -3,6 +3,8 @@
 //! A restore stores them by content before it writes any file. Each copy takes them over when it is uploaded or found in
 //! the archive. A time's record ends then, and a hold's record when the hold is released.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use holdfast_proto::internal::backups::{CarriedHold, CarriedList, CarriedTime};
 use holdfast_proto::recordings::{ArchivedCopy, Attributes, LegalHold};
@@ -119,7 +121,19 @@ pub fn split(list: &CarriedList) -> impl Iterator<Item = CarriedList> {
 /// Stores a part of a backup's list. Of two times for one file, the later stays.
 pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
     for holds in list.holds.chunks(CHANGES_MAX) {
-        volume.commit(None, holds.iter().map(|it| put(hold_key(&it.hash), it)).collect())?;
+        let mut joined = BTreeMap::new();
+        for hold in holds {
+            let key = hold_key(&hold.hash);
+            let stored = volume.get(&key)?.map(decode).transpose()?;
+            let known: &mut CarriedHold = joined.entry(key).or_insert(stored.unwrap_or_else(|| hold.clone()));
+            // Equal recordings may be held for different cases.
+            for reason in hold.reason.split("; ") {
+                if known.reason.split("; ").all(|it| it != reason) {
+                    known.reason = format!("{}; {reason}", known.reason);
+                }
+            }
+        }
+        volume.commit(None, joined.into_iter().map(|(key, it)| put(key, &it)).collect())?;
     }
     let mut times = Vec::from_iter(&list.times);
     times.sort_by_key(|it| it.first_upload_unix_ms);

@@ -147,3 +147,23 @@ fn a_restore_takes_the_last_backup_whole_whatever_the_clock_and_the_pbxs_user_ha
     sh(&site.active, site.work(), &site.script(&script));
     assert_eq!(on_mount("cat table"), "new\n");
 }
+
+#[test]
+fn backups_that_are_lost_unreadable_or_repaired_are_not_taken_for_good_ones() {
+    let site = Site::new();
+    site.run("holdfast backup run --keep upgrade; rm repository/snapshots/*");
+    site.fail("holdfast backup check", "no complete backup");
+    sh(
+        &site.active,
+        &site.active.mnt(),
+        r"perl -e 'symlink chr(255) x 1500, qq(link\377*) or die'",
+    );
+    site.fail(&script(), "has gone");
+    wait_problem(&site.active, "backup-partial", &["symbolic links"]);
+
+    let restored = site.run("echo damaged >repository/snapshots/$(echo damaged | sha256sum | cut -c-64); holdfast backup restore --to first");
+    assert!(restored.contains("do not list all legal holds"), "{restored}");
+    // A repair leaves the same difference between the tag and the tree.
+    site.run("restic tag --set complete,tree=00000000");
+    site.fail("holdfast backup restore --to second", "repaired or rewritten");
+}

@@ -9,15 +9,17 @@ use holdfast_beneath::RootedPath;
 use holdfast_system::program::Output;
 use rustix::fs::RenameFlags;
 
-use super::origin::ENTRIES;
+use super::origin::{ENTRIES, LARGE_ATTRIBUTES, TREE};
 use super::repository::{Entry, literal};
-use super::{Backup, Repository, SNAPSHOT, checksums};
+use super::{Backup, Repository, SNAPSHOT, checksums, site};
 use crate::restore::{DATABASE_MARKERS, Extent, Rules, Selection, aside};
 use crate::{Observer, escape, words};
 
 /// The patterns that one run of restic gets, which keeps its command line short.
 const PATTERNS_MAX: usize = 500;
 const DEFAULT_ACL: &str = "system.posix_acl_default";
+/// An ACL's version number without any entry.
+const EMPTY_ACL: [u8; 4] = [2, 0, 0, 0];
 
 /// What a selection takes from a backup.
 #[derive(Default)]
@@ -87,6 +89,15 @@ fn pattern(path: &str) -> String {
 
 /// Calls `each` for the entries of a backup. It fails if the backup has fewer than the job has counted in the snapshot.
 pub(super) fn ensure_whole(repository: &Repository, backup: &Backup, mut each: impl FnMut(Entry)) -> Result<()> {
+    let saved_tree = backup.tags.iter().find_map(|tag| tag.strip_prefix(TREE));
+    if let Some(tree) = saved_tree.filter(|it| backup.original.is_some() && !backup.tree.starts_with(it)) {
+        bail!(
+            "restic has repaired or rewritten the backup {0:.8}, so files may be missing or cut short. Use another one, or accept \
+             that with `restic tag --remove {TREE}{1} {0:.8}`",
+            backup.id,
+            escape::printable(tree)
+        );
+    }
     let (top, mut found) = (format!("/{SNAPSHOT}/"), 0);
     repository.walk(backup, None, |entry| {
         found += u64::from(entry.path.starts_with(&top));
@@ -167,10 +178,10 @@ fn fetch(
         }
         observer.note("It has changed, so it is not used.");
     }
-    // The files would inherit this ACL.
-    if work.node()?.attribute_names()?.iter().any(|name| name == DEFAULT_ACL) {
-        work.node()?.remove_attribute(DEFAULT_ACL)?;
+    if work.node()?.set_attribute(DEFAULT_ACL, &EMPTY_ACL).is_err() {
+        observer.note("WARNING: the download's file system has no ACLs, so any in the backup are lost.");
     }
+    remove_default_acl(&work)?;
     for earlier in work.entries()? {
         work.join(earlier?.0).remove_tree()?;
     }
@@ -192,15 +203,38 @@ fn fetch(
     };
     let partial = work.join("partial");
     let pattern = |path: &String| pattern(path) + if empty.contains(path) { "/*" } else { "" };
-    for paths in runs {
-        let mut restore = repository.reader(&["restore", &backup.id, "--verify"]);
-        restore
-            .arg("--target")
-            .arg(partial.path_for_child())
-            .output_to(Output::Discarded);
-        repository.finish(restore.args(paths.iter().flat_map(|path| [option.to_owned(), pattern(path)])))?;
-    }
     let top = partial.join(SNAPSHOT);
+    for paths in runs {
+        // restic sets these ACLs again when it has written the files below them.
+        for parent in BTreeSet::from_iter(paths.iter().flat_map(|path| Path::new(path).ancestors().skip(1))) {
+            remove_default_acl(&top.join(parent))?;
+        }
+        let restore = |more: &[&str]| {
+            let mut restore = repository.reader(&["restore", &backup.id, "--verify"]);
+            restore
+                .args(more)
+                .arg("--target")
+                .arg(partial.path_for_child())
+                .output_to(Output::Discarded);
+            // Damage in the server's settings must not cost the data.
+            restore.args(
+                selection
+                    .only
+                    .is_empty()
+                    .then(|| format!("--exclude=/{}", site::DIRECTORY)),
+            );
+            repository.finish(restore.args(paths.iter().flat_map(|path| [option.to_owned(), pattern(path)])))
+        };
+        restore(&[]).or_else(|error| {
+            if !backup.has(LARGE_ATTRIBUTES) || restore(&["--exclude-xattr=user.*"]).is_err() {
+                return Err(error);
+            }
+            observer.note(
+                "WARNING: some extended attributes are too large for the download, so those named user.* are left out.",
+            );
+            Ok(())
+        })?;
+    }
     // A file that restic has left out would count as newer than the backup, and be set aside.
     let (files, _) = aside::measure(&top)?;
     ensure!(
@@ -214,6 +248,20 @@ fn fetch(
     top.rename(&finished, RenameFlags::NOREPLACE)?;
     let files = finished.to_root()?;
     checksums::record(&files).map(|()| files)
+}
+
+/// The files that restic writes into the directory would inherit it.
+fn remove_default_acl(directory: &RootedPath) -> Result<()> {
+    if directory.metadata().is_ok()
+        && directory
+            .node()?
+            .attribute_names()?
+            .iter()
+            .any(|name| name == DEFAULT_ACL)
+    {
+        directory.node()?.remove_attribute(DEFAULT_ACL)?;
+    }
+    Ok(())
 }
 
 pub fn check_room(directory: &RootedPath, needed: u64) -> Result<()> {

@@ -86,6 +86,8 @@ impl Holds {
                 break;
             }
         }
+        // The unreadable one may be the newest.
+        all.may_lack_holds |= repository.has_unreadable_backup()?;
         Ok(Self(all))
     }
 

@@ -14,9 +14,10 @@ use holdfast_host::SET_ASIDE;
 use holdfast_status::backups::{AppendOnly, LastBackup};
 
 use super::download::ensure_whole;
+use super::history::History;
 use super::inventory::Inventory;
 use super::locks::{self, Need};
-use super::origin::{COMPLETE, ENTRIES, FILE_SYSTEM, INCOMPLETE, KEEP, NUMBER, now};
+use super::origin::{COMPLETE, ENTRIES, FILE_SYSTEM, INCOMPLETE, KEEP, LARGE_ATTRIBUTES, NUMBER, TREE, now};
 use super::repository::literal;
 use super::state::Records;
 use super::{Backup, Failed, Repository, SNAPSHOT, SiteFiles, prune};
@@ -70,31 +71,40 @@ impl Job<'_> {
         let site = SiteFiles::write(self.source.path, socket, self.observer)
             .context("describing the server for the backup")?;
         let inventory = Inventory::of(&RootedPath::open_root(self.source.path)?).context("reading the snapshot")?;
-        let mut arguments = vec![site.argument()];
-        if let Some(left_out) = &inventory.left_out {
-            self.observer
-                .note(&format!("Warning: this backup lacks {}.", left_out.describe()));
-            arguments.push(self.exclusion(&left_out.pattern())?);
+        let mut arguments = vec![site.argument().into()];
+        arguments.extend(
+            inventory
+                .overloaded
+                .is_some()
+                .then(|| format!("--tag={LARGE_ATTRIBUTES}").into()),
+        );
+        for pattern in inventory.patterns() {
+            arguments.push(self.exclusion(pattern)?);
         }
-        let was_append_only = is_append_only(repository, &records)?;
-        let (saved, all) = self.save(&arguments, was_append_only.then_some(inventory.entries))?;
+        if let Some(lacks) = inventory.lacks() {
+            self.observer.note(&format!("Warning: this backup lacks {lacks}."));
+        }
+        let (id, last_number) = (repository.id()?, records.read::<History>()?.last_number());
+        let was_append_only = records.read::<AppendOnly>()?.0.as_ref() == Some(&id);
+        let (saved, all) = self.save(&arguments, was_append_only.then_some(inventory.entries), last_number)?;
+        History::note_backup(&records, id.clone(), &saved, &all, self.observer)?;
         let twin = all.iter().find(|it| Some(&it.id) == saved.original.as_ref());
         let is_append_only = twin.map_or(Ok(was_append_only), |it| prune::is_refused(repository, &it.id))?;
         if !was_append_only {
-            records.write(&AppendOnly(is_append_only.then(|| repository.id()).transpose()?))?;
+            records.write(&AppendOnly(is_append_only.then_some(id)))?;
         }
         if is_append_only {
             let kept = self
                 .keep
                 .map(|name| format!(" Give it `--keep-tag {KEEP}{name}`, or this backup expires there."));
             self.observer.note(&format!(
-                "The repository is append-only, so its server must do the pruning, with `restic forget --prune`.{}",
-                kept.unwrap_or_default()
+                "The repository is append-only, so its server must do the pruning, with `restic forget --prune --tag {FILE_SYSTEM}{}`.{}",
+ self.source.file_system_created_ns,                kept.unwrap_or_default()
             ));
         }
         let own = all.iter().filter(|it| it.file_system() == saved.file_system());
         let misdated = own.filter(|it| it.is_in_future(now())).max_by_key(|it| it.time);
-        let lacks = inventory.left_out.map(|it| it.describe()).or(site.lacks.clone());
+        let lacks = inventory.lacks().or(site.lacks.clone());
         records.write(&LastBackup {
             lacks: lacks.map(|it| words::abridge(&it)),
             misdated: misdated.map(|it| format!("{:.8} from {:.0}", it.id, it.time)),
@@ -103,21 +113,29 @@ impl Job<'_> {
     }
 
     /// Returns the option that leaves out what a pattern matches from the top of the snapshot, and nowhere else.
-    fn exclusion(&self, pattern: &str) -> Result<String> {
+    fn exclusion(&self, pattern: OsString) -> Result<OsString> {
         let top = std::fs::canonicalize(self.source.path).context("the snapshot has ended")?;
-        Ok(format!("--exclude={}/{pattern}", literal(&top.to_string_lossy())))
+        Ok(OsString::from_iter([
+            format!("--exclude={}/", literal(&top.to_string_lossy())).into(),
+            pattern,
+        ]))
     }
 
     /// Returns the new backup, and all of this host. An append-only repository needs the number of the snapshot's `entries`.
-    pub(crate) fn save(&self, arguments: &[String], entries: Option<u64>) -> Result<(Backup, Vec<Backup>)> {
+    pub(crate) fn save(
+        &self,
+        arguments: &[OsString],
+        entries: Option<u64>,
+        last_number: u64,
+    ) -> Result<(Backup, Vec<Backup>)> {
         let (repository, source) = (self.repository, self.source);
         locks::wait(repository, Need::SharedAccess, self.observer)?;
         let before = repository.all(source.cluster)?;
         let number = before
             .iter()
             .filter_map(|it| it.tagged(NUMBER))
-            .max()
-            .map_or(1, |last| last.saturating_add(1));
+            .fold(last_number, u64::max)
+            .saturating_add(1);
         let file_system = Some(source.file_system_created_ns).filter(|created_ns| *created_ns > 0);
         let origin = Vec::from_iter(
             file_system
@@ -149,7 +167,7 @@ impl Job<'_> {
         // With the cluster's name as the host, it builds on the previous backup, whichever node made that.
         let mut backup = repository.restic(&["backup", "--host", source.cluster, "--tag", &tags.join(",")]);
         backup
-            .arg(self.exclusion(SET_ASIDE)?)
+            .arg(self.exclusion(SET_ASIDE.into())?)
             .args(arguments)
             .args(options)
             .arg(SNAPSHOT);
@@ -177,6 +195,8 @@ impl Job<'_> {
         };
         if entries.is_none() {
             let (saved, _) = outcome.and_then(|()| find_new())?;
+            complete.extend(saved.has(LARGE_ATTRIBUTES).then(|| LARGE_ATTRIBUTES.to_owned()));
+            complete.push(format!("{TREE}{:.8}", saved.tree));
             return retag(repository, &saved, &complete, self.observer).context("marking the backup as complete");
         }
         let found = match find_new() {

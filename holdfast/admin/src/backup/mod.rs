@@ -5,6 +5,7 @@
 pub(crate) mod checksums;
 pub(crate) mod deleted;
 pub(crate) mod download;
+pub(crate) mod history;
 pub(crate) mod holds;
 mod inventory;
 pub(crate) mod job;
@@ -19,6 +20,7 @@ mod upkeep;
 
 #[doc(hidden)]
 pub mod internal {
+    pub use super::history::check_current;
     pub use super::job::{Job, check_releasable};
     pub use super::upkeep::{Occasion, Upkeep};
 }

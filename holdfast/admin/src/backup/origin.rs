@@ -6,7 +6,8 @@
 //! 3. A job prunes only backups of its own file system.
 //! 4. It spares those of the last two days, those that are kept by name, and the newest complete one of the others.
 //! 5. An incomplete backup expires when a newer complete one is two days old.
-//! 6. A backup gets a higher number than all that its host has in the repository, and the numbers give the order.
+//! 6. A backup gets a higher number than the last one and all that its host has in the repository, and
+//!    the numbers give the order.
 //!    A backup of an earlier release follows those that are not dated after it, unless its own date is in the future.
 
 use std::collections::HashSet;
@@ -24,6 +25,8 @@ pub(super) const INCOMPLETE: &str = "incomplete";
 pub(super) const FILE_SYSTEM: &str = "filesystem=";
 pub(super) const KEEP: &str = "keep=";
 pub(super) const NUMBER: &str = "number=";
+pub(super) const LARGE_ATTRIBUTES: &str = "large-attributes";
+pub(super) const TREE: &str = "tree=";
 pub(super) const ENTRIES: &str = "entries=";
 
 /// Clocks may differ by this much before a date counts as being in the future.

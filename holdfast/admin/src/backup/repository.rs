@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use holdfast_host::ANSWER_WITHIN;
+use holdfast_system::processes::Process;
 use holdfast_system::program::{self, Ended, Output};
 use holdfast_system::{Limit, Program};
 use jiff::Timestamp;
@@ -139,12 +140,17 @@ impl Repository {
 
     /// Returns false if the job's settings name another repository. Status is only about theirs.
     pub(super) fn is_that_of(&self, settings: &Path) -> bool {
-        read_settings(settings).ok().is_none_or(|theirs| {
-            LOCATIONS
-                .map(OsStr::new)
-                .iter()
-                .all(|name| theirs.get(*name) == self.environment.get(*name))
-        })
+        // systemd takes a `$` literally, and a drop-in may set the variable.
+        let literal = self.setting(LOCATIONS[0]).map(|it| format!("{}={it}", LOCATIONS[0]));
+        let text = holdfast_config::text::read(settings).unwrap_or_default();
+        Process::with_id("self").cgroups().contains("holdfast-backup.service")
+            || text.lines().any(|line| Some(line) == literal.as_deref())
+            || read_settings(settings).ok().is_none_or(|theirs| {
+                LOCATIONS
+                    .map(OsStr::new)
+                    .iter()
+                    .all(|name| theirs.get(*name) == self.environment.get(*name))
+            })
     }
 
     /// Returns the id that restic gave the repository when it created it.
@@ -157,6 +163,15 @@ impl Repository {
     pub(super) fn list(&self, kind: &str) -> Result<BTreeSet<String>> {
         let output = Self::judge(self.reader(&["list", kind, "--quiet"]).output_to(ANSWER).capture())?;
         Ok(String::from_utf8_lossy(&output).lines().map(str::to_owned).collect())
+    }
+
+    /// Returns true if the record of a backup is damaged. restic leaves such a backup out of its lists, with only a warning.
+    pub(super) fn has_unreadable_backup(&self) -> Result<bool> {
+        let mut missing = self.list("snapshots")?;
+        for backup in self.query::<Vec<Backup>>(&mut self.reader(&["snapshots"]))? {
+            missing.remove(&backup.id);
+        }
+        Ok(!missing.is_empty() && !missing.is_disjoint(&self.list("snapshots")?))
     }
 
     /// Returns the names of the clusters that have complete backups.

@@ -86,10 +86,13 @@ impl Standalone<'_> {
             "Restoring backup {backup} into {name}.{}",
             age.unwrap_or_default()
         ));
-        let (site, selection) = (
-            Site::of(self.repository, backup).context(DAMAGED)?,
-            Selection::new(self.to, &[], self.except)?,
-        );
+        let selection = Selection::new(self.to, &[], self.except)?;
+        let site = Site::of(self.repository, backup).unwrap_or_else(|error| {
+            (self.say)(&format!(
+                "WARNING: the backup's description of the server cannot be read: {error:#}."
+            ));
+            None
+        });
         let contents = self.survey(backup, site.as_ref(), &selection).context(DAMAGED)?;
         if begun.is_none() && work.find()?.is_none() {
             check_room(&work.parent().context("it has no parent")?, contents.bytes)
@@ -183,9 +186,7 @@ impl Standalone<'_> {
 
     fn describe(&self, site: Option<&Site>, contents: &Contents) {
         (self.say)("The PBX needs:");
-        let unknown = [
-            "The same software and address as before. The release that made this backup recorded neither.".to_owned(),
-        ];
+        let unknown = ["The same software and address as before. This backup tells neither.".to_owned()];
         site.map_or(&unknown[..], |it| &it.needs)
             .iter()
             .for_each(|line| (self.say)(&format!("  {line}")));
@@ -328,14 +329,13 @@ impl Standalone<'_> {
             "--include",
             &format!("/{}", site::DIRECTORY),
         ]);
-        self.repository
-            .finish(
-                restore
-                    .arg("--target")
-                    .arg(directory.path_for_child())
-                    .output_to(Output::Discarded),
-            )
-            .context(DAMAGED)?;
+        restore
+            .arg("--target")
+            .arg(directory.path_for_child())
+            .output_to(Output::Discarded);
+        if self.repository.finish(&mut restore).is_err() {
+            (self.say)("WARNING: some of the server's own files are damaged. Do not use those that restic has named.");
+        }
         (self.say)(&format!(
             "The server's own files, such as its compose file, are in {}/{}.",
             escape::path(path),

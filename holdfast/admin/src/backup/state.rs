@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use anyhow::{Context as _, Result};
 use holdfast_proto::internal::backups::jobs_client::JobsClient;
 use holdfast_proto::internal::backups::{self, TurnRequest};
-use holdfast_status::backups::State;
+use holdfast_status::backups::{Check, State};
 use holdfast_status::view::Cluster;
 use tokio::sync::oneshot;
 use tonic::Code;
@@ -35,10 +35,15 @@ impl Turn {
 
 impl<'a> Records<'a> {
     pub(super) fn new(socket: &'a Path, repository: &Repository, settings: &Path) -> Self {
+        let has_same_id = || anyhow::Ok(Self::of_timer(socket).read::<Check>()?.repository == repository.id()?);
         Self {
             socket,
-            apply: repository.is_that_of(settings),
+            apply: repository.is_that_of(settings) || has_same_id().unwrap_or(false),
         }
+    }
+
+    pub(super) fn of_timer(socket: &'a Path) -> Self {
+        Self { socket, apply: true }
     }
 
     pub(super) fn read<T: State>(&self) -> Result<T> {

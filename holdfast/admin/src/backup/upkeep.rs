@@ -7,7 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_status::backups::{AppendOnly, Attempts, Check, Prune, Share};
+use holdfast_status::backups::{AppendOnly, Attempts, Check, Prune, Share, State};
+use serde::{Deserialize, Serialize};
 
 use super::locks::{self, Need};
 use super::origin::now;
@@ -45,6 +46,14 @@ pub struct Upkeep<'a> {
     pub say: &'a dyn Fn(&str),
 }
 
+/// The repository and the share of a check that has failed once. If its repetition is interrupted, the next check makes it.
+#[derive(Default, Serialize, Deserialize)]
+struct Suspect(Option<(String, Share)>);
+
+impl State for Suspect {
+    const NAME: &'static str = "suspect";
+}
+
 /// The upkeep while it has its turn.
 struct Round<'a> {
     upkeep: &'a Upkeep<'a>,
@@ -77,10 +86,18 @@ impl Upkeep<'_> {
         let Some(turn) = records.take_turn(TURN, wait)? else {
             return Ok(None);
         };
-        let found = Found {
-            id: self.repository.id()?,
-            listed: self.repository.classified(self.cluster, self.file_system)?,
+        let find = || {
+            anyhow::Ok(Found {
+                id: self.repository.id()?,
+                listed: self.repository.classified(self.cluster, self.file_system)?,
+            })
         };
+        // A check that can never begin is reported like one that never finishes.
+        let found = find().or_else(|error| {
+            let mut check: Check = records.read()?;
+            check.attempts.begin(unix_ms());
+            records.write(&check).and(Err(error))
+        })?;
         Ok(Some((
             Round {
                 upkeep: self,
@@ -157,9 +174,10 @@ impl Round<'_> {
     fn check(&self, found: &Found, reads_all: bool) -> Result<()> {
         let (upkeep, mut check) = (self.upkeep, self.records.read::<Check>()?);
         let days = upkeep.days();
-        let share = match reads_all {
-            true => Share { part: 1, parts: 1 },
-            false => check.next_share(&found.id, *days.as_ref().unwrap_or(&0)),
+        let share = match self.records.read::<Suspect>()?.0 {
+            _ if reads_all => Share { part: 1, parts: 1 },
+            Some((id, share)) if id == found.id => share,
+            _ => check.next_share(&found.id, *days.as_ref().unwrap_or(&0)),
         };
         check
             .attempts
@@ -168,7 +186,10 @@ impl Round<'_> {
         check.attempts.begin(unix_ms());
         self.records.write(&check)?;
         let outcome = days.and_then(|_| {
+            let has_backup = found.listed.iter().any(|it| it.backup.is_complete());
+            ensure!(has_backup, "the repository has no complete backup of this cluster");
             upkeep.run_check(share).or_else(|_| {
+                self.records.write(&Suspect(Some((found.id.clone(), share))))?;
                 upkeep
                     .observer
                     .note("The check has failed. Repeating it, because a backup or the network can disturb it.");
@@ -183,6 +204,7 @@ impl Round<'_> {
         (check.repository, check.backup_unix_ms, check.share) = (found.id.clone(), found.newest_unix_ms(), share);
         check.attempts.end(upkeep.failure(&outcome), unix_ms());
         self.records.write(&check)?;
+        self.records.write(&Suspect(None))?;
         outcome.context(
             "the check of the repository has failed, so its backups may not restore. `holdfast status` says what to do",
         )?;

@@ -89,7 +89,7 @@ pub fn save(
         options,
         observer: &crate::observer::Silent,
     };
-    Ok(job.save(&[], None)?.0)
+    Ok(job.save(&[], None, 0)?.0)
 }
 
 /// Removes the expired backups of one file system, and returns their number.

@@ -242,6 +242,7 @@ impl Job {
             Action::InstallBackups(node) => ask(*node, Stage::Install).map(drop),
             Action::ScheduleBackups(node) => ask(*node, Stage::Schedule).map(drop),
             Action::BackUp => {
+                crate::backup::history::note_setup(&self.existing()?, &cx.socket)?;
                 backup(cx, &["run"])?;
                 if self.keeps_limit
                     && Cluster::of(&cx.status()?)

@@ -48,7 +48,10 @@ impl Run {
         let target = &self.save.target;
         // The daemon degrades the cluster's health after a failure. If it cannot be told, it has no snapshot either.
         let report = |fact| drop(record(target, fact));
-        let repository = repository(target).and_then(|it| it.check_program().map(|()| it));
+        let repository = repository(target).and_then(|it| {
+            it.check_program()?;
+            backup::internal::check_current(&it, &target.resolve()?, &settings(target)).map(|()| it)
+        });
         let repository = repository.inspect_err(|error| {
             if self.once_per_cluster {
                 report(Fact::CannotStart(format!("{error:#}")));

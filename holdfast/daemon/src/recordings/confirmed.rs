@@ -53,10 +53,13 @@ impl Confirmed {
     }
 
     /// Records the rules that are in force. Once the file has deleted less, going back needs a confirmation again.
+    /// An edit that waits for its confirmation can still be undone.
     pub(super) fn follow_file(&self) {
         let _writing = lock(&self.writing);
-        self.register
-            .set_value(Key::DeletionRules, self.rules().common(&self.in_file()).text());
+        let wanted = self.in_file();
+        if self.rules().exceeded_by(&wanted).is_none() {
+            self.register.set_value(Key::DeletionRules, wanted.text());
+        }
     }
 
     pub(super) async fn confirm(&self, text: &str) -> Result<()> {

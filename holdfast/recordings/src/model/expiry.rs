@@ -102,6 +102,15 @@ impl Site {
                 .any(|it| it.copy.hold.is_none() && blake3::hash(content) == it.hash)
         };
         self.touched.extend(self.uploaded.keys().filter(is_planned).cloned());
+        let (files, mut outside) = (self.cluster.world().files(), BTreeSet::new());
+        for ino in files {
+            outside.extend(
+                self.cluster
+                    .file(ino as u64)?
+                    .filter(|it| !it.is_recording)
+                    .map(|it| it.id.0),
+            );
+        }
         while let Some(outcomes) = now(purge.remove_next(&self.cluster, &[archive]))? {
             let is_whole = !matches!(outcomes.last(), Some(Outcome::Failed(..)));
             for outcome in outcomes.into_iter().filter(|_| is_whole) {
@@ -111,6 +120,8 @@ impl Site {
                 }
                 self.deleted.extend(match outcome {
                     Outcome::File(file) => file.seal.map(|seal| (file.path, seal)),
+                    // The file has left the recordings and still exists, so a restore must bring it back.
+                    Outcome::Copy(listed) if outside.contains(&listed.copy.recording) => None,
                     Outcome::Copy(listed) => {
                         crate::names::path_of(&listed.copy.object, &listed.hash).map(|path| (path, listed.hash))
                     }
@@ -332,7 +343,8 @@ impl Site {
             usize::MAX,
         )?;
         assert_eq!(survey.due, 0, "rule 8: what is counted as due does not expire");
-        let world = self.cluster.world();
+        let stuck = Vec::from_iter(survey.stuck.iter().map(|it| (&it.path, &it.why)));
+        let (copies, world) = (self.cluster.copies(), self.cluster.world());
         for ino in world.files().into_iter().filter(|ino| world.is_recording(*ino)) {
             let node = &world.nodes[ino];
             let was_prompt = world
@@ -341,8 +353,10 @@ impl Site {
                 .any(|it| it.all_contents.contains(&node.content) && it.all_paths.iter().any(is_prompt));
             assert!(
                 node.is_written || node.is_linked || was_prompt,
-                "rule 8: {:?} never expires",
-                world.path(ino)
+                "rule 8: {:?} never expires: {stuck:?}, at {} of {:?}",
+                world.path(ino),
+                world.now_ms,
+                Vec::from_iter(copies.iter().filter(|it| blake3::hash(&node.content) == it.hash))
             );
         }
         Ok(())
