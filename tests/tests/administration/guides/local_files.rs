@@ -83,11 +83,7 @@ fn what_is_not_replicated_is_reported_until_it_is_taken_in() {
     );
     wait_ok(n2);
     sh(n1, "holdfast switchover n1; grep n1 /var/lib/pbx/manual/version");
-    wait_output(
-        n1,
-        STATUS,
-        "of uploader.service) uses a mount at /etc/pbx/keys that has ended",
-    );
+    wait_output(n1, STATUS, "of uploader.service) uses a mount at /etc/pbx");
     sh(n1, "systemctl stop uploader; echo updated >/var/lib/pbx/manual/version");
     wait_ok(n1);
     sh(

@@ -153,7 +153,8 @@ fn an_upgrade_during_maintenance_is_followed(cluster: &Cluster, active: &Node, l
     .unwrap();
     wait_whole(active);
     wait(lagging, "the new image", || {
-        cluster.engine(lagging).docker("images --quiet").lines().count() == 2
+        // The copy has a second name, which marks it as one.
+        BTreeSet::from_iter(cluster.engine(lagging).docker("images --quiet").lines()).len() == 2
     });
     // Each node lists its installed software every five seconds.
     pause(seconds(8));

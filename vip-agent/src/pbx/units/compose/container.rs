@@ -34,7 +34,9 @@ impl Container {
     pub(super) fn labelled(id: String, mut labels: HashMap<String, String>) -> Option<Self> {
         let is_one_off = labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True");
         // An image that Compose has built passes the labels of its project and service on to any `docker run`.
-        if !is_one_off && !labels.contains_key("com.docker.compose.config-hash") {
+        // The label of the project alone was given on purpose.
+        let has = |key| labels.contains_key(&format!("com.docker.compose.{key}"));
+        if !is_one_off && has("service") && !has("config-hash") {
             return None;
         }
         let files =
@@ -180,6 +182,7 @@ mod tests {
             Container::labelled("id".to_owned(), labels.collect()).map(|it| it.service)
         };
         assert_eq!(service(&["project", "service"]), None);
+        assert_eq!(service(&["project"]), Some(None));
         assert_eq!(
             service(&["project", "service", "config-hash"]),
             Some(Some("pbx".to_owned()))
