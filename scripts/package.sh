@@ -29,6 +29,7 @@ cp deploy/systemd/holdfast.service "$source/debian/holdfast.service"
 cp deploy/systemd/vip-agent.service "$source/debian/holdfast.vip-agent.service"
 cp deploy/systemd/holdfast-backup.service "$source/debian/holdfast.holdfast-backup.service"
 cp deploy/systemd/holdfast-backup.timer "$source/debian/holdfast.holdfast-backup.timer"
+cp --recursive deploy/systemd/system.slice.d "$source"
 install -D deploy/backup/holdfast-backup "$source/libexec/holdfast-backup"
 # The manual keeps the layout of the source tree, so that its links work. It is not in /usr/share/doc, because minimal
 # installations omit that directory, and error messages refer to the manual.

@@ -47,6 +47,7 @@ pub mod internal {
     pub use crate::node::relation::Relation;
     pub use crate::node::service::Period;
     pub use crate::runtime::net::retired::{RetiredKeys, key_fingerprint, retirement};
+    pub use crate::runtime::resident::{lock_code, lock_stack};
 
     /// The rules by which the key of a replaced machine is retired.
     pub mod keys {

@@ -86,6 +86,7 @@ fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<b
 
 /// The loop's connections to the tasks on the ordinary runtime.
 struct Helpers {
+    runtime: Handle,
     policy: Policy,
     checker: Arc<Checker>,
     reach_inputs: mpsc::UnboundedReceiver<Input>,
@@ -152,6 +153,7 @@ impl Helpers {
         tokio::spawn(reloader.run());
         let (reach_sender, reach_inputs) = mpsc::unbounded_channel();
         Ok(Self {
+            runtime: Handle::current(),
             policy: Policy::from(&adopted),
             checker: Checker::start(&adopted, reach_sender)?,
             reach_inputs,
@@ -215,7 +217,7 @@ struct Agent {
 impl Agent {
     async fn new(config: &Config, helpers: Helpers) -> Result<Self> {
         let vips = match &config.vip {
-            Some(vip) => Some(Vips::open(vip).await?),
+            Some(vip) => Some(Vips::open(vip, &helpers.runtime, &helpers.event_sender).await?),
             None => None,
         };
         let now = clock::now();

@@ -17,6 +17,10 @@ pub enum Error {
     },
     #[error("netlink: {doing}: the kernel did not answer within {after:?}")]
     NetlinkSlow { doing: &'static str, after: Duration },
+    #[error("netlink: listing the routes")]
+    RouteListing(#[source] io::Error),
+    #[error("{doing}: answered 503 Service Unavailable")]
+    Busy { doing: String },
     #[error("there is no interface {name}, which [vip] names")]
     NoSuchInterface { name: String },
     #[error(
@@ -107,6 +111,26 @@ impl Error {
 
     pub(crate) fn is_missing_interface(&self) -> bool {
         matches!(self, Self::NoSuchInterface { .. } | Self::NoInterfaceInNetwork { .. })
+    }
+
+    pub(crate) fn errno(&self) -> Option<i32> {
+        match self {
+            Self::Netlink {
+                source: rtnetlink::Error::NetlinkError(refusal),
+                ..
+            } => refusal.to_io().raw_os_error(),
+            Self::Io { source, .. } | Self::Spawn { source, .. } => source.raw_os_error(),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the kernel lacked the time or the resources for a request, which says nothing about its subject.
+    pub(crate) fn is_shortage(&self) -> bool {
+        matches!(self, Self::NetlinkSlow { .. } | Self::RouteListing(_))
+            || matches!(
+                self.errno(),
+                Some(libc::ENOBUFS | libc::ENOMEM | libc::EMFILE | libc::ENFILE | libc::EAGAIN)
+            )
     }
 
     /// As scripts of /etc/init.d have it: status unknown.

@@ -27,6 +27,7 @@ const ARCHIVE_MIB_S: u64 = 32;
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawRecordings {
     write_behind: Option<bool>,
+    keep_ctime: Option<bool>,
     repair_after_failover: Option<bool>,
     settle_s: Option<u64>,
     keep_truncated: Option<bool>,
@@ -64,6 +65,8 @@ pub(crate) struct RawArchive {
 pub struct Recordings {
     /// Whether a write to a recording returns before a second node has it.
     pub write_behind: bool,
+    /// A `chmod` or `chown` that changes nothing keeps the ctime, anywhere on the mount.
+    pub keep_ctime: bool,
     pub repair_after_failover: bool,
     /// How long the PBX has after a failover to reopen an interrupted recording, before the recording is repaired or
     /// archived.
@@ -85,6 +88,7 @@ impl Default for Recordings {
     fn default() -> Self {
         Self {
             write_behind: false,
+            keep_ctime: false,
             repair_after_failover: false,
             settle: Duration::from_secs(10),
             keep_truncated: true,
@@ -283,6 +287,7 @@ pub(crate) fn check(document: &Document, raw: &RawRecordings, archive: Option<Ra
         1..=1 << 30,
     );
     Recordings {
+        keep_ctime: raw.keep_ctime.unwrap_or(default.keep_ctime),
         write_behind: raw.write_behind.unwrap_or(default.write_behind),
         repair_after_failover: raw.repair_after_failover.unwrap_or(default.repair_after_failover),
         settle: seconds("recordings.settle_s", raw.settle_s, default.settle, 0..=DAY_S),
@@ -449,10 +454,13 @@ pub(crate) fn render(out: &mut String, recordings: &Recordings) {
     };
     let defaults = Recordings {
         archive: recordings.archive.clone(),
+        keep_ctime: recordings.keep_ctime,
         ..Recordings::default()
     };
+    let keep_ctime = ("keep_ctime", recordings.keep_ctime.then_some(true.into()));
     if *recordings != defaults {
         let keys = [
+            keep_ctime,
             ("write_behind", recordings.write_behind.then_some(true.into())),
             ("repair_after_failover", Some(recordings.repair_after_failover.into())),
             ("settle_s", number(recordings.settle.as_secs())),
@@ -468,6 +476,8 @@ pub(crate) fn render(out: &mut String, recordings: &Recordings) {
             ),
         ];
         section("recordings", &keys);
+    } else if recordings.keep_ctime {
+        section("recordings", &[keep_ctime]);
     }
     if let Some(archive) = &recordings.archive {
         let list = |texts: Vec<String>| (!texts.is_empty()).then(|| Value::from(texts));

@@ -385,6 +385,9 @@ impl Migrate {
                 .context("these directories cannot be replicated")?
                 .0;
         }
+        if self.pbx.profile.is_some() {
+            text = edit::with_flag(&config.file, &text, "recordings", "keep_ctime")?.0;
+        }
         if self.pbx.profile.is_some_and(Profile::repairs_recordings) {
             text = edit::with_flag(&config.file, &text, "recordings", "repair_after_failover")?.0;
         }

@@ -67,6 +67,7 @@ use anyhow::Context as _;
 use holdfast_config::Config;
 use holdfast_monitoring::Monitor;
 use holdfast_replicator::Replica;
+use holdfast_replicator::internal::{lock_code, lock_stack};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::resync::OfferWatch;
 use holdfast_replicator::runtime::clock::boottime_ms;
@@ -108,6 +109,9 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
         "starting"
     );
     holdfast_monitoring::panics::install_hook();
+    if let Err(error) = lock_code() {
+        tracing::warn!(%error, "cannot lock memory, so memory pressure may cause a failover; set LimitMEMLOCK=infinity");
+    }
     mounts::check_path(&config.mount.path)?;
     mounts::detach_dead_binds();
     // `copy` is `Some` if a resync must run next. Its value is true if the store's checksums are certain to match its
@@ -128,6 +132,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .thread_name("hf-control")
+            .on_thread_start(lock_stack)
             .enable_all()
             .build()?;
         let config = Arc::new(live.now().config.clone());

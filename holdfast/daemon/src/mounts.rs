@@ -96,11 +96,15 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
     let mut view = mounts.local.handle.view();
     let mut lost_since = None;
     let mut checked_ms = 0;
-    let mut write_behind = None;
+    let mut switches = None;
     loop {
-        let wanted = mounts.local.live.now().config.recordings.write_behind;
-        if write_behind.replace(wanted) != Some(wanted) {
-            mounts.local.handle.set_write_behind(wanted);
+        let wanted @ (write_behind, keep_ctime) = {
+            let recordings = &mounts.local.live.now().config.recordings;
+            (recordings.write_behind, recordings.keep_ctime)
+        };
+        if switches.replace(wanted) != Some(wanted) {
+            mounts.local.handle.set_write_behind(write_behind);
+            mounts.local.handle.set_keep_ctime(keep_ctime);
         }
         if boottime_ms() >= checked_ms + REACH_EVERY_MS {
             checked_ms = boottime_ms();

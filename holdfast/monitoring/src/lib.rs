@@ -9,6 +9,7 @@ pub mod commands;
 mod duty;
 pub mod events;
 mod exchange;
+mod memory_pressure;
 mod monitor;
 pub mod onsets;
 pub mod panics;

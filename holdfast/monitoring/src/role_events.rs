@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::events::{Draft, kind};
+use crate::memory_pressure::MemoryPressure;
 use crate::monitor::Monitor;
 use holdfast_config::Config;
 use holdfast_proto::control::Failover;
@@ -36,7 +37,7 @@ pub async fn follow(monitor: &Monitor, config: &Config, handle: &Handle) {
 pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, handle: &Handle) {
     let mut views = handle.view();
     let mut before = views.take();
-    let mut recorded = None;
+    let (mut recorded, mut memory) = (None, MemoryPressure::now());
     while views.changed().await {
         let (view, config) = (views.take(), &*config());
         monitor.roles.observe(&before, &view);
@@ -50,8 +51,11 @@ pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, ha
         // The problem `pbx-held` records a stall, during which the lease stays valid.
         let is_stall = view.stalled || before.stalled;
         let is_recorded = !is_planned && (!is_stall || matches!(view.role, Role::Lost { .. }));
-        if let Some(draft) = pause(config, &before, &view) {
+        if let Some(draft) = pause(config, &before, &view, memory) {
             monitor.record(draft);
+        }
+        if view.at_ms / 1000 != before.at_ms / 1000 {
+            memory = MemoryPressure::now();
         }
         if let Some(draft) = role_change(&monitor.node, before.role, view.role).filter(|_| is_recorded) {
             monitor.record(draft);
@@ -65,15 +69,19 @@ pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, ha
 }
 
 /// A node publishes several views a second, so a longer gap means that it did not run.
-fn pause(config: &Config, before: &View, view: &View) -> Option<Draft> {
+fn pause(config: &Config, before: &View, view: &View, memory: MemoryPressure) -> Option<Draft> {
     let gap_ms = view.at_ms.saturating_sub(before.at_ms);
     (before.at_ms > 0 && gap_ms >= PAUSE_MS + config.timers.tick.as_millis() as u64).then(|| {
+        let lacks_memory = MemoryPressure::now().explains(memory, gap_ms);
+        let cause = if lacks_memory { ", under memory pressure" } else { "" };
         let what = format!(
-            "{} did not run for about {}",
+            "{} did not run for about {}{cause}",
             config.cluster.nodes[config.this].name,
             words::seconds(gap_ms)
         );
-        Draft::new(kind::PAUSE, Severity::Info, what).with("duration_ms", gap_ms)
+        Draft::new(kind::PAUSE, Severity::Info, what)
+            .with("duration_ms", gap_ms)
+            .with("memory_pressure", lacks_memory)
     })
 }
 

@@ -32,10 +32,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.sequencer.defers_reply = false;
         let reply = self.sequencer.deferred_reply.take();
         let has_work = actions.iter().any(|action| !matches!(action, Action::Observe(_)));
-        let lingers = was_lingering && reply.is_some() && self.may_linger(now.boot_ms);
+        let has_no_entry = self.sequencer.linger.left_ms(now.boot_ms).is_none();
+        let can_wait = reply.is_some() && (has_no_entry || (was_lingering && self.may_linger(now.boot_ms)));
         DirectWrite {
             actions,
-            needs_round: has_work || !lingers,
+            needs_round: has_work || !can_wait,
             reply,
         }
     }

@@ -113,6 +113,8 @@ pub enum Command {
     Agent(AgentFacts),
     /// Sets whether writes to recordings return as soon as they are sequenced.
     WriteBehind(bool),
+    /// Sets whether a `chmod` or `chown` that changes nothing keeps the ctime.
+    KeepCtime(bool),
     /// Gives the role to the named standby, or to the best one. The result is the name of the new active node.
     Switchover {
         to: Option<String>,

@@ -55,7 +55,18 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.observed.vacant_since = is_vacant.then(|| since.filter(|it| it.0 == term).unwrap_or((term, now_ms)));
     }
 
+    /// Returns true if the only standby that is left answers late. As the active node, it would need the same link.
+    fn waits_for_only_standby(&self) -> bool {
+        let (core, now_ms) = (&self.core, self.now.boot_ms);
+        let is_gone = |NodeId(id)| {
+            core.findings_of(id, now_ms).contains(Finding::Unreachable)
+                && !core.relayed(id).is_some_and(|it| it.connected)
+        };
+        core.lease_until_ms() < now_ms + self.config.lease_ms / 2 && self.config.peers().any(is_gone)
+    }
+
     fn observe_lease(&mut self) {
+        let waits_for_standby = self.waits_for_only_standby();
         let (now_ms, observed) = (self.now.boot_ms, &mut self.observed);
         let should_hold_vip = self.config.has_vip
             && !self.agent.vip_in_use
@@ -63,7 +74,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             && matches!(self.role, Role::Active { .. })
             && now_ms >= self.vip_not_before_ms;
         let lacks_lease = now_ms >= self.core.lease_until_ms();
-        let is_late = self.core.is_leader() && (lacks_lease || (should_hold_vip && !self.agent.vip_held));
+        let is_late =
+            self.core.is_leader() && !waits_for_standby && (lacks_lease || (should_hold_vip && !self.agent.vip_held));
         observed.late_since_ms = is_late.then(|| observed.late_since_ms.unwrap_or(now_ms));
         observed.has_lacked_lease = is_late && (observed.has_lacked_lease || lacks_lease);
     }

@@ -110,6 +110,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Command::Fenced { term } => self.on_fenced(term),
             Command::Divergent(id) => self.divergent = id,
             Command::Agent(facts) => self.on_agent(facts),
+            Command::KeepCtime(is_on) => self.sequencer.keeps_ctime = is_on,
             Command::WriteBehind(is_on) => self.sequencer.write_behind = is_on,
             Command::Switchover { to, done } => self.order_switchover(to.as_deref(), false, done),
             Command::ForcedSwitchover { to, done } => self.order_switchover(to.as_deref(), true, done),

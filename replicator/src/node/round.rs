@@ -130,6 +130,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Confirmed { received, durable }
         };
         let send = |to, message| actions.push(Action::Send(to, message));
+        self.fanout.committed = core.committed();
         self.fanout
             .release(self.now.boot_ms, at_once || !core.is_leader(), confirmed, send);
         if !core.is_leader() {
@@ -140,7 +141,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Has the log synced now, on all nodes, if somebody waits for that. Otherwise it follows within milliseconds.
     fn flush_group_commit(&mut self) {
         let mut is_urgent = std::mem::take(&mut self.is_sync_requested);
-        if self.sequencer.urgency.take() && self.core.is_leader() && self.core.last() > self.sync_requested_up_to {
+        let is_awaited = self.sequencer.urgency.take() || self.switchover.is_some();
+        if is_awaited && self.core.is_leader() && self.core.last() > self.sync_requested_up_to {
             is_urgent = true;
             self.sync_requested_up_to = self.core.last();
             let sync = self.sequencer.sync_now();

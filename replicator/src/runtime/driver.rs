@@ -72,6 +72,7 @@ pub(super) fn spawn(
         tokio::net::TcpListener::from_std(listener).map_err(failed)?
     };
     let run = move || async move {
+        super::resident::lock_stack();
         let (to_node, peer_events) = mpsc::channel(PEER_EVENTS_MAX);
         let connect = |peer: &net::Remote| Outgoing::start(peer.clone(), local.clone(), to_node.clone());
         let links: BTreeMap<_, _> = local

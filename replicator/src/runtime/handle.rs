@@ -244,6 +244,12 @@ impl Handle {
         self.send(Command::Fenced { term });
     }
 
+    /// Sets whether a `chmod` or `chown` that changes nothing keeps the ctime.
+    #[doc(hidden)]
+    pub fn set_keep_ctime(&self, is_on: bool) {
+        self.send(Command::KeepCtime(is_on));
+    }
+
     /// Sets whether writes to recordings return as soon as they are sequenced.
     pub fn set_write_behind(&self, is_on: bool) {
         self.send(Command::WriteBehind(is_on));

@@ -9,6 +9,7 @@ pub mod member_file;
 pub mod net;
 pub(crate) mod own_store;
 pub mod register_file;
+pub(crate) mod resident;
 pub mod resync;
 pub mod resync_progress;
 pub(crate) mod start;

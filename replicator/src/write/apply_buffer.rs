@@ -14,7 +14,7 @@ const BYTES: usize = 16 << 20;
 /// A batch is also limited to this fraction of the log, which has to retain it.
 const SHARE_OF_LOG: u64 = 16;
 /// An entry of this size gains nothing from batching.
-const LARGE: usize = 64 << 10;
+pub(crate) const LARGE: usize = 64 << 10;
 
 pub struct ApplyBuffer {
     entries: Vec<Committed>,
@@ -27,13 +27,17 @@ pub struct ApplyBuffer {
     missed: Option<LogIndex>,
 }
 
+/// Returns the size of the largest batch for a log of this size.
+pub(crate) fn batch_bytes(log_bytes: u64) -> usize {
+    usize::try_from(log_bytes / SHARE_OF_LOG).map_or(BYTES, |share| share.min(BYTES))
+}
+
 impl ApplyBuffer {
     pub fn new(log_bytes: u64) -> Self {
-        let share = usize::try_from(log_bytes / SHARE_OF_LOG).unwrap_or(BYTES);
         Self {
             entries: Vec::new(),
             bytes: 0,
-            bytes_max: share.min(BYTES),
+            bytes_max: batch_bytes(log_bytes),
             since_ms: 0,
             newest_ms: 0,
             urgent: false,

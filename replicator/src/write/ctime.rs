@@ -13,17 +13,41 @@ use holdfast_storage::types::{Ino, LogIndex};
 /// The bits that a write by a user other than root clears.
 const SET_ID: u32 = 0o6000;
 
-fn mode_of(view: &impl View, ino: Ino) -> Option<u32> {
+fn inode_of(view: &impl View, ino: Ino) -> Option<Inode> {
     let Seen::Value(value) = view.get(&key::inode(ino)) else {
         return None;
     };
-    Inode::decode(&value).ok().map(|inode| inode.mode)
+    Inode::decode(&value).ok()
+}
+
+/// Returns the inode as it is, if the planned change would alter nothing but its ctime.
+pub(super) fn unchanged_inode(
+    before: &impl View,
+    op: &Op,
+    (effects, reply): (&[Effect], &Reply),
+) -> Option<(Ino, Inode)> {
+    let (Op::SetAttr { set, .. }, Reply::Inode(ino, new)) = (op, reply) else {
+        return None;
+    };
+    let old = inode_of(before, *ino).filter(|_| set.atime.or(set.mtime).is_none())?;
+    let is_unchanged = |effect: &Effect| match effect {
+        Effect::Put { key, .. } if *key == key::inode(*ino) => {
+            Inode {
+                ctime: new.ctime,
+                ..old.clone()
+            } == *new
+        }
+        // A chmod writes the ACL again.
+        Effect::Put { key, value } => before.get(key) == Seen::Value(value.clone()),
+        _ => false,
+    };
+    effects.iter().all(is_unchanged).then_some((*ino, old))
 }
 
 #[derive(Default)]
 pub(super) struct CtimeChanges {
     /// The last entry that may have changed a mode or an owner, until a standby has it.
-    unreceived: Option<LogIndex>,
+    pub(super) unreceived: Option<LogIndex>,
 }
 
 impl CtimeChanges {
@@ -35,28 +59,10 @@ impl CtimeChanges {
         op: &Op,
         (effects, reply): (&[Effect], &Reply),
     ) -> bool {
-        let is_unchanged = |effect: &Effect| match (effect, reply) {
-            (Effect::Put { key, .. }, Reply::Inode(ino, new)) if *key == key::inode(*ino) => {
-                let Seen::Value(old) = before.get(key) else {
-                    return false;
-                };
-                Inode::decode(&old).is_ok_and(|old| {
-                    Inode {
-                        ctime: new.ctime,
-                        ..old
-                    } == *new
-                })
-            }
-            // A chmod writes the ACL again.
-            (Effect::Put { key, value }, _) => before.get(key) == Seen::Value(value.clone()),
-            _ => false,
-        };
         match op {
-            Op::SetAttr { set, .. } if set.atime.or(set.mtime).is_none() && effects.iter().all(is_unchanged) => {
-                return self.unreceived.is_none();
-            }
+            _ if unchanged_inode(before, op, (effects, reply)).is_some() => return self.unreceived.is_none(),
             Op::Write { clear_setid: false, .. } => {}
-            Op::Write { ino, .. } if mode_of(before, *ino).is_some_and(|mode| mode & SET_ID == 0) => {}
+            Op::Write { ino, .. } if inode_of(before, *ino).is_some_and(|inode| inode.mode & SET_ID == 0) => {}
             _ => self.unreceived = Some(index),
         }
         false

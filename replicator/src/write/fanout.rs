@@ -2,9 +2,9 @@
 //! both ends, whether it has one entry or a hundred.
 //!
 //! A caller waits for only one standby. The *preferred* one gets new entries as soon as it has answered for the previous
-//! ones, and sync requests at once. The other gets a transmission at most every [`INTERVAL_MS`], and becomes the
-//! preferred one if it is ahead all the same. Sparse changes therefore go to both without delay. To Raft, all of this is
-//! network latency.
+//! ones, and sync requests at once. The other gets a transmission at most every [`INTERVAL_MS`], unless the preferred one
+//! leaves something unanswered for [`STALL_MS`]. It becomes the preferred one if it is ahead all the same. Sparse changes
+//! therefore go to both without delay. To Raft, all of this is network latency.
 
 use crate::id::NodeId;
 use crate::raft::core::join;
@@ -12,10 +12,12 @@ use crate::raft::fingerprints;
 use crate::raft::wire::PeerMessage;
 use holdfast_proto::stream::SyncNow;
 use raft::eraftpb::MessageType;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-/// The longest delay of an entry, and so the most that a stalled standby can add to a caller's wait.
-const INTERVAL_MS: u64 = 4;
+/// The longest delay of an entry that nobody waits for.
+const INTERVAL_MS: u64 = 25;
+/// The most that a stalled standby or disk can add to a caller's wait.
+const STALL_MS: u64 = 4;
 /// This many bytes gain nothing from further batching.
 const BYTES: usize = 128 << 10;
 /// The preferred standby stays so for this long, because the other one is still ahead just after a change.
@@ -28,8 +30,31 @@ pub struct Confirmed {
     pub durable: u64,
 }
 
+/// Since when each of the held indexes has waited for something that the other nodes can supply too.
+#[derive(Default)]
+struct Waits(VecDeque<(u64, u64)>);
+
+impl Waits {
+    fn update(&mut self, now_ms: u64, wanted: u64, reached: u64) {
+        if self.0.back().is_none_or(|(_, index)| *index < wanted) {
+            self.0.push_back((now_ms, wanted));
+        }
+        while self.0.front().is_some_and(|(_, index)| *index <= reached) {
+            self.0.pop_front();
+        }
+    }
+
+    fn overdue_ms(&self) -> u64 {
+        self.0.front().map_or(u64::MAX, |(since_ms, _)| since_ms + STALL_MS)
+    }
+}
+
 #[derive(Default)]
 struct Lane {
+    receipts: Waits,
+    commits: Waits,
+    /// The last index that `sync` is about.
+    to_sync: u64,
     appends: Vec<PeerMessage>,
     bytes: usize,
     sync: Option<SyncNow>,
@@ -44,10 +69,18 @@ impl Lane {
         self.appends.is_empty() && self.sync.is_none()
     }
 
+    /// Returns when the lane is sent at the latest.
+    fn due_ms(&self, is_preferred: bool) -> u64 {
+        let interval_ms = if is_preferred { STALL_MS } else { INTERVAL_MS };
+        (self.sent_ms + interval_ms)
+            .min(self.receipts.overdue_ms())
+            .min(self.commits.overdue_ms())
+    }
+
     fn is_due(&self, now_ms: u64, is_preferred: bool, confirmed: Confirmed) -> bool {
         let is_wanted = is_preferred && (self.sync.is_some() || confirmed.received >= self.awaited);
         // Without appends this is a sync request for entries that have just gone out.
-        is_wanted || self.appends.is_empty() || self.bytes >= BYTES || now_ms >= self.sent_ms + INTERVAL_MS
+        is_wanted || self.appends.is_empty() || self.bytes >= BYTES || now_ms >= self.due_ms(is_preferred)
     }
 }
 
@@ -56,6 +89,8 @@ pub struct Fanout {
     lanes: BTreeMap<NodeId, Lane>,
     /// The preferred standby, and since when it is.
     preferred: Option<(NodeId, u64)>,
+    /// The leader's commit index.
+    pub(crate) committed: u64,
 }
 
 impl Fanout {
@@ -63,7 +98,10 @@ impl Fanout {
     pub fn push(&mut self, to: NodeId, message: PeerMessage) -> Option<PeerMessage> {
         let size = message.size();
         match message {
-            PeerMessage::SyncNow(sync) => self.lanes.entry(to).or_default().sync = Some(sync),
+            PeerMessage::SyncNow(sync) => {
+                let lane = self.lanes.entry(to).or_default();
+                (lane.sync, lane.to_sync) = (Some(sync), lane.last);
+            }
             PeerMessage::Raft(mut raft) if raft.message.msg_type == MessageType::MsgAppend => {
                 let lane = self.lanes.entry(to).or_default();
                 lane.bytes += size;
@@ -101,6 +139,11 @@ impl Fanout {
             return;
         }
         let preferred = self.choose(now_ms, &confirmed);
+        let received = confirmed(preferred).received;
+        for lane in self.lanes.values_mut().filter(|lane| !lane.is_empty()) {
+            lane.receipts.update(now_ms, lane.last, received);
+            lane.commits.update(now_ms, lane.to_sync, self.committed);
+        }
         // The preferred standby comes first, so that it does not wait while the other one's copy is encrypted.
         for is_preferred in [true, false] {
             for (id, lane) in self
@@ -114,6 +157,9 @@ impl Fanout {
                 if !lane.appends.is_empty() {
                     (lane.sent_ms, lane.awaited, lane.bytes) = (now_ms, lane.last, 0);
                 }
+                lane.receipts.0.clear();
+                lane.commits.0.clear();
+                lane.to_sync = 0;
                 lane.appends.drain(..).for_each(|append| send(*id, append));
                 if let Some(sync) = lane.sync.take() {
                     // The answer may come only after the sync, and other entries must not wait for a disk.
@@ -144,9 +190,10 @@ impl Fanout {
 
     /// Returns the remaining delay, or `None` if nothing is held.
     pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
-        let waiting = self.lanes.values().filter(|lane| !lane.is_empty());
+        let waiting = self.lanes.iter().filter(|(_, lane)| !lane.is_empty());
+        let is_preferred = |id| self.preferred.is_some_and(|(preferred, _)| preferred == id);
         waiting
-            .map(|lane| (lane.sent_ms + INTERVAL_MS).saturating_sub(now_ms))
+            .map(|(id, lane)| lane.due_ms(is_preferred(*id)).saturating_sub(now_ms))
             .min()
     }
 }
@@ -239,8 +286,29 @@ mod tests {
             [(2, vec![4]), (2, vec![])],
             "a sync waits for no answer"
         );
-        assert_eq!(leader.fanout.left_ms(1002), Some(INTERVAL_MS - 2));
+        (leader.received[2], leader.fanout.committed) = (4, 4);
+        assert_eq!(leader.sent(1010), []);
+        assert_eq!(leader.fanout.left_ms(1010), Some(INTERVAL_MS - 10));
         assert_eq!(leader.sent(1000 + INTERVAL_MS), [(3, vec![2, 3, 4]), (3, vec![])]);
+    }
+
+    #[test]
+    fn a_stalled_standby_or_disk_delays_a_caller_only_briefly() {
+        for is_disk in [false, true] {
+            let mut leader = Leader::default();
+            leader.write(10);
+            leader.sent(1000);
+            leader.received = [1; 4];
+            leader.write(10);
+            if is_disk {
+                leader.sync();
+                leader.received[2] = 2;
+            }
+            leader.sent(1001);
+            assert_eq!(leader.fanout.left_ms(1001), Some(STALL_MS));
+            assert_eq!(leader.sent(1000 + STALL_MS), []);
+            assert_eq!(leader.sent(1001 + STALL_MS)[0], (3, vec![2]));
+        }
     }
 
     #[test]

@@ -2,10 +2,10 @@
 //! wake-up of the log worker and one disk write.
 
 use crate::raft::core::Persist;
-use holdfast_storage::log::HardState;
+use holdfast_storage::log::{HardState, effects};
 
 /// The longest delay. It limits how much received but unsynced data the batching exposes to a crash of all three nodes.
-const LONGEST_MS: u64 = 5;
+const LONGEST_MS: u64 = 25;
 const BYTES: usize = 1 << 20;
 
 #[derive(Default)]
@@ -27,12 +27,15 @@ impl GroupCommit {
     }
 
     pub fn push(&mut self, persist: Persist, now_ms: u64) {
-        // Peers wait for a new vote or term, and a promotion waits for the first entry of a term.
+        // Peers wait for a new vote or term, a promotion for the first entry of a term, and a check for each of its own.
         if let Some(state) = &persist.hard_state {
             self.urgent |= self.elected != (state.term.0, state.vote);
             self.elected = (state.term.0, state.vote);
         }
-        self.urgent |= persist.entries.iter().any(|entry| entry.data.is_empty());
+        self.urgent |= persist
+            .entries
+            .iter()
+            .any(|entry| entry.data.is_empty() || effects::is_check(&entry.data));
         self.bytes += persist.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         if self.persists.is_empty() {
             self.since_ms = now_ms;
@@ -94,10 +97,10 @@ mod tests {
         let mut gather = GroupCommit::default();
         gather.push(entry(1, 10), 100);
         gather.push(entry(2, 10), 103);
-        assert_eq!(gather.left_ms(103), Some(2));
-        assert!(gather.due(104).is_none());
-        assert_eq!(numbers(gather.due(105)), [1, 2]);
-        assert_eq!(gather.left_ms(105), None);
+        assert_eq!(gather.left_ms(103), Some(22));
+        assert!(gather.due(124).is_none());
+        assert_eq!(numbers(gather.due(125)), [1, 2]);
+        assert_eq!(gather.left_ms(125), None);
     }
 
     #[test]

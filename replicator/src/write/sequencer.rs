@@ -1,7 +1,7 @@
 //! Orders the changes. The sequencer plans each change on top of the earlier ones, proposes it, makes it visible and
 //! answers the caller when its wait condition holds. The node owns it, and it does no I/O.
 
-use crate::write::ctime::CtimeChanges;
+use crate::write::ctime::{CtimeChanges, unchanged_inode};
 use crate::write::fsync_cache::FsyncCache;
 use crate::write::fsync_predictor::FsyncPredictor;
 use crate::write::linger::Linger;
@@ -24,7 +24,7 @@ use holdfast_storage::plan::op::{Op, Refusal, Reply};
 use holdfast_storage::plan::view::{Seen, View};
 use holdfast_storage::plan::{Planned, plan};
 use holdfast_storage::store::Store;
-use holdfast_storage::types::{LogIndex, Term, Time};
+use holdfast_storage::types::{Ino, LogIndex, Term, Time};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -98,6 +98,8 @@ pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     pub(crate) growth: Growth,
     /// True if writes to recordings return as soon as they are sequenced.
     pub(crate) write_behind: bool,
+    /// True if a `chmod` or `chown` that changes nothing makes no entry.
+    pub(crate) keeps_ctime: bool,
     /// While this is true, a change that is acknowledged on sequencing leaves its reply in `deferred_reply`.
     pub(crate) defers_reply: bool,
     pub(crate) deferred_reply: Option<Answer>,
@@ -128,6 +130,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             shortage: Shortage::None,
             growth: Growth::default(),
             write_behind: false,
+            keeps_ctime: false,
             defers_reply: false,
             deferred_reply: None,
             acknowledged: 0,
@@ -197,6 +200,13 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             (request.done)(Ok(reply));
             return Submitted::Done;
         }
+        if self.keeps_ctime
+            && matches!(&request.op, Op::SetAttr { set, .. } if set.size.is_none())
+            && let Some((ino, inode)) = unchanged_inode(&*self.store, &request.op, (&effects, &reply))
+        {
+            self.confirm(request, ino, inode);
+            return Submitted::Done;
+        }
         let mut entry = Entry { term, effects };
         let encoded = match admission::admit(&entry) {
             Ok(encoded) => encoded,
@@ -226,6 +236,20 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         let wait = self.wait_of(&request, class, is_only_ctime, (index, bytes), now.boot_ms);
         self.wait(index, wait, request, reply);
         Submitted::Done
+    }
+
+    /// Answers a request that finds its values in place. It waits until the change that has set them is as safe as the
+    /// inode's class requires.
+    fn confirm(&mut self, request: Request, ino: Ino, inode: Inode) {
+        let (wait, index) = match (
+            request.wait.max(inode.class.profile().write),
+            self.ctime_changes.unreceived,
+        ) {
+            (Wait::Committed, _) => (Wait::Committed, LogIndex(self.synced.needs(ino))),
+            (wait, Some(index)) => (wait, index),
+            (_, None) => (Wait::Sequenced, LogIndex(0)),
+        };
+        self.wait(index, wait, request, Reply::Inode(ino, inode));
     }
 
     /// Returns what this change must wait for: at least what the caller and its class require.
@@ -435,7 +459,6 @@ fn is_last(store: &impl View, op: &Op) -> bool {
 mod tests {
     use super::*;
     use holdfast_storage::plan;
-    use holdfast_storage::types::Ino;
 
     /// A view in which `LOGS` has the class for logs and every other inode has the default class.
     struct Logs;

@@ -133,6 +133,8 @@ pub struct World {
     pub(super) operator: super::operator::Operator,
     /// The setting `recordings.write_behind`.
     pub(super) write_behind: bool,
+    /// The setting `recordings.keep_ctime`.
+    keep_ctime: bool,
     /// How long a node with a higher priority must have been ready for a failback. `None` turns failback off. If it is
     /// set, the simulated PBX also reports no calls.
     pub(super) failback_after_ms: Option<u64>,
@@ -176,6 +178,7 @@ impl World {
             are_streams_blocked: false,
             operator: Default::default(),
             failback_after_ms: None,
+            keep_ctime: Random::of(seed, 71).chance(500),
             write_behind: Random::of(seed, 23).chance(300),
         };
         if options.lying_disks {
@@ -478,6 +481,13 @@ impl World {
             Role::Promoting { term } => {
                 if self.has_model {
                     self.promoted(id);
+                }
+                if self.keep_ctime {
+                    self.schedule(
+                        0,
+                        Whom::Daemon(id, start),
+                        What::Daemon(Command::KeepCtime(true).into()),
+                    );
                 }
                 if self.write_behind {
                     self.schedule(

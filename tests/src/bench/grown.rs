@@ -66,7 +66,7 @@ pub fn report(dir: &Path, runs: u32) -> Result<()> {
         log_mib: 1024,
         ..LabOptions::default()
     };
-    let lab = Lab::up(options)?;
+    let lab = Lab::up(options.set("recordings.keep_ctime", true))?;
     print!("\n{}", start_after_crash(&lab, runs, &|text| println!("{text}"))?);
     lab.down(false)
 }

@@ -51,7 +51,7 @@ pub enum Load {
     IoUring,
     /// The cost of an operation from 1 to 10 GiB, and from 100,000 to a million files.
     Growth,
-    /// `chown -R` and `chmod -R` of unchanged recordings, as at the start of FreePBX.
+    /// `chown -R` and `chmod -R` of unchanged recordings, as at the start of FreePBX, with `keep_ctime = true`.
     Permissions,
     /// Recordings that are written in real time.
     Paced,
@@ -334,8 +334,14 @@ fn on_build(load: Load, place: &str, lab: &Lab, settings: &Settings) -> Result<V
         return with_delay(place, lab, settings);
     }
     let active = active(lab)?;
-    if matches!(load, Load::WriteBehind | Load::PacedWriteBehind) {
-        match write_behind::set(active, true) {
+    let mut key = match load {
+        Load::WriteBehind | Load::PacedWriteBehind => Some("write_behind"),
+        Load::Permissions => Some("keep_ctime"),
+        _ => None,
+    };
+    if let Some(name) = key {
+        match write_behind::set(active, name, true) {
+            Err(_) if place == OTHER && load == Load::Permissions => key = None,
             Err(error) if place == OTHER => {
                 println!("  write-behind is not measured on the other build: {error:#}");
                 return Ok(Vec::new());
@@ -352,8 +358,8 @@ fn on_build(load: Load, place: &str, lab: &Lab, settings: &Settings) -> Result<V
         let per_byte = (usage::written_bytes(lab)? - written) / ((files::STREAM_MIB / settings.divisor) << 20) as f64;
         figures.push(Figure::less(AMPLIFICATION_ROW, "×", per_byte));
     }
-    if matches!(load, Load::WriteBehind | Load::PacedWriteBehind) {
-        write_behind::set(active, false)?;
+    if let Some(name) = key {
+        write_behind::set(active, name, false)?;
     }
     // The next measurement must not pay for this one's backlog.
     lab.wait_all_up_to_date(LIMIT)?;

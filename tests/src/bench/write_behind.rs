@@ -25,12 +25,12 @@ const PACKET_BYTES: usize = 320;
 const BYTES_PER_MS: f64 = 16.0;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Changes the setting on all nodes. This fails, and changes nothing, on a build that lacks it.
-pub(super) fn set(active: &Node, is_on: bool) -> Result<()> {
+/// Changes a key of `[recordings]` on all nodes. This fails, and changes nothing, on a build that lacks it.
+pub(super) fn set(active: &Node, key: &str, is_on: bool) -> Result<()> {
     let mut config: toml::Table = fs::read_to_string(active.files().config())?.parse()?;
     merge(
         &mut config,
-        &LabOptions::default().set("recordings.write_behind", is_on).settings,
+        &LabOptions::default().set(&format!("recordings.{key}"), is_on).settings,
     );
     let file = active.dir().join("changed.toml");
     fs::write(&file, config.to_string())?;
@@ -41,7 +41,7 @@ pub(super) fn set(active: &Node, is_on: bool) -> Result<()> {
 pub(super) fn lost_audio(lab: &Lab) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for (is_on, prefix) in [(false, SYNCHRONOUS_PREFIX), (true, "audio lost with write-behind")] {
-        set(lab.node(&lab.wait_ready(LIMIT)?), is_on)?;
+        set(lab.node(&lab.wait_ready(LIMIT)?), "write_behind", is_on)?;
         for (dies, fault) in [(true, "node dies"), (false, "node is cut off")] {
             let lost = lost_ms(lab, dies)?;
             let mean = lost.iter().sum::<f64>() / f64::from(CALLS);

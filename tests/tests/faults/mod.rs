@@ -6,3 +6,4 @@ mod common_causes;
 pub(crate) mod disk_faults;
 mod full_disks;
 mod host_faults;
+mod pressure;

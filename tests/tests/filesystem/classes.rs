@@ -155,6 +155,40 @@ fn with_write_behind_only_writes_to_recordings_return_early() {
 }
 
 #[test]
+fn keep_ctime_skips_only_what_changes_nothing() {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+    let lab = lab(LabOptions::default().set("recordings.keep_ctime", true));
+    let active = ready(&lab);
+    directories(&active);
+    let chmod = |file: &File, mode| file.set_permissions(fs::Permissions::from_mode(mode));
+    let [file, ..] = ["recordings", "logs", "durable"].map(|class| {
+        let file = File::create(active.mnt().join(class).join("a")).unwrap();
+        let state = || {
+            file.metadata()
+                .map(|it| (it.mode() & 0o7777, (it.ctime(), it.ctime_nsec())))
+                .unwrap()
+        };
+        chmod(&file, 0o6755).unwrap();
+        let first = state();
+        chmod(&file, 0o6755).unwrap();
+        assert_eq!(state(), first);
+        fchown(&file, Some(0), Some(0)).unwrap();
+        let second = state();
+        assert!(second.0 == 0o755 && second.1 > first.1, "{second:?}");
+        fchown(&file, Some(0), Some(0)).unwrap();
+        assert_eq!(state(), second);
+        file
+    });
+    assert_same(&lab);
+    let standbys = lab.others(active.name());
+    standbys.iter().for_each(|standby| standby.pause().unwrap());
+    pause(Duration::from_secs(2));
+    let without_lease = start(move || chmod(&file, 0o755)).within(PATIENCE);
+    standbys.iter().for_each(|standby| standby.resume().unwrap());
+    without_lease.expect("it ends").unwrap_err();
+}
+
+#[test]
 fn write_behind_on_one_node_is_reported_until_it_is_applied() {
     let lab = lab(LabOptions::default());
     let active = ready(&lab);

@@ -56,12 +56,20 @@ pub enum AddressEvent {
     SourceFailed {
         what: String,
     },
+    /// The kernel was too slow or too short of resources to list or change the routes.
+    SourceUnknown {
+        what: String,
+    },
+    /// The same for a read of the addresses.
+    ReadUnknown {
+        what: String,
+    },
     /// The kernel was asked how it routes the VIP's traffic.
     RoutesChecked {
         problem: Option<String>,
         has_default_route: bool,
     },
-    /// `problem` tells why a table other than the main one does not send from the VIP.
+    /// `problem` tells why some routes do not send from the VIP.
     TablesChecked {
         problem: Option<String>,
     },
@@ -101,6 +109,8 @@ enum Source {
     Unknown,
     Set,
     Clear,
+    /// The kernel did not answer. The duty is repeated, but neither a start nor a switchover waits for it.
+    Unanswered,
 }
 
 /// Five announcements over a second: a switch or a phone that misses one hears the next.
@@ -158,6 +168,8 @@ pub struct Address {
     moved: bool,
     probed_at: Option<BootMs>,
     failed_at: Option<BootMs>,
+    /// When and why the kernel last failed to answer.
+    unanswered_query: Option<(BootMs, String)>,
     /// The cluster has never held this address, so it must not take it from another host.
     is_new: bool,
     /// Another PBX has had the address, so it is not added even while nobody answers for it.
@@ -191,6 +203,7 @@ impl Address {
             moved: false,
             probed_at: None,
             failed_at: None,
+            unanswered_query: None,
             is_new: false,
             is_ceded: false,
             owner: None,
@@ -205,12 +218,12 @@ impl Address {
 
     /// Read back as not there.
     pub fn gone(&self) -> bool {
-        self.kernel == Kernel::Gone && self.source == Source::Clear
+        self.kernel == Kernel::Gone && matches!(self.source, Source::Clear | Source::Unanswered)
     }
 
     /// Here, and used as source: the PBX may be started.
     pub fn ready(&self) -> bool {
-        self.kernel == Kernel::Held && (self.source == Source::Set || self.defers_source)
+        self.kernel == Kernel::Held && (matches!(self.source, Source::Set | Source::Unanswered) || self.defers_source)
     }
 
     pub(super) fn set_claim(&mut self, is_new: bool, is_ceded: bool) {
@@ -294,6 +307,13 @@ impl Address {
             None => "another PBX has answered at the VIP".to_owned(),
         });
         notices.set_alarm(now, (Kind::VipInUse, ""), what);
+        self.unanswered_query
+            .take_if(|(at, _)| now.boot.since(*at) >= SOURCE_EVERY);
+        let what = self
+            .unanswered_query
+            .as_ref()
+            .map(|(_, why)| format!("the state of the VIP or its routes is unknown: {why}"));
+        notices.set_alarm(now, (Kind::KernelQueryFailed, ""), what);
         self.reachability.update(now, notices);
     }
 
@@ -332,14 +352,20 @@ impl Address {
                 notices.set_alarm(now, (Kind::VipError, ""), what);
                 self.failed_at = Some(now.boot);
             }
+            AddressEvent::ReadUnknown { what } => self.unanswered_query = Some((now.boot, what)),
+            AddressEvent::SourceUnknown { what } => {
+                (self.source, self.unanswered_query) = (Source::Unanswered, Some((now.boot, what)));
+                self.reachability.hear_routes_unknown();
+            }
+            // The routes are checked beside the loop, so the VIP may have gone meanwhile.
+            AddressEvent::RoutesChecked { .. } if !self.held() => {}
             AddressEvent::SourceSet => self.hear_source(now, Source::Set, None),
             AddressEvent::SourceCleared => {
                 notices.clear((Kind::VipSourceDiffers, ""));
                 self.hear_source(now, Source::Clear, None);
             }
             AddressEvent::TablesChecked { problem } => {
-                let what =
-                    problem.map(|why| format!("traffic that an `ip rule` directs is not sent from the VIP: {why}"));
+                let what = problem.map(|why| format!("some traffic is not sent from the VIP: {why}"));
                 notices.set_alarm(now, (Kind::VipSourceDiffers, ""), what);
             }
             AddressEvent::SourceFailed { what } => self.hear_source(now, Source::Unknown, Some(what)),
@@ -568,6 +594,7 @@ impl Address {
     fn set_source(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
         let every = match self.source {
             Source::Set if self.reachability.has_routing_fault() => READ_EVERY,
+            Source::Unanswered => READ_EVERY,
             Source::Set => SOURCE_EVERY,
             Source::Unknown | Source::Clear => RETRY,
         };

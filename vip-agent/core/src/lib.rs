@@ -28,12 +28,12 @@ mod notices;
 mod orders;
 mod pbx;
 mod probes;
-mod progress;
 mod reach;
 mod record;
 mod report;
 mod restarts;
 mod services;
+mod start_limit;
 mod starts;
 mod step;
 mod track;
@@ -50,6 +50,8 @@ mod patience_tests;
 mod policy_properties;
 #[cfg(test)]
 mod policy_tests;
+#[cfg(test)]
+mod pressure_tests;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
@@ -94,7 +96,9 @@ pub mod internal {
     pub use crate::commands::COMMAND_PAUSE;
     pub use crate::mandate::Mandate;
     pub use crate::report::role_report_with;
+    pub use crate::start_limit::longest_start;
     pub use crate::starts::Starts;
+    pub use crate::unit::ProbeCause;
 
     /// The inputs and jobs of the network checks.
     pub mod reach {
@@ -352,6 +356,9 @@ impl Core {
             orders_unconfirmed: orders.unconfirmed,
             daemon_gone: !self.continuous,
         });
+        if self.reach.is_dns_silent_everywhere(now.boot) {
+            self.pbx.wait_for_dns(now.boot);
+        }
         self.pbx.duties(now, goal, &mut self.notices, &mut duties);
         if goal == Goal::Run {
             self.ran_term = self.role_term;

@@ -109,6 +109,14 @@ impl Pbx {
         self.units.iter_mut().for_each(|unit| unit.hear_progress(now, lasted));
     }
 
+    pub(super) fn has_slow_start(&self, now: BootMs) -> bool {
+        self.goal == Goal::Run && self.units.iter().any(|unit| unit.has_slow_start(now))
+    }
+
+    pub(super) fn wait_for_dns(&mut self, now: BootMs) {
+        self.units.iter_mut().for_each(|unit| unit.wait_for_dns(now));
+    }
+
     /// The role is being handed over, so its end excuses nothing.
     pub(super) fn confirm_failure(&mut self) {
         if let Some(failure) = &mut self.failure {

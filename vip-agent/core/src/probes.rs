@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::unit::{Check, ProbePolicy, Seen};
+use super::unit::{Check, ProbeCause, ProbePolicy, Seen};
 
 const NODES: usize = 3;
 
@@ -68,6 +68,7 @@ pub(super) struct Probes {
     recorded: Vec<History>,
     /// The failures in the latest check of a running unit.
     failures: Vec<Option<(Subject, String)>>,
+    causes: Vec<ProbeCause>,
 }
 
 impl Probes {
@@ -93,6 +94,8 @@ impl Probes {
         if check.seen != Seen::Healthy || check.probes.len() != policies.len() {
             return;
         }
+        self.causes.clone_from(&check.causes);
+        self.causes.resize_with(policies.len(), ProbeCause::default);
         self.histories.resize_with(policies.len(), History::default);
         for ((policy, history), error) in policies.iter().zip(&mut self.histories).zip(&check.probes) {
             let is_edited = history.node == self.node && history.fingerprint != policy.fingerprint;
@@ -138,6 +141,14 @@ impl Probes {
     pub(super) fn counted_failure(&self) -> Option<&str> {
         self.failing()
             .find_map(|(history, _, why)| (history.remedy() != Remedy::Nothing).then_some(why))
+    }
+
+    /// Returns the cause of each failure that counts.
+    pub(super) fn counted_causes(&self) -> impl Iterator<Item = &ProbeCause> {
+        let all = self.histories.iter().zip(&self.failures).zip(&self.causes);
+        all.filter_map(|((history, failure), cause)| {
+            (failure.is_some() && history.remedy() != Remedy::Nothing).then_some(cause)
+        })
     }
 
     /// Returns the failures of the probes that are probably wrong.

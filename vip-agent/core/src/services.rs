@@ -14,8 +14,8 @@ use holdfast_status::internal::UnitState;
 use std::collections::BTreeMap;
 
 use super::probes::{Probes, Remedy};
-use super::progress::Extension;
 use super::restarts::Restarts;
+use super::start_limit::StartLimit;
 use super::step::Step;
 use super::unit::{ServiceSeen, UnitPolicy, UnitReport, Verb};
 use crate::clock::{BootMs, UnixMs};
@@ -39,7 +39,7 @@ struct Service {
     up_since: Option<BootMs>,
     /// The start timeout and the grace period count from here.
     judged_from: BootMs,
-    extension: Extension,
+    start_limit: StartLimit,
     restarts: Restarts,
     /// Why the service used up its restarts. It stays set until the service has been up for the grace period.
     exhausted: Option<String>,
@@ -66,7 +66,7 @@ impl Service {
             failures: 0,
             up_since: None,
             judged_from: now,
-            extension: Extension::default(),
+            start_limit: StartLimit::default(),
             restarts: Restarts::new(policy.restarts, policy.restart_window),
             exhausted: None,
             retry_at: None,
@@ -82,6 +82,10 @@ impl Service {
 
     fn runs(&self) -> bool {
         self.seen.fault.is_none() && !self.seen.is_starting
+    }
+
+    fn has_live_start(&self) -> bool {
+        self.up_since.is_none() && self.seen.fault.is_none()
     }
 
     /// Why the service is not healthy at the moment.
@@ -101,6 +105,7 @@ impl Service {
             Some(_) if !self.runs() => self.allow_start_time(now),
             _ if self.trouble().is_none() => {
                 self.up_since.get_or_insert(now);
+                self.start_limit = StartLimit::default();
                 (self.failures, self.retry_at, self.is_restart_unconfirmed) = (0, None, false);
             }
             Some(since) if now.since(since.max(self.judged_from)) >= policy.health_grace => self.failures += 1,
@@ -110,7 +115,7 @@ impl Service {
 
     fn allow_start_time(&mut self, now: BootMs) {
         (self.up_since, self.judged_from, self.failures) = (None, now, 0);
-        self.extension = Extension::default();
+        self.start_limit.begin();
     }
 
     fn expect_start(&mut self, now: BootMs) {
@@ -120,7 +125,7 @@ impl Service {
     }
 
     fn fault(&self, policy: &UnitPolicy, now: BootMs) -> Option<String> {
-        let (why, timeout) = (self.trouble()?, policy.start_timeout);
+        let (why, timeout) = (self.trouble()?, self.start_limit.timeout(policy.start_timeout));
         if self.seen.fault.is_some() || self.failures >= policy.health_failures {
             return Some(why.to_owned());
         }
@@ -167,6 +172,9 @@ impl Service {
             }
             if remedy == Remedy::Failover || now < *self.retry_at.get_or_insert_with(|| self.restarts.back_off(now)) {
                 return None;
+            }
+            if self.has_live_start() {
+                self.start_limit.double();
             }
             if self.seen.critical && self.runs() && self.is_restart_unconfirmed {
                 return Some(Action::RestartUnit(self.describe(&why)));
@@ -328,7 +336,21 @@ impl Services {
 
     pub(super) fn hear_progress(&mut self, now: BootMs, lasted: std::time::Duration) {
         for service in self.0.values_mut().filter(|it| it.up_since.is_none()) {
-            service.extension.grant(&mut service.judged_from, now, lasted);
+            service.start_limit.hear_progress(&mut service.judged_from, now, lasted);
+        }
+    }
+
+    pub(super) fn has_slow_start(&self, now: BootMs) -> bool {
+        self.0
+            .values()
+            .any(|it| it.has_live_start() && it.start_limit.is_slow(it.judged_from, now))
+    }
+
+    pub(super) fn wait_for_dns(&mut self, policy: &UnitPolicy, now: BootMs) {
+        for service in self.0.values_mut().filter(|it| it.has_live_start()) {
+            service
+                .start_limit
+                .wait_for_dns(&mut service.judged_from, now, policy.start_timeout);
         }
     }
 

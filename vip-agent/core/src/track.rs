@@ -14,9 +14,9 @@ use holdfast_placement::Finding;
 use super::interventions::Interventions;
 use super::notices::Notices;
 use super::probes::Probes;
-use super::progress::Extension;
 use super::restarts::Restarts;
 use super::services::Services;
+use super::start_limit::StartLimit;
 use super::step::Step;
 use super::unit::{Check, Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
 use super::{Duty, Goal};
@@ -65,13 +65,16 @@ struct Episode {
     failures: u32,
     /// Since when the probes have failed although the unit has calls.
     overloaded_since: Option<BootMs>,
+    /// The unit answers 503 and has calls.
+    is_busy: bool,
     /// When and why the start failed.
     start_error: Option<(BootMs, String)>,
     /// When a failed unit is retried, or a stop or kill repeated.
     again_at: Option<BootMs>,
     /// The stop interrupted a start.
     start_interrupted: bool,
-    extension: Extension,
+    /// systemd has started the unit again, so it fails instead of being slow.
+    has_crashed: bool,
 }
 
 pub(super) struct Track {
@@ -89,6 +92,7 @@ pub(super) struct Track {
     unclear: Option<(BootMs, String)>,
     /// The start timeout and the grace period count from here.
     judged_from: BootMs,
+    start_limit: StartLimit,
     restarts: Restarts,
     revivals: Restarts,
     /// Why the unit used up its restarts. It stays set through the retries, until the unit is healthy.
@@ -118,6 +122,7 @@ impl Track {
             next_job: 1,
             unclear: None,
             judged_from: now.boot,
+            start_limit: StartLimit::default(),
             restarts: Restarts::new(policy.restarts, policy.restart_window),
             revivals: Restarts::new(recovery::REVIVALS, policy.restart_window),
             exhausted: None,
@@ -144,7 +149,7 @@ impl Track {
         match goal {
             Goal::Run | Goal::Leave | Goal::Hold => (episode.seen, episode.failures) = (None, 0),
             Goal::Stop | Goal::Kill => {
-                self.exhausted = None;
+                (self.exhausted, self.start_limit) = (None, StartLimit::default());
                 // A unit that somebody has stopped during maintenance stays stopped after a restore. A node that has
                 // lost the role starts all units when it takes over again.
                 self.start_due |= goal == Goal::Kill || self.state != State::Stopped;
@@ -178,9 +183,23 @@ impl Track {
 
     pub(super) fn hear_progress(&mut self, now: BootMs, lasted: Duration) {
         if self.state == State::Starting {
-            self.episode.extension.grant(&mut self.judged_from, now, lasted);
+            self.start_limit.hear_progress(&mut self.judged_from, now, lasted);
         }
         self.services.hear_progress(now, lasted);
+    }
+
+    pub(super) fn has_slow_start(&self, now: BootMs) -> bool {
+        let is_up = matches!(self.state, State::Starting | State::Healthy);
+        (self.has_live_start() && self.start_limit.is_slow(self.judged_from, now))
+            || (is_up && self.services.has_slow_start(now))
+    }
+
+    pub(super) fn wait_for_dns(&mut self, now: BootMs) {
+        if self.has_live_start() {
+            self.start_limit
+                .wait_for_dns(&mut self.judged_from, now, self.policy.start_timeout);
+        }
+        self.services.wait_for_dns(&self.policy, now);
     }
 
     pub(super) fn allow_start(&mut self) {
@@ -301,6 +320,7 @@ impl Track {
             };
             self.observe_interventions(&check, now);
             self.observe_freezer(&check);
+            self.episode.has_crashed |= check.has_crashed;
             let (has_calls, seen) = (check.has_calls, self.combine(now.boot, job, check));
             if !self.discount(now, &seen) {
                 self.hear_seen(now, seen, notices);
@@ -402,6 +422,7 @@ impl Track {
             self.since = now;
             self.judged_from = now.boot;
             self.episode = Episode::default();
+            self.start_limit.begin();
         }
         self.state = state;
         self.detail = detail.into();

@@ -125,12 +125,28 @@ pub struct Check {
     pub seen: Seen,
     /// Why each probe has failed, in the order of `UnitPolicy::probes`. It is empty if they were not run.
     pub probes: Vec<Option<String>>,
+    /// What has caused each of these failures, in the same order. The unit is the cause of one without an entry.
+    #[doc(hidden)]
+    pub causes: Vec<ProbeCause>,
+    /// The unit's process has ended, and systemd is about to start it again.
+    #[doc(hidden)]
+    pub has_crashed: bool,
     pub services: Vec<ServiceSeen>,
     /// Why Docker or systemd does not answer. The rest then comes from the kernel.
     pub engine_error: Option<String>,
     /// The unit has reported calls. It is asked only if a probe fails or is slow.
     pub has_calls: bool,
     pub intervention: Option<Intervention>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum ProbeCause {
+    #[default]
+    Unit,
+    /// The unit has answered 503.
+    Busy,
+    /// The kernel has refused the probe, for this reason.
+    Kernel(String),
 }
 
 /// What somebody other than this agent has asked of systemd or Docker.
@@ -152,6 +168,8 @@ impl From<Seen> for Check {
         Self {
             seen,
             probes: Vec::new(),
+            causes: Vec::new(),
+            has_crashed: false,
             services: Vec::new(),
             engine_error: None,
             has_calls: false,

@@ -150,6 +150,7 @@ impl Core {
                 _ => Position::Neither,
             },
             pbx_is_up: self.units_healthy_since().is_some(),
+            has_slow_start: self.pbx.has_slow_start(now.boot),
             may_move: orders.intent() == holdfast_placement::Intent::Run && !orders.unconfirmed,
         };
         self.reach.update(now, situation, &mut self.notices);

@@ -48,6 +48,7 @@ pub(super) struct World {
     /// The services of unit 0. Each has a probe if the policy names it.
     pub(super) services: Vec<Service>,
     pub(super) has_calls: bool,
+    pub(super) cause: internal::ProbeCause,
     pub(super) began_empty: bool,
     pub(super) mount_is_scanned: bool,
     pub(super) is_engine_down: bool,
@@ -73,6 +74,7 @@ pub(super) struct World {
     pub(super) route_problem: Option<String>,
     /// Why the kernel refuses to make the VIP the source of its routes.
     pub(super) source_error: Option<String>,
+    pub(super) is_kernel_slow: bool,
     pub(super) has_default_route: bool,
     /// Everything done since last taken, in order.
     pub(super) done: Vec<Duty>,
@@ -132,6 +134,7 @@ impl World {
             refuses: vec![false; units],
             services: Vec::new(),
             has_calls: false,
+            cause: internal::ProbeCause::Unit,
             began_empty: false,
             mount_is_scanned: false,
             is_engine_down: false,
@@ -151,6 +154,7 @@ impl World {
             has_link: true,
             route_problem: None,
             source_error: None,
+            is_kernel_slow: false,
             has_default_route: false,
             done: Vec::new(),
             needs_vip,
@@ -307,6 +311,10 @@ impl World {
                 self.address_until = None;
                 self.read()
             }
+            Duty::ReadVip if self.is_kernel_slow => AddressEvent::ReadUnknown { what: "slow".into() },
+            Duty::SetSource | Duty::ClearSource if self.is_kernel_slow => {
+                AddressEvent::SourceUnknown { what: "slow".into() }
+            }
             Duty::ReadVip => self.read(),
             Duty::AskForVip { .. } => AddressEvent::Asked {
                 other: self.another_has_it().then(|| "02:00:00:00:00:08".to_owned()),
@@ -448,6 +456,8 @@ impl World {
             engine_error: self.is_engine_down.then(|| "no answer".to_owned()),
             intervention: None,
             has_calls: self.has_calls,
+            causes: vec![self.cause.clone(); self.probes.len()],
+            has_crashed: false,
         }
     }
 

@@ -10,5 +10,6 @@ pub(crate) mod frames;
 pub mod gate;
 pub(crate) mod neighbours;
 pub(crate) mod reach;
+mod routes;
 pub(crate) mod vip;
 pub(crate) mod vips;

@@ -4,11 +4,13 @@
 use std::time::Duration;
 
 use holdfast_config::{Vip, VipAddress};
+use tokio::runtime::Handle;
 use tracing::warn;
 
 use crate::address::announce::announce;
 use crate::address::frames::Mac;
 use crate::address::neighbours::{Neighbours, mac_text};
+use crate::address::routes::RouteKeeper;
 use crate::clock::{self, BootMs};
 use crate::core::{AddressEvent, Duty};
 use crate::error::{Error, Result};
@@ -19,6 +21,7 @@ const LIST_INTERFACES_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct VipDriver {
     netlink: Netlink,
+    routes: RouteKeeper,
     prefix: u8,
     /// The name of the interface and when it was found, unless the kernel has reported a change since.
     found: Option<(String, BootMs)>,
@@ -35,14 +38,22 @@ pub(crate) struct VipDriver {
 }
 
 impl VipDriver {
-    pub(crate) fn open(vip: &Vip, address: &VipAddress) -> Result<Self> {
+    /// The routes are kept on `runtime`, and their events go to `report`.
+    pub(crate) fn open(
+        vip: &Vip,
+        address: &VipAddress,
+        runtime: &Handle,
+        report: impl Fn(AddressEvent) + Send + 'static,
+    ) -> Result<Self> {
         let alone = Vip {
             interface: address.interface.clone(),
             valid: vip.valid,
             ..Vip::new(address.address, address.prefix)
         };
+        let netlink = Netlink::open(&alone)?;
         Ok(Self {
-            netlink: Netlink::open(&alone)?,
+            routes: RouteKeeper::start(&alone, &netlink, runtime, report)?,
+            netlink,
             prefix: address.prefix,
             found: None,
             identity: None,
@@ -88,6 +99,9 @@ impl VipDriver {
 
     pub(crate) async fn perform(&mut self, duty: Duty) -> Vec<AddressEvent> {
         let was_confirmed = std::mem::take(&mut self.is_confirmed);
+        if matches!(duty, Duty::AddVip | Duty::DropVip) {
+            self.routes.void_results();
+        }
         let done = match duty {
             // Listing the addresses would tell nothing new.
             Duty::ReadVip if was_confirmed => Ok(self.inspect(true).await),
@@ -99,11 +113,10 @@ impl VipDriver {
             Duty::ReadVip => self.read().await,
             Duty::AskForVip { anew } => Ok(self.probe(anew)),
             Duty::Announce => Ok(self.announce()),
-            Duty::SetSource => Ok(self.set_routes().await),
-            Duty::ClearSource => Ok(vec![match self.netlink.clear_source().await {
-                Ok(()) => AddressEvent::SourceCleared,
-                Err(error) => AddressEvent::SourceFailed { what: error.sentence() },
-            }]),
+            Duty::SetSource | Duty::ClearSource => {
+                self.routes.order(duty, &self.netlink);
+                Ok(Vec::new())
+            }
             Duty::Unit { .. } | Duty::VipCommand { .. } => Ok(Vec::new()),
         };
         done.unwrap_or_else(|error| vec![failed(&error)])
@@ -142,8 +155,10 @@ impl VipDriver {
     }
 
     async fn read(&mut self) -> Result<Vec<AddressEvent>> {
-        let present = self.netlink.read_address().await?;
-        Ok(self.inspect(present).await)
+        match self.netlink.read_address().await {
+            Err(error) if error.is_shortage() => Ok(vec![AddressEvent::ReadUnknown { what: error.sentence() }]),
+            present => Ok(self.inspect(present?).await),
+        }
     }
 
     /// Finds the VIP's interface again, and follows it if it is another one or has another MAC address.
@@ -210,28 +225,6 @@ impl VipDriver {
             self.warn_once(sent);
         }
         Vec::new()
-    }
-
-    async fn set_routes(&mut self) -> Vec<AddressEvent> {
-        let removed = self.netlink.drop_duplicates().await;
-        self.warn_once(removed);
-        if let Err(error) = self.netlink.set_source().await {
-            return vec![AddressEvent::SourceFailed { what: error.sentence() }];
-        }
-        let checked = self.netlink.check_routes().await;
-        let checked = self.warn_once(checked).map(|check| AddressEvent::RoutesChecked {
-            problem: check.problem,
-            has_default_route: check.has_default_route,
-        });
-        [
-            AddressEvent::SourceSet,
-            AddressEvent::TablesChecked {
-                problem: self.netlink.table_error.clone(),
-            },
-        ]
-        .into_iter()
-        .chain(checked)
-        .collect()
     }
 
     fn has_link(&self) -> bool {

@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 
 use holdfast_config::Vip;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
 
 use crate::address::gate::{self, Gate};
@@ -27,9 +29,15 @@ pub(crate) struct Vips {
 }
 
 impl Vips {
-    pub(crate) async fn open(vip: &Vip) -> Result<Self> {
+    pub(crate) async fn open(vip: &Vip, runtime: &Handle, events: &UnboundedSender<Event>) -> Result<Self> {
         let addresses = vip.addresses();
-        let drivers = addresses.iter().map(|address| VipDriver::open(vip, address));
+        let drivers = addresses.iter().enumerate().map(|(position, address)| {
+            let events = events.clone();
+            // Nobody listens any more only when the agent ends.
+            VipDriver::open(vip, address, runtime, move |event| {
+                drop(events.send(event_of(position, event)));
+            })
+        });
         let drivers: Vec<_> = drivers.collect::<Result<_>>()?;
         let links = drivers[0].links().await.unwrap_or_default();
         let gate = if vip.gate {

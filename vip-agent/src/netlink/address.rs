@@ -23,8 +23,9 @@ impl Netlink {
             return Err(error);
         }
         self.is_held = true;
-        for peer in &self.peers {
-            self.put_instance(index, Some(*peer)).await?;
+        let peers = self.peers.borrow().clone();
+        for peer in peers {
+            self.put_instance(index, Some(peer)).await?;
         }
         Ok(())
     }
@@ -81,12 +82,13 @@ impl Netlink {
             )
             .await?;
         }
-        self.spare_routes(index).await
+        Ok(())
     }
 
     /// Removes the address from every interface that has it, whatever its prefix, then reads back.
     pub async fn drop_address(&mut self) -> Result<bool> {
         self.is_held = false;
+        self.peers.send_modify(std::collections::BTreeSet::clear);
         for message in self.addresses().await? {
             if address_of(&message) == Some(self.vip) {
                 self.spare_dependents(&message).await;
@@ -120,7 +122,7 @@ impl Netlink {
                 doing: "setting promote_secondaries".to_owned(),
                 source,
             });
-            if let Err(error) = promoted.and(self.spare_routes(header.index).await) {
+            if let Err(error) = promoted.and(self.spare_routes(header.index).await.map(drop)) {
                 warn!(
                     "removing the VIP may remove this node's own address or routes: {}",
                     error.sentence()

@@ -10,25 +10,9 @@ use super::route::{has_gateway, output_interface};
 use super::{Netlink, list};
 use crate::error::{Error, Result};
 
-pub(crate) struct RouteCheck {
-    /// Why the VIP cannot exchange traffic with its own network.
-    pub problem: Option<String>,
-    pub has_default_route: bool,
-}
-
 impl Netlink {
-    /// The VIP must be on this node.
-    pub(crate) async fn check_routes(&mut self) -> Result<RouteCheck> {
-        let is_default = |route: &RouteMessage| {
-            route.header.destination_prefix_length == 0 && route.header.kind == RouteType::Unicast
-        };
-        Ok(RouteCheck {
-            problem: self.route_problem().await?,
-            has_default_route: self.main_routes().await?.iter().any(is_default),
-        })
-    }
-
-    async fn route_problem(&mut self) -> Result<Option<String>> {
+    /// Returns why the VIP cannot exchange traffic with its own network. It must be on this node.
+    pub(crate) async fn route_problem(&mut self) -> Result<Option<String>> {
         let (vip, link) = (self.vip, self.attachment().await?);
         if !link.manages_routes {
             return Ok(None);
@@ -73,6 +57,7 @@ impl Netlink {
         }
         match list("looking up a route", self.handle.route().get(question).execute()).await {
             Ok(mut routes) => Ok(routes.pop().ok_or_else(|| std::io::ErrorKind::NotFound.into())),
+            Err(error) if error.is_shortage() => Err(error),
             Err(Error::Netlink {
                 source: rtnetlink::Error::NetlinkError(refusal),
                 ..

@@ -3,6 +3,7 @@
 mod address;
 mod dump;
 mod interface;
+mod listing;
 mod lookup;
 mod monitor;
 mod route;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use holdfast_config::Vip;
+use tokio::sync::watch;
 
 pub(crate) use dump::{bytes_at, command, dump};
 pub use interface::Interface;
@@ -37,12 +39,14 @@ pub struct Netlink {
     wanted_interface: Option<String>,
     valid_s: u32,
     /// Where the VIP belongs. `refresh_attachment` updates it after each change that the kernel reports.
-    attachment: Option<Attachment>,
+    pub(crate) attachment: Option<Attachment>,
     /// The VIP was added by this agent and has not been dropped since.
     is_held: bool,
     /// The next hops in other tables than the main one. The VIP has a further instance for each, with it as the peer.
-    peers: BTreeSet<IpAddr>,
-    /// Why a route in such a table has no copy.
+    pub(crate) peers: watch::Sender<BTreeSet<IpAddr>>,
+    /// The main table had a default route at the last `set_source`.
+    pub(crate) has_default_route: bool,
+    /// Why some routes have no copy.
     pub(crate) table_error: Option<String>,
     /// All VIPs of this node in the order of the configuration, or none if this is the only one.
     pub(crate) siblings: Vec<Sibling>,
@@ -61,7 +65,8 @@ impl Netlink {
             valid_s: u32::try_from(vip.valid.as_secs()).unwrap_or(1).max(1),
             attachment: None,
             is_held: false,
-            peers: BTreeSet::new(),
+            peers: watch::Sender::default(),
+            has_default_route: false,
             table_error: None,
             siblings: Vec::new(),
         })

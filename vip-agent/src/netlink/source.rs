@@ -21,13 +21,15 @@ use rtnetlink::packet_route::route::{
 };
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
+use tracing::warn;
 
 use super::address::{address_of, host_prefix};
 use super::interface::same_network;
+use super::listing::{COPIED_MAX, Listing};
 use super::lookup::bounds;
 use super::route::{
-    LOCAL, MAIN, PROTOCOL, gateways, has_gateway, ip_of, is_direct, is_kept, is_link_local, is_ours, is_same,
-    is_tunnelled, key, leaves_by, metric, selector, set, source, table, usable,
+    MAIN, PROTOCOL, gateways, has_gateway, ip_of, is_direct, is_kept, is_link_local, is_ours, is_same, is_tunnelled,
+    key, leaves_by, metric, selector, set, source, table, usable,
 };
 use super::{Attachment, Netlink, ask, list};
 use crate::error::{Error, Result};
@@ -56,23 +58,37 @@ type Tables = BTreeMap<u32, Vec<u32>>;
 impl Netlink {
     /// Brings the copies up to date. The VIP must be on this node, because the kernel takes no other source.
     pub async fn set_source(&mut self) -> Result<()> {
-        let (link, routes, tables) = (self.attachment().await?, self.routes().await?, self.tables().await?);
-        let mut missing = self.plan(&routes, &tables, &link);
+        let (link, tables) = (self.attachment().await?, self.tables().await?);
+        let Listing {
+            routes, on_interfaces, ..
+        } = self.spare_routes(link.interface.index).await?;
+        self.has_default_route = routes.iter().any(|route| {
+            table(route) == MAIN
+                && route.header.destination_prefix_length == 0
+                && route.header.kind == RouteType::Unicast
+        });
+        let mut missing = BTreeMap::<_, Vec<_>>::new();
+        for copy in self.plan(&routes, &tables, &link) {
+            missing.entry(key(&copy)).or_default().push(copy);
+        }
         let mut passed = BTreeSet::new();
         for route in &routes {
             if !is_ours(route) {
                 passed.insert(key(route));
             } else if self.owns(route) {
                 let is_effective = metric(route) == HALF_METRIC || !passed.contains(&key(route));
+                let missing = missing.entry(key(route)).or_default();
                 match missing.iter().position(|copy| is_effective && is_same(route, copy)) {
                     Some(found) => drop(missing.swap_remove(found)),
                     None => self.remove(route).await?,
                 }
             }
         }
+        let mut missing = Vec::from_iter(missing.into_values().flatten());
         // The kernel refuses a gateway to which it has no route yet.
         missing.sort_by_key(has_gateway);
-        self.table_error = None;
+        self.table_error = (on_interfaces > COPIED_MAX)
+            .then(|| format!("{on_interfaces} routes leave by its interface, and only {COPIED_MAX} are copied"));
         for copy in missing {
             match (table(&copy), self.put_in_front(self.with_realm(copy)).await) {
                 (MAIN, added) | (_, added @ Ok(())) => added?,
@@ -84,8 +100,8 @@ impl Netlink {
 
     /// Also removes what a crash has left behind.
     pub async fn clear_source(&mut self) -> Result<()> {
-        self.peers.clear();
-        for route in self.routes().await?.iter().filter(|route| self.owns(route)) {
+        self.peers.send_modify(BTreeSet::clear);
+        for route in self.routes(&[]).await?.routes.iter().filter(|route| self.owns(route)) {
             self.remove(route).await?;
         }
         Ok(())
@@ -93,31 +109,45 @@ impl Netlink {
 
     /// Gives the node's own routes on this interface another source than the VIP, because the kernel would delete them
     /// with it. A route on another interface has no copy, so it needs the source that the operator has given it.
-    pub(super) async fn spare_routes(&self, interface: u32) -> Result<()> {
+    /// Returns the routes as they are afterwards.
+    pub(super) async fn spare_routes(&self, interface: u32) -> Result<Listing> {
         let is_doomed = |it: &RouteMessage| {
             self.vip.is_ipv4() && !is_ours(it) && source(it) == Some(self.vip) && leaves_by(it, interface)
         };
-        for route in self.routes().await?.into_iter().filter(is_doomed) {
-            let mut spared = route.clone();
-            spared.header.flags &= RouteFlags::Onlink;
-            spared
-                .attributes
-                .retain(|it| !matches!(it, RouteAttribute::PrefSource(_)));
-            if route.header.protocol == RouteProtocol::Kernel {
-                let addresses = self.addresses().await?;
-                let mut own = addresses
-                    .iter()
-                    .filter(|it| leaves_by(&route, it.header.index))
-                    .filter_map(address_of);
-                let Some(own) = own.find(|it| self.is_neighbour(*it)) else {
-                    continue;
-                };
-                spared.attributes.push(RouteAttribute::PrefSource(own.into()));
-            }
-            unless(libc::EEXIST, self.put_in_front(spared).await)?;
-            self.remove(&route).await?;
+        let listing = self.routes(&[interface]).await?;
+        if !listing.routes.iter().any(is_doomed) {
+            return Ok(listing);
         }
-        Ok(())
+        for route in listing.routes.into_iter().filter(is_doomed) {
+            if let Err(error) = self.spare_route(&route).await {
+                warn!(
+                    "a route of this node will be removed with the VIP: {}",
+                    error.sentence()
+                );
+            }
+        }
+        self.routes(&[interface]).await
+    }
+
+    async fn spare_route(&self, route: &RouteMessage) -> Result<()> {
+        let mut spared = route.clone();
+        spared.header.flags &= RouteFlags::Onlink;
+        spared
+            .attributes
+            .retain(|it| !matches!(it, RouteAttribute::PrefSource(_)));
+        if route.header.protocol == RouteProtocol::Kernel {
+            let addresses = self.addresses().await?;
+            let mut own = addresses
+                .iter()
+                .filter(|it| leaves_by(route, it.header.index))
+                .filter_map(address_of);
+            let Some(own) = own.find(|it| self.is_neighbour(*it)) else {
+                return Ok(());
+            };
+            spared.attributes.push(RouteAttribute::PrefSource(own.into()));
+        }
+        unless(libc::EEXIST, self.put_in_front(spared).await)?;
+        self.remove(route).await
     }
 
     /// Returns the copies that should exist, and notes the peers that they need.
@@ -147,7 +177,7 @@ impl Netlink {
                 copies.extend(self.outranking(copy, suppressed));
             }
         }
-        self.peers = peers;
+        self.peers.send_replace(peers);
         copies
     }
 
@@ -303,7 +333,7 @@ impl Netlink {
         };
         let rules = match list("listing the routing rules", self.handle.rule().get(version).execute()).await {
             // The kernel has no policy routing.
-            Err(Error::Netlink { .. }) => Vec::new(),
+            Err(error @ Error::Netlink { .. }) if !error.is_shortage() => Vec::new(),
             rules => rules?,
         };
         let mut tables = Tables::from([(MAIN, Vec::new())]);
@@ -322,20 +352,6 @@ impl Netlink {
             }
         }
         Ok(tables)
-    }
-
-    /// The kernel also lists the redirects and path MTUs that it has learned, which are no routes.
-    async fn routes(&self) -> Result<Vec<RouteMessage>> {
-        let mut question = RouteMessage::default();
-        question.header.address_family = self.family();
-        let mut routes = list("listing the routes", self.handle.route().get(question).execute()).await?;
-        routes.retain(|route| table(route) != LOCAL && !route.header.flags.contains(RouteFlags::Cloned));
-        Ok(routes)
-    }
-
-    pub(super) async fn main_routes(&self) -> Result<Vec<RouteMessage>> {
-        let routes = self.routes().await?.into_iter();
-        Ok(routes.filter(|route| table(route) == MAIN).collect())
     }
 
     /// The kernel may have removed the route together with the VIP.

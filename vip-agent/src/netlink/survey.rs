@@ -10,7 +10,7 @@ use vip_agent_core::internal::reach::{Gateway, Route, Routes};
 use super::address::{address_of, host_prefix};
 use super::interface::{attachment_of, controller_of, interface_of, same_network};
 use super::lookup::bounds;
-use super::route::{ip_of, is_link_local, is_ours, leaves_by, metric, output_interface, selector};
+use super::route::{MAIN, ip_of, is_link_local, is_ours, leaves_by, metric, output_interface, selector, table};
 use super::{Attachment, Interface, Netlink};
 use crate::error::Result;
 
@@ -38,8 +38,8 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
     }
     let (mut families, mut destinations) = (BTreeSet::new(), BTreeSet::new());
     for vip in vips.iter().filter(|it| families.insert(it.vip.is_ipv4())) {
-        let mut messages = vip.main_routes().await?;
-        messages.retain(|route| !is_ours(route) && !is_link_local(route));
+        let mut messages = vip.routes(&survey.vip_interfaces).await?.routes;
+        messages.retain(|route| table(route) == MAIN && !is_ours(route) && !is_link_local(route));
         messages.sort_by_key(|route| (route.header.destination_prefix_length, metric(route)));
         let routes = messages
             .iter()
@@ -49,7 +49,7 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
             .table
             .extend(routes.filter(|it| destinations.insert((it.network, it.prefix))));
     }
-    for gateway in survey.routes.table.iter().flat_map(|route| &route.gateways) {
+    for gateway in BTreeSet::from_iter(survey.routes.table.iter().flat_map(|route| &route.gateways)) {
         let mut on_interface = addresses.iter().filter(|it| it.header.index == gateway.interface);
         let source = on_interface
             .find_map(|it| address_of(it).filter(|own| same_network(*own, gateway.address, it.header.prefix_len)));

@@ -513,8 +513,12 @@ catalog! {
         advice: "Fix the reported cause.",
     }
     VipSourceDiffers, VIP_SOURCE_DIFFERS = "vip-source-differs", Vip, Alarm {
-        text: "A route in another table than the main one cannot be given the VIP as its source. Nothing moves.",
-        advice: "Check that table with `ip route show table NUMBER`.",
+        text: "A route cannot be given the VIP as its source, in another table than the main one or beyond the [limit](pressure.md#the-kernel). Nothing moves.",
+        advice: "Check the routes with `ip route show table all`.",
+    }
+    KernelQueryFailed, KERNEL_QUERY_FAILED = "kernel-query-failed", Vip, Alarm {
+        text: "The kernel was too slow for a query or refused a network check, so its result is [unknown](pressure.md#the-kernel). Nothing moves for that.",
+        advice: "Look for the cause in `journalctl -k`. If the conntrack table is full, raise `net.netfilter.nf_conntrack_max`.",
     }
     VipInUse, VIP_IN_USE = "vip-in-use", Vip, Alarm {
         text: "Another host answers for a [new VIP](vip.md#a-new-vip), or another PBX has had the VIP, so the cluster does not add it.",
@@ -681,9 +685,18 @@ catalog! {
         }
     }
     UnitOverloaded, UNIT_OVERLOADED = "unit-overloaded", Pbx, Alarm {
-        text: "A unit fails a probe but still has calls. It is restarted when they end, or after `health_overload_ms`.",
+        text: "A unit fails a probe but still has calls. It is restarted when they end, or after `health_overload_ms` unless it answers 503.",
         advice: "Look for the cause of the load. `holdfast pbx restart` restarts the PBX now, and ends its calls.",
         marks: [ExplainsUnit],
+    }
+    UnitProbeRefused, UNIT_PROBE_REFUSED = "unit-probe-refused", Pbx, Alarm {
+        text: "The kernel has refused a unit's probe, so its result is [unknown](pressure.md#the-kernel). The unit is not restarted.",
+        advice: "Check the firewall's output rules and `journalctl -k`. If the conntrack table is full, raise `net.netfilter.nf_conntrack_max`.",
+        marks: [ExplainsUnit],
+    }
+    DnsSilent, DNS_SILENT = "dns-silent", Pbx, Alarm {
+        text: "A start is slow, and the name servers do not answer. If that is so for all nodes, it gets [up to 15 minutes](pressure.md#slow-starts).",
+        advice: "Repair DNS, or name a server that answers in /etc/resolv.conf. Another restart would only begin the wait again.",
     }
     UnitCheckSlow, UNIT_CHECK_SLOW = "unit-check-slow", Pbx, Alarm {
         text: "A container's health check does not end within `health_timeout_ms`.",

@@ -11,6 +11,7 @@ mod mtu;
 mod network;
 mod node;
 mod redact;
+mod scheduling;
 mod security;
 mod system;
 mod timers;
@@ -30,6 +31,7 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
     let (config, findings) = (node.config(), &mut report.findings);
     let surveyed = config.into_iter().flat_map(holdfast_host::survey::of_server);
     findings.extend(surveyed.map(|it| finding::Check("server").warning(it.what + ".", it.advice)));
+    findings.extend(config.and_then(scheduling::check));
     findings.extend(security::check(node));
     findings.extend(network::check(node, wait).await);
     findings.extend(docker::check(config).await);

@@ -156,7 +156,10 @@ impl Init {
                 ..mount
             },
             scrub: Scrub::default(),
-            recordings: holdfast_config::recordings::Recordings::default(),
+            recordings: holdfast_config::recordings::Recordings {
+                keep_ctime: self.profile.is_some(),
+                ..Default::default()
+            },
             classes: self
                 .profile
                 .map_or_else(holdfast_config::defaults::classes, Profile::classes),

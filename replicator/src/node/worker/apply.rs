@@ -3,6 +3,7 @@
 use super::{RepairWork, Report, repair};
 use crate::node::Shared;
 use crate::node::disk_health::Work;
+use crate::write::apply_buffer::{LARGE, batch_bytes};
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
@@ -14,7 +15,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
-/// The most bytes, and the most entries other than writes, in one batch.
+/// The most bytes of large entries, and the most entries other than writes, in one batch.
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_ENTRIES: usize = 4096;
 /// A batch may have more writes, because those to one file are joined.
@@ -133,11 +134,14 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
             return self.queue.push_front(ApplyWork::UpTo(LogIndex(first.0 - 1)));
         }
         self.loaded_bytes = queued_bytes(&entries);
-        while entries.len() < BATCH_ENTRIES
-            && self.loaded_bytes < BATCH_BYTES as u64
+        let mut large = large_bytes(&entries);
+        while entries.len() < BATCH_WRITES
+            && large < BATCH_BYTES
+            && self.loaded_bytes < self.bytes_max() as u64
             && let Some(ApplyWork::Entries(more)) = self.queue.front_mut()
         {
             self.loaded_bytes += queued_bytes(more);
+            large += large_bytes(more);
             entries.append(more);
             self.queue.pop_front();
         }
@@ -147,13 +151,18 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         self.applier.answers = true;
     }
 
+    /// A backlog is applied in batches as large as a healthy node's, because only the writes within one are joined.
+    fn bytes_max(&self) -> usize {
+        batch_bytes(self.shared.log_bytes).max(BATCH_BYTES)
+    }
+
     fn load_from_log(&mut self, last: LogIndex) -> Result<(), StoreError> {
         let applied = self.shared.store.applied();
         if applied >= last {
             return Ok(());
         }
         let committed = |LogEntry { index, term, data, .. }| Committed { index, term, data };
-        let read = self.log.read_to_apply(applied.next(), last.next(), BATCH_BYTES)?;
+        let read = self.log.read_to_apply(applied.next(), last.next(), self.bytes_max())?;
         self.loaded = read.into_iter().map(committed).collect();
         // Checks far behind the end are not answered, because nobody waits for them any more.
         self.applier.answers = self.loaded.back().is_some_and(|entry| entry.index == last);
@@ -201,12 +210,21 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
     }
 }
 
-/// Returns how many of the entries fit into one batch by their number.
+fn large_bytes(entries: &[Committed]) -> usize {
+    entries
+        .iter()
+        .map(|entry| entry.data.len())
+        .filter(|length| *length >= LARGE)
+        .sum()
+}
+
+/// Returns how many of the entries fit into one batch by their number, and by the size of the large ones.
 fn limit_count(entries: &[Committed]) -> usize {
-    let mut others = 0;
+    let (mut others, mut large) = (0, 0);
     let is_last = |entry: &Committed| {
         others += usize::from(entry.data.len() < WRITE);
-        others == BATCH_ENTRIES
+        large += large_bytes(std::slice::from_ref(entry));
+        others == BATCH_ENTRIES || large >= BATCH_BYTES
     };
     let most = entries.len().min(BATCH_WRITES);
     entries[..most].iter().position(is_last).map_or(most, |at| at + 1)
@@ -270,6 +288,7 @@ mod tests {
         assert_eq!(limit_count(&entries([write, other])), 2);
         assert_eq!(limit_count(&entries([write].repeat(BATCH_WRITES + 1))), BATCH_WRITES);
         assert_eq!(limit_count(&entries([other].repeat(BATCH_ENTRIES + 1))), BATCH_ENTRIES);
+        assert_eq!(limit_count(&entries([1 << 20; 16])), 4);
         // Every second one is a write: they don't count.
         let both = entries([write, other].repeat(BATCH_ENTRIES + 1));
         assert_eq!(limit_count(&both), 2 * BATCH_ENTRIES);

@@ -107,6 +107,11 @@ impl Reachability {
         }
     }
 
+    /// A fault that cannot be confirmed may have been repaired.
+    pub(super) fn hear_routes_unknown(&mut self) {
+        self.routing = None;
+    }
+
     fn set_routing(&mut self, now: BootMs, fault: Option<Failure>) {
         let since = self.routing.as_ref().map_or(now, |(_, since)| *since);
         self.routing = fault.map(|fault| (fault, since));

@@ -26,6 +26,8 @@ pub enum Subject {
     /// One of these gateways must answer ARP or neighbour discovery.
     Gateway(Vec<Gateway>),
     GatewayPing(Gateway),
+    /// The system's resolver must answer in time, whatever it answers.
+    NameServers,
     /// An entry of `vip.reach`.
     Target(ReachTarget),
     /// A unit's probe on the active node.
@@ -56,6 +58,8 @@ pub(super) struct Check {
     pub subject: Subject,
     /// Why the latest attempt failed.
     pub error: Option<String>,
+    /// Why the kernel has refused the latest attempt.
+    pub refusal: Option<String>,
     /// The number of passes or failures in a row, and when the first of them began.
     streak: u32,
     pub since: BootMs,
@@ -70,6 +74,7 @@ impl Check {
             name,
             subject,
             error: None,
+            refusal: None,
             streak: 0,
             since: BootMs(0),
             began: None,
@@ -96,7 +101,7 @@ impl Check {
         let (every, within) = match self.subject {
             Subject::LocalProbe(_) if self.error.is_some() && self.streak > 1 => (LOCAL_BACKOFF, LOCAL_TIMEOUT),
             Subject::LocalProbe(_) => (EVERY, LOCAL_TIMEOUT),
-            Subject::Target(_) => (EVERY, EVERY),
+            Subject::Target(_) | Subject::NameServers => (EVERY, EVERY),
             _ if self.state(now) == State::Unknown => (TIMEOUT, TIMEOUT),
             _ => (EVERY, TIMEOUT),
         };
@@ -112,10 +117,20 @@ impl Check {
         })
     }
 
+    /// The state becomes unknown. A local probe keeps its state instead, so that the standbys go on testing the VIP.
+    pub(super) fn hear_refusal(&mut self, now: BootMs, job: u64, why: &str) {
+        match self.subject {
+            _ if self.job.take_if(|id| *id == job).is_none() => {}
+            Subject::LocalProbe(_) => self.ended = now,
+            _ => (self.streak, self.refusal) = (0, Some(why.to_owned())),
+        }
+    }
+
     pub(super) fn hear(&mut self, now: BootMs, job: u64, error: Option<&String>) {
         if self.job.take_if(|id| *id == job).is_none() {
             return;
         }
+        self.refusal = None;
         if self.streak == 0 || self.error.is_some() != error.is_some() {
             (self.streak, self.since) = (0, self.began.unwrap_or(now));
         }

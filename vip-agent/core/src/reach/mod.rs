@@ -32,6 +32,9 @@ use rules::{Cause, Verdict};
 /// Without new input, the rules are applied this often.
 const JUDGE_EVERY: Duration = Duration::from_secs(1);
 
+/// The name of the check of the name servers.
+const DNS: &str = "DNS";
+
 /// A unit's network probe that a standby can send to a VIP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitProbe {
@@ -53,6 +56,11 @@ pub enum Input {
     Result {
         job: u64,
         error: Option<String>,
+    },
+    /// The kernel has refused a check, so it has no result.
+    Refused {
+        job: u64,
+        why: String,
     },
     /// Another host than a node has sent a request to this probe's port, or has been answered.
     Traffic {
@@ -81,6 +89,7 @@ pub(super) enum Position {
 pub(super) struct Situation {
     pub position: Position,
     pub pbx_is_up: bool,
+    pub has_slow_start: bool,
     /// Maintenance is off, and the operator has not stopped the PBX.
     pub may_move: bool,
 }
@@ -132,6 +141,7 @@ impl Reach {
             Input::Routes(routes) => self.routes = Some(routes),
             Input::ContainerSource(error) => self.container_source_error = error,
             Input::Result { job, error } => self.checks.iter_mut().for_each(|it| it.hear(now, job, error.as_ref())),
+            Input::Refused { job, why } => self.checks.iter_mut().for_each(|it| it.hear_refusal(now, job, &why)),
             Input::Traffic { probe, host, is_answer } => {
                 self.audiences
                     .entry(probe)
@@ -213,6 +223,14 @@ impl Reach {
         self.verdict = verdict;
     }
 
+    /// Returns true if the name servers are silent here, and no other node is known to get answers.
+    pub(super) fn is_dns_silent_everywhere(&self, now: BootMs) -> bool {
+        self.checks
+            .iter()
+            .any(|it| it.subject == Subject::NameServers && it.state(now) == State::Failing)
+            && !self.peers.iter().any(|peer| passes(state(peer, DNS)))
+    }
+
     fn is_active(&self) -> bool {
         matches!(self.situation.position, Position::Active { .. })
     }
@@ -230,14 +248,15 @@ impl Reach {
 
     /// Lists what is to be checked now. A fault that can explain others comes before them.
     fn subjects(&self) -> Vec<(String, Subject)> {
+        let asks_dns = self.situation.has_slow_start || self.active_peer().is_some_and(|it| find(it, DNS).is_some());
+        let mut all = Vec::from_iter(asks_dns.then(|| (DNS.to_owned(), Subject::NameServers)));
         let Some(routes) = self
             .routes
             .as_ref()
             .filter(|_| self.situation.position != Position::Neither)
         else {
-            return Vec::new();
+            return all;
         };
-        let mut all = Vec::new();
         for route in routes.for_phones().filter(|route| !route.gateways.is_empty()) {
             all.push((route.gateway_name(), Subject::Gateway(route.gateways.clone())));
             if let [gateway] = route.gateways[..] {

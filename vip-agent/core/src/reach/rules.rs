@@ -11,6 +11,7 @@
 //! 7. A node that gave up objects until `holdfast clear`, so a fault on all nodes causes at most two failovers. After
 //!    rule 3 there are two more ways back. If the check fails on the standby too, rule 4 takes over. If it is steady here
 //!    and on the new active node, the node is forgiven, but only once an hour.
+//! 8. A check that the kernel refuses is only an alarm, and so are silent name servers.
 
 use std::time::Duration;
 
@@ -84,7 +85,18 @@ impl Reach {
             return verdict;
         }
         self.judge_past(now, &mut verdict);
+        if let Some((name, why)) = self.checks.iter().find_map(|it| Some((&it.name, it.refusal.as_ref()?))) {
+            verdict.add(
+                Kind::KernelQueryFailed,
+                "reach",
+                format!("this node cannot check {name}: {why}"),
+            );
+        }
         for check in &self.checks {
+            if check.subject == Subject::NameServers {
+                self.judge_dns(now, check, &mut verdict);
+                continue;
+            }
             let is_better_elsewhere = match self.probes.iter().find(|probe| probe.name == check.name) {
                 Some(probe) => self.is_active() && self.judge_probe(now, probe, &mut verdict),
                 None => self.judge_target(now, check, &mut verdict),
@@ -107,6 +119,16 @@ impl Reach {
             verdict.add(Kind::VipContainerSource, "", what);
         }
         verdict
+    }
+
+    fn judge_dns(&self, now: BootMs, check: &Check, verdict: &mut Verdict) {
+        if self.is_active() && check.state(now) == State::Failing {
+            let what = match self.is_dns_silent_everywhere(now) {
+                true => "DNS answers no node, so a slow start of the PBX gets up to 15 minutes",
+                false => "the PBX starts slowly, and DNS does not answer this node although it answers another",
+            };
+            verdict.add(Kind::DnsSilent, "", what.to_owned());
+        }
     }
 
     fn finding_for(&self, check: &Check) -> Finding {
@@ -231,7 +253,11 @@ impl Reach {
         if !counts {
             return false;
         }
-        let why = check.error.as_deref().unwrap_or("it has only just begun to answer");
+        let why = check
+            .refusal
+            .as_deref()
+            .or(check.error.as_deref())
+            .unwrap_or("it has only just begun to answer");
         let others = if better.is_empty() {
             "and no standby is known to do better".to_owned()
         } else {

@@ -115,7 +115,7 @@ impl Model {
             Subject::Target(_) if has(Router) || has(Trunk) => true,
             Subject::Target(_) if index != self.active => has(TrunkKnowsOnlyVip),
             Subject::Target(_) => has(TrunkIgnoresVip) || (has(TrunkTires) && self.now > self.moved_at + 20_000),
-            Subject::Traffic(_) | Subject::OtherPbx(_) => false,
+            Subject::Traffic(_) | Subject::OtherPbx(_) | Subject::NameServers => false,
             Subject::LocalProbe(_) => is_slow,
             Subject::OutsideProbe { .. } => is_slow || pbx.contains(&Firewall),
         }
@@ -139,6 +139,7 @@ impl Model {
         let situation = Situation {
             position,
             pbx_is_up: true,
+            has_slow_start: false,
             may_move: !self.in_maintenance,
         };
         node.reach.update(now, situation, &mut node.notices);

@@ -1,20 +1,33 @@
-//! An overloaded PBX ignores new requests while its calls go on, and a restart would end them all. While it reports calls,
-//! failing probes are therefore only an alarm, for up to `health_overload`.
+//! A restart would end the calls of a PBX that is only struggling. Failing probes are therefore only an alarm:
+//!
+//! 1. while the unit answers 503 and reports calls;
+//! 2. while the kernel refuses them, if the unit has come up or reports calls;
+//! 3. for up to `health_overload` while the unit reports calls, whatever the failure is.
 
 use holdfast_status::Kind;
 
 use super::{Step, Track};
 use crate::Goal;
 use crate::clock::BootMs;
+use crate::unit::{ProbeCause, State};
 
 impl Track {
     /// Takes back the failure that a check has just counted.
     pub(super) fn spare_calls(&mut self, now: BootMs, has_calls: bool) {
-        if self.probes.counted_failure().is_none() {
+        let is_explained = self.probes.counted_causes().all(|cause| match cause {
+            ProbeCause::Busy => has_calls,
+            ProbeCause::Kernel(_) => has_calls || self.state == State::Healthy,
+            ProbeCause::Unit => false,
+        });
+        self.episode.is_busy = is_explained && self.probes.counted_causes().any(|it| *it == ProbeCause::Busy);
+        let is_spared = if is_explained {
             self.episode.overloaded_since = None;
-        } else if let Some(limit) = self.policy.health_overload.filter(|_| has_calls)
-            && now.since(*self.episode.overloaded_since.get_or_insert(now)) < limit
-        {
+            self.probes.counted_failure().is_some()
+        } else {
+            let limit = self.policy.health_overload.filter(|_| has_calls);
+            limit.is_some_and(|limit| now.since(*self.episode.overloaded_since.get_or_insert(now)) < limit)
+        };
+        if is_spared {
             (self.judged_from, self.episode.failures) = (now, 0);
             self.services.excuse(now);
         }
@@ -22,14 +35,25 @@ impl Track {
 
     pub(super) fn alarm_overload(&self, step: &mut Step<'_>) {
         let name = &self.policy.name;
-        let limit = self
-            .episode
-            .overloaded_since
-            .and(self.policy.health_overload)
-            .filter(|_| self.goal == Goal::Run);
-        let what = limit.zip(self.probes.counted_failure()).map(|(limit, why)| {
-            format!("unit {name} has calls but fails a probe, so its restart waits for up to {limit:?}: {why}")
+        let limit = self.episode.overloaded_since.and(self.policy.health_overload);
+        let why = self.probes.counted_failure().filter(|_| self.goal == Goal::Run);
+        let what = why.and_then(|why| match limit {
+            Some(limit) => Some(format!(
+                "unit {name} has calls but fails a probe, so its restart waits for up to {limit:?}: {why}"
+            )),
+            None => self
+                .episode
+                .is_busy
+                .then(|| format!("unit {name} is busy with its calls, so it is not restarted: {why}")),
         });
         step.notices.set_alarm(step.now, (Kind::UnitOverloaded, name), what);
+
+        let what = self.probes.counted_causes().find_map(|cause| match cause {
+            ProbeCause::Kernel(why) => Some(format!(
+                "the health of unit {name} is unknown, because the kernel refuses its probe: {why}"
+            )),
+            _ => None,
+        });
+        step.notices.set_alarm(step.now, (Kind::UnitProbeRefused, name), what);
     }
 }

@@ -12,6 +12,7 @@ use super::{PATROL_ACTIVE, POLL, Step, Track, UNKILLABLE_AFTER, issue};
 use crate::clock::{BootMs, Now};
 use crate::probes::Remedy;
 use crate::services::Action;
+use crate::start_limit::StartLimit;
 use crate::unit::{Seen, State, Verb};
 
 /// How often `revive` is tried within the restart window before the whole unit is restarted.
@@ -153,7 +154,7 @@ impl Track {
 
     /// Why a starting or healthy unit needs to be recovered now.
     fn fault(&self, now: BootMs) -> Option<String> {
-        let timeout = self.policy.start_timeout;
+        let timeout = self.start_limit.timeout(self.policy.start_timeout);
         match (self.state, &self.episode.start_error) {
             (State::Starting, Some((at, why))) => {
                 (!self.can_revive(now) || now.since(*at) >= REVIVE_AFTER_START).then(|| why.clone())
@@ -197,6 +198,9 @@ impl Track {
             if self.episode.start_error.is_none() && self.services.failure().is_none() {
                 self.probes.give_up(None);
             }
+            if self.has_live_start() {
+                self.start_limit.double();
+            }
             let (seen, start_error) = (self.episode.seen.take(), self.episode.start_error.take());
             self.exhausted = Some(why.to_owned());
             self.enter(step.now, State::Failed, why);
@@ -219,6 +223,7 @@ impl Track {
             Seen::Healthy => {
                 self.enter(now, State::Healthy, "");
                 (self.episode.failures, self.exhausted) = (0, None);
+                self.start_limit = StartLimit::default();
             }
             Seen::NotRunning if self.state == State::Starting => self.detail = "not running yet".to_owned(),
             Seen::NotRunning => self.detail = "it is not running".to_owned(),
@@ -231,6 +236,12 @@ impl Track {
             }
         }
         self.episode.seen = Some(seen);
+    }
+
+    /// Returns true for a start that may need nothing but time: its process or its start command still runs.
+    pub(super) fn has_live_start(&self) -> bool {
+        let has_failed = self.episode.start_error.is_some() || self.episode.has_crashed || self.is_broken();
+        self.state == State::Starting && !has_failed && (self.job.is_some() || !self.has_ended())
     }
 
     fn has_ended(&self) -> bool {

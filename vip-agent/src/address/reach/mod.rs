@@ -1,6 +1,7 @@
 //! Runs the checks that the core asks for, and tells it about the routes. The work is done on the ordinary runtime.
 
 mod container_source;
+mod dns;
 mod gateway;
 mod ping;
 mod traffic;
@@ -16,11 +17,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
+use vip_agent_core::internal::ProbeCause;
 use vip_agent_core::internal::reach::{Gateway, Input, Job, Subject, UnitProbe};
 
-use crate::error::{Result, program_of};
+use crate::error::{Error, Result, program_of};
 use crate::netlink::{self, Netlink};
-use crate::pbx::probes::{limited, probe};
+use crate::pbx::probes::{cause_of, limited, probe, shortage};
 use crate::pbx::units::Environment;
 use container_source::ContainerSource;
 use gateway::Gateways;
@@ -90,7 +92,17 @@ impl Checker {
 
     async fn run(&self, Job { id, subject, within }: Job) {
         let environment = &self.environment;
+        let refusal: fn(&Error) -> Option<String> = match subject {
+            // ARP passes no conntrack table, and the PBX waits for its lookups whatever keeps them from an answer.
+            Subject::Gateway(_) | Subject::NameServers => |error| error.is_shortage().then(|| error.sentence()),
+            Subject::LocalProbe(_) => |error| match cause_of(error) {
+                ProbeCause::Kernel(why) => Some(why),
+                _ => None,
+            },
+            _ => shortage,
+        };
         let result = match subject {
+            Subject::NameServers => limited(within, "asking the name servers", dns::ask()).await,
             Subject::Traffic(probe) => return self.watch_traffic(&probe, within),
             Subject::OtherPbx(own) => {
                 let usual = Health::Sip(holdfast_config::SipTarget {
@@ -99,7 +111,7 @@ impl Checker {
                     port: 5060,
                     sends_cancel: true,
                 });
-                if probe(&own.unwrap_or(usual), environment, within).await.is_ok() {
+                if self.reach_pbx(&own.unwrap_or(usual), within).await.is_ok() {
                     let _ = self.inputs.send(Input::OtherPbx);
                 }
                 return;
@@ -109,10 +121,23 @@ impl Checker {
             Subject::Target(ReachTarget::Ping(host)) => limited(within, "ping", ping::ping((host, 0))).await,
             Subject::Target(ReachTarget::Sip(target)) => probe(&Health::Sip(target), environment, within).await,
             Subject::Target(ReachTarget::Command(words)) => probe(&Health::Command(words), environment, within).await,
-            Subject::LocalProbe(it) | Subject::OutsideProbe { probe: it, .. } => probe(&it, environment, within).await,
+            Subject::LocalProbe(it) | Subject::OutsideProbe { probe: it, .. } => self.reach_pbx(&it, within).await,
         };
-        let error = result.err().map(|error| error.sentence());
-        let _ = self.inputs.send(Input::Result { job: id, error });
+        let _ = self.inputs.send(match result.as_ref().err().and_then(refusal) {
+            Some(why) => Input::Refused { job: id, why },
+            None => Input::Result {
+                job: id,
+                error: result.err().map(|error| error.sentence()),
+            },
+        });
+    }
+
+    /// A PBX that answers 503 has been reached.
+    async fn reach_pbx(&self, health: &Health, within: Duration) -> Result<()> {
+        match probe(health, &self.environment, within).await {
+            Err(Error::Busy { .. }) => Ok(()),
+            other => other,
+        }
     }
 
     /// The runtime's own threads would delay the agent's exit.

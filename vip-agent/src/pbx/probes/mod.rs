@@ -1,5 +1,6 @@
 //! The health probes of units. Each one ends within its timeout.
 
+mod cause;
 mod command;
 mod http;
 mod sip;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use holdfast_config::{Config, Health};
 
+pub(crate) use cause::{cause_of, shortage};
 pub(crate) use command::{output_of, run};
 
 use crate::error::{Error, Result};

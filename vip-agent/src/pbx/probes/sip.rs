@@ -45,9 +45,7 @@ pub(super) async fn options(target: &SipTarget) -> Result<()> {
     };
     let doing = describe(target);
     match answer {
-        Ok(SERVICE_UNAVAILABLE) => Err(Error::Unhealthy {
-            what: format!("{doing}: answered 503 Service Unavailable"),
-        }),
+        Ok(SERVICE_UNAVAILABLE) => Err(Error::Busy { doing }),
         Ok(_) => Ok(()),
         Err(source) => Err(Error::Io { doing, source }),
     }

@@ -237,7 +237,11 @@ impl Binds {
             let paths = self.of(|other| other.critical || other.name == unit.name);
             let marker = paths.first().map(|_| ("ConditionPathExists", self.marker.clone()));
             let points = paths.into_iter().map(|(_, path)| ("ConditionPathIsMountPoint", path));
-            Some((service.clone(), marker.into_iter().chain(points).collect()))
+            Some(Conditions {
+                service: service.clone(),
+                paths: marker.into_iter().chain(points).collect(),
+                start_limit: vip_agent_core::internal::longest_start(unit.start_timeout),
+            })
         };
         units.iter().filter_map(of_unit).collect()
     }

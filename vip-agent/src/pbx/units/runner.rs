@@ -497,6 +497,11 @@ impl Runner {
             }
             _ => {}
         }
+        if let (Seen::Unhealthy(_), Control::Systemd(systemd)) = (&check.seen, &self.control) {
+            check.has_crashed = systemd.awaits_restart().await;
+        }
+        let cause = |result: &Result<()>| result.as_ref().err().map(probes::cause_of).unwrap_or_default();
+        check.causes = results.iter().map(cause).collect();
         check.probes = results
             .iter()
             .map(|result| result.as_ref().err().map(Error::sentence))
@@ -507,7 +512,7 @@ impl Runner {
     async fn probe(&self, unit: &Unit, has_calls: &mut bool) -> Vec<Result<()>> {
         let mut probing = std::pin::pin!(probes::probe_all(unit.probes(), &self.environment, unit.health_timeout));
         let counting = async {
-            *has_calls = unit.health_overload.is_some() && self.count_calls().await.is_ok_and(|count| count > 0);
+            *has_calls = self.counts_calls() && self.count_calls().await.is_ok_and(|count| count > 0);
         };
         let Ok(results) = tokio::time::timeout(SLOW_PROBE, &mut probing).await else {
             return tokio::join!(probing, counting).0;

@@ -97,3 +97,37 @@ wipe_store() {
     rm -f /var/lib/holdfast/identity
     rm -rf /var/lib/holdfast/*
 }
+
+# The next start waits for DNS for longer than the default timeouts of Holdfast and systemd, as with a trunk by name.
+crash_into_slow_start() {
+    mkdir -p /run/systemd/system/asterisk.service.d
+    printf '[Service]\nExecStartPre=-/bin/sh -c "echo start >>/tmp/starts; getent ahostsv4 a. b. c. d. e. f. g. h. i. j."\n' \
+        >/run/systemd/system/asterisk.service.d/slow.conf
+    systemctl daemon-reload
+    systemctl kill --signal KILL asterisk
+    until holdfast status | grep dns-silent; do sleep 1; done
+    rm /tmp/starts
+}
+
+# Succeeds once that start has ended without having been repeated.
+end_slow_start() {
+    systemctl is-active asterisk
+    test ! -e /tmp/starts
+    rm -f /run/systemd/system/asterisk.service.d/slow.conf
+    systemctl daemon-reload
+}
+
+# The machines share the host's memory. So the leak is small, and itself evicts what a full machine would lose.
+leak_memory() {
+    python3 - <<'END'
+import contextlib, ctypes, os, time
+PROCESS_MADVISE, PAGEOUT, libc, kept = 440, 21, ctypes.CDLL(None), []
+for _ in range(40):
+    kept.append(b"x" * 10_000_000)
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError), open(os.pidfd_open(int(pid))) as process, open(f"/proc/{pid}/maps") as maps:
+            for start, end in ([int(it, 16) for it in line.split()[0].split("-")] for line in maps if " /usr/" in line):
+                libc.syscall(PROCESS_MADVISE, process.fileno(), (ctypes.c_size_t * 2)(start, end - start), 1, PAGEOUT, 0)
+    time.sleep(0.25)
+END
+}

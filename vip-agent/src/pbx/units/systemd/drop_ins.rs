@@ -27,8 +27,14 @@ pub(super) const TARGET: &str = "multi-user.target";
 /// How often systemd is asked about a service that lacks the usual link.
 const ASK_EVERY: Duration = Duration::from_secs(10);
 
-/// A systemd service, and what it needs besides its permit. Each condition is a key of systemd's and a path.
-pub(crate) type Conditions = (String, Vec<(&'static str, PathBuf)>);
+/// What the drop-in of a systemd service says.
+pub(crate) struct Conditions {
+    pub service: String,
+    /// What it needs besides its permit. Each condition is a key of systemd's and a path.
+    pub paths: Vec<(&'static str, PathBuf)>,
+    /// The longest that the agent may wait for a start.
+    pub start_limit: Duration,
+}
 
 #[derive(Default)]
 pub(crate) struct DropIns {
@@ -47,12 +53,12 @@ impl DropIns {
         }
         // The first line tells this node's drop-ins from those of another agent on the same machine.
         let heading = format!("# Written by Holdfast. The service may only start on the data in {mount:?}.\n");
-        let services = Vec::from_iter(wanted.iter().map(|(service, _)| service.clone()));
+        let services = Vec::from_iter(wanted.iter().map(|it| it.service.clone()));
         if !wanted.is_empty() {
             self.write(&Path::new(SYSTEMD).join(format!("{HELPER}.service")), &helper()?)?;
         }
-        for (service, conditions) in wanted {
-            self.write(&drop_in(service), &(heading.clone() + &text(service, conditions)))?;
+        for conditions in wanted {
+            self.write(&drop_in(&conditions.service), &(heading.clone() + &text(conditions)))?;
         }
         if self.cleaned_for.as_ref() != Some(&services) {
             self.remove_others(&heading, &services)?;
@@ -147,7 +153,12 @@ fn link(service: &str) -> PathBuf {
     Path::new(SYSTEMD).join(format!("{TARGET}.wants/{service}"))
 }
 
-fn text(service: &str, conditions: &[(&str, PathBuf)]) -> String {
+fn text(conditions: &Conditions) -> String {
+    let Conditions {
+        service,
+        paths,
+        start_limit,
+    } = conditions;
     let permit = ("ConditionPathExists", Permit::of(service).file().to_owned());
     let line = |(key, path): &(&str, PathBuf)| {
         format!(
@@ -155,11 +166,13 @@ fn text(service: &str, conditions: &[(&str, PathBuf)]) -> String {
             path.to_string_lossy().replace('%', "%%").replace('\n', " ")
         )
     };
-    let conditions = String::from_iter([&permit].into_iter().chain(conditions).map(line));
+    let conditions = String::from_iter([&permit].into_iter().chain(paths).map(line));
     // In newer versions of systemd, `Restart=` ignores conditions. A site's drop-in can also reset them all by accident.
     format!(
-        "[Unit]\nWants={HELPER}{service}\nAfter={HELPER}{service}\n{conditions}[Service]\nExecCondition=+/usr/bin/test -e {:?}\n",
-        permit.1
+        "[Unit]\nWants={HELPER}{service}\nAfter={HELPER}{service}\n{conditions}\
+         [Service]\nExecCondition=+/usr/bin/test -e {:?}\nTimeoutStartSec={}\n",
+        permit.1,
+        start_limit.as_secs()
     )
 }
 

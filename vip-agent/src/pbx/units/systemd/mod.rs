@@ -304,6 +304,11 @@ impl Systemd {
         matches!(tokio::time::timeout(Duration::from_secs(1), asked).await, Ok(Ok(true)))
     }
 
+    /// Returns true if the service has ended, and counts as activating only because of its `Restart=`.
+    pub(super) async fn awaits_restart(&self) -> bool {
+        self.text("SubState").await.is_ok_and(|it| it == "auto-restart")
+    }
+
     /// Returns true if the kernel shows that the service has ended.
     pub(super) fn has_exited(&self) -> bool {
         lock(&self.known_cgroup)

@@ -1,0 +1,71 @@
+//! Warns of a PBX at real-time priority, which can keep the daemon from running and so cost the lease.
+
+use std::collections::BTreeSet;
+
+use holdfast_config::{Config, Unit, UnitControl};
+use holdfast_system::processes::Process;
+use holdfast_system::systemctl;
+use rustix::process::Pid;
+use rustix::thread::{CpuSet, sched_getaffinity};
+
+use super::finding::{Check, Finding};
+
+/// The numbers of `SCHED_FIFO` and `SCHED_RR`, as /proc and systemd show them.
+const REAL_TIME: [&str; 2] = ["1", "2"];
+
+pub(super) fn check(config: &Config) -> Option<Finding> {
+    let greedy = Vec::from_iter(Process::all().filter(can_take_all_cores));
+    let is_greedy = |unit: &&Unit| greedy.iter().any(|it| belongs(it, unit)) || is_started_so(unit);
+    let names = Vec::from_iter(config.own_units().iter().filter(is_greedy).map(|unit| &*unit.name));
+    (!names.is_empty()).then(|| {
+        Check("scheduling").warning(
+            format!(
+                "Unit {} runs at real-time priority on all cores. If it uses them all, Holdfast loses its lease and the PBX fails over.",
+                names.join(" and unit ")
+            ),
+            "Keep one core from it with CPUAffinity= in `systemctl edit`, or with `cpuset` in a compose file. Or turn the \
+             priority off, in its options and with CPUSchedulingPolicy=other.",
+        )
+    })
+}
+
+fn cores(thread: Option<Pid>) -> BTreeSet<usize> {
+    let set = sched_getaffinity(thread).unwrap_or_default();
+    (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect()
+}
+
+fn can_take_all_cores(process: &Process) -> bool {
+    let threads = std::fs::read_dir(process.0.join("task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let real_time = threads.map(|entry| Process(entry.path())).filter(|thread| {
+        let stat = thread.text("stat");
+        let policy = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(38));
+        policy.is_some_and(|it| REAL_TIME.contains(&it))
+    });
+    let ids = real_time.filter_map(|thread| Pid::from_raw(thread.id().parse().ok()?));
+    let taken = BTreeSet::from_iter(ids.flat_map(|id| cores(Some(id))));
+    !taken.is_empty() && taken.is_superset(&cores(None))
+}
+
+fn belongs(process: &Process, unit: &Unit) -> bool {
+    match &unit.control {
+        UnitControl::Systemd { unit } => process.cgroups().contains(unit),
+        UnitControl::Compose(_) => process.cgroups().container().is_some(),
+        _ => process
+            .text("environ")
+            .split('\0')
+            .any(|it| it.strip_prefix("HOLDFAST_UNIT=") == Some(&unit.name)),
+    }
+}
+
+/// On a standby, only the service's settings can tell.
+fn is_started_so(unit: &Unit) -> bool {
+    let UnitControl::Systemd { unit } = &unit.control else {
+        return false;
+    };
+    // A service that is limited to some cores has further values.
+    let values = systemctl::properties(unit, "CPUSchedulingPolicy,CPUAffinity,AllowedCPUs").unwrap_or_default();
+    matches!(&values[..], [policy] if REAL_TIME.contains(&policy.as_str()))
+}

@@ -1,0 +1,145 @@
+//! A PBX that is slow or busy, and a kernel that is, are not made worse.
+
+use holdfast_proto::control::{ReachCheck, ReachReport, reach_check};
+
+use super::internal::ProbeCause;
+use super::reach::Input;
+use super::world::{Service, World, unit};
+use super::*;
+
+/// A world whose unit, or else its one service, never comes up within its minute.
+fn hung_start(is_service: bool) -> World {
+    let mut world = World::of(vec![UnitPolicy {
+        start_timeout: Duration::from_secs(60),
+        ..unit("u0")
+    }]);
+    world.sick[0] = !is_service;
+    let seen = ServiceSeen {
+        name: "sip".into(),
+        critical: true,
+        ..ServiceSeen::default()
+    };
+    world.services.extend(is_service.then(|| Service {
+        seen,
+        never_starts: true,
+        ..Service::default()
+    }));
+    world.activated()
+}
+
+/// Returns the whole minutes until the start is killed. DNS is silent here for the given seconds.
+fn minutes_until_kill(world: &mut World, silent_s: u64, standby: reach_check::State) -> u64 {
+    let is_killed = |second: &u64| {
+        let now = BootMs(world.now);
+        for job in world.core.take_reach_jobs() {
+            let error = (*second < silent_s).then(|| "no answer".to_owned());
+            world.core.hear_reach(now, Input::Result { job: job.id, error });
+        }
+        let checks = vec![ReachCheck {
+            name: "DNS".into(),
+            state: standby.into(),
+            ..ReachCheck::default()
+        }];
+        world.core.hear_reach(
+            now,
+            Input::Peers(vec![ReachReport {
+                round: now.0,
+                checks,
+                ..ReachReport::default()
+            }]),
+        );
+        world.pass_long(Role::Active, 7, 1000);
+        assert!(*second != 30 || world.refuses[0] || world.reports("dns-silent") == (silent_s > 30));
+        !world.verbs().is_empty()
+    };
+    ((0..3600).find(is_killed).unwrap() + 10) / 60
+}
+
+#[test]
+fn a_start_waits_for_dns_only_while_it_answers_no_node_and_for_15_minutes() {
+    use reach_check::State::{Failing, Steady, Unknown};
+    for is_service in [false, true] {
+        for (silent_s, standby, minutes) in [
+            (9999, Failing, 15),
+            (9999, Unknown, 15),
+            (9999, Steady, 1),
+            (180, Failing, 4),
+            (0, Failing, 1),
+        ] {
+            assert_eq!(
+                minutes_until_kill(&mut hung_start(is_service), silent_s, standby),
+                minutes,
+                "{silent_s} {standby:?}"
+            );
+        }
+    }
+    let mut world = hung_start(false);
+    (world.running[0], world.refuses[0]) = (false, true);
+    assert_eq!(
+        minutes_until_kill(&mut world, 9999, Failing),
+        1,
+        "its process has ended"
+    );
+}
+
+#[test]
+fn a_pbx_that_is_up_causes_no_lookups() {
+    let mut world = World::new(1).activated();
+    world.pass_long(Role::Active, 7, 60_000);
+    assert!(world.core.take_reach_jobs().is_empty());
+}
+
+#[test]
+fn each_retry_of_a_start_that_timed_out_gets_twice_the_time() {
+    for is_service in [false, true] {
+        let (mut world, mut limits) = (hung_start(is_service), Vec::new());
+        for _ in 0..3600 {
+            world.pass_long(Role::Active, 7, 1000);
+            let is_named = |limit: &u64| world.has_alarm(&format!("not healthy within {limit}s"));
+            limits.extend([60, 120, 240, 480, 900, 960].into_iter().filter(is_named));
+        }
+        limits.dedup();
+        assert_eq!(limits, [60, 120, 240, 480, 900]);
+    }
+}
+
+#[test]
+fn a_busy_pbx_and_a_refused_probe_are_only_alarms() {
+    for (cause, has_calls, id) in [
+        (ProbeCause::Busy, true, "unit-overloaded"),
+        (ProbeCause::Kernel("full".into()), false, "unit-probe-refused"),
+    ] {
+        for health_overload in [None, Some(Duration::from_secs(30))] {
+            let probes = vec![ProbePolicy::default()];
+            let mut world = World::of(vec![UnitPolicy {
+                health_overload,
+                probes,
+                ..unit("u0")
+            }])
+            .activated();
+            (world.sick[0], world.has_calls, world.cause) = (true, has_calls, cause.clone());
+            world.pass_long(Role::Active, 7, 1_200_000);
+            assert!(world.verbs().is_empty() && world.reports(id));
+            (world.has_calls, world.cause) = (false, ProbeCause::Busy);
+            world.pass_leased(Role::Active, 7, 2000);
+            assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
+        }
+    }
+}
+
+#[test]
+fn a_slow_kernel_keeps_neither_a_start_nor_a_switchover_waiting() {
+    let mut world = World::new(1);
+    world.hear(Role::Standby, 6, 0);
+    world.is_kernel_slow = true;
+    let mut world = world.activated();
+    world.pass_long(Role::Active, 7, 60_000);
+    assert_eq!(world.core.phase(BootMs(world.now)), "active: the PBX is healthy");
+    assert!(world.reports("kernel-query-failed") && !world.take().contains(&Duty::AddVip));
+    world.pass_leased(Role::Handover, 7, 1000);
+    assert_eq!(world.core.released_term(), 7);
+    world.is_kernel_slow = false;
+    world.take();
+    world.pass_long(Role::Standby, 8, 6000);
+    assert!(!world.reports("kernel-query-failed") && world.take().contains(&Duty::ClearSource));
+}

@@ -1,0 +1,122 @@
+//! Lists the routes in bounded memory. A blocklist can have 100,000 of them, so only those that matter are parsed.
+//!
+//! Always kept are this agent's own routes, those that cover the VIP, such as the default route, and the one that outranks
+//! a kept route to the same destination. Of the rest, the first ones up to a limit are kept.
+
+use std::io;
+use std::net::IpAddr;
+
+use rtnetlink::packet_core::Parseable as _;
+use rtnetlink::packet_route::route::RouteMessage;
+
+use super::interface::same_network;
+use super::route::{LOCAL, PROTOCOL};
+use super::{Netlink, bytes_at, dump};
+use crate::error::{Error, Result};
+
+/// The limits for the routes that may leave by a VIP's interface, and for all others.
+pub(super) const COPIED_MAX: usize = 4096;
+const OTHERS_MAX: usize = 1024;
+/// The size of `struct rtmsg`.
+const HEADER_BYTES: usize = 12;
+
+#[derive(Default)]
+pub(super) struct Listing {
+    pub routes: Vec<RouteMessage>,
+    /// How many routes may leave by a VIP's interface, including those beyond the limit.
+    pub on_interfaces: usize,
+    others: usize,
+}
+
+/// What can be told of a route without allocating.
+#[derive(Clone, Copy, Default)]
+struct Summary {
+    table: u32,
+    destination: Option<IpAddr>,
+    prefix: u8,
+    is_ours: bool,
+    is_unicast: bool,
+    /// A route with several hops has none.
+    interface: Option<u32>,
+}
+
+impl Summary {
+    /// Returns `None` for the local table, and for the redirects and path MTUs that the kernel has learned.
+    fn of(message: &[u8]) -> Option<Self> {
+        let [_, prefix, _, _, table, protocol, _, kind, flags @ ..] = bytes_at::<HEADER_BYTES>(message, 0)?;
+        let mut route = Self {
+            table: table.into(),
+            prefix,
+            is_ours: protocol == PROTOCOL,
+            is_unicast: kind == libc::RTN_UNICAST,
+            ..Self::default()
+        };
+        let mut rest = &message[HEADER_BYTES..];
+        while let [a, b, c, d, ..] = *rest {
+            let length = usize::from(u16::from_ne_bytes([a, b]));
+            match (u16::from_ne_bytes([c, d]), rest.get(4..length)?) {
+                (libc::RTA_TABLE, &[a, b, c, d]) => route.table = u32::from_ne_bytes([a, b, c, d]),
+                (libc::RTA_OIF, &[a, b, c, d]) => route.interface = Some(u32::from_ne_bytes([a, b, c, d])),
+                (libc::RTA_DST, &[a, b, c, d]) => route.destination = Some([a, b, c, d].into()),
+                (libc::RTA_DST, value) => route.destination = bytes_at::<16>(value, 0).map(IpAddr::from),
+                _ => {}
+            }
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        }
+        (route.table != LOCAL && u32::from_ne_bytes(flags) & libc::RTM_F_CLONED == 0).then_some(route)
+    }
+}
+
+impl Listing {
+    fn read(family: u8, vip: IpAddr, interfaces: &[u32]) -> io::Result<Self> {
+        let (mut listing, mut question, mut failure) = (Self::default(), [0; HEADER_BYTES], None);
+        question[0] = family;
+        // The kernel lists the routes to one destination together, and the best one first.
+        let (mut last_key, mut omitted) = (None, Vec::new());
+        dump(libc::NETLINK_ROUTE, libc::RTM_GETROUTE, &question, |message| {
+            let Some(route) = Summary::of(message) else { return };
+            let key = (route.table, route.destination, route.prefix);
+            if last_key.replace(key) != Some(key) {
+                omitted.clear();
+            }
+            if listing.admits(route, vip, interfaces) {
+                for message in [&omitted[..], message].into_iter().filter(|it| !it.is_empty()) {
+                    match RouteMessage::parse(message) {
+                        Ok(route) => listing.routes.push(route),
+                        Err(error) => failure = Some(error),
+                    }
+                }
+                omitted.clear();
+            } else if omitted.is_empty() {
+                omitted.extend_from_slice(message);
+            }
+        })?;
+        if let Some(error) = failure {
+            tracing::debug!(%error, "ignoring a route of an unknown form");
+        }
+        Ok(listing)
+    }
+
+    fn admits(&mut self, route: Summary, vip: IpAddr, interfaces: &[u32]) -> bool {
+        if route.is_ours || route.destination.is_none_or(|it| same_network(it, vip, route.prefix)) {
+            true
+        } else if route.is_unicast && route.interface.is_none_or(|it| interfaces.contains(&it)) {
+            self.on_interfaces += 1;
+            self.on_interfaces <= COPIED_MAX
+        } else {
+            self.others += 1;
+            self.others <= OTHERS_MAX
+        }
+    }
+}
+
+impl Netlink {
+    /// `interfaces` are those whose routes matter most.
+    pub(super) async fn routes(&self, interfaces: &[u32]) -> Result<Listing> {
+        let (family, vip, interfaces) = (self.family().into(), self.vip, interfaces.to_vec());
+        let listed = tokio::task::spawn_blocking(move || Listing::read(family, vip, &interfaces)).await;
+        listed
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(Error::RouteListing)
+    }
+}
