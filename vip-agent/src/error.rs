@@ -19,6 +19,8 @@ pub enum Error {
     NetlinkSlow { doing: &'static str, after: Duration },
     #[error("netlink: listing the routes")]
     RouteListing(#[source] io::Error),
+    #[error("{doing}: no answer within {after:?}")]
+    NoAnswer { doing: String, after: Duration },
     #[error("{doing}: answered 503 Service Unavailable")]
     Busy { doing: String },
     #[error("there is no interface {name}, which [vip] names")]

@@ -167,6 +167,10 @@ impl Review<'_> {
         } else {
             Severity::Critical
         };
+        // Nothing shows that the service is down.
+        if unit.state() == UnitState::Unhealthy && self.problems.iter().any(has_notice(Kind::UnitProbeRefused)) {
+            return;
+        }
         if Kind::with(Mark::ExplainsUnit).any(|id| self.escalate(severity, has_notice(id))) {
             return;
         }

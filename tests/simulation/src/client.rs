@@ -44,6 +44,8 @@ pub struct Running {
     ends: u64,
     /// For an fsync, the index and term of each entry that it must make durable.
     covers: Vec<(u64, u64)>,
+    /// It sets a mode that the file has had at some time since the operation began.
+    was_in_place: bool,
 }
 
 /// This long after the last fault, no operation may fail for lack of space. A disk may have been full until then, and
@@ -261,6 +263,7 @@ impl World {
             wait,
             logged: None,
             ends: 0,
+            was_in_place: false,
             covers,
         };
         self.clients.running.insert(op, running);
@@ -304,6 +307,7 @@ impl World {
     pub(super) fn logged(&mut self, id: u64, sequenced: Vec<Sequenced>) {
         let numbers: Vec<_> = sequenced.iter().map(|entry| self.unlogged(id, &entry.op)).collect();
         let mut doubted = self.answered_without_entry(id, &numbers);
+        self.note_modes_in_place(id, &mut doubted);
         for (Sequenced { index, term, data, .. }, op) in sequenced.into_iter().zip(numbers) {
             let (index, term) = (index.0, term.0);
             let Some(running) = op.and_then(|op| self.clients.running.get_mut(&op)) else {
@@ -348,12 +352,37 @@ impl World {
             );
             machine.role_ops.push((index, term, touched, names));
             timeline.order.propose(index, term, change);
+            self.note_modes_in_place(id, &mut doubted);
         }
         if let Some(files) = &self.machines[id as usize - 1].sequenced {
             keep_wrong(&mut doubted, files);
             if let Some((change, answer)) = doubted.first() {
                 let facts = format!("n{id} answered {answer:?} to {change:?}, and made no entry");
                 self.judge.blame(self.now_us, linearizable::PROMISE, facts);
+            }
+        }
+    }
+
+    /// With `keep_ctime`, a chmod that finds its mode in place makes no entry. Its answer may wait for a standby.
+    fn note_modes_in_place(&mut self, id: u64, doubted: &mut Vec<Answered>) {
+        let Some(files) = self.machines[id as usize - 1]
+            .sequenced
+            .as_ref()
+            .filter(|_| self.keep_ctime)
+        else {
+            return;
+        };
+        for running in self
+            .clients
+            .running
+            .values_mut()
+            .filter(|it| it.node == id && it.logged.is_none())
+        {
+            if let Some(Change::SetMode { ino, mode }) = running.change {
+                running.was_in_place |= files.modes.get(&ino) == Some(&mode);
+                let is_own =
+                    |it: &Change| matches!(it, Change::SetMode { ino: of, mode: to } if (*of, *to) == (ino, mode));
+                doubted.retain(|(change, answer)| !(running.was_in_place && answer.is_ok() && is_own(change)));
             }
         }
     }

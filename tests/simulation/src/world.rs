@@ -134,7 +134,7 @@ pub struct World {
     /// The setting `recordings.write_behind`.
     pub(super) write_behind: bool,
     /// The setting `recordings.keep_ctime`.
-    keep_ctime: bool,
+    pub(super) keep_ctime: bool,
     /// How long a node with a higher priority must have been ready for a failback. `None` turns failback off. If it is
     /// set, the simulated PBX also reports no calls.
     pub(super) failback_after_ms: Option<u64>,

@@ -61,6 +61,8 @@ fn a_busy_pbx_and_a_refused_probe_stay_but_an_unreachable_one_moves() {
         "nft 'table inet wall { chain a { type filter hook output priority 0; udp dport 5060 drop; }; }'",
     );
     wait_problem(&active, "unit-probe-refused", &["not permitted"]);
+    active.restart_agent().unwrap();
+    wait_status(&active, &["DEGRADED", "unit-probe-refused"]);
     assert_undisturbed(&active);
     sh(
         &active,

@@ -157,7 +157,9 @@ fn with_write_behind_only_writes_to_recordings_return_early() {
 #[test]
 fn keep_ctime_skips_only_what_changes_nothing() {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
-    let lab = lab(LabOptions::default().set("recordings.keep_ctime", true));
+    let lab = lab(LabOptions::default()
+        .set("recordings.keep_ctime", true)
+        .set("timers.hold_ms", 0));
     let active = ready(&lab);
     directories(&active);
     let chmod = |file: &File, mode| file.set_permissions(fs::Permissions::from_mode(mode));

@@ -161,7 +161,8 @@ fn backups_that_are_lost_unreadable_or_repaired_are_not_taken_for_good_ones() {
     site.fail(&script(), "has gone");
     wait_problem(&site.active, "backup-partial", &["symbolic links"]);
 
-    let restored = site.run("echo damaged >repository/snapshots/$(echo damaged | sha256sum | cut -c-64); holdfast backup restore --to first");
+    let restored =
+        site.run("seq 99 >repository/snapshots/$(seq 99 | sha256sum | cut -c-64); holdfast backup restore --to first");
     assert!(restored.contains("do not list all legal holds"), "{restored}");
     // A repair leaves the same difference between the tag and the tree.
     site.run("restic tag --set complete,tree=00000000");

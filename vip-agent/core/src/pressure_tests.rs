@@ -143,3 +143,21 @@ fn a_slow_kernel_keeps_neither_a_start_nor_a_switchover_waiting() {
     world.pass_long(Role::Standby, 8, 6000);
     assert!(!world.reports("kernel-query-failed") && world.take().contains(&Duty::ClearSource));
 }
+
+#[test]
+fn a_new_agent_takes_a_pbx_with_calls_for_one_that_has_come_up() {
+    let policy = || {
+        vec![UnitPolicy {
+            probes: vec![ProbePolicy::default()],
+            ..unit("u0")
+        }]
+    };
+    for cause in [ProbeCause::Busy, ProbeCause::Kernel("full".into())] {
+        let mut world = World::of(policy());
+        world.records = World::of(policy()).activated().records;
+        (world.running[0], world.sick[0], world.has_calls, world.cause) = (true, true, true, cause);
+        world.pass_leased(Role::Active, 7, 10_000);
+        assert!(world.verbs().is_empty() && world.core.units_healthy_since().is_some());
+        assert_eq!(world.state(0), "unhealthy");
+    }
+}

@@ -324,7 +324,7 @@ impl Track {
             let (has_calls, seen) = (check.has_calls, self.combine(now.boot, job, check));
             if !self.discount(now, &seen) {
                 self.hear_seen(now, seen, notices);
-                self.spare_calls(now.boot, has_calls);
+                self.spare_calls(now, has_calls);
             }
         } else {
             self.services.restarted(job, self.next_job);

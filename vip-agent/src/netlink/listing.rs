@@ -3,6 +3,7 @@
 //! Always kept are this agent's own routes, those that cover the VIP, such as the default route, and the one that outranks
 //! a kept route to the same destination. Of the rest, the first ones up to a limit are kept.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
@@ -10,7 +11,7 @@ use rtnetlink::packet_core::Parseable as _;
 use rtnetlink::packet_route::route::RouteMessage;
 
 use super::interface::same_network;
-use super::route::{LOCAL, PROTOCOL};
+use super::route::{LOCAL, MAIN, PROTOCOL};
 use super::{Netlink, bytes_at, dump};
 use crate::error::{Error, Result};
 
@@ -23,9 +24,10 @@ const HEADER_BYTES: usize = 12;
 #[derive(Default)]
 pub(super) struct Listing {
     pub routes: Vec<RouteMessage>,
-    /// How many routes may leave by a VIP's interface, including those beyond the limit.
-    pub on_interfaces: usize,
-    others: usize,
+    /// The tables in which a route that may leave by a VIP's interface was beyond the limit.
+    pub truncated: BTreeSet<u32>,
+    /// The routes of both kinds so far. The main table has limits of its own, because the kernel may list it last.
+    counts: [(usize, usize); 2],
 }
 
 /// What can be told of a route without allocating.
@@ -98,14 +100,17 @@ impl Listing {
     }
 
     fn admits(&mut self, route: Summary, vip: IpAddr, interfaces: &[u32]) -> bool {
+        let (on_interfaces, others) = &mut self.counts[usize::from(route.table == MAIN)];
         if route.is_ours || route.destination.is_none_or(|it| same_network(it, vip, route.prefix)) {
             true
         } else if route.is_unicast && route.interface.is_none_or(|it| interfaces.contains(&it)) {
-            self.on_interfaces += 1;
-            self.on_interfaces <= COPIED_MAX
+            *on_interfaces += 1;
+            self.truncated
+                .extend((*on_interfaces > COPIED_MAX).then_some(route.table));
+            *on_interfaces <= COPIED_MAX
         } else {
-            self.others += 1;
-            self.others <= OTHERS_MAX
+            *others += 1;
+            *others <= OTHERS_MAX
         }
     }
 }

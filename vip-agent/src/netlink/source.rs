@@ -59,9 +59,7 @@ impl Netlink {
     /// Brings the copies up to date. The VIP must be on this node, because the kernel takes no other source.
     pub async fn set_source(&mut self) -> Result<()> {
         let (link, tables) = (self.attachment().await?, self.tables().await?);
-        let Listing {
-            routes, on_interfaces, ..
-        } = self.spare_routes(link.interface.index).await?;
+        let Listing { routes, truncated, .. } = self.spare_routes(link.interface.index).await?;
         self.has_default_route = routes.iter().any(|route| {
             table(route) == MAIN
                 && route.header.destination_prefix_length == 0
@@ -87,8 +85,10 @@ impl Netlink {
         let mut missing = Vec::from_iter(missing.into_values().flatten());
         // The kernel refuses a gateway to which it has no route yet.
         missing.sort_by_key(has_gateway);
-        self.table_error = (on_interfaces > COPIED_MAX)
-            .then(|| format!("{on_interfaces} routes leave by its interface, and only {COPIED_MAX} are copied"));
+        self.table_error = truncated
+            .iter()
+            .find(|it| tables.contains_key(it))
+            .map(|table| format!("table {table}: over {COPIED_MAX} routes leave by its interface"));
         for copy in missing {
             match (table(&copy), self.put_in_front(self.with_realm(copy)).await) {
                 (MAIN, added) | (_, added @ Ok(())) => added?,

@@ -328,3 +328,21 @@ fn the_vip_of_a_bridge_port_belongs_on_the_bridge_and_needs_the_ports_link() {
         assert!(!netlink.find_interface().await.expect("found").has_link);
     });
 }
+
+#[test]
+fn a_large_table_does_not_displace_the_routes_of_the_main_one() {
+    in_namespace(|| async {
+        let batch = tempfile::NamedTempFile::new().unwrap();
+        let route = |n: u32| format!("route add 100.64.{}.{} via 10.99.0.9 table 100\n", n / 256, n % 256);
+        std::fs::write(
+            &batch,
+            String::from_iter((0..5000).map(route)) + "route add 192.0.2.0/24 via 10.99.0.9\n",
+        )
+        .unwrap();
+        ip(format!("-batch {}", batch.path().display())).await;
+        let mut netlink = open(VIP, 24);
+        netlink.put_address().await.expect("added");
+        netlink.set_source().await.expect("source set");
+        assert_eq!(source_towards("192.0.2.1").await.to_string(), VIP);
+    });
+}

@@ -26,6 +26,8 @@ pub(super) struct History {
     needed: BTreeSet<u64>,
     /// The ids of the repositories that `holdfast backup setup` has replaced, the latest first.
     replaced: Vec<String>,
+    /// No backup has been made since that setup, so the repository may be append-only.
+    pub(super) is_untried: bool,
 }
 
 impl State for History {
@@ -67,6 +69,7 @@ impl History {
             .collect();
         records.write(&Self {
             repository: id,
+            is_untried: false,
             ..history
         })
     }
@@ -78,6 +81,7 @@ pub(crate) fn note_setup(repository: &Repository, socket: &Path) -> Result<()> {
     let mut history: History = records.read()?;
     history.replaced.insert(0, history.repository.clone());
     history.replaced.retain(|it| *it != id && !it.is_empty());
+    history.is_untried = true;
     history.replaced.dedup();
     history.replaced.truncate(REPLACED_MAX);
     records.write(&history)

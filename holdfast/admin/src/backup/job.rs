@@ -17,7 +17,7 @@ use super::download::ensure_whole;
 use super::history::History;
 use super::inventory::Inventory;
 use super::locks::{self, Need};
-use super::origin::{COMPLETE, ENTRIES, FILE_SYSTEM, INCOMPLETE, KEEP, LARGE_ATTRIBUTES, NUMBER, TREE, now};
+use super::origin::{COMPLETE, ENTRIES, FILE_SYSTEM, INCOMPLETE, KEEP, LARGE_ATTRIBUTES, NUMBER, now};
 use super::repository::literal;
 use super::state::Records;
 use super::{Backup, Failed, Repository, SNAPSHOT, SiteFiles, prune};
@@ -84,9 +84,15 @@ impl Job<'_> {
         if let Some(lacks) = inventory.lacks() {
             self.observer.note(&format!("Warning: this backup lacks {lacks}."));
         }
-        let (id, last_number) = (repository.id()?, records.read::<History>()?.last_number());
+        let (id, history) = (repository.id()?, records.read::<History>()?);
         let was_append_only = records.read::<AppendOnly>()?.0.as_ref() == Some(&id);
-        let (saved, all) = self.save(&arguments, was_append_only.then_some(inventory.entries), last_number)?;
+        let entries = (was_append_only || history.is_untried).then_some(inventory.entries);
+        let (mut saved, mut all) = self.save(&arguments, entries, history.last_number())?;
+        if history.is_untried && !was_append_only {
+            // This shows whether the repository is append-only. If so, both of the records that it keeps are complete.
+            let tags = [&saved.tags[..], &[saved.tree_tag()]].concat();
+            (saved, all) = retag(repository, &saved, &tags, self.observer)?;
+        }
         History::note_backup(&records, id.clone(), &saved, &all, self.observer)?;
         let twin = all.iter().find(|it| Some(&it.id) == saved.original.as_ref());
         let is_append_only = twin.map_or(Ok(was_append_only), |it| prune::is_refused(repository, &it.id))?;
@@ -98,7 +104,7 @@ impl Job<'_> {
                 .keep
                 .map(|name| format!(" Give it `--keep-tag {KEEP}{name}`, or this backup expires there."));
             self.observer.note(&format!(
-                "The repository is append-only, so its server must do the pruning, with `restic forget --prune --tag {FILE_SYSTEM}{}`.{}",
+                "The repository is append-only, so its server must do the pruning, with `restic forget --prune --tag {COMPLETE},{FILE_SYSTEM}{}`.{}",
  self.source.file_system_created_ns,                kept.unwrap_or_default()
             ));
         }
@@ -196,7 +202,7 @@ impl Job<'_> {
         if entries.is_none() {
             let (saved, _) = outcome.and_then(|()| find_new())?;
             complete.extend(saved.has(LARGE_ATTRIBUTES).then(|| LARGE_ATTRIBUTES.to_owned()));
-            complete.push(format!("{TREE}{:.8}", saved.tree));
+            complete.push(saved.tree_tag());
             return retag(repository, &saved, &complete, self.observer).context("marking the backup as complete");
         }
         let found = match find_new() {

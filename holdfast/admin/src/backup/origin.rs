@@ -48,7 +48,7 @@ pub struct Backup {
     pub(super) tags: Vec<String>,
     /// The id that it had before its tags were first changed.
     pub(super) original: Option<String>,
-    /// It is tagged `complete`, but has a twin that says otherwise. An append-only repository keeps both.
+    /// It is tagged `complete`, but a later record has replaced it. An append-only repository keeps both.
     #[serde(skip)]
     pub(super) is_withdrawn: bool,
     /// The date of a neighbour, if its own cannot be right.
@@ -86,6 +86,10 @@ pub(super) fn rfc3339<'de, D: Deserializer<'de>>(from: D) -> Result<Timestamp, D
 impl Backup {
     pub(super) fn has(&self, tag: &str) -> bool {
         self.tags.iter().any(|own| own == tag)
+    }
+
+    pub(super) fn tree_tag(&self) -> String {
+        format!("{TREE}{:.8}", self.tree)
     }
 
     pub fn is_complete(&self) -> bool {

@@ -268,7 +268,7 @@ impl Repository {
         let withdrawn = BTreeSet::from_iter(
             backups
                 .iter()
-                .filter(|it| it.has(INCOMPLETE))
+                .filter(|it| it.has(INCOMPLETE) || it.has(&it.tree_tag()))
                 .filter_map(|it| it.original.clone()),
         );
         backups

@@ -285,6 +285,8 @@ impl Pass<'_> {
             );
         }
         let own_device = into.metadata().with_context(|| unreadable(&into.path()))?.dev();
+        // `leave` also copies a directory that has stayed local, within one file system.
+        let is_into_mount = rustix::fs::fstatfs(into.open_directory()?)?.f_type == libc::FUSE_SUPER_MAGIC;
         if let Err(error) = self.make_directory(into, &top) {
             self.end(into, error);
         }
@@ -296,7 +298,7 @@ impl Pass<'_> {
             if self.has_ended() {
                 break;
             }
-            if listed.dev() == own_device {
+            if listed.dev() == own_device && is_into_mount {
                 bail!(
                     "{} is the Holdfast mount under another name and cannot be part of the source",
                     escape::path(from.path())

@@ -11,7 +11,7 @@ use holdfast_proto::recordings::{
 use holdfast_recordings::active::{Active as _, lock};
 use holdfast_recordings::internal::Survey;
 use holdfast_recordings::policy::{self, Deadline};
-use holdfast_recordings::purge::{Choice, Purge};
+use holdfast_recordings::purge::Purge;
 use holdfast_recordings::{Error, Volume as _, carried, deletions, is_within};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -128,7 +128,7 @@ async fn hold(
     let until = session.boottime() + UPLOAD_WITHIN;
     let mut selected = loop {
         let shared = session.work().catalog.read().await;
-        let selected = Purge::select(session, &request.paths, Choice::All)?;
+        let selected = Purge::select_for_hold(session, &request.paths)?;
         drop(shared);
         if request.release || !selected.awaits_upload() || session.boottime() > until {
             break selected;

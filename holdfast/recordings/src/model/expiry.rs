@@ -156,7 +156,7 @@ impl Site {
     }
 
     fn set_hold(&self, archive: &Archive, path: Bytes, hold: Option<&LegalHold>) -> Result<()> {
-        let mut selected = Purge::select(&self.cluster, &[path], Choice::All)?;
+        let mut selected = Purge::select_for_hold(&self.cluster, &[path])?;
         while let Some((_, outcome)) = now(selected.hold_next(&self.cluster, archive, hold)) {
             outcome?;
         }

@@ -1,14 +1,20 @@
-//! Sets or ends a legal hold on the recordings that a purge of the same paths would remove.
+//! Sets or ends a legal hold on the recordings that a purge or an expiry of the same paths would remove.
 
 use bytes::Bytes;
 use holdfast_proto::recordings::LegalHold;
 
-use super::{Parts, Purge};
+use super::{Choice, Parts, Purge};
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed, put};
 use crate::{Error, Result, Volume, carried, hold, is_within};
 
 impl Purge {
+    /// Finds all that could expire at these paths. That includes the copies of files that have left the recordings.
+    #[doc(hidden)]
+    pub fn select_for_hold(volume: &impl Volume, paths: &[Bytes]) -> Result<Self> {
+        Self::gather(volume, paths, Choice::All, true)
+    }
+
     pub fn has_any_within(&self, path: &[u8]) -> bool {
         self.recordings.values().any(|parts| is_within(&parts.path, path))
     }

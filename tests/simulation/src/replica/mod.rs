@@ -148,6 +148,8 @@ impl Replica {
     /// Submits a write as a FUSE thread does, and runs a round only if the node asks for one.
     pub(super) fn write_directly(&mut self, request: Request, epoch: RoleEpoch, turn: &mut Turn<'_>) {
         let write = self.node.write_directly(turn.now, request, epoch);
+        // An entry always comes with an observation.
+        let has_entry = !write.actions.is_empty();
         self.carry_out(write.actions, turn);
         if let Some(reply) = write.reply {
             reply(Ok(()));
@@ -160,7 +162,7 @@ impl Replica {
             .round_due_in_ms(turn.now.boot_ms)
             .map(|in_ms| turn.now.boot_ms + in_ms);
         assert!(
-            self.wakes_at_ms.is_some() && self.wakes_at_ms <= due_ms,
+            !has_entry || (self.wakes_at_ms.is_some() && self.wakes_at_ms <= due_ms),
             "no round is scheduled in time for a sequenced write"
         );
     }

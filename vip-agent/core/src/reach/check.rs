@@ -117,12 +117,12 @@ impl Check {
         })
     }
 
-    /// The state becomes unknown. A local probe keeps its state instead, so that the standbys go on testing the VIP.
+    /// The state becomes unknown. A local probe counts as passed instead, so that the standbys go on testing the VIP.
     pub(super) fn hear_refusal(&mut self, now: BootMs, job: u64, why: &str) {
-        match self.subject {
-            _ if self.job.take_if(|id| *id == job).is_none() => {}
-            Subject::LocalProbe(_) => self.ended = now,
-            _ => (self.streak, self.refusal) = (0, Some(why.to_owned())),
+        if matches!(self.subject, Subject::LocalProbe(_)) {
+            self.hear(now, job, None);
+        } else if self.job.take_if(|id| *id == job).is_some() {
+            (self.streak, self.refusal) = (0, Some(why.to_owned()));
         }
     }
 

@@ -124,8 +124,8 @@ impl Reach {
     fn judge_dns(&self, now: BootMs, check: &Check, verdict: &mut Verdict) {
         if self.is_active() && check.state(now) == State::Failing {
             let what = match self.is_dns_silent_everywhere(now) {
-                true => "DNS answers no node, so a slow start of the PBX gets up to 15 minutes",
-                false => "the PBX starts slowly, and DNS does not answer this node although it answers another",
+                true => "DNS answers no node within two seconds, so a slow start of the PBX gets up to 15 minutes",
+                false => "the PBX starts slowly, and DNS keeps this node waiting, but not all others",
             };
             verdict.add(Kind::DnsSilent, "", what.to_owned());
         }

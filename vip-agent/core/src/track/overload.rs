@@ -8,17 +8,24 @@ use holdfast_status::Kind;
 
 use super::{Step, Track};
 use crate::Goal;
-use crate::clock::BootMs;
+use crate::clock::Now;
 use crate::unit::{ProbeCause, State};
 
 impl Track {
     /// Takes back the failure that a check has just counted.
-    pub(super) fn spare_calls(&mut self, now: BootMs, has_calls: bool) {
+    pub(super) fn spare_calls(&mut self, now: Now, has_calls: bool) {
         let is_explained = self.probes.counted_causes().all(|cause| match cause {
             ProbeCause::Busy => has_calls,
             ProbeCause::Kernel(_) => has_calls || self.state == State::Healthy,
             ProbeCause::Unit => false,
         });
+        if is_explained && self.state == State::Starting && self.probes.counted_failure().is_some() {
+            // Its calls show that it has come up, as when a new agent adopts it.
+            let seen = self.episode.seen.take();
+            self.enter(now, State::Healthy, self.detail.clone());
+            (self.episode.seen, self.exhausted) = (seen, None);
+        }
+        let now = now.boot;
         self.episode.is_busy = is_explained && self.probes.counted_causes().any(|it| *it == ProbeCause::Busy);
         let is_spared = if is_explained {
             self.episode.overloaded_since = None;

@@ -5,10 +5,11 @@ use vip_agent_core::internal::ProbeCause;
 use crate::error::Error;
 
 /// Returns why this machine could not make a check. A full conntrack table drops a new TCP connection without an error, so
-/// it explains every failure but an answer.
+/// it explains a timeout too. A refused connection, a status code and an exit code are answers.
 pub(crate) fn shortage(error: &Error) -> Option<String> {
-    let is_answer = matches!(error, Error::Busy { .. }) || error.errno() == Some(libc::ECONNREFUSED);
-    match full_conntrack_table().filter(|_| !is_answer) {
+    let is_silence = matches!(error, Error::NoAnswer { .. } | Error::CommandSlow { .. })
+        || matches!(error.errno(), Some(libc::EPERM | libc::ENOMEM | libc::ENOBUFS));
+    match full_conntrack_table().filter(|_| is_silence) {
         Some(most) => Some(format!("the conntrack table is full with {most} entries")),
         None => error.is_shortage().then(|| error.sentence()),
     }

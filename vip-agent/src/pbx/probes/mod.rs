@@ -51,8 +51,9 @@ pub(crate) async fn probe(health: &Health, environment: &Environment, within: Du
 }
 
 pub(crate) async fn limited(within: Duration, doing: &str, probe: impl Future<Output = Result<()>>) -> Result<()> {
-    let slow = || Error::Unhealthy {
-        what: format!("{doing}: no answer within {within:?}"),
+    let slow = || Error::NoAnswer {
+        doing: doing.to_owned(),
+        after: within,
     };
     tokio::time::timeout(within, probe)
         .await

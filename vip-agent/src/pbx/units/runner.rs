@@ -31,6 +31,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The calls are counted once the probes have taken this long, so that a hung unit does not cost two timeouts.
 const SLOW_PROBE: Duration = Duration::from_millis(500);
 
+/// systemd's default. A start that somebody else has requested is left alone for at least this long.
+const SYSTEMD_START_TIMEOUT: Duration = Duration::from_secs(90);
+
 enum Control {
     Command(Command),
     Systemd(Systemd),
@@ -52,6 +55,8 @@ pub(crate) struct Runner {
     has_failed_to_start: AtomicBool,
     /// True once it is known whether an earlier agent has left the unit frozen.
     is_adopted: AtomicBool,
+    /// The last `calls_command` that has ended in time since the start has reported calls.
+    had_calls: AtomicBool,
 }
 
 impl Runner {
@@ -92,6 +97,7 @@ impl Runner {
             cluster: context.cluster.clone(),
             version: Version::new(context.cluster.clone()),
             is_adopted: AtomicBool::new(false),
+            had_calls: AtomicBool::new(false),
         }
     }
 
@@ -208,19 +214,22 @@ impl Runner {
     pub(super) async fn count_calls(&self) -> std::result::Result<u32, String> {
         let unit = self.settings.get();
         let failed = |what: &str| format!("the calls_command of unit {} {what}", self.name);
-        match probes::output_of(&unit.calls_command, &self.environment, unit.health_timeout).await {
+        let count = match probes::output_of(&unit.calls_command, &self.environment, unit.health_timeout).await {
             Ok(output) => output
                 .trim()
                 .parse()
                 .map_err(|_| failed("did not print a whole number")),
-            Err(Error::CommandSlow { .. }) => Err(failed("exceeded health_timeout_ms")),
+            Err(Error::CommandSlow { .. }) => return Err(failed("exceeded health_timeout_ms")),
             Err(Error::CommandFailed { code: Some(code), .. }) => Err(failed(&format!("exited with {code}"))),
             Err(_) => Err(failed("could not be run")),
-        }
+        };
+        self.had_calls.store(matches!(count, Ok(1..)), Ordering::Relaxed);
+        count
     }
 
     async fn start(&self) -> Outcome {
         info!(unit = self.name, "starting");
+        self.had_calls.store(false, Ordering::Relaxed);
         let allowed = async {
             self.binds.prepare(&self.name).await?;
             self.version
@@ -384,6 +393,11 @@ impl Runner {
         match &self.control {
             Control::Systemd(systemd) if check.engine_error.is_none() && !matches!(check.seen, Seen::Unclear(_)) => {
                 check.intervention = systemd.intervention().await;
+                // The drop-in has raised systemd's own limit, so the core must end a start that hangs.
+                let limit = self.settings.get().start_timeout.max(SYSTEMD_START_TIMEOUT);
+                if check.intervention == Some(Intervention::Restart) && systemd.starting_for().await > Some(limit) {
+                    check.intervention = None;
+                }
             }
             Control::Compose(compose) => compose.add_interventions(&mut check.services).await,
             _ => {}
@@ -474,6 +488,9 @@ impl Runner {
             _ => self.probe(&unit, &mut check.has_calls).await,
         };
         let errors = || results.iter().filter_map(|result| result.as_ref().err());
+        // A full PBX may be too slow to count its calls.
+        check.has_calls |=
+            errors().any(|it| matches!(it, Error::Busy { .. })) && self.had_calls.load(Ordering::Relaxed);
         let do_all_pass = !results.is_empty() && errors().next().is_none();
         match (&check.seen, &self.control) {
             // Evidence outranks an unknown state, so the probes decide.

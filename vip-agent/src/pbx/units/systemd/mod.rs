@@ -306,7 +306,22 @@ impl Systemd {
 
     /// Returns true if the service has ended, and counts as activating only because of its `Restart=`.
     pub(super) async fn awaits_restart(&self) -> bool {
-        self.text("SubState").await.is_ok_and(|it| it == "auto-restart")
+        self.text("SubState")
+            .await
+            .is_ok_and(|it| it.starts_with("auto-restart"))
+    }
+
+    /// Returns how long the present start has taken, or `None` if the service is not starting.
+    pub(super) async fn starting_for(&self) -> Option<Duration> {
+        self.state().await.ok().filter(|it| it == "activating")?;
+        let began_us = self
+            .property("Unit", "InactiveExitTimestampMonotonic")
+            .await
+            .ok()?
+            .try_into()
+            .ok()?;
+        let now = Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Monotonic)).ok()?;
+        now.checked_sub(Duration::from_micros(began_us))
     }
 
     /// Returns true if the kernel shows that the service has ended.
