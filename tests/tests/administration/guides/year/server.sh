@@ -98,23 +98,13 @@ wipe_store() {
     rm -rf /var/lib/holdfast/*
 }
 
-# The next start waits for DNS for longer than the default timeouts of Holdfast and systemd, as with a trunk by name.
+# Without DNS, Asterisk starts more slowly than the default timeouts of Holdfast and systemd allow. Neither may end that.
 crash_into_slow_start() {
-    mkdir -p /run/systemd/system/asterisk.service.d
-    printf '[Service]\nExecStartPre=-/bin/sh -c "echo start >>/tmp/starts; getent ahostsv4 a. b. c. d. e. f. g. h. i. j."\n' \
-        >/run/systemd/system/asterisk.service.d/slow.conf
-    systemctl daemon-reload
     systemctl kill --signal KILL asterisk
     until holdfast status | grep dns-silent; do sleep 1; done
-    rm /tmp/starts
-}
-
-# Succeeds once that start has ended without having been repeated.
-end_slow_start() {
-    systemctl is-active asterisk
-    test ! -e /tmp/starts
-    rm -f /run/systemd/system/asterisk.service.d/slow.conf
-    systemctl daemon-reload
+    invocation=$(systemctl show --property InvocationID asterisk)
+    sleep 85
+    test "$(systemctl show --property InvocationID asterisk)" = "$invocation"
 }
 
 # The machines share the host's memory. So the leak is small, and itself evicts what a full machine would lose.
