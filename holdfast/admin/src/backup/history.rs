@@ -26,7 +26,7 @@ pub(super) struct History {
     needed: BTreeSet<u64>,
     /// The ids of the repositories that `holdfast backup setup` has replaced, the latest first.
     replaced: Vec<String>,
-    /// No backup has been made since that setup, so the repository may be append-only.
+    /// No tag has been changed since that setup, so the repository may be append-only.
     pub(super) is_untried: bool,
 }
 
@@ -69,7 +69,7 @@ impl History {
             .collect();
         records.write(&Self {
             repository: id,
-            is_untried: false,
+            is_untried: history.is_untried && saved.original.is_none(),
             ..history
         })
     }

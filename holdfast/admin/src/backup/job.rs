@@ -86,9 +86,11 @@ impl Job<'_> {
         }
         let (id, history) = (repository.id()?, records.read::<History>()?);
         let was_append_only = records.read::<AppendOnly>()?.0.as_ref() == Some(&id);
-        let entries = (was_append_only || history.is_untried).then_some(inventory.entries);
+        // Newer restic releases cannot change a tag beside any lock, and that of a dead node lasts half an hour.
+        let can_retag = !was_append_only && repository.list("locks")?.is_empty();
+        let entries = (!can_retag || history.is_untried).then_some(inventory.entries);
         let (mut saved, mut all) = self.save(&arguments, entries, history.last_number())?;
-        if history.is_untried && !was_append_only {
+        if history.is_untried && can_retag {
             // This shows whether the repository is append-only. If so, both of the records that it keeps are complete.
             let tags = [&saved.tags[..], &[saved.tree_tag()]].concat();
             (saved, all) = retag(repository, &saved, &tags, self.observer)?;
@@ -127,7 +129,7 @@ impl Job<'_> {
         ]))
     }
 
-    /// Returns the new backup, and all of this host. An append-only repository needs the number of the snapshot's `entries`.
+    /// Returns the new backup, and all of this host. With the number of the snapshot's `entries`, it is complete from the start.
     pub(crate) fn save(
         &self,
         arguments: &[OsString],
