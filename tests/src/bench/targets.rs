@@ -29,7 +29,7 @@ pub(super) fn of(row: &str) -> Option<Target> {
         "4 KiB files: stat, warm" => Speedup(0.5, LOCAL),
         "pgbench -i -s 10" => Speedup(0.5, POSTGRESQL),
         "pgbench, 1 client" | "pgbench, 8 clients" => Speedup(1.0, POSTGRESQL),
-        grown::PERMISSIONS_ROW => Speedup(1.0 / 6.0, LOCAL),
+        grown::PERMISSIONS_ROW => Speedup(0.167, LOCAL),
         grown::RECOVERY_ROW => Speedup(0.56, LOCAL),
         "200 calls every 200 ms: write p50" | "1000 calls every 200 ms: write p50" => Speedup(1.0, OTHER),
         "200 calls every 200 ms: write p99" | "1000 calls every 200 ms: write p99" => Speedup(2.0, OTHER),

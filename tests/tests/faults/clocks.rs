@@ -194,3 +194,17 @@ fn certificates_that_are_not_valid_yet_work_for_every_connection() {
     join.args(["join", "--file"]).arg(token).arg("--into").arg(&into);
     run_ok(join.arg("--store").arg(into.join("store")), PATIENCE).unwrap();
 }
+
+#[test]
+fn a_kept_version_with_a_date_in_the_future_is_reported() {
+    let clocks = Clocks::new();
+    let lab = lab(clocks.options());
+    let active = ready(&lab);
+    let call = active.mnt().join("pbx/recordings/call.wav");
+    fs::create_dir_all(call.parent().unwrap()).unwrap();
+    clocks.set(active.name(), 72);
+    fs::write(&call, vec![1; 10_000]).unwrap();
+    fs::write(&call, "another call").unwrap();
+    clocks.set(active.name(), 0);
+    wait_problem(&active, "recordings-misdated", &["a kept version"]);
+}

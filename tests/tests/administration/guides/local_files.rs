@@ -43,6 +43,7 @@ fn what_is_not_replicated_is_reported_until_it_is_taken_in() {
         "echo new >/etc/pbx/plan; mkdir -m 700 /etc/pbx/keys; head -c 3M /dev/urandom >/etc/pbx/keys/a; ln -s a /etc/pbx/keys/b; touch /etc/pbx/note",
     );
     wait_output(n1, STATUS, "the changes to 4 local files");
+    wait_output(n1, STATUS, "[local-files-changed]");
     assert!(sh(n2, "holdfast pbx local").contains("  -old\n  +new"));
     refused(n2, "holdfast pbx local --copy --yes", "not active");
     sh(n1, "echo other >/etc/pbx/plan; sync /etc/pbx/plan; sleep 1");
@@ -77,6 +78,7 @@ fn what_is_not_replicated_is_reported_until_it_is_taken_in() {
     );
     sh(n2, "install -m 600 /dev/null /etc/pbx/late");
     wait_output(n2, STATUS, "of editor.service) uses the local /etc/pbx");
+    wait_output(n2, STATUS, "! [stale-directory-in-use] n2");
     sh(
         n2,
         "systemctl stop editor; holdfast pbx local --copy --force --yes; stat -c %a.%s /etc/pbx/late | grep -x 600.2",
