@@ -151,9 +151,7 @@ impl Register {
         loop {
             let view = views.take();
             let role = view.role;
-            if view.leader.is_some_and(|leader| leader != self.local.id().0) {
-                register::end_local_stop(&*self);
-            }
+            register::follow_view(&*self, view.leader.is_some_and(|leader| leader != self.local.id().0));
             if matches!(role, Role::Promoting { .. } | Role::Active { .. }) && !self.is_confirmed_in(role.term()) {
                 if !register::read_before_start(&*self).await {
                     tracing::warn!("no peer answers on the control port; this node follows the orders that it has");

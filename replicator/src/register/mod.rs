@@ -198,6 +198,16 @@ pub fn stop_without_quorum(node: &impl Environment) -> Orders {
     change
 }
 
+/// Call this at each change of the node's view. An empty store may have been given a history without any message of the
+/// register, and must not go on obeying the orders of another.
+#[doc(hidden)]
+pub fn follow_view(node: &impl Environment, does_peer_lead: bool) {
+    history::settle(node);
+    if does_peer_lead {
+        end_local_stop(node);
+    }
+}
+
 /// Ends a stop without a quorum. Call this when another node leads, or a later failover would find the PBX stopped.
 pub fn end_local_stop(node: &impl Environment) {
     let name = node.own_name();

@@ -163,9 +163,7 @@ impl Node {
         loop {
             let view = self.port.view();
             let role = view.role;
-            if view.leader.is_some_and(|leader| leader != self.port.id().0) {
-                register::end_local_stop(&self);
-            }
+            register::follow_view(&self, view.leader.is_some_and(|leader| leader != self.port.id().0));
             if matches!(role, Role::Promoting { .. } | Role::Active { .. })
                 && self.handle.state().confirmed_term < role.term()
             {

@@ -9,7 +9,7 @@ const SAMPLE: u64 = 220;
 /// Seeds that once found a bug, such as more data in memory than a short log holds, a cluster in which no node could be
 /// the source of a resync, or a bug in the simulator itself. A seed stops reproducing its case when the way of choosing
 /// faults changes.
-const KNOWN: [u64; 27] = [
+const KNOWN: [u64; 28] = [
     219,
     316,
     393,
@@ -21,6 +21,7 @@ const KNOWN: [u64; 27] = [
     60_554,
     70_085,
     80_170,
+    990_669,
     7_910_640,
     7_910_763,
     7_911_041,
