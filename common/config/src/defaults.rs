@@ -179,6 +179,10 @@ impl Unit {
             keep_local: Vec::new(),
             local_data: Vec::new(),
             version_command: Vec::new(),
+            restores_calls: false,
+            check_command: Vec::new(),
+            drop_in: String::new(),
+            cluster_only: false,
             manual_stop_limit: None,
             health_overload: None,
         }

@@ -355,6 +355,14 @@ pub struct Unit {
     pub manual_stop_limit: Option<Duration>,
     /// While `calls_command` reports calls, failing probes are a fault only after this time.
     pub health_overload: Option<Duration>,
+    /// The unit restores its calls at a start, unless a graceful stop has hung them up.
+    pub restores_calls: bool,
+    /// The command that prints a line about each thing that would spoil a failover. It is empty if it is not set.
+    pub check_command: Vec<String>,
+    /// Settings for the unit's systemd service, which apply while it belongs to the cluster.
+    pub drop_in: String,
+    /// The unit does not run before a migration or after `holdfast leave`.
+    pub cluster_only: bool,
 }
 
 impl Config {
@@ -416,6 +424,7 @@ impl Unit {
         }
         commands.push(("calls_command", &self.calls_command));
         commands.push(("version_command", &self.version_command));
+        commands.push(("check_command", &self.check_command));
         commands.retain(|(_, command)| !command.is_empty());
         commands
     }

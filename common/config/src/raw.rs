@@ -181,4 +181,8 @@ pub(crate) struct Unit {
     pub(crate) version_command: Option<Vec<String>>,
     pub(crate) manual_stop_limit_ms: Option<u64>,
     pub(crate) health_overload_ms: Option<u64>,
+    pub(crate) restores_calls: Option<bool>,
+    pub(crate) check_command: Option<Vec<String>>,
+    pub(crate) drop_in: Option<String>,
+    pub(crate) cluster_only: Option<bool>,
 }

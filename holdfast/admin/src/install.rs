@@ -85,6 +85,9 @@ pub fn check_machine(config: &Config, say: Show<'_>) -> Result<()> {
 
 /// Offers to open Holdfast's ports if the firewall lacks the rules. Returns true if it has added them.
 pub fn offer_ports(config: &Config, confirm: impl FnOnce(&str) -> Result<bool>, say: Show<'_>) -> Result<bool> {
+    crate::profile::Profile::firewall_advice(config)
+        .iter()
+        .try_for_each(|line| say(line))?;
     let opened = firewall::fault(config).and_then(|fault| {
         let Some(fault) = fault else { return Ok(false) };
         say(&format!("{fault}."))?;

@@ -29,16 +29,19 @@ mod observer;
 pub mod outcome;
 mod pbx;
 pub mod procedures;
+mod profile;
 pub mod recordings;
 mod recover;
 pub mod restore;
 mod runner;
+mod unit_check;
 
 #[doc(hidden)]
 pub mod internal {
     pub use crate::pbx::{
         is_working, obstacle_to_start, obstacle_to_start_of, surveyed_status, wait_until_running, wait_until_stopped,
     };
+    pub use crate::profile::{Directories, Profile};
     pub use crate::recover::{Dialogue, Recovery, describe_last_heard};
 }
 

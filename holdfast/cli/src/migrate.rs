@@ -8,12 +8,12 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_admin::import;
-use holdfast_admin::migrate::{Data, freepbx, jobs, projects};
+use holdfast_admin::migrate::{Data, jobs, projects};
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links};
+use holdfast_admin::{import, internal};
 use holdfast_config::preflight::files::resolve_parent;
-use holdfast_config::{ClassRule, Config, Unit, UnitControl, defaults, edit, text};
+use holdfast_config::{ClassRule, Config, Unit, defaults, edit, text};
 use holdfast_daemon::host::migration::{aside, binds, links};
 use holdfast_daemon::host::mounts;
 use holdfast_host::procedures::OLD_MIGRATION_MARKER;
@@ -21,7 +21,7 @@ use holdfast_host::shell_line;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::mounts::Mount;
 
-use self::discovery::{Discovery, without_unused_database};
+use self::discovery::Discovery;
 use crate::init::{Placeholders, Profile, addresses, parse};
 use crate::output::say;
 use crate::procedure::{Flags, Screen, ensure_session_survives};
@@ -74,13 +74,16 @@ pub struct Migrate {
     /// This node's configuration
     #[arg(long, value_name = "FILE", default_value = defaults::CONFIG_FILE)]
     config: PathBuf,
+    /// What `--profile` means on this server.
+    #[arg(skip)]
+    profile: Option<internal::Profile>,
 }
 
 #[derive(Args)]
 #[group(required = true, multiple = false)]
 struct Pbx {
-    /// Use the units of this PBX
-    #[arg(long, value_name = "PBX")]
+    /// Use the units of this PBX: portsip, kamailio, asterisk, freeswitch, or a profile's directory
+    #[arg(long, value_name = "PBX", value_parser = Profile::parse)]
     profile: Option<Profile>,
     /// A systemd service of the PBX. Repeat the option in the order in which the services start
     #[arg(long, value_name = "NAME")]
@@ -98,6 +101,19 @@ struct Pbx {
 
 fn replicated(units: &[Unit]) -> BTreeSet<PathBuf> {
     links(units).into_iter().chain(binds(units)).collect()
+}
+
+fn parse_units(config: &Config, template: &str) -> Result<Vec<Unit>> {
+    // Only the directories and services matter here, so any address will do as the VIP.
+    let placeholders = Placeholders::new(config.cluster.nodes[config.this].address, &config.mount.path, None)?;
+    let bare = holdfast_config::render(&Config {
+        units: Vec::new(),
+        ..config.clone()
+    });
+    let with_units = holdfast_config::parse_without_keys(&config.file, &(bare + &placeholders.fill(template)));
+    Ok(with_units
+        .context("the units would make the configuration invalid")?
+        .units)
 }
 
 /// Tells the operator when and how to delete the directories that were set aside.
@@ -129,7 +145,7 @@ fn old_data_advice(data: &Data) -> String {
 }
 
 impl Migrate {
-    pub fn run(self) -> Result<()> {
+    pub fn run(mut self) -> Result<()> {
         ensure!(
             !matches!(self.config.try_exists(), Ok(false)),
             "{} does not exist. Run `holdfast setup` first",
@@ -151,13 +167,9 @@ impl Migrate {
             };
         }
         if self.pbx.from_links {
-            let is_asterisk =
-                |unit: &Unit| matches!(&unit.control, UnitControl::Systemd { unit } if unit == "asterisk.service");
             let has_links = |unit: &Unit| !unit.links.is_empty();
-            let discovery = Discovery {
-                is_asterisk: config.units.iter().any(is_asterisk),
-                ..self.discovery(&config.units)
-            };
+            self.profile = internal::Profile::of_units(&config.units);
+            let discovery = self.discovery(config.units.clone());
             let mut discovered = self.named()?;
             if config.units.iter().any(has_links) {
                 let known = replicated(&config.units)
@@ -173,21 +185,31 @@ impl Migrate {
                 )?),
             };
         }
-        let units = self.parsed_units(&config)?;
-        let (data, discovery) = (&self.data(&config, &units)?, self.discovery(&units));
+        self.profile = self
+            .pbx
+            .profile
+            .map(|it| internal::Profile::load_installed(&it.source()))
+            .transpose()?;
+        let required = self
+            .profile
+            .as_ref()
+            .map_or_else(|| self.units(), internal::Profile::required_units)?;
+        let data = &self.data(&config, &parse_units(&config, &required)?)?;
+        // The optional units follow from what runs, which changes when an interrupted migration is undone.
+        let discovery = || anyhow::Ok(self.discovery(parse_units(&config, &self.units()?)?));
         let is_bound = matches!(data, Data::Linked(_));
         let (text, with_classes) =
-            self.with_classes(&config, if is_bound { discovery.classes() } else { Vec::new() })?;
+            self.with_classes(&config, if is_bound { discovery()?.classes() } else { Vec::new() })?;
         let migration = Migration {
             data,
             discover: &|| {
                 if is_bound {
-                    discovery.directories(data.directories())
+                    discovery()?.directories(data.directories())
                 } else {
                     Ok(Vec::new())
                 }
             },
-            request: &|data| self.request(&config, &text, data, &discovery),
+            request: &|data| self.request(&config, &text, data, &discovery()?),
             with_classes: (with_classes.classes != config.classes).then(|| text.clone()),
             stop: self.stop.as_deref(),
             start: self.start.as_deref(),
@@ -226,10 +248,6 @@ impl Migrate {
         local::run(cluster::summarize(&config))
     }
 
-    fn is_freepbx(&self) -> bool {
-        self.pbx.profile == Some(Profile::Asterisk) && freepbx::is_installed()
-    }
-
     /// Returns the template of the `[[unit]]` tables.
     fn units(&self) -> Result<String> {
         let service = |name: &String| {
@@ -240,31 +258,11 @@ impl Migrate {
                 format!("{stem}.service")
             )
         };
-        let units = match (self.pbx.profile, &self.pbx.units) {
-            (Some(profile), _) if self.is_freepbx() => freepbx::units(profile.units())?,
-            (Some(profile), _) => profile.units().to_owned(),
-            (_, Some(file)) => text::read(file).with_context(|| format!("reading {}", escape::path(file)))?,
-            _ => self.pbx.service.iter().map(service).collect(),
-        };
-        Ok(if self.pbx.profile == Some(Profile::Asterisk) {
-            without_unused_database(units)
-        } else {
-            units
-        })
-    }
-
-    fn parsed_units(&self, config: &Config) -> Result<Vec<Unit>> {
-        // Only the directories and services matter here, so any address will do as the VIP.
-        let placeholders = Placeholders::new(config.cluster.nodes[config.this].address, &config.mount.path, None)?;
-        let bare = holdfast_config::render(&Config {
-            units: Vec::new(),
-            ..config.clone()
-        });
-        let with_units =
-            holdfast_config::parse_without_keys(&config.file, &(bare + &placeholders.fill(&self.units()?)));
-        Ok(with_units
-            .context("the units would make the configuration invalid")?
-            .units)
+        match (&self.profile, &self.pbx.units) {
+            (Some(profile), _) => profile.units(),
+            (_, Some(file)) => text::read(file).with_context(|| format!("reading {}", escape::path(file))),
+            _ => Ok(self.pbx.service.iter().map(service).collect()),
+        }
     }
 
     /// Returns the directories on the command line.
@@ -281,10 +279,10 @@ impl Migrate {
         self.directories.iter().map(resolve).collect()
     }
 
-    fn discovery<'a>(&self, units: &'a [Unit]) -> Discovery<'a> {
+    fn discovery(&self, units: Vec<Unit>) -> Discovery<'_> {
         Discovery {
             units,
-            is_asterisk: self.pbx.profile == Some(Profile::Asterisk),
+            profile: self.profile.as_ref(),
             is_scripted: self.yes || self.dry_run,
         }
     }
@@ -360,10 +358,13 @@ impl Migrate {
             !future.units.is_empty(),
             "--units: expected at least one [[unit]] table; got none"
         );
-        if self.is_freepbx() {
-            say(
-                "This is FreePBX, so its web server and its database password are included. Holdfast is tested only with a stand-in for it.",
-            )?;
+        for line in self
+            .profile
+            .iter()
+            .filter_map(internal::Profile::note)
+            .flat_map(str::lines)
+        {
+            say(&escape::printable(line))?;
         }
         // The operator's own command may stop any of them.
         if self.stop.is_none() {
@@ -388,10 +389,13 @@ impl Migrate {
         if self.pbx.profile.is_some() {
             text = edit::with_flag(&config.file, &text, "recordings", "keep_ctime")?.0;
         }
-        if self.pbx.profile.is_some_and(Profile::repairs_recordings) {
+        if self.profile.as_ref().is_some_and(internal::Profile::repairs_recordings) {
             text = edit::with_flag(&config.file, &text, "recordings", "repair_after_failover")?.0;
         }
-        let files = self.pbx.profile.map(|profile| profile.shared_files(&placeholders));
+        let files = self
+            .profile
+            .as_ref()
+            .map(|it| it.files(&|text| placeholders.fill(text)));
         Ok(MigrateRequest {
             text: discovery.complete(&config.file, text)?,
             files: files.unwrap_or_default(),
@@ -403,7 +407,10 @@ impl Migrate {
     fn with_classes(&self, config: &Config, discovered: Vec<ClassRule>) -> Result<(String, Config)> {
         let rules = [
             discovered,
-            self.pbx.profile.map(Profile::classes).unwrap_or_default(),
+            self.profile
+                .as_ref()
+                .map(internal::Profile::classes)
+                .unwrap_or_default(),
             config.classes.clone(),
         ]
         .concat();

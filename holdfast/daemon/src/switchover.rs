@@ -216,7 +216,7 @@ async fn switch_over(local: &LocalNode, to: String, is_forced: bool, events: &Ev
         }
     };
     if !matches!(ended, Some(Err(_))) {
-        let stopping = format!("{from}: stopping the PBX gracefully and releasing the VIP");
+        let stopping = format!("{from}: stopping the PBX and releasing the VIP");
         report_step(events, stopping).await;
     }
     let outcome = match ended {

@@ -119,7 +119,7 @@ pub(crate) fn take_over(units: &[Unit]) -> Result<()> {
 pub fn remove_drop_ins() -> Result<()> {
     for file in entries(SYSTEMD.as_ref())
         .flat_map(|it| DROP_INS.map(|name| it.join(name)))
-        .chain([path("holdfast-permit@.service")])
+        .chain(["holdfast-permit@.service", "holdfast-shutdown@.service"].map(path))
         .filter(|it| it.exists())
     {
         fs::remove_file(&file).with_context(|| format!("removing {}", escape::path(&file)))?;

@@ -8,10 +8,11 @@ chmod +x "$2/usr/sbin/policy-rc.d"
 sed --in-place '/ubuntu/s/ main$/ main universe/; / bookworm /{p;s/ bookworm / bullseye /}' "$2/etc/apt/sources.list"
 chroot "$2" apt-get update
 DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends \
-    asterisk asterisk-voicemail mariadb-server odbc-mariadb logrotate fail2ban python3-pyinotify iptables apache2 nftables restic
+    asterisk asterisk-voicemail mariadb-server odbc-mariadb logrotate fail2ban python3-pyinotify iptables apache2 nftables restic \
+    cron incron tftpd-hpa tftp-hpa
 # Installing these again runs the scripts of an update.
 chroot "$2" sh -c 'cd /root && apt-get download asterisk mariadb-server'
-chroot "$2" systemctl disable asterisk mariadb fail2ban apache2
+chroot "$2" systemctl disable asterisk mariadb fail2ban apache2 cron incron tftpd-hpa
 rm "$2/usr/sbin/policy-rc.d"
 chroot "$2" apt-get clean
 find "$2/var/lib/apt/lists" -type f -delete

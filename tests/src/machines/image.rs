@@ -62,6 +62,10 @@ pub(super) fn prepare_with_asterisk() -> Result<PathBuf> {
     extend("asterisk", include_str!("add-asterisk.sh"))
 }
 
+pub(super) fn prepare_for_freeswitch() -> Result<PathBuf> {
+    extend("freeswitch", include_str!("add-freeswitch.sh"))
+}
+
 fn extend(name: &str, script: &str) -> Result<PathBuf> {
     let base = prepare()?;
     let image = base.with_extension(format!("{name}-{:.8}", blake3::hash(script.as_bytes()).to_hex()));

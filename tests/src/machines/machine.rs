@@ -109,7 +109,10 @@ impl Machine {
             command
                 .arg("--system-call-filter=@keyring bpf")
                 .env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
-        } else if self.dir.join("root/usr/sbin/asterisk").exists() {
+        } else if ["root/usr/sbin/asterisk", "root/usr/bin/freeswitch"]
+            .iter()
+            .any(|it| self.dir.join(it).exists())
+        {
             // The agent needs the bpf system call for the gate, the packet filter that silences the VIP. Machines with
             // the base image lack that call, so they test operation without the gate.
             command.arg("--system-call-filter=bpf");

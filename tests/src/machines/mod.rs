@@ -106,6 +106,19 @@ impl Machines {
         Ok(machines)
     }
 
+    /// Like `boot_equipped`, with what FreeSWITCH needs instead of Asterisk.
+    #[doc(hidden)]
+    pub fn boot_for_freeswitch(
+        addresses: [&'static str; 3],
+        vip: &'static str,
+        equip: impl Fn(&Machine) -> Result<()>,
+    ) -> Result<Self> {
+        let machines = Self::prepare(addresses, vip, [image::prepare_for_freeswitch; 3])?;
+        machines.machines.iter().try_for_each(equip)?;
+        machines.power_on(0..NODES.len())?;
+        Ok(machines)
+    }
+
     /// Returns the network namespace of the switch, which has the address .254.
     pub fn switch_netns(&self) -> Netns {
         Netns::named(&self.switch)

@@ -1,6 +1,7 @@
 //! The phones' audio. Every 20 ms, one thread sends a packet on each stream and records the packets that have arrived,
 //! so arrival times are accurate to 20 ms.
 
+use std::collections::HashMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
@@ -11,10 +12,16 @@ use std::time::{Duration, Instant};
 use super::rtp::{PACKET_TIME, Packet};
 use crate::clock::{now, pause};
 
+/// The recent packets of the calls through a PBX that replaces RTP headers, by their fingerprints.
+type Sent = HashMap<[u8; 16], Packet>;
+/// How many packets of each stream stay in `Sent`.
+const REMEMBERED: u32 = 500;
+
 /// One phone's end of a call's audio.
 pub struct Stream {
     socket: UdpSocket,
-    remote: SocketAddr,
+    remote: Mutex<SocketAddr>,
+    allows_new_headers: AtomicBool,
     ssrc: u32,
     stopped: AtomicBool,
     arrivals: Mutex<Vec<(Instant, Packet)>>,
@@ -36,7 +43,16 @@ impl Stream {
     }
 
     pub(super) fn remote(&self) -> SocketAddr {
-        self.remote
+        *self.remote.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn redirect(&self, remote: SocketAddr) {
+        *self.remote.lock().unwrap_or_else(PoisonError::into_inner) = remote;
+    }
+
+    pub(super) fn allow_new_headers(self: Arc<Self>) -> Arc<Self> {
+        self.allows_new_headers.store(true, Ordering::Relaxed);
+        self
     }
 
     pub(super) fn stop(&self) {
@@ -57,21 +73,27 @@ impl Stream {
         self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn exchange(&self, number: u32) {
-        // A packet that cannot be sent is a lost packet, which the other end notices.
-        drop(
-            self.socket.send_to(
-                &Packet {
-                    ssrc: self.ssrc,
-                    number,
-                }
-                .encode(),
-                self.remote,
-            ),
+    fn exchange(&self, number: u32, sent: &mut Sent) {
+        let (packet, remote) = (
+            Packet {
+                ssrc: self.ssrc,
+                number,
+            },
+            self.remote(),
         );
+        let bytes = packet.encode();
+        if self.allows_new_headers.load(Ordering::Relaxed) {
+            sent.extend(Packet::fingerprint(&bytes).map(|it| (it, packet)));
+        }
+        // A packet that cannot be sent is a lost packet, which the other end notices.
+        drop(self.socket.send_to(&bytes, remote));
         let mut buffer = [0; 256];
         while let Ok((length, source)) = self.socket.recv_from(&mut buffer) {
-            if let Some(packet) = Packet::decode(&buffer[..length]).filter(|_| source == self.remote) {
+            let known = Packet::fingerprint(&buffer[..length]).and_then(|it| sent.get(&it).copied());
+            if let Some(packet) = known
+                .or_else(|| Packet::decode(&buffer[..length]))
+                .filter(|_| source == remote)
+            {
                 self.arrivals().push((now(), packet));
             }
         }
@@ -102,7 +124,8 @@ impl Pump {
     pub(super) fn add(&self, socket: UdpSocket, remote: SocketAddr) -> Arc<Stream> {
         let stream = Arc::new(Stream {
             socket,
-            remote,
+            remote: remote.into(),
+            allows_new_headers: AtomicBool::new(false),
             ssrc: rand::random(),
             stopped: AtomicBool::new(false),
             arrivals: Mutex::default(),
@@ -115,7 +138,7 @@ impl Pump {
 }
 
 fn pump(added: &Receiver<Weak<Stream>>) {
-    let (mut streams, began) = (Vec::new(), now());
+    let (mut streams, mut sent, began) = (Vec::new(), Sent::new(), now());
     for number in 0.. {
         loop {
             match added.try_recv() {
@@ -128,8 +151,11 @@ fn pump(added: &Receiver<Weak<Stream>>) {
             let running = stream
                 .upgrade()
                 .filter(|stream| !stream.stopped.load(Ordering::Relaxed));
-            running.inspect(|stream| stream.exchange(number)).is_some()
+            running.inspect(|stream| stream.exchange(number, &mut sent)).is_some()
         });
+        if number % REMEMBERED == 0 {
+            sent.retain(|_, packet| packet.number + REMEMBERED > number);
+        }
         pause((began + PACKET_TIME * (number + 1)).saturating_duration_since(now()));
     }
 }

@@ -2,7 +2,7 @@
 //! Asterisk.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
@@ -56,7 +56,7 @@ impl<'a> PbxCall<'a> {
             phone,
             bye: request("BYE", target, to, 3),
             limit,
-            stream: network.audio.add(socket, answer.audio()?),
+            stream: network.audio.add(socket, answer.audio()?).allow_new_headers(),
         })
     }
 
@@ -87,8 +87,48 @@ impl<'a> PbxCall<'a> {
             phone,
             bye,
             limit: LIMIT,
-            stream: network.audio.add(socket, invite.audio()?),
+            stream: network.audio.add(socket, invite.audio()?).allow_new_headers(),
         })
+    }
+
+    /// Answers the requests that have arrived within this call, such as the re-INVITE of a PBX that restores it. Fails if
+    /// the PBX has hung up.
+    #[doc(hidden)]
+    pub fn serve(&self) -> Result<()> {
+        let call_id = self.bye.header("Call-ID")?;
+        let needs_answer = |it: &Message| {
+            it.status().is_none() && it.method() != "ACK" && it.header("Call-ID").is_ok_and(|id| id == call_id)
+        };
+        while let Some(request) = self.phone.receive_if(needs_answer)? {
+            let tag = self.bye.header("From")?.rsplit(";tag=").next().unwrap_or_default();
+            let mut answer = request.ok(tag)?.with("Contact", self.phone.contact());
+            if request.method() == "INVITE" {
+                ensure!(
+                    answer.header("To")?.contains(tag),
+                    "the PBX has changed the dialog: {request}"
+                );
+                self.stream.redirect(request.audio()?);
+                answer = answer.with_audio(self.stream.local()?);
+            }
+            self.phone.send(&answer)?;
+            ensure!(request.method() != "BYE", "the PBX has hung up: {request}");
+        }
+        Ok(())
+    }
+
+    #[doc(hidden)]
+    pub fn has_heard_since(&self, other: &Self, moment: Instant) -> bool {
+        self.stream.has_heard_since(other.stream.ssrc(), moment)
+    }
+
+    #[doc(hidden)]
+    pub fn longest_silence(&self, from: Instant, to: Instant) -> Duration {
+        self.stream.longest_silence(from, to)
+    }
+
+    #[doc(hidden)]
+    pub fn stream(&self) -> &Stream {
+        &self.stream
     }
 
     pub fn hang_up(self) -> Result<()> {

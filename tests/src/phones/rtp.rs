@@ -28,6 +28,11 @@ impl Packet {
         bytes
     }
 
+    /// Returns the start of the payload, by which a packet is known after a PBX has replaced its header.
+    pub(super) fn fingerprint(bytes: &[u8]) -> Option<[u8; 16]> {
+        bytes.get(HEADER_BYTES..)?.first_chunk().copied()
+    }
+
     /// Returns `None` unless the bytes are exactly what a phone sends.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let word = |at: usize| Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));

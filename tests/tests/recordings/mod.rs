@@ -159,4 +159,17 @@ fn a_setting_repairs_after_a_failover_what_the_pbx_has_not_reopened() {
     });
     assert_eq!(samples(&left), 8000);
     assert!(content(&resumed) == wav);
+
+    // A recorder that dies on the active node closes its file. A copy of an old recording keeps its bytes.
+    let [copied, killed] = ["copied.wav", "killed.wav"].map(|name| calls(&next).join(name));
+    fs::write(&copied, &wav).unwrap();
+    File::open(&copied)
+        .unwrap()
+        .set_modified(std::time::UNIX_EPOCH)
+        .unwrap();
+    run(&next, &["repair", "--undo"], &left);
+    fs::write(&killed, &wav).unwrap();
+    wait_until("the repair without a failover", || content(&killed) != wav);
+    assert_eq!(samples(&killed), 8000);
+    assert!(content(&copied) == wav && content(&left) == wav);
 }

@@ -260,3 +260,36 @@ fn a_drill_ends_with_its_daemon_even_if_the_machine_is_restored() {
     first.start().unwrap();
     wait_for("the end of the drill", PATIENCE, || Ok((!is_announced()).then_some(()))).unwrap();
 }
+
+#[test]
+fn a_unit_that_restores_its_calls_hangs_up_only_when_it_stays_down() {
+    let mut options = with_pbx();
+    options.units = crate::common::pbx(
+        "hang_up() { touch {dir}/../hung-up; exit; }; trap hang_up TERM; touch {dir}/../started; while true; do sleep 0.1; done",
+    );
+    options.units +=
+        "restores_calls = true\ncheck_command = ['/bin/sh', '-c', 'test -e {dir}/../set || echo Set track-calls.']\n";
+    let lab = lab(options);
+    let started = || {
+        wait_for("a start", PATIENCE, || {
+            Ok(fs::remove_file(lab.dir().join("started")).ok())
+        })
+        .unwrap();
+        assert!(!lab.dir().join("hung-up").exists());
+    };
+    let (first, _) = settled(&lab);
+    started();
+    wait_status(&first, &["unit-check-failed", "Set track-calls"]);
+    holdfast(&first, "pbx restart").unwrap();
+    started();
+    holdfast(&first, "switchover").unwrap();
+    started();
+    fs::write(lab.dir().join("set"), "").unwrap();
+    holdfast(&first, "wait").unwrap();
+    let (second, _) = settled(&lab);
+    stop_agent(&second);
+    started();
+    second.start().unwrap();
+    holdfast(&settled(&lab).0, "pbx stop").unwrap();
+    assert!(lab.dir().join("hung-up").exists());
+}

@@ -8,12 +8,28 @@
 use super::Core;
 use crate::clock::BootMs;
 use crate::lease::Standing;
+use crate::unit::AfterStop;
 use std::time::Duration;
 
 /// The daemon has begun the switchover by then, if a standby is ready.
 const SWITCHOVER_BEGINS_WITHIN: Duration = Duration::from_millis(500);
+/// A unit that restores its calls waits longer for that, because a wrong guess costs all of them.
+const SUCCESSOR_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 impl Core {
+    /// Returns what would follow a stop that begins now. Procedures that change the data hold `holdfast pbx stop`.
+    pub(super) fn after_stop(&self, now: BootMs, standing: Standing) -> AfterStop {
+        match self
+            .exit_since
+            .filter(|_| self.shutdown && standing != Standing::Handover)
+        {
+            _ if self.orders.current().stopped => AfterStop::StaysDown,
+            Some(since) if now.since(since) < SUCCESSOR_KNOWN_WITHIN => AfterStop::Undecided,
+            Some(_) => AfterStop::StaysDown,
+            None => AfterStop::Starts,
+        }
+    }
+
     pub(super) fn hear_exit(&mut self, now: BootMs, is_restart: bool) {
         self.exit_since.get_or_insert(now);
         self.shutdown |= !is_restart && !self.orders.current().maintenance;

@@ -59,6 +59,8 @@ mod reachability_tests;
 #[cfg(test)]
 mod reload_tests;
 #[cfg(test)]
+mod restored_calls_tests;
+#[cfg(test)]
 mod service_tests;
 #[cfg(test)]
 mod tests;
@@ -355,6 +357,7 @@ impl Core {
             stopped: orders.intent().forbids_starts(),
             orders_unconfirmed: orders.unconfirmed,
             daemon_gone: !self.continuous,
+            after_stop: self.after_stop(now.boot, standing),
         });
         if self.reach.is_dns_silent_everywhere(now.boot) {
             self.pbx.wait_for_dns(now.boot);
@@ -499,7 +502,7 @@ impl Core {
     pub fn phase(&self, now: BootMs) -> String {
         let standing = self.standing(now);
         if self.shutdown {
-            return "shutting down: stopping the PBX gracefully, then removing the VIP".to_owned();
+            return "shutting down: stopping the PBX, then removing the VIP".to_owned();
         }
         if self.facts.is_none() && standing == Standing::Lost {
             return "not connected to the daemon: neither the VIP nor the PBX runs here".to_owned();
@@ -532,7 +535,7 @@ impl Core {
             Standing::Handover if self.pbx.all_stopped() => {
                 "switchover: the PBX is stopped; removing the VIP".to_owned()
             }
-            Standing::Handover => "switchover: stopping the PBX gracefully".to_owned(),
+            Standing::Handover => "switchover: stopping the PBX".to_owned(),
             Standing::Holding if self.stale => "promoting: killing units that still use the previous mount".to_owned(),
             Standing::Holding if !self.address_ready() => "promoting: waiting until the VIP can be added".to_owned(),
             Standing::Holding if self.is_vip_unreachable() => "active, but phones may not reach the VIP".to_owned(),

@@ -15,7 +15,7 @@ use super::Duty;
 use super::notices::Notices;
 use super::step::Step;
 use super::track::{Context, Track};
-use super::unit::{Intervention, Outcome, State, UnitPolicy, UnitReport};
+use super::unit::{AfterStop, Intervention, Outcome, State, UnitPolicy, UnitReport};
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Standing};
 
@@ -46,6 +46,7 @@ pub(super) struct Limits {
     pub(super) orders_unconfirmed: bool,
     /// The connection to the daemon has ended, and probably the file system with it.
     pub(super) daemon_gone: bool,
+    pub(super) after_stop: AfterStop,
 }
 
 /// The file system may have been dead for this long before the agent hears that the role has ended.
@@ -402,7 +403,7 @@ impl Pbx {
             Goal::Stop => {
                 let mut others = self.units.iter().zip(&self.dependencies);
                 let is_its_turn = others.all(|(unit, after)| unit.state == State::Stopped || !after.contains(&index));
-                self.units[index].stop(is_its_turn && self.retiring.is_empty(), step);
+                self.units[index].stop(is_its_turn && self.retiring.is_empty(), self.limits.after_stop, step);
                 // Calls are down, and only non-critical units keep the PBX from starting again.
                 let any = |state| self.critical().any(|unit| unit.state == state);
                 if !self.limits.stopped && any(State::Stopped) && !any(State::Stopping) {

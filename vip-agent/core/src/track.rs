@@ -18,7 +18,7 @@ use super::restarts::Restarts;
 use super::services::Services;
 use super::start_limit::StartLimit;
 use super::step::Step;
-use super::unit::{Check, Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
+use super::unit::{AfterStop, Check, Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
 use super::{Duty, Goal};
 use crate::clock::{BootMs, Now};
 use hold::Freezer;
@@ -241,7 +241,7 @@ impl Track {
 
     /// Stops the unit gracefully once `is_its_turn`. A faulty unit is killed at once, because the units after it could
     /// otherwise wait for it while they stop.
-    pub(super) fn stop(&mut self, is_its_turn: bool, step: &mut Step<'_>) {
+    pub(super) fn stop(&mut self, is_its_turn: bool, after: AfterStop, step: &mut Step<'_>) {
         match self.state {
             State::Stopped => self.ask(Verb::Look, PATROL_ACTIVE, step),
             State::Unknown => self.ask(Verb::Look, POLL, step),
@@ -251,7 +251,7 @@ impl Track {
             {
                 self.begin_stop(Verb::Abort, "", step);
             }
-            State::Starting | State::Healthy if is_its_turn => self.begin_stop(Verb::Stop, "", step),
+            State::Starting | State::Healthy if is_its_turn => self.begin_planned_stop(after, "", step),
             State::Starting | State::Healthy => {}
             State::Stopping | State::Killing => self.finish(step),
         }
@@ -426,6 +426,14 @@ impl Track {
         }
         self.state = state;
         self.detail = detail.into();
+    }
+
+    fn begin_planned_stop(&mut self, after: AfterStop, detail: &str, step: &mut Step<'_>) {
+        match (self.policy.restores_calls, after) {
+            (true, AfterStop::Undecided) => {}
+            (true, AfterStop::Starts) => self.begin_stop(Verb::Abort, detail, step),
+            _ => self.begin_stop(Verb::Stop, detail, step),
+        }
     }
 
     fn begin_stop(&mut self, verb: Verb, detail: &str, step: &mut Step<'_>) {

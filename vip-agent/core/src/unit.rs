@@ -28,6 +28,7 @@ pub struct UnitPolicy {
     pub probes: Vec<ProbePolicy>,
     pub manual_stop_limit: Option<Duration>,
     pub health_overload: Option<Duration>,
+    pub restores_calls: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -64,12 +65,24 @@ impl From<&Unit> for UnitPolicy {
             needs_vip: unit.needs_vip,
             manual_stop_limit: unit.manual_stop_limit,
             health_overload: unit.health_overload,
+            restores_calls: unit.restores_calls,
             probes: Vec::from_iter(unit.probes().enumerate().map(|(position, probe)| ProbePolicy {
                 service: unit.probe_services.get(&position).cloned(),
                 fingerprint: blake3::hash(format!("{probe:?}").as_bytes()).to_hex()[..8].to_owned(),
             })),
         }
     }
+}
+
+/// What follows a stop. A unit that restores its calls is killed before a start, because a graceful stop hangs them up.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum AfterStop {
+    #[default]
+    StaysDown,
+    /// Holdfast starts the unit again, here or on another node.
+    Starts,
+    /// The daemon may still find a successor, so a unit that restores its calls keeps running.
+    Undecided,
 }
 
 /// What the core can ask of a unit. Each verb answers with an `Outcome`.
@@ -82,7 +95,8 @@ pub enum Verb {
     Stop,
     /// Sends SIGKILL and uses no file system. Any job under way for the unit is abandoned.
     Kill,
-    /// Kills a unit that is dead or hung, then runs its stop action to clean up. Answers with `Outcome::Stopped`.
+    /// Kills a unit that is dead, is hung or must not hang up its calls, then runs its stop action to clean up. Answers with
+    /// `Outcome::Stopped`.
     Abort,
     /// The core never asks for this. It stays for programs that name it.
     RestartBroken,

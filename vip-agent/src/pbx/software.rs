@@ -52,6 +52,8 @@ enum Check {
     DropIns,
     LocalData,
     StaleUsers,
+    /// The `check_command` of the unit with this id.
+    Command(usize),
 }
 
 /// What one round has found out about a unit.
@@ -148,6 +150,13 @@ impl Surveyor {
                 self.reporter(Check::LocalData),
             )),
         ];
+        self.inventory
+            .send_modify(|it| it.faults.retain(|check, _| !matches!(check, Check::Command(_))));
+        for member in units.members.iter().filter(|it| !it.config.check_command.is_empty()) {
+            let (runner, report) = (member.runner.clone(), self.reporter(Check::Command(member.id)));
+            self.tasks
+                .push(tokio::spawn(async move { runner.watch_check_command(report).await }));
+        }
         let inventory = self.inventory.clone();
         let report = move |found| inventory.send_modify(|inventory| inventory.listeners = found);
         if critical.is_empty() {

@@ -59,6 +59,7 @@ pub(super) fn render(out: &mut String, units: &[Unit]) {
         for (key, words) in [
             ("local_data", &unit.local_data),
             ("version_command", &unit.version_command),
+            ("check_command", &unit.check_command),
         ] {
             if !words.is_empty() {
                 line!(out, "{key} = {}", list(words));
@@ -70,8 +71,17 @@ pub(super) fn render(out: &mut String, units: &[Unit]) {
         if let Some(limit) = unit.manual_stop_limit {
             line!(out, "manual_stop_limit_ms = {}", to_ms(limit));
         }
-        if unit.internal {
-            line!(out, "internal = true");
+        if !unit.drop_in.is_empty() {
+            line!(out, "drop_in = {}", quoted(&unit.drop_in));
+        }
+        for (key, is_set) in [
+            ("restores_calls", unit.restores_calls),
+            ("cluster_only", unit.cluster_only),
+            ("internal", unit.internal),
+        ] {
+            if is_set {
+                line!(out, "{key} = true");
+            }
         }
         line!(out, "");
     }

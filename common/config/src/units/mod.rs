@@ -39,6 +39,13 @@ pub(crate) fn check(document: &Document, raw: Vec<raw::Unit>) -> Vec<Unit> {
             );
         }
         entry.order(&unit, &units);
+        if unit.cluster_only && !matches!(unit.control, crate::UnitControl::Command { .. }) {
+            entry.reject(
+                "cluster_only",
+                "this key only in a unit that has `start`",
+                "another kind of unit",
+            );
+        }
         units.push(unit);
     }
     units
@@ -156,9 +163,22 @@ impl Entry<'_> {
                 )
             }),
             after: raw.after,
+            restores_calls: raw.restores_calls.unwrap_or_default(),
+            check_command: self.command("check_command", raw.check_command),
+            drop_in: self.drop_in(raw.drop_in, &default.control),
+            cluster_only: raw.cluster_only.unwrap_or_default(),
             calls_command: self.command("calls_command", raw.calls_command),
             ..default
         }
+    }
+
+    fn drop_in(&self, text: Option<String>, control: &crate::UnitControl) -> String {
+        let what = "settings that begin with a section such as [Service], in a unit that has `systemd`";
+        let parse = |text: &str| {
+            let is_valid = text.trim_start().starts_with('[') && !text.contains('\0');
+            (is_valid && matches!(control, crate::UnitControl::Systemd { .. })).then(|| text.to_owned())
+        };
+        self.string("drop_in", text, what, parse).unwrap_or_default()
     }
 
     /// Checks `after`. A unit may name only units above it, so the order can have no cycle.

@@ -702,6 +702,12 @@ catalog! {
         text: "A container's health check does not end within `health_timeout_ms`.",
         advice: "Nothing is restarted while the unit's probes pass. Check the server's load and the container's log.",
     }
+    UnitCheckFailed, UNIT_CHECK_FAILED = "unit-check-failed", Pbx, Alarm {
+        text: "The unit's `check_command` has found something that a failover needs, such as a \
+            [setting of FreeSWITCH](freeswitch.md#settings). The PBX is not restarted or moved for it.",
+        advice: "Make that change on the active node.",
+        marks: [NoObjection],
+    }
     UnitLocalData, UNIT_LOCAL_DATA = "unit-local-data", Pbx, Alarm {
         text: "A unit writes to a directory or volume that is [not replicated](local-files.md#data-that-is-not-replicated), \
             and that a failover leaves behind.",

@@ -43,6 +43,8 @@ const DUE: &[u8] = b"mrec/due/";
 /// A PBX that is killed before a failover leaves sealed files with wrong WAV headers. Files that were modified up to
 /// this many seconds before the takeover are checked for that.
 const BEFORE_TAKEOVER_S: i64 = 300;
+/// A file whose attributes were changed this many seconds after its contents was not just left by its recorder.
+const COPIED_AFTER_S: i64 = 60;
 /// The limit on files that wait in `Upkeep::later`. A later scan finds the others.
 const LATER_MAX: usize = 100_000;
 /// The free space is unknown for a moment after a takeover, so the disks count as full only after this long.
@@ -59,6 +61,8 @@ enum Cause {
     Unsealed,
     /// The PBX has had enough time to reopen the file after a failover.
     Settled,
+    /// The file was closed with a wrong header, and no program has reopened it in time.
+    Abandoned,
 }
 
 enum Scan {
@@ -329,8 +333,10 @@ impl Upkeep {
 
     fn look(&mut self, ino: Ino, cause: Cause) {
         // A file that waits for its repair must not be archived first.
-        if self.later.get(&ino).is_some_and(|(_, cause)| *cause == Cause::Settled) {
-            return;
+        match self.later.get(&ino) {
+            Some((_, Cause::Settled | Cause::Abandoned)) if cause == Cause::Change => drop(self.later.remove(&ino)),
+            Some((_, Cause::Settled | Cause::Abandoned)) => return,
+            _ => {}
         }
         if let Err(error) = self.follow_rename(ino).and(self.try_look(ino, cause)) {
             tracing::debug!(%ino, "cannot look after a recording; retrying: {error:#}");
@@ -361,7 +367,16 @@ impl Upkeep {
             }
             return Ok(());
         }
-        if cause == Cause::Settled
+        let is_abandoned = !matches!(cause, Cause::Scan | Cause::Settled) && self.was_left_unfinished(ino, &inode)?;
+        if is_abandoned && cause != Cause::Abandoned {
+            self.defer(
+                ino,
+                boottime_ms() + self.settings.settle.as_millis() as u64,
+                Cause::Abandoned,
+            );
+            return Ok(());
+        }
+        if (cause == Cause::Settled || is_abandoned)
             && self.settings.repair_after_failover
             && matches!(session.repair(ino, &inode, false)?, Outcome::Changed)
         {
@@ -384,6 +399,21 @@ impl Upkeep {
             lock(&session.work.backlog).add(ino.0, inode.size, boottime_ms());
         }
         Ok(())
+    }
+
+    /// Returns true if the file's recorder has ended without correcting the header, and that is to be repaired.
+    fn was_left_unfinished(&self, ino: Ino, inode: &Inode) -> Result<bool> {
+        // A restore or an import sets an old modification time, and then compares the file with its source.
+        let is_copy = inode.ctime.secs.saturating_sub(inode.mtime.secs) > COPIED_AFTER_S;
+        if !self.settings.repair_after_failover || is_copy || inode.size == 0 {
+            return Ok(false);
+        }
+        let has_wrong_sizes = self
+            .session
+            .wav(ino, inode)?
+            .is_some_and(|it| it.patches.is_ok_and(|it| !it.is_empty()));
+        // Only a repair or its undo leaves a seal in the record.
+        Ok(has_wrong_sizes && self.session.current_record(ino, inode)?.sealed_as.is_empty())
     }
 
     fn was_closed_before_takeover(&self, ino: Ino, inode: &Inode) -> bool {

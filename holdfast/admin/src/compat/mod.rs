@@ -1,5 +1,6 @@
 //! Released items that the product no longer calls.
 
+pub mod profiles;
 pub mod restart;
 
 use std::collections::{BTreeMap, HashSet};

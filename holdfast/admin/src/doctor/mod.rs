@@ -15,6 +15,7 @@ mod scheduling;
 mod security;
 mod system;
 mod timers;
+mod units;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,6 +38,7 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
     findings.extend(docker::check(config).await);
     findings.extend(archive::check(config).await);
     findings.extend(timers::check(node).await);
+    findings.extend(units::check(node));
     findings.extend(node.cluster_findings());
     report
 }

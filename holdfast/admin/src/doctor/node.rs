@@ -79,6 +79,11 @@ impl Node {
         matches!(self.status, Err(Error::NoDaemon { .. })) && !self.is_socket_forbidden
     }
 
+    pub(super) fn runs_unit_checks(&self) -> bool {
+        let is_active = self.status.as_ref().is_ok_and(|it| it.active == it.asked);
+        is_active && self.config().is_some() && rustix::process::geteuid().is_root()
+    }
+
     pub(super) fn configuration_findings(&self) -> Vec<Finding> {
         let file = escape::path(&self.file);
         let Some(review) = &self.review else {

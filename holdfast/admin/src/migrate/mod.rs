@@ -3,9 +3,7 @@
 //! [`Facts::stage`] decides where a migration without a record begins, including one that release 5a04c3b has left.
 //! Nothing is imported once the old directory has been set aside, or into a cluster that has units.
 
-pub mod asterisk;
 mod data;
-pub mod freepbx;
 pub mod jobs;
 pub(crate) mod left_behind;
 pub mod old_pbx;
@@ -15,6 +13,8 @@ pub mod parents;
 pub mod projects;
 pub(crate) mod users;
 
+#[doc(hidden)]
+pub use crate::compat::profiles::{asterisk, freepbx};
 pub use data::Data;
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -61,7 +61,7 @@ pub fn stop_commands(units: &[Unit]) -> Result<Vec<Vec<String>>> {
             unit.name
         ),
     };
-    units.iter().rev().map(stop).collect()
+    units.iter().rev().filter(|unit| !unit.cluster_only).map(stop).collect()
 }
 
 /// Returns the beginning of a Compose command for this project.

@@ -8,19 +8,18 @@ use std::path::{Component, Path};
 
 use holdfast_config::Unit;
 use holdfast_config::preflight::files::existing_ancestor;
-use holdfast_host::services::{self, FREEPBX, properties};
+use holdfast_host::services::{self, properties};
 use holdfast_system::accounts::Account;
 use holdfast_system::processes::Process;
 
-/// Returns the users other than root as which the units' services run.
-pub fn users(units: &[Unit]) -> BTreeSet<u32> {
+/// Returns the users other than root as which the units' services run. Where a profile has `named` them, the running
+/// processes do not count, because a PBX may choose its user by a setting that this user can edit.
+pub fn users(units: &[Unit], named: &[&str]) -> BTreeSet<u32> {
     let mut users = BTreeSet::new();
     for service in services::of(units) {
         let mut names = properties(service, "User").unwrap_or_default();
-        // Asterisk changes its user itself, as its own settings say.
-        if [FREEPBX, "asterisk.service"].contains(&service) {
-            names.push("asterisk".to_owned());
-        } else {
+        names.extend(named.iter().map(|it| (*it).to_owned()));
+        if named.is_empty() {
             users.extend(
                 Process::all()
                     .filter(|it| it.cgroups().contains(service))

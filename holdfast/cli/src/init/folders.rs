@@ -5,10 +5,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use holdfast_admin::internal::Profile;
 use holdfast_config::{Config, Node};
 use holdfast_daemon::host::files::WEB_TOKEN;
 
-use super::profile::{Placeholders, Profile};
+use super::profile::{Placeholders, invalid};
 use crate::authority::{Authority, Pair, addresses_of};
 use crate::error::{Error, Result};
 
@@ -113,20 +114,19 @@ impl Drop for Folders {
 
 /// Appends the profile's units to a node's configuration file, and writes the profile's files into a subdirectory.
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
-pub(super) fn write_profile(config: &Config, profile: Profile, placeholders: &Placeholders<'_>) -> Result<()> {
+pub(super) fn write_profile(config: &Config, profile: &Profile, placeholders: &Placeholders<'_>) -> Result<()> {
     let opened = OpenOptions::new().append(true).open(&config.file);
     let opened = opened.map_err(|source| unwritten(&config.file, source))?;
-    let units = placeholders.fill(profile.units());
+    let units = placeholders.fill(&profile.units().map_err(invalid)?);
     fill(&opened, &config.file, &format!("\n{units}"))?;
-    if profile.files().is_empty() {
-        return Ok(());
+    for shared in profile.files(&|text| placeholders.fill(text)) {
+        let path = config.file.with_file_name(&shared.path);
+        if !path.with_file_name("").exists() {
+            folder(&path.with_file_name(""))?;
+        }
+        file(&path, shared.mode, &String::from_utf8_lossy(&shared.contents))?;
     }
-    let directory = config.file.with_file_name(profile.name());
-    folder(&directory)?;
-    profile.files().iter().try_for_each(|source| {
-        let text = placeholders.fill(source.template);
-        file(&directory.join(source.name), source.mode, &text)
-    })
+    Ok(())
 }
 
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]

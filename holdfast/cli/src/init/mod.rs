@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use holdfast_admin::internal;
 use holdfast_config::defaults::{INIT_FLOORS, INIT_HOLD, MIB, SOCKET};
 use holdfast_config::{Cluster, Config, ConfigError, Mount, Node, Priorities, Scrub, Store, Timers, Tls, Vip};
 
@@ -50,8 +51,8 @@ pub struct Init {
     /// The size of the replicated log in MiB [default: 1024]
     #[arg(long, value_name = "N")]
     pub log_mib: Option<u64>,
-    /// Write the units for this PBX, and the files that they need
-    #[arg(long, value_name = "PBX", requires = "vip")]
+    /// Write the units for this PBX, and the files that they need: portsip, kamailio, asterisk, freeswitch, or a profile's directory
+    #[arg(long, value_name = "PBX", value_parser = Profile::parse, requires = "vip")]
     pub profile: Option<Profile>,
     /// With `--profile kamailio`: the address that phones use, if a router maps it to the VIP
     #[arg(long, value_name = "ADDR", requires = "profile")]
@@ -67,7 +68,7 @@ pub struct Init {
 impl Init {
     pub fn run(&self) -> Result<()> {
         let nodes = self.create(Clock::read())?;
-        output::print(&self.what_next(&nodes))?;
+        output::print(&self.what_next(&nodes)?)?;
         Ok(())
     }
 
@@ -81,7 +82,8 @@ impl Init {
         let nodes = parse::nodes(&self.nodes)?;
         let is_ipv6 = nodes.iter().any(|node| node.address.is_ipv6());
         let vip = self.vip.as_deref().map(|vip| parse::vip(vip, is_ipv6)).transpose()?;
-        self.check_profile(vip.map(|(address, _)| address))?;
+        let profile = self.profile.map(Profile::load).transpose()?;
+        self.check_profile(profile.as_ref(), vip.map(|(address, _)| address))?;
         let priorities = parse::priorities(&self.priorities, &nodes)?;
         let folders = folders::Folders::begin(&self.out)?;
         let (authority, cluster_id) = Authority::new(&self.cluster, clock.now_unix_ms)?;
@@ -90,13 +92,20 @@ impl Init {
         for this in (0..nodes.len()).filter(|this| is_chosen(&nodes[*this])) {
             let mut config = self.config(&nodes, this, vip, &cluster_id, folders.path());
             config.priorities = priorities;
+            if let Some(profile) = &profile {
+                config.mount.path = self.mount.clone().unwrap_or_else(|| profile.mount());
+                config.classes = profile.classes();
+                config.recordings.keep_ctime = true;
+                // A migration turns this on after its import.
+                config.recordings.repair_after_failover = profile.repairs_recordings() && !profile.needs_migration();
+            }
             if self.virtual_machines {
                 tolerate_pauses(&mut config);
             }
             // The names become directories, so they are checked before one of them can lead out of `out`.
             check_names(&config)?;
             folders.write_node(&config, &authority, &web_token)?;
-            if let Some((profile, (vip, _))) = self.profile.filter(|it| !it.needs_migration()).zip(vip) {
+            if let Some((profile, (vip, _))) = profile.as_ref().filter(|it| !it.needs_migration()).zip(vip) {
                 let placeholders = Placeholders::new(vip, &config.mount.path, self.public_address)?;
                 folders::write_profile(&config, profile, &placeholders)?;
             }
@@ -108,12 +117,12 @@ impl Init {
         Ok(nodes)
     }
 
-    fn check_profile(&self, vip: Option<IpAddr>) -> Result<()> {
+    fn check_profile(&self, profile: Option<&internal::Profile>, vip: Option<IpAddr>) -> Result<()> {
         let Some(public) = self.public_address else {
             return Ok(());
         };
-        let right = if self.profile != Some(Profile::Kamailio) {
-            "--public-address applies only to --profile kamailio"
+        let right = if !profile.is_some_and(|it| it.has_placeholder("{public_address}")) {
+            "--public-address applies only to --profile kamailio, and to others that use {public_address}"
         } else if vip.is_some_and(|vip| vip.is_ipv4() != public.is_ipv4()) {
             "--public-address and --vip must both be IPv4 or both be IPv6"
         } else {
@@ -148,21 +157,12 @@ impl Init {
             },
             floors: INIT_FLOORS,
             mount: Mount {
-                path: self
-                    .mount
-                    .clone()
-                    .or(self.profile.map(Profile::mount))
-                    .unwrap_or(mount.path),
+                path: self.mount.clone().unwrap_or(mount.path),
                 ..mount
             },
             scrub: Scrub::default(),
-            recordings: holdfast_config::recordings::Recordings {
-                keep_ctime: self.profile.is_some(),
-                ..Default::default()
-            },
-            classes: self
-                .profile
-                .map_or_else(holdfast_config::defaults::classes, Profile::classes),
+            recordings: Default::default(),
+            classes: holdfast_config::defaults::classes(),
             timers: Timers {
                 hold: INIT_HOLD,
                 ..Timers::default()
@@ -177,7 +177,8 @@ impl Init {
         }
     }
 
-    fn what_next(&self, nodes: &[Node]) -> String {
+    fn what_next(&self, nodes: &[Node]) -> Result<String> {
+        let profile = self.profile.map(Profile::load).transpose()?;
         let out = holdfast_daemon::escape::path(&self.out);
         let mut text = format!(
             "Created cluster {} in {out}, with a configuration directory for each node:\n",
@@ -192,14 +193,23 @@ impl Init {
             text += "If the PBX already runs on these machines, read docs/migrate.md first, because vip-agent kills a PBX\n";
             text += "that runs on a standby.\n\n";
             let add_units = "Add the same [[unit]] tables for the PBX to each holdfast.toml. See docs/units.md.";
-            text += &format!("1. {}\n", self.profile.map_or(add_units, Profile::first_step));
+            let step = profile.as_ref().map_or(add_units, |it| {
+                it.first_step().unwrap_or(match it.needs_migration() {
+                    true => "Install the PBX on each server. When the cluster runs, add it with `holdfast migrate` and the same --profile.",
+                    false => "Install the PBX on each server.",
+                })
+            });
+            text += &format!(
+                "1. {}\n",
+                Vec::from_iter(step.lines().map(crate::escape::printable)).join("\n   ")
+            );
             "holdfast vip-agent"
         } else {
             text += "1. Add no units. `holdfast migrate` adds them and the VIP later; see docs/migrate.md.\n";
             "holdfast"
         };
         text += "2. Copy each directory to its machine. Debian's sshd accepts root only with an SSH key.\n";
-        let has_subdirectory = self.profile.is_some_and(|profile| !profile.files().is_empty());
+        let has_subdirectory = profile.is_some_and(|it| !it.files(&str::to_owned).is_empty());
         let flags = if has_subdirectory { "-pr" } else { "-p" };
         for node in nodes {
             let host = match node.address {
@@ -222,7 +232,7 @@ impl Init {
             "Keep {out}/ca in a safe place outside the cluster. You need it to replace a node or renew a certificate,\n\
              and anyone who has it can join the cluster. Then delete {out}, because it holds the keys of all nodes.\n"
         );
-        text
+        Ok(text)
     }
 }
 

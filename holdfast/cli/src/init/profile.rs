@@ -1,150 +1,56 @@
-//! The profiles of `holdfast init`: ready-made units for a PBX, and the files that they need. Their sources are in
-//! deploy/profiles.
+//! The value of `--profile`, and the placeholders in a profile's files. `holdfast_admin` reads the profiles.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::ValueEnum;
-use holdfast_config::{ClassRule, Mount};
-use holdfast_proto::control::SharedFile;
+use holdfast_admin::internal;
 
 use crate::error::{Error, Result};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
-    /// PortSIP PBX in Docker
     Portsip,
-    /// Kamailio, rtpengine, Redis and PostgreSQL from the distribution's packages
     Kamailio,
-    /// Asterisk and MariaDB from the distribution's packages
     Asterisk,
+    /// The name of another built-in profile, or a directory.
+    #[doc(hidden)]
+    #[value(skip)]
+    Other(&'static str),
 }
-
-/// A file in the profile's subdirectory of each node's configuration directory.
-pub(super) struct File {
-    pub(super) name: &'static str,
-    pub(super) mode: u32,
-    pub(super) template: &'static str,
-}
-
-macro_rules! kamailio_file {
-    ($name:literal, $mode:literal) => {
-        File {
-            name: $name,
-            mode: $mode,
-            template: include_str!(concat!("../../../../deploy/profiles/kamailio/", $name)),
-        }
-    };
-}
-
-const KAMAILIO_FILES: &[File] = &[
-    kamailio_file!("settings.sh", 0o644),
-    kamailio_file!("kamailio.cfg", 0o644),
-    kamailio_file!("kamailio.sh", 0o755),
-    kamailio_file!("postgresql.sh", 0o755),
-    kamailio_file!("redis.sh", 0o755),
-    kamailio_file!("rtpengine.sh", 0o755),
-    kamailio_file!("add-subscribers.sh", 0o755),
-];
 
 impl Profile {
-    pub(crate) fn name(self) -> &'static str {
+    pub(crate) fn parse(text: &str) -> std::result::Result<Self, String> {
+        internal::Profile::load(text).map_err(|error| describe(&error))?;
+        // The released type is `Copy`, and a process parses one command line.
+        Ok(Self::from_str(text, false).unwrap_or_else(|_| Self::Other(text.to_owned().leak())))
+    }
+
+    /// Returns the value as it was typed.
+    pub(crate) fn source(self) -> String {
         match self {
-            Self::Portsip => "portsip",
-            Self::Kamailio => "kamailio",
-            Self::Asterisk => "asterisk",
+            Self::Other(source) => source.to_owned(),
+            named => named
+                .to_possible_value()
+                .map(|it| it.get_name().to_owned())
+                .unwrap_or_default(),
         }
     }
 
-    /// Returns true if the PBX cannot start with empty data, so that only `holdfast migrate` adds its units.
-    pub(crate) fn needs_migration(self) -> bool {
-        self == Self::Asterisk
+    pub(crate) fn load(self) -> Result<internal::Profile> {
+        internal::Profile::load(&self.source()).map_err(invalid)
     }
+}
 
-    /// Returns true if the PBX never reopens a recording that a failover has interrupted.
-    pub(crate) fn repairs_recordings(self) -> bool {
-        self == Self::Asterisk
-    }
+fn describe(error: &anyhow::Error) -> String {
+    Vec::from_iter(format!("{error:#}").lines().map(crate::escape::printable)).join("\n")
+}
 
-    /// The template of the `[[unit]]` tables.
-    pub(crate) fn units(self) -> &'static str {
-        match self {
-            Self::Portsip => include_str!("../../../../deploy/profiles/portsip/units.toml"),
-            Self::Kamailio => include_str!("../../../../deploy/profiles/kamailio/units.toml"),
-            Self::Asterisk => include_str!("../../../../deploy/profiles/asterisk/units.toml"),
-        }
-    }
-
-    pub(super) fn files(self) -> &'static [File] {
-        match self {
-            Self::Portsip | Self::Asterisk => &[],
-            Self::Kamailio => KAMAILIO_FILES,
-        }
-    }
-
-    /// Returns `files` with their placeholders filled, and with paths relative to the configuration's directory.
-    pub(crate) fn shared_files(self, placeholders: &Placeholders<'_>) -> Vec<SharedFile> {
-        let fill = |file: &File| SharedFile {
-            path: format!("{}/{}", self.name(), file.name),
-            mode: file.mode,
-            contents: placeholders.fill(file.template).into(),
-        };
-        self.files().iter().map(fill).collect()
-    }
-
-    /// The mount path when `--mount` is not given.
-    pub(super) fn mount(self) -> PathBuf {
-        match self {
-            Self::Portsip => Mount::default().path,
-            Self::Kamailio => PathBuf::from("/var/lib/pbx"),
-            Self::Asterisk => PathBuf::from("/srv/holdfast"),
-        }
-    }
-
-    pub(crate) fn classes(self) -> Vec<ClassRule> {
-        let rule = |path: &str, class: &str| ClassRule {
-            path: path.into(),
-            class: class.to_owned(),
-        };
-        match self {
-            Self::Portsip => holdfast_config::defaults::classes(),
-            Self::Kamailio => vec![
-                rule("postgresql", "database"),
-                rule("recordings", "recordings"),
-                rule("redis", "database"),
-            ],
-            Self::Asterisk => vec![
-                rule("var/lib/mysql", "database"),
-                rule("var/log/asterisk", "logs"),
-                // Call records must not be lost with the last lines of a log.
-                rule("var/log/asterisk/cdr-csv", "default"),
-                rule("var/log/asterisk/cdr-custom", "default"),
-                rule("var/spool/asterisk/monitor", "recordings"),
-            ],
-        }
-    }
-
-    /// The first of the steps that `init` prints.
-    pub(super) fn first_step(self) -> &'static str {
-        match self {
-            Self::Portsip => {
-                "Each holdfast.toml ends with the units for PortSIP PBX. Prepare the machines as described in\n   \
-                 /usr/share/holdfast/docs/portsip.md."
-            }
-            Self::Kamailio => {
-                "On each machine, install the PBX with its own services masked:\n     \
-                 systemctl mask kamailio rtpengine-daemon redis-server\n     \
-                 apt-get install --no-install-recommends kamailio kamailio-postgres-modules rtpengine-daemon \
-                 redis-server postgresql\n   \
-                 Registering and calling need a subscriber's password, and calls go only to registered subscribers.\n   \
-                 SIP and audio are not encrypted, and every call is recorded. To add subscribers or change the settings,\n   \
-                 see /usr/share/holdfast/docs/kamailio.md."
-            }
-            Self::Asterisk => {
-                "Install Asterisk and MariaDB on each PBX server. When the cluster runs, add them with\n   \
-                 `holdfast migrate --profile asterisk`; see /usr/share/holdfast/docs/asterisk.md."
-            }
-        }
+pub(super) fn invalid(error: anyhow::Error) -> Error {
+    Error::Plan {
+        key: "--profile".into(),
+        problem: describe(&error),
+        right: "see docs/profiles.md".into(),
     }
 }
 

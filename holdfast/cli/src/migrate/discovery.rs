@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use holdfast_admin::migrate::{asterisk, ownership};
+use holdfast_admin::internal::Profile;
+use holdfast_admin::migrate::ownership;
 use holdfast_config::{ClassRule, Unit, UnitControl, edit};
 use holdfast_host::migration::binds;
 use holdfast_host::{databases, services};
@@ -13,28 +14,36 @@ use crate::output::say;
 use crate::{escape, question};
 
 pub(super) struct Discovery<'a> {
-    pub(super) units: &'a [Unit],
-    pub(super) is_asterisk: bool,
+    pub(super) units: Vec<Unit>,
+    pub(super) profile: Option<&'a Profile>,
     /// `--yes` or `--dry-run` was given, so a script expects no question.
     pub(super) is_scripted: bool,
 }
 
 impl Discovery<'_> {
     fn databases(&self) -> impl Iterator<Item = PathBuf> {
-        services::of(self.units).flat_map(|service| databases::of_service(service).directories)
+        services::of(&self.units).flat_map(|service| databases::of_service(service).directories)
     }
 
     /// Returns the directories that are taken in besides the `named` ones.
     pub(super) fn directories(&self, named: &[PathBuf]) -> Result<Vec<PathBuf>> {
         let (mut found, mut places) = (BTreeSet::from_iter(self.databases()), Vec::new());
-        if self.is_asterisk {
-            found.extend(asterisk::directories()?);
-            places.extend(asterisk::PLACES);
+        if let Some(profile) = self.profile {
+            found.extend(profile.directories()?.replicated);
+            places = profile.places();
         }
-        let (users, mut taken) = (ownership::users(self.units), named.to_vec());
+        let recognised = Profile::of_units(&self.units);
+        let users = self
+            .profile
+            .or(recognised.as_ref())
+            .map(Profile::users)
+            .unwrap_or_default();
+        let (users, mut taken) = (ownership::users(&self.units, &users), named.to_vec());
         // A named directory may be a link to a volume.
         taken.extend(named.iter().flat_map(|it| it.canonicalize()));
         let known = taken.len();
+        // Those of the optional units are not named yet.
+        taken.extend(binds(&self.units).into_iter().filter(|it| !named.contains(it)));
         for database in self
             .databases()
             .filter(|it| !taken.iter().any(|above| it.starts_with(above)))
@@ -76,7 +85,9 @@ impl Discovery<'_> {
             path: directory.iter().skip(1).collect(),
             class: "database".to_owned(),
         };
-        self.databases().map(rule).collect()
+        // `directories` reports a failure.
+        let found = self.profile.and_then(|it| it.directories().ok()).unwrap_or_default();
+        self.databases().map(rule).chain(found.classes).collect()
     }
 
     /// Returns the future configuration with what the nodes must have in common, and what each keeps for itself.
@@ -106,22 +117,15 @@ impl Discovery<'_> {
                 }
             }
             text = edit::with_paths(file, &text, (index, "compare"), &settings)?;
-            if [services::FREEPBX, "asterisk.service"].contains(&service.as_str()) {
-                let mut packaged = asterisk::packaged();
-                packaged.retain(|path| bound.iter().any(|it| path.starts_with(it) && path != it));
-                text = edit::with_paths(file, &text, (index, "keep_local"), &packaged)?;
-            }
         }
-        Ok(text)
-    }
-}
-
-/// Removes the database's default directory from a profile's units, if the site uses another.
-pub(super) fn without_unused_database(units: String) -> String {
-    match databases::of_service("mariadb.service").directories.first() {
-        Some(used) if used != Path::new(databases::MYSQL_DATA) => {
-            units.replace(&format!("[{:?}]", databases::MYSQL_DATA), "[]")
-        }
-        _ => units,
+        let recognised = Profile::of_units(&self.units);
+        let found = self
+            .profile
+            .or(recognised.as_ref())
+            .and_then(|it| it.directories().ok());
+        let mut local = found.unwrap_or_default().local;
+        local.retain(|path| bound.iter().any(|it| path.starts_with(it) && path != it));
+        let main = self.units.iter().rposition(|unit| unit.critical).unwrap_or(0);
+        Ok(edit::with_paths(file, &text, (main, "keep_local"), &local)?)
     }
 }

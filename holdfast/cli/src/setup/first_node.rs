@@ -37,8 +37,8 @@ pub(super) struct Options {
     /// The cluster's name
     #[arg(long, value_name = "NAME", default_value = "pbx")]
     cluster: String,
-    /// Start this PBX with empty data. It must be installed on the servers. Asterisk starts with `holdfast migrate`
-    #[arg(long, value_name = "PBX")]
+    /// The PBX that is installed on the servers: portsip, kamailio, asterisk, freeswitch, or a profile's directory. The first two start with empty data, and the others with `holdfast migrate`
+    #[arg(long, value_name = "PBX", value_parser = Profile::parse)]
     pub(super) profile: Option<Profile>,
     /// With `--profile kamailio`: the address that phones use, if a router maps it to the VIP
     #[arg(long, value_name = "ADDR", requires = "profile")]
@@ -134,11 +134,8 @@ impl Options {
                 vip.address
             );
             if let Some(profile) = self.profile {
-                all.extend(profile.shared_files(&Placeholders::new(
-                    vip.address,
-                    &config.mount.path,
-                    self.public_address,
-                )?));
+                let placeholders = Placeholders::new(vip.address, &config.mount.path, self.public_address)?;
+                all.extend(profile.load()?.files(&|text| placeholders.fill(text)));
             }
         }
         all.push(file(CONFIG, 0o644, text));

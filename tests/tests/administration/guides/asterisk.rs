@@ -37,7 +37,7 @@ fn a_wrong_password_is_banned(machines: &Machines, active: &Machine, host: u8) {
     );
 }
 
-fn call<'a>(network: &Network, caller: &'a Phone, number: &str, callee: &'a Phone) -> [PbxCall<'a>; 2] {
+pub(super) fn call<'a>(network: &Network, caller: &'a Phone, number: &str, callee: &'a Phone) -> [PbxCall<'a>; 2] {
     std::thread::scope(|scope| {
         let answered = scope.spawn(|| PbxCall::answer(network, callee).unwrap());
         [

@@ -1,8 +1,8 @@
-//! A stand-in for FreePBX, around the real Asterisk, MariaDB and Apache.
+//! A stand-in for FreePBX, around the real Asterisk, MariaDB, Apache, cron, incron and tftpd.
 
 use super::*;
 
-const PAGE: &str = r"bash -c 'exec 3<>/dev/tcp/10.0.0.130/80; printf %b GET\ /module\\r\\n >&3; cat <&3'";
+pub(super) const PAGE: &str = r"bash -c 'exec 3<>/dev/tcp/10.0.0.130/80; printf %b GET\ /module\\r\\n >&3; cat <&3'";
 
 #[test]
 fn freepbx_moves_with_its_password_and_its_web_server() {
@@ -13,7 +13,8 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     }
     let [setup, migrate] = blocks("asterisk", "Set up");
     sh(n1, &format!("ip address add {VIP}/24 dev eth0; fwconsole restart"));
-    set_up(&machines, &format!("{setup} --log-mib 256"), "10.0.0.131\n");
+    let advice = set_up(&machines, &format!("{setup} --log-mib 256"), "10.0.0.131\n");
+    assert!(advice.contains("fwconsole firewall trust 10.0.0.133"));
     let password = || sh(n2, "cat /etc/freepbx.conf");
     let own = password();
     refused(n1, &format!("echo no | {migrate}"), "not confirmed");
@@ -26,6 +27,13 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     );
     assert!(!sh(n1, "holdfast events").contains("unit-restarted"));
 
+    let job = "SHELL=/bin/bash\n* * * * * echo ran in $BASH >/var/tmp/job";
+    sh(
+        n1,
+        &format!("echo provisioned >/tftpboot/phone; (crontab -u asterisk -l; echo '{job}') | crontab -u asterisk -"),
+    );
+    wait_output(n1, "cat /var/lib/asterisk/holdfast.crontab", "/var/tmp/job");
+
     // A kill of the service may hit its `ExecStopPost=`, so fencing must work without it.
     sh(
         n1,
@@ -36,6 +44,21 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     wait_phone(&machines);
     machines.set_link("n1", true).unwrap();
     wait_output(n1, "pidof asterisk || echo ended", "ended");
+    sh(n1, "rm --force /var/tmp/job");
+    sh(n2, "rm --force /var/tmp/job; grep -e --skipchown /root/fwconsole");
+    wait_output(
+        n2,
+        "touch /var/spool/asterisk/incron/firewall; ls /root",
+        "hook-firewall",
+    );
+    wait_output(
+        n1,
+        &format!("cd /root; tftp {VIP} -c get phone; cat phone"),
+        "provisioned",
+    );
+    wait_output(n2, "cat /var/tmp/job", "ran in /bin/bash");
+    sh(n2, "crontab -u asterisk -l | grep of-n1");
+    sh(n1, "sleep 2; test ! -e /var/tmp/job");
     sh(n2, "holdfast wait --node n1; holdfast switchover n1");
     sh(
         n1,

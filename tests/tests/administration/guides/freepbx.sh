@@ -17,6 +17,7 @@ cat >/var/lib/asterisk/bin/fwconsole <<'END'
 #!/bin/sh -e
 test -e /var/www/html/admin/bootstrap.php
 mysql -u freepbxuser "-p$(grep -o 'of-n.' /etc/freepbx.conf)" -e 'DO 1'
+echo "$*" >>/root/fwconsole
 if [ "$1" != start ]; then
     while pkill -x asterisk; do sleep 1; done
 fi
@@ -39,6 +40,10 @@ ExecStop=/usr/sbin/fwconsole stop
 [Install]
 WantedBy=multi-user.target
 END
-systemctl enable --now mariadb apache2
+install --directory --owner asterisk /var/spool/asterisk/incron /tftpboot
+echo '/var/spool/asterisk/incron IN_CLOSE_WRITE /usr/bin/touch /root/hook-$#' >/etc/incron.d/sysadmin
+sed --in-place s,/srv/tftp,/tftpboot, /etc/default/tftpd-hpa
+echo "@daily echo $password" | crontab -u asterisk -
+systemctl enable --now mariadb apache2 cron incron tftpd-hpa
 mysql --execute "CREATE USER freepbxuser@localhost IDENTIFIED BY '$password'"
 systemctl enable --now freepbx

@@ -4,6 +4,7 @@ mod asterisk;
 mod backups;
 mod course;
 mod freepbx;
+mod freeswitch;
 mod leaving;
 mod local_files;
 mod mistakes;

@@ -9,7 +9,7 @@ use crate::clock::Now;
 use crate::notices::Notices;
 use crate::step::Step;
 use crate::track::Track;
-use crate::unit::{State, UnitPolicy};
+use crate::unit::{AfterStop, State, UnitPolicy};
 
 /// One unit of the new configuration.
 #[derive(Debug, Clone)]
@@ -72,7 +72,15 @@ impl Pbx {
             }
             match goal {
                 Goal::Hold => {}
-                Goal::Run | Goal::Stop => unit.stop(later == 0, step),
+                Goal::Run | Goal::Stop => {
+                    let is_replaced = self.units.iter().any(|new| new.policy.name == unit.policy.name);
+                    let after = if is_replaced {
+                        self.limits.after_stop
+                    } else {
+                        AfterStop::StaysDown
+                    };
+                    unit.stop(later == 0, after, step);
+                }
                 Goal::Leave => unit.finish(step),
                 Goal::Kill => unit.kill(step),
             }

@@ -13,7 +13,7 @@ use crate::clock::{BootMs, Now};
 use crate::probes::Remedy;
 use crate::services::Action;
 use crate::start_limit::StartLimit;
-use crate::unit::{Seen, State, Verb};
+use crate::unit::{AfterStop, Seen, State, Verb};
 
 /// How often `revive` is tried within the restart window before the whole unit is restarted.
 pub(super) const REVIVALS: u32 = 3;
@@ -60,7 +60,12 @@ impl Track {
             }
             State::Stopped => {}
             State::Starting | State::Healthy | State::Failed if is_restart_ordered => {
-                self.begin_stop(Verb::Stop, "being restarted at an operator's request", step);
+                let after = if context.may_start {
+                    AfterStop::Starts
+                } else {
+                    AfterStop::StaysDown
+                };
+                self.begin_planned_stop(after, "being restarted at an operator's request", step);
             }
             State::Starting | State::Healthy | State::Failed => self.supervise(context, step),
             State::Stopping | State::Killing => self.finish(step),

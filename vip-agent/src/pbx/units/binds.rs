@@ -241,6 +241,8 @@ impl Binds {
                 service: service.clone(),
                 paths: marker.into_iter().chain(points).collect(),
                 start_limit: vip_agent_core::internal::longest_start(unit.start_timeout),
+                settings: unit.drop_in.clone(),
+                restores_calls: unit.restores_calls,
             })
         };
         units.iter().filter_map(of_unit).collect()

@@ -1,5 +1,6 @@
 //! Runs one verb on one unit, whatever its kind.
 
+mod check_command;
 mod starts;
 
 use std::sync::Arc;
@@ -57,6 +58,8 @@ pub(crate) struct Runner {
     is_adopted: AtomicBool,
     /// The last `calls_command` that has ended in time since the start has reported calls.
     had_calls: AtomicBool,
+    /// The last verb was a check, and the unit has passed it.
+    is_healthy: AtomicBool,
 }
 
 impl Runner {
@@ -98,6 +101,7 @@ impl Runner {
             version: Version::new(context.cluster.clone()),
             is_adopted: AtomicBool::new(false),
             had_calls: AtomicBool::new(false),
+            is_healthy: AtomicBool::new(false),
         }
     }
 
@@ -154,6 +158,7 @@ impl Runner {
     }
 
     pub(super) async fn perform(&self, verb: Verb) -> Outcome {
+        self.is_healthy.fetch_and(verb == Verb::Check, Ordering::Relaxed);
         match verb {
             Verb::Start => self.start().await,
             Verb::Revive | Verb::RestartBroken | Verb::RestartService(_) | Verb::RestartServiceGracefully(_) => {
@@ -163,7 +168,12 @@ impl Runner {
             Verb::Kill => Outcome::Killed(self.logged("killing", self.fence().await)),
             Verb::Abort => Outcome::Stopped(self.logged("killing", self.abort().await)),
             Verb::Look => Outcome::Checked(self.with_interventions(self.look().await).await),
-            Verb::Check => Outcome::Checked(self.with_interventions(self.check().await).await),
+            Verb::Check => {
+                let check = self.with_interventions(self.check().await).await;
+                let has_passed = check.seen == Seen::Healthy && check.probes.iter().all(Option::is_none);
+                self.is_healthy.store(has_passed, Ordering::Relaxed);
+                Outcome::Checked(check)
+            }
             Verb::Freeze => Outcome::Freezer(self.logged("freezing", self.freeze().await)),
             Verb::Thaw => Outcome::Freezer(self.logged("thawing", self.thaw())),
         }

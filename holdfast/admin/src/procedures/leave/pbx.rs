@@ -35,6 +35,7 @@ fn compose(config: &Config, project: &Compose, arguments: &[&str]) -> Vec<String
 /// Fails if the unit would not work without Holdfast. `has_start` tells whether the operator has a command of their own.
 pub(super) fn ensure_independent(config: &Config, unit: &Unit, has_start: bool) -> Result<()> {
     match &unit.control {
+        _ if unit.cluster_only => {}
         UnitControl::Systemd { unit } => {
             ensure!(services::exists(unit), "{unit} is missing or masked");
             let is_ours = |word: &&String| {
@@ -82,7 +83,7 @@ pub(super) fn enable(unit: &Unit) -> Result<bool> {
             systemctl::run(&["enable", "--", unit])?;
             Ok(properties(unit, "UnitFileState")? != ["static"])
         }
-        control => Ok(matches!(control, UnitControl::Compose(_))),
+        control => Ok(unit.cluster_only || matches!(control, UnitControl::Compose(_))),
     }
 }
 

@@ -26,7 +26,7 @@ use crate::nodes::Nodes;
 use crate::outcome::{POLL, State};
 use crate::procedures::{Context, cluster};
 use crate::runner::{Action, Check};
-use crate::{escape, install, words};
+use crate::{escape, install, unit_check, words};
 
 /// These restarts cannot be timed in advance.
 const AGENT_RESTART: Duration = Duration::from_secs(2);
@@ -358,15 +358,21 @@ impl Job {
         Ok(self.pass_time + 3 * began.elapsed() + AGENT_RESTART + election)
     }
 
-    pub(super) fn show_left_behind(&self, cx: &Context<'_>) -> Result<()> {
-        for line in left_behind::warning(&self.old, &self.future(cx)?, &self.existing()) {
+    pub(super) fn show_consequences(&self, cx: &Context<'_>) -> Result<()> {
+        let future = self.future(cx)?;
+        for line in [
+            left_behind::warning(&self.old, &future, &self.existing()),
+            unit_check::describe_changes(&future, &self.files),
+        ]
+        .concat()
+        {
             cx.say(&line);
         }
         Ok(())
     }
 
     fn confirm(&mut self, cx: &Context<'_>) -> Result<()> {
-        self.show_left_behind(cx)?;
+        self.show_consequences(cx)?;
         let downtime = words::duration(self.estimate(cx)?.as_secs() + 1);
         cx.say(&format!(
             "\nThe PBX will be down for about {downtime}, plus the time that it needs to stop and start.\nIt is stopped with:"

@@ -96,7 +96,7 @@ impl Migration<'_> {
             jobs::warning(data.directories()).iter().for_each(|line| cx.say(line));
             found = self.survey(&config, &mut job, is_begun)?;
             if cx.is_dry_run {
-                job.show_left_behind(cx)?;
+                job.show_consequences(cx)?;
             }
         }
         let nodes = cluster::observe_all(cx)?;

@@ -23,6 +23,19 @@ use crate::clock::{self, BootMs};
 const SYSTEMD: &str = "/etc/systemd/system";
 const DROP_IN: &str = "holdfast-binds.conf";
 const HELPER: &str = "holdfast-permit@";
+const SHUTDOWN_DELAY: &str = "holdfast-shutdown@";
+/// At a shutdown, systemd stops all services at once, which would hang up the calls. This unit stops before them, and
+/// waits while the agent looks for a successor and kills the service.
+const SHUTDOWN_DELAY_TEXT: &str = "\
+# Written by Holdfast.
+[Unit]
+Description=Let Holdfast move the calls of %i before a shutdown
+[Service]
+Type=oneshot
+Slice=system.slice
+RemainAfterExit=yes
+ExecStop=-/usr/bin/timeout 5 /bin/sh -c 'while systemctl is-active --quiet %i.service; do sleep 0.05; done'
+";
 pub(super) const TARGET: &str = "multi-user.target";
 /// How often systemd is asked about a service that lacks the usual link.
 const ASK_EVERY: Duration = Duration::from_secs(10);
@@ -34,6 +47,9 @@ pub(crate) struct Conditions {
     pub paths: Vec<(&'static str, PathBuf)>,
     /// The longest that the agent may wait for a start.
     pub start_limit: Duration,
+    /// The unit's `drop_in`.
+    pub settings: String,
+    pub restores_calls: bool,
 }
 
 #[derive(Default)]
@@ -57,8 +73,23 @@ impl DropIns {
         if !wanted.is_empty() {
             self.write(&Path::new(SYSTEMD).join(format!("{HELPER}.service")), &helper()?)?;
         }
-        for conditions in wanted {
-            self.write(&drop_in(&conditions.service), &(heading.clone() + &text(conditions)))?;
+        // The services that come later stop before the one with the calls, so they must not wait for it.
+        let mut delays = String::new();
+        for conditions in wanted.iter().rev() {
+            if conditions.restores_calls {
+                self.write(
+                    &Path::new(SYSTEMD).join(format!("{SHUTDOWN_DELAY}.service")),
+                    SHUTDOWN_DELAY_TEXT,
+                )?;
+                delays += &format!(
+                    "Wants={SHUTDOWN_DELAY}{0}\nBefore={SHUTDOWN_DELAY}{0}\n",
+                    conditions.service
+                );
+            }
+            self.write(
+                &drop_in(&conditions.service),
+                &(heading.clone() + &text(conditions, &delays)),
+            )?;
         }
         if self.cleaned_for.as_ref() != Some(&services) {
             self.remove_others(&heading, &services)?;
@@ -153,12 +184,16 @@ fn link(service: &str) -> PathBuf {
     Path::new(SYSTEMD).join(format!("{TARGET}.wants/{service}"))
 }
 
-fn text(conditions: &Conditions) -> String {
+/// The unit's own settings come first, so that they cannot reset the conditions.
+fn text(conditions: &Conditions, delays: &str) -> String {
     let Conditions {
         service,
         paths,
         start_limit,
+        settings,
+        ..
     } = conditions;
+    let separator = if settings.is_empty() { "" } else { "\n\n" };
     let permit = ("ConditionPathExists", Permit::of(service).file().to_owned());
     let line = |(key, path): &(&str, PathBuf)| {
         format!(
@@ -169,7 +204,7 @@ fn text(conditions: &Conditions) -> String {
     let conditions = String::from_iter([&permit].into_iter().chain(paths).map(line));
     // In newer versions of systemd, `Restart=` ignores conditions. A site's drop-in can also reset them all by accident.
     format!(
-        "[Unit]\nWants={HELPER}{service}\nAfter={HELPER}{service}\n{conditions}\
+        "{settings}{separator}[Unit]\nWants={HELPER}{service}\nAfter={HELPER}{service}\n{delays}{conditions}\
          [Service]\nExecCondition=+/usr/bin/test -e {:?}\nTimeoutStartSec={}\n",
         permit.1,
         start_limit.as_secs()

@@ -1,0 +1,50 @@
+#!/bin/bash
+# Installs the replicated crontab of the user asterisk on the active node, and replicates each change to it.
+#
+# A node that loses its power cannot remove the crontab. So the jobs get a shell that runs them only where the replicated
+# copy is visible. That also works after `holdfast leave`.
+set -euo pipefail
+copy=/var/lib/asterisk/holdfast.crontab
+shell=/usr/local/sbin/holdfast-cron-shell
+heading="# Holdfast copies this from the crontab on $HOLDFAST_NODE."
+
+# The PBX's user controls that directory.
+as_pbx() { setpriv --reuid asterisk --regid asterisk --init-groups -- "$@"; }
+installed() { [[ -z $(version) ]] || crontab -u asterisk -l; }
+version() { stat --format '%i %z' /var/spool/cron/{crontabs/,}asterisk 2>/dev/null || true; }
+
+# A job keeps the shell that the site has chosen for it.
+guarded() {
+    echo "SHELL=$shell"
+    sed "\|^SHELL=$shell\$|d; s/^\s*SHELL\s*=/HOLDFAST_SHELL=/"
+}
+
+install -D /dev/stdin "$shell" <<END
+#!/bin/sh
+# Written by Holdfast. Runs a cron job only on the server that has the PBX's data.
+export SHELL="\${HOLDFAST_SHELL:-/bin/sh}"
+[ ! -e $copy ] || exec "\$SHELL" "\$@"
+END
+
+# If no other node has been active since this one, its own crontab is at least as new as the copy.
+if [[ -e $copy ]]; then
+    own=$(installed) replicated=$(as_pbx cat "$copy")
+    if [[ $replicated != "$heading"* || $own != *"SHELL=$shell"* ]]; then
+        [[ -e /var/backups/crontab.before-holdfast ]] || install -D --mode 600 /dev/stdin /var/backups/crontab.before-holdfast <<<"$own"
+        tail --lines +2 <<<"$replicated" | crontab -u asterisk -
+    fi
+fi
+
+copied=never
+while true; do
+    current=$(version)
+    if [[ $current != "$copied" ]]; then
+        own=$(installed)
+        wanted=$(guarded <<<"$own")
+        (umask 077 && printf '%s\n' "$heading" "$wanted" | as_pbx dd of="$copy.new" conv=fsync status=none)
+        as_pbx mv "$copy.new" "$copy"
+        [[ $wanted = "$own" || $(version) != "$current" ]] || crontab -u asterisk - <<<"$wanted"
+        copied=$current
+    fi
+    sleep 1
+done

@@ -1,0 +1,137 @@
+"""Prints a line about each thing that would cost the running FreeSWITCH its calls in a failover."""
+
+import os
+import sqlite3
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from ipaddress import ip_address
+from pathlib import Path
+from xml.etree.ElementTree import Element, ParseError, fromstring
+
+from switch import Console, become_owner, directory, loaded_configuration
+
+JOURNAL = "PRAGMA journal_mode=PERSIST"
+TRUE = ("true", "yes", "on", "t", "enabled", "active", "allow", "1")
+# FreeSWITCH writes its tables through a queue, so a call that is younger than this may lack its row.
+TRACKED_WITHIN_S = 2
+# An operator gets this long to reload the files after an edit.
+RELOAD_WITHIN_S = 300
+
+
+def param(name: str, value: str) -> str:
+    return f'<param name="{name}" value="{value}"/>'
+
+
+def settings_of(element: Element) -> dict[str, str]:
+    return {it.get("name", "").lower(): it.get("value", "") for it in element.iterfind("settings/param")}
+
+
+def configuration(console: Console, name: str) -> Element:
+    """Asks FreeSWITCH, because FusionPBX keeps the SIP profiles in its database."""
+    answer = console.ask(f"xml_locate configuration configuration name {name}")
+    return fromstring(answer) if answer.startswith("<") else Element("configuration")
+
+
+def check_database(where: str, settings: dict[str, str], names: list[str], journal_key: str) -> Iterator[str]:
+    for name in names:
+        value = settings.get(name, "")
+        if ":" in value and not value.startswith("sqlite://"):
+            # A database server has its own journal.
+            return
+        if value and ("/" in value or name == "core-db-name"):
+            yield f"In {where}, remove {name}, so that the database is replicated and checked in {directory('db_dir')}."
+    statement = settings.get(journal_key, "").replace(" ", "").lower()
+    if not any(f"journal_mode={mode}" in statement for mode in ("persist", "truncate", "delete")):
+        yield f"In {where}, set {param(journal_key, JOURNAL)}."
+
+
+def is_own_address(text: str, vip: str) -> bool:
+    """Returns true for an address that could be the VIP, but stays with one server."""
+    try:
+        address = ip_address(text)
+    except ValueError:
+        return False
+    shared = [ip_address(it.partition("/")[0]) for it in (vip, *os.environ.get("HOLDFAST_VIPS", "").split())]
+    return address.version == shared[0].version and not address.is_loopback and address not in shared
+
+
+def check_settings(console: Console) -> Iterator[str]:
+    variables, core = console.variables(), settings_of(configuration(console, "switch.conf"))
+    # A variable stays set in the running process after its line was removed.
+    if "sofia recover" not in variables.get("api_on_startup", "") or not is_in_a_file(b"api_on_startup="):
+        yield 'In vars.xml, add <X-PRE-PROCESS cmd="set" data="api_on_startup=sofia recover"/>.'
+    if not core.get("switchname"):
+        yield f"In switch.conf.xml, set {param('switchname', 'pbx')}."
+    if directory("db_dir").resolve().is_relative_to("/dev"):
+        yield f"Move the databases from {directory('db_dir').resolve()} to /var/lib/freeswitch/db."
+    yield from check_database("switch.conf.xml", core, ["core-db-dsn", "core-db-name"], "core-db-pre-trans-execute")
+    vip = os.environ.get("HOLDFAST_VIP", "")
+    for profile in configuration(console, "sofia.conf").iterfind("profiles/profile"):
+        where, settings = f"the SIP profile {profile.get('name')}", settings_of(profile)
+        if settings.get("track-calls", "").lower() not in TRUE:
+            yield f"In {where}, set {param('track-calls', 'true')}."
+        yield from check_database(where, settings, ["odbc-dsn", "dbname"], "db-pre-trans-execute")
+        for name in ("sip-ip", "rtp-ip"):
+            address = settings.get(name, "auto").replace("auto", variables.get("local_ip_v4", ""))
+            if vip and is_own_address(address, vip):
+                yield f"In {where}, set {param(name, vip)}."
+
+
+def xml_files() -> list[Path]:
+    return [it for it in directory("conf_dir").rglob("*.xml") if it.is_file()]
+
+
+def is_in_a_file(text: bytes) -> bool:
+    return any(text in it.read_bytes() for it in xml_files())
+
+
+def check_files() -> Iterator[str]:
+    loaded = loaded_configuration()
+    since, text = loaded.stat().st_mtime, loaded.read_bytes()
+    edited = [it for it in xml_files() if since < it.stat().st_mtime < time.time() - RELOAD_WITHIN_S]
+    if edited:
+        yield f"Run `fs_cli -x reloadxml`, because the next start would use {edited[0]} unchecked."
+    if b'application="record_session"' in text and b"execute_on_pre_bridge" not in text:
+        yield "In the dialplan, start record_session from execute_on_pre_bridge; see docs/freeswitch.md#recordings."
+    for damaged in sorted(directory("db_dir").glob("*.damaged-*")):
+        yield f"A damaged database was set aside, which may have cost calls or registrations. Delete {damaged}."
+    for rules in [*Path("/etc/monit").glob("conf.d/freeswitch*"), *Path("/etc/monit").glob("conf-enabled/freeswitch*")]:
+        yield f"Remove {rules} on each server, because a restart by monit hangs up the calls."
+
+
+def untracked_calls(path: Path) -> set[tuple[str]]:
+    query = """SELECT uuid FROM channels WHERE callstate = 'ACTIVE' AND name LIKE 'sofia/%'
+        AND uuid NOT IN (SELECT uuid FROM recovery)"""
+    with closing(sqlite3.connect(path.as_uri() + "?mode=ro", uri=True)) as database:
+        return set(database.execute(query))
+
+
+def check_tracking() -> Iterator[str]:
+    """The files do not tell whether the running process has applied them."""
+    path = directory("db_dir") / "core.db"
+    if not path.exists():
+        return
+    become_owner(path.parent)
+    if untracked := untracked_calls(path):
+        time.sleep(TRACKED_WITHIN_S)
+        if untracked & untracked_calls(path):
+            yield "Some answered calls are not tracked. Apply the settings with `holdfast pbx restart --when-idle`."
+
+
+def main() -> None:
+    try:
+        console = Console()
+    except OSError as error:
+        sys.exit(f"cannot ask FreeSWITCH's mod_event_socket: {error}. docs/freeswitch.md lists the settings")
+    try:
+        settings = list(check_settings(console))
+        for line in [*settings, *check_files(), *([] if settings else check_tracking())]:
+            print(line)
+    except (OSError, ParseError, sqlite3.Error) as error:
+        sys.exit(f"cannot read FreeSWITCH's settings or core.db: {error}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,116 @@
+"""Talks to the FreeSWITCH on this server. Usage: switch.py calls | directories"""
+
+import html
+import os
+import pwd
+import re
+import socket
+import sys
+from pathlib import Path
+
+# For each of FreeSWITCH's variables: its command-line option, the packages' directory and Holdfast's class.
+DIRECTORIES = {
+    "conf_dir": ("-conf", "/etc/freeswitch", "default"),
+    "certs_dir": ("-certs", "/etc/freeswitch/tls", "default"),
+    "db_dir": ("-db", "/var/lib/freeswitch/db", "database"),
+    "log_dir": ("-log", "/var/log/freeswitch", "logs"),
+    "recordings_dir": ("-recordings", "/var/lib/freeswitch/recordings", "recordings"),
+    "storage_dir": ("-storage", "/var/lib/freeswitch/storage", "default"),
+    "script_dir": ("-scripts", "/usr/share/freeswitch/scripts", "default"),
+    "sounds_dir": ("-sounds", "/usr/share/freeswitch/sounds", "default"),
+}
+
+
+def directory(variable: str) -> Path:
+    """Returns the directory with which the service starts FreeSWITCH."""
+    option, default, _ = DIRECTORIES[variable]
+    defaults = Path("/etc/default/freeswitch")
+    text = defaults.read_text(errors="replace") if defaults.exists() else ""
+    given = re.findall(rf"""(?m)^\s*DAEMON_OPTS=(?:.*["'\s])?{option}\s+([^"'\s]+)""", text)
+    return Path(given[-1] if given else default)
+
+
+def loaded_configuration() -> Path:
+    """Returns the file that FreeSWITCH writes when it reads its XML files. Variables are expanded in it."""
+    return directory("log_dir") / "freeswitch.xml.fsxml"
+
+
+def become_owner(path: Path) -> None:
+    """Gives up root, because SQLite creates files next to a database, and FreeSWITCH must be able to write them."""
+    owner = path.stat()
+    if os.getuid() != owner.st_uid:
+        os.initgroups(pwd.getpwuid(owner.st_uid).pw_name, owner.st_gid)
+        os.setgid(owner.st_gid)
+        os.setuid(owner.st_uid)
+
+
+def console_settings() -> dict[str, str]:
+    """Reads the settings of mod_event_socket. This runs every second, so it does not parse the whole file."""
+    text = re.sub(r"(?s)<!--.*?-->", "", loaded_configuration().read_text(errors="replace"))
+    section = re.search(r"""(?s)name=["']event_socket\.conf["'].*?</configuration>""", text)
+    settings = {}
+    for tag in re.split(r"<param\b", section[0] if section else "")[1:]:
+        found = {key: html.unescape(value) for key, _, value in re.findall(r"""(\w+)\s*=\s*(["'])(.*?)\2""", tag)}
+        settings[found.get("name", "")] = found.get("value", "")
+    return settings
+
+
+class Console:
+    """A connection to mod_event_socket. Unlike fs_cli, it shows no password in the list of processes."""
+
+    def __init__(self) -> None:
+        settings = console_settings()
+        address = settings.get("listen-ip", "127.0.0.1")
+        address = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}.get(address, address)
+        self.stream = socket.create_connection((address, int(settings.get("listen-port", 8021))), 5).makefile("rwb")
+        self.receive()
+        headers, _ = self.exchange("auth " + settings.get("password", "ClueCon"))
+        if not headers.get("Reply-Text", "").startswith("+OK"):
+            raise ConnectionError("it refuses this address, or the password in event_socket.conf")
+
+    def receive(self) -> tuple[dict[str, str], str]:
+        headers = {}
+        while line := self.stream.readline().decode(errors="replace").strip():
+            name, _, value = line.partition(": ")
+            headers[name] = value
+        if not headers:
+            raise ConnectionError("it has closed the connection")
+        return headers, self.stream.read(int(headers.get("Content-Length", 0))).decode(errors="replace")
+
+    def exchange(self, request: str) -> tuple[dict[str, str], str]:
+        self.stream.write(request.encode() + b"\n\n")
+        self.stream.flush()
+        return self.receive()
+
+    def ask(self, command: str) -> str:
+        return self.exchange("api " + command)[1].strip()
+
+    def variables(self) -> dict[str, str]:
+        return dict(line.partition("=")[::2] for line in self.ask("global_getvar").splitlines())
+
+
+def print_calls() -> None:
+    answer = Console().ask("show calls count")
+    count = re.match(r"\d+", answer)
+    if not count:
+        sys.exit(f"FreeSWITCH answers {answer!r}")
+    print(count[0])
+
+
+def print_directories() -> None:
+    try:
+        variables = Console().variables()
+    except OSError:
+        # check.py reports this.
+        variables = {}
+    for variable, (_, _, data_class) in DIRECTORIES.items():
+        for path in sorted({directory(variable), Path(variables.get(variable, ""))}):
+            if path.is_absolute() and path.is_dir() and not path.is_relative_to("/dev"):
+                print(data_class, path)
+
+
+if __name__ == "__main__":
+    try:
+        {"calls": print_calls, "directories": print_directories}[sys.argv[1]]()
+    except OSError as error:
+        sys.exit(f"cannot ask FreeSWITCH's mod_event_socket: {error}")

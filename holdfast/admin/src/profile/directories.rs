@@ -1,0 +1,55 @@
+//! Runs a profile's `directories_command`, and reads what it prints.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, bail};
+use holdfast_config::ClassRule;
+use holdfast_config::preflight::files::resolve_parent;
+use holdfast_host::{ANSWER_WITHIN, files};
+use holdfast_proto::control::SharedFile;
+use holdfast_system::{Limit, Program};
+
+#[derive(Debug, Default)]
+pub struct Directories {
+    /// These need not exist yet.
+    pub replicated: Vec<PathBuf>,
+    pub classes: Vec<ClassRule>,
+    /// These belong to the installed version, so each node keeps its own.
+    pub local: Vec<PathBuf>,
+}
+
+impl Directories {
+    /// Runs the command in a copy of the profile's directory.
+    pub(super) fn add_from(&mut self, command: &[String], name: &str, files: &[SharedFile]) -> Result<()> {
+        let copy = tempfile::tempdir()?;
+        files::install(copy.path(), files, &mut Vec::new())?;
+        let directory = copy.path().join(if files.is_empty() { "" } else { name });
+        let output = Program::from_words(command, Limit::Total(ANSWER_WITHIN))
+            .current_dir(directory)
+            .output()?;
+        output.lines().try_for_each(|line| self.add(line))
+    }
+
+    fn add(&mut self, line: &str) -> Result<()> {
+        let is_path = |text: &str| {
+            text.starts_with('/') && !text.contains(|it: char| it.is_control() || it == char::REPLACEMENT_CHARACTER)
+        };
+        let Some((kind, path)) = line.split_once(' ').filter(|(_, path)| is_path(path)) else {
+            bail!("expected a class and an absolute UTF-8 path without control characters; got {line:?}");
+        };
+        let path = resolve_parent(Path::new(path));
+        if !["default", "local"].contains(&kind) {
+            self.classes.push(ClassRule {
+                path: path.iter().skip(1).collect(),
+                class: kind.to_owned(),
+            });
+        }
+        if kind == "local" {
+            &mut self.local
+        } else {
+            &mut self.replicated
+        }
+        .push(path);
+        Ok(())
+    }
+}

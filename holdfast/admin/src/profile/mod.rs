@@ -1,0 +1,352 @@
+//! A profile is a directory that describes one PBX. docs/profiles.md has the format. Nothing here knows a particular PBX.
+
+mod built_in;
+mod directories;
+#[cfg(test)]
+mod tests;
+pub(crate) mod units;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_config::{ClassRule, Config, Unit, text};
+use holdfast_host::services;
+use holdfast_proto::control::SharedFile;
+use serde::Deserialize;
+
+pub use self::directories::Directories;
+use crate::{escape, words};
+
+/// The keys of profile.toml.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Description {
+    name: String,
+    extends: Option<String>,
+    recognised_by: Option<PathBuf>,
+    mount: Option<PathBuf>,
+    needs_migration: Option<bool>,
+    repair_after_failover: Option<bool>,
+    first_step: Option<String>,
+    note: Option<String>,
+    firewall_advice: Option<String>,
+    #[serde(default)]
+    files: Vec<String>,
+    #[serde(default)]
+    directories_command: Vec<String>,
+    #[serde(default)]
+    places: Vec<String>,
+    #[serde(default)]
+    users: Vec<String>,
+    #[serde(default)]
+    classes: BTreeMap<String, String>,
+}
+
+/// One profile's directory.
+#[derive(Debug)]
+struct Layer {
+    description: Description,
+    units: String,
+    /// The files that the description names, also in its command.
+    files: BTreeMap<String, String>,
+}
+
+#[derive(Debug)]
+pub struct Profile {
+    /// The profile itself comes last, after those that it extends.
+    layers: Vec<Layer>,
+}
+
+fn is_file_name(name: &str) -> bool {
+    name.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
+}
+
+impl Layer {
+    fn read(file: impl Fn(&str) -> Result<String>) -> Result<Self> {
+        let description: Description = toml::from_str(&file("profile.toml")?).context("profile.toml")?;
+        for name in description.files.iter().chain([&description.name]) {
+            ensure!(
+                is_file_name(name),
+                "profile.toml: expected letters, digits, dots, dashes or underscores in `name` and `files`; got {name:?}"
+            );
+        }
+        ensure!(
+            description.name != "ca" && !description.name.contains('.'),
+            "profile.toml: `name` becomes a directory next to Holdfast's own files, so it cannot be \"ca\" or have a dot"
+        );
+        let scripts = description
+            .directories_command
+            .iter()
+            .filter_map(|word| word.strip_prefix("./"));
+        let names = description
+            .files
+            .iter()
+            .map(String::as_str)
+            .chain(scripts.filter(|it| is_file_name(it)));
+        Ok(Self {
+            files: names
+                .map(|name| Ok((name.to_owned(), file(name)?)))
+                .collect::<Result<_>>()?,
+            units: file("units.toml")?,
+            description,
+        })
+    }
+
+    fn shared_file(&self, name: &str, fill: &dyn Fn(&str) -> String) -> SharedFile {
+        let text = &self.files[name];
+        SharedFile {
+            path: format!("{}/{name}", self.description.name),
+            mode: if text.starts_with("#!/") { 0o755 } else { 0o644 },
+            contents: fill(text).into(),
+        }
+    }
+
+    fn is_recognised(&self) -> bool {
+        self.description
+            .recognised_by
+            .as_ref()
+            .is_some_and(|path| path.exists())
+    }
+}
+
+impl Profile {
+    /// Loads a built-in profile by its name, and any other from its directory.
+    pub fn load(source: &str) -> Result<Self> {
+        if !source.contains('/')
+            && (built_in::ALL.iter().any(|(name, _)| *name == source) || !Path::new(source).is_dir())
+        {
+            return Self::built_in(source);
+        }
+        let read = |name: &str| {
+            let path = Path::new(source).join(name);
+            let text = text::read(&path).with_context(|| format!("reading {}", escape::path(&path)))?;
+            Ok(text.replace("\r\n", "\n"))
+        };
+        Self::with_base(Layer::read(read)?)
+    }
+
+    fn built_in(name: &str) -> Result<Self> {
+        let (_, files) = built_in::ALL
+            .iter()
+            .find(|(known, _)| *known == name)
+            .with_context(|| {
+                let names = words::list(&Vec::from_iter(
+                    built_in::ALL.iter().map(|(name, _)| (*name).to_owned()),
+                ));
+                format!("there is no profile {name:?}; the built-in ones are {names}")
+            })?;
+        let read = |wanted: &str| {
+            let file = files.iter().find(|(name, _)| *name == wanted);
+            Ok(file
+                .with_context(|| format!("{name}/{wanted} is not built in"))?
+                .1
+                .to_owned())
+        };
+        Self::with_base(Layer::read(read)?)
+    }
+
+    fn with_base(layer: Layer) -> Result<Self> {
+        let base = layer
+            .description
+            .extends
+            .as_deref()
+            .map(Self::built_in)
+            .transpose()
+            .context("profile.toml: extends")?;
+        let this = Self {
+            layers: base.into_iter().flat_map(|it| it.layers).chain([layer]).collect(),
+        };
+        this.units_with(&units::assume_installed).context("units.toml")?;
+        Ok(this)
+    }
+
+    /// Returns the built-in profiles, each before the one that it extends.
+    fn all() -> impl Iterator<Item = Self> {
+        built_in::ALL
+            .iter()
+            .rev()
+            .map(|(name, _)| Self::built_in(name).expect("a test loads each of them"))
+    }
+
+    /// Like `load`, for the PBX on this server. A built-in profile gives way to one that extends it and is recognised.
+    pub fn load_installed(source: &str) -> Result<Self> {
+        let is_variant =
+            |it: &Self| it.own().description.extends.as_deref() == Some(source) && it.own().is_recognised();
+        let this = Self::all().find(is_variant).map_or_else(|| Self::load(source), Ok)?;
+        if let Some(path) = this.value(|it| &it.recognised_by) {
+            ensure!(
+                path.exists(),
+                "{} does not exist, so this server lacks the PBX of the profile {}. For another layout, see docs/profiles.md",
+                escape::path(path),
+                this.name()
+            );
+        }
+        Ok(this)
+    }
+
+    /// Returns the built-in profile whose main service is among these units.
+    pub fn of_units(units: &[Unit]) -> Option<Self> {
+        let fits = |it: &Self| {
+            let main = it
+                .units_with(&units::assume_installed)
+                .ok()
+                .and_then(|text| units::main_service(&text));
+            (it.layers.len() == 1 || it.own().is_recognised())
+                && services::of(units).any(|it| Some(it) == main.as_deref())
+        };
+        Self::all().find(fits)
+    }
+
+    /// Returns the lines that tell how the firewall of the PBX on this server admits the nodes.
+    pub(crate) fn firewall_advice(config: &Config) -> Vec<String> {
+        let Some((profile, advice)) = Self::all()
+            .filter(|it| it.own().is_recognised())
+            .find_map(|it| Some((it.name().to_owned(), it.value(|it| &it.firewall_advice)?.clone())))
+        else {
+            return Vec::new();
+        };
+        let own = &config.cluster.nodes[config.this];
+        let ports = format!(
+            "{},{},{}",
+            own.replication().port(),
+            own.control().port(),
+            holdfast_host::ENROLMENT_PORT
+        );
+        let mut lines = vec![format!(
+            "This server has {profile}, whose own firewall must admit the nodes. If it is on, run here:"
+        )];
+        for line in advice.lines() {
+            let nodes = config.cluster.nodes.iter();
+            lines.extend(nodes.map(|node| {
+                format!("  {line}")
+                    .replace("{address}", &node.address.to_string())
+                    .replace("{ports}", &ports)
+            }));
+        }
+        lines.dedup();
+        lines
+    }
+
+    fn own(&self) -> &Layer {
+        self.layers.last().expect("`with_base` adds one")
+    }
+
+    fn descriptions(&self) -> impl DoubleEndedIterator<Item = &Description> {
+        self.layers.iter().map(|layer| &layer.description)
+    }
+
+    /// Returns the value of the last layer that has one.
+    fn value<T>(&self, key: impl Fn(&Description) -> &Option<T>) -> Option<&T> {
+        self.descriptions().rev().find_map(|it| key(it).as_ref())
+    }
+
+    pub fn name(&self) -> &str {
+        &self.own().description.name
+    }
+
+    pub fn mount(&self) -> PathBuf {
+        self.value(|it| &it.mount).cloned().unwrap_or("/srv/holdfast".into())
+    }
+
+    /// Returns true if the PBX cannot start with empty data, so that only `holdfast migrate` adds its units.
+    pub fn needs_migration(&self) -> bool {
+        self.value(|it| &it.needs_migration) != Some(&false)
+    }
+
+    pub fn repairs_recordings(&self) -> bool {
+        self.value(|it| &it.repair_after_failover) == Some(&true)
+    }
+
+    /// Returns the first of the steps that `holdfast init` prints.
+    pub fn first_step(&self) -> Option<&str> {
+        self.value(|it| &it.first_step).map(|it| it.trim())
+    }
+
+    /// Returns what `holdfast migrate` tells about the PBX.
+    pub fn note(&self) -> Option<&str> {
+        self.value(|it| &it.note).map(|it| it.trim())
+    }
+
+    pub fn classes(&self) -> Vec<ClassRule> {
+        let all = BTreeMap::from_iter(self.descriptions().flat_map(|it| it.classes.clone()));
+        all.into_iter()
+            .map(|(path, class)| ClassRule {
+                path: path.into(),
+                class,
+            })
+            .collect()
+    }
+
+    /// Returns the directories below which a migration takes in what it finds, whoever owns it.
+    pub fn places(&self) -> Vec<&str> {
+        self.descriptions()
+            .flat_map(|it| &it.places)
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// Returns the users as which the PBX runs.
+    pub fn users(&self) -> Vec<&str> {
+        self.descriptions()
+            .flat_map(|it| &it.users)
+            .map(String::as_str)
+            .collect()
+    }
+
+    pub fn has_placeholder(&self, placeholder: &str) -> bool {
+        self.layers
+            .iter()
+            .flat_map(|it| it.files.values().chain([&it.units]))
+            .any(|text| text.contains(placeholder))
+    }
+
+    /// Returns the files that each node needs, with paths relative to the configuration's directory.
+    pub fn files(&self, fill: &dyn Fn(&str) -> String) -> Vec<SharedFile> {
+        let of_layer =
+            |layer: &Layer| Vec::from_iter(layer.description.files.iter().map(|name| layer.shared_file(name, fill)));
+        let all = BTreeMap::from_iter(
+            self.layers
+                .iter()
+                .flat_map(of_layer)
+                .map(|file| (file.path.clone(), file)),
+        );
+        all.into_values().collect()
+    }
+
+    /// Returns the template of the `[[unit]]` tables, with the optional units that this server uses.
+    pub fn units(&self) -> Result<String> {
+        units::without_unused_database(&self.units_with(&units::find_service)?)
+    }
+
+    /// Like `units`, without any optional one. This does not depend on what runs now.
+    pub fn required_units(&self) -> Result<String> {
+        units::without_unused_database(&self.units_with(&|_| Ok(None))?)
+    }
+
+    fn units_with(&self, find: units::FindService<'_>) -> Result<String> {
+        units::merge(self.layers.iter().map(|it| it.units.as_str()), find)
+    }
+
+    /// Runs each `directories_command`. They may ask the running PBX.
+    pub fn directories(&self) -> Result<Directories> {
+        let mut found = Directories::default();
+        for layer in self
+            .layers
+            .iter()
+            .filter(|it| !it.description.directories_command.is_empty())
+        {
+            let Description {
+                name,
+                directories_command,
+                ..
+            } = &layer.description;
+            let files = Vec::from_iter(layer.files.keys().map(|file| layer.shared_file(file, &str::to_owned)));
+            found
+                .add_from(directories_command, name, &files)
+                .with_context(|| format!("finding the directories of {name}"))?;
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,109 @@
+use std::fs;
+
+use super::*;
+
+fn own(description: &str, units: &str) -> Result<Profile> {
+    let directory = tempfile::tempdir()?;
+    fs::write(
+        directory.path().join("profile.toml"),
+        format!("\u{feff}name = 'own'\r\n{description}"),
+    )?;
+    fs::write(directory.path().join("units.toml"), units)?;
+    Profile::load(directory.path().to_str().unwrap())
+}
+
+#[test]
+fn every_file_of_deploy_is_built_in_and_used() {
+    let directories = Vec::from_iter(fs::read_dir("../../deploy/profiles").unwrap().map(Result::unwrap));
+    assert_eq!(directories.len(), Profile::all().count());
+    for directory in directories {
+        let profile = Profile::built_in(directory.file_name().to_str().unwrap()).unwrap();
+        assert_eq!(
+            profile.own().files.len() + 2,
+            fs::read_dir(directory.path()).unwrap().count(),
+            "{directory:?}"
+        );
+    }
+    assert_eq!(
+        Profile::load("portsip").unwrap().classes(),
+        holdfast_config::defaults::classes()
+    );
+}
+
+#[test]
+fn a_profile_changes_and_surrounds_the_units_that_it_extends() {
+    let units = "[[unit]]\nname = 'cache'\noptional = true\nsystemd = ['absent', 'present']
+        [[unit]]\nname = 'asterisk'\ncompare = ['/etc/own']\nhealth_command = ['/bin/true']
+        [[unit]]\nname = 'fax'\noptional = true\nsystemd = 'absent'
+        [[unit]]\nname = 'web'\nsystemd = 'web'";
+    let profile = own("extends = 'asterisk'", units).unwrap();
+    let text = profile
+        .units_with(&|names| Ok(names.contains(&"present").then(|| "present".into())))
+        .unwrap();
+    let units = text.parse::<toml::Table>().unwrap()["unit"].as_array().unwrap().clone();
+    assert_eq!(
+        Vec::from_iter(units.iter().map(|it| it["systemd"].as_str().unwrap())),
+        ["mariadb.service", "present", "asterisk.service", "web"]
+    );
+    assert_eq!(units[2]["compare"], vec!["/usr/sbin/asterisk", "/etc/own"].into());
+    assert_eq!(units[2]["health_command"], vec!["/bin/true"].into());
+    assert!(profile.repairs_recordings() && text.contains("# InnoDB") && !text.contains("optional"));
+}
+
+#[test]
+fn a_mistake_is_named_with_its_file() {
+    for (description, units, expected) in [
+        ("mout = '/srv'", "", "profile.toml: TOML parse error at line 2"),
+        ("extends = 'other'", "", "the built-in ones are"),
+        ("files = ['../node.key']", "", "got \"../node.key\""),
+        ("files = ['absent.sh']", "", "absent.sh"),
+        ("", "[vip]", "units.toml: expected only [[unit]] tables"),
+        ("", "[[unit]]\noptional = true", "needs a service"),
+        ("directories_command = ['echo', 'logs var/log']", "", "absolute"),
+    ] {
+        let error = format!(
+            "{:#}",
+            own(description, units).and_then(|it| it.directories()).unwrap_err()
+        );
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn asterisks_settings_name_its_directories_without_the_packages_own() {
+    let top = tempfile::tempdir().unwrap();
+    let (path, name) = (|name: &str| top.path().join(name), top.path().display());
+    for name in [
+        "data/documentation",
+        "data/sounds",
+        "data/sounds.before-holdfast",
+        "data/my own",
+        "db",
+        "spool",
+    ] {
+        fs::create_dir_all(path(name)).unwrap();
+    }
+    let find = |file: &str| {
+        fs::write(path("asterisk.conf"), file).unwrap();
+        let script = fs::read_to_string("../../deploy/profiles/asterisk/directories.sh")
+            .unwrap()
+            .replace("/etc/asterisk", &name.to_string());
+        let script =
+            format!("timeout() {{ echo '  Spool directory:   {name}/spool\n  ASTDB:  {name}/db/astdb'; }}\n{script}");
+        let mut found = Directories::default();
+        found
+            .add_from(&["sh".into(), "-c".into(), script], "", &[])
+            .map(|()| found)
+    };
+    let mut found = find(&format!(
+        "[directories]\nastdatadir => {name}/data ; comment\nastspooldir => /usr\n;astlogdir => /tmp\n"
+    ))
+    .unwrap();
+    found.replicated.sort();
+    assert_eq!(
+        found.replicated,
+        ["data/agi-bin", "data/moh", "data/my own", "data/sounds", "db", "spool"].map(path)
+    );
+    assert_eq!(found.local, [path("data/documentation")]);
+    assert!(find("").is_err() && find(&format!("astdatadir => {name}/absent")).is_err());
+}

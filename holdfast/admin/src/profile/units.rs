@@ -1,0 +1,155 @@
+//! Combines the `[[unit]]` tables of a profile with those of the profile that it extends. Comments are kept.
+//!
+//! 1. An optional table counts only if this server uses one of its services.
+//! 2. A table with a known name changes that unit. It adds to its lists of paths, and replaces its other values.
+//! 3. A new unit goes before the next known unit that its file names, and otherwise last.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_host::databases::{self, MYSQL_DATA};
+use holdfast_host::services;
+use holdfast_status::words;
+use holdfast_system::systemctl;
+use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
+
+const PATH_LISTS: [&str; 4] = ["binds", "compare", "keep_local", "local_data"];
+
+/// Chooses the service of an optional unit from its names and patterns.
+pub(crate) type FindService<'a> = &'a dyn Fn(&[&str]) -> Result<Option<String>>;
+
+pub(super) fn assume_installed(patterns: &[&str]) -> Result<Option<String>> {
+    Ok(patterns.first().map(|it| (*it).to_owned()))
+}
+
+/// Returns the first service that runs, or else the first that would start at boot.
+pub(crate) fn find_service(patterns: &[&str]) -> Result<Option<String>> {
+    let runs = |name: &str| {
+        Ok(services::properties(name, "ActiveState")?
+            .iter()
+            .any(|it| ["active", "activating", "reloading"].contains(&it.as_str())))
+    };
+    let is_enabled = |name: &str| Ok(services::exists(name) && !services::properties(name, "WantedBy")?.is_empty());
+    for is_used in [&runs as &dyn Fn(&str) -> Result<bool>, &is_enabled] {
+        for pattern in patterns {
+            let (listed, mut used) = (
+                systemctl::run(&["list-units", "--all", "--plain", "--no-legend", "--", pattern])?,
+                Vec::new(),
+            );
+            for name in listed.lines().filter_map(|line| line.split_whitespace().next()) {
+                used.extend(is_used(name)?.then(|| name.to_owned()));
+            }
+            ensure!(
+                used.len() < 2,
+                "{} all match the profile's {pattern}. Stop those that the PBX does not use, or name the service in a profile of your own; see docs/profiles.md",
+                words::list(&used)
+            );
+            if let Some(name) = used.pop() {
+                return Ok(Some(name));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn text_of<'a>(table: &'a Table, key: &str) -> Option<&'a str> {
+    table.get(key)?.as_str()
+}
+
+/// Applies rule 1. Returns false if the table does not count.
+fn resolve(table: &mut Table, find: FindService<'_>) -> Result<bool> {
+    let optional = table
+        .remove("optional")
+        .map(|it| it.as_bool().context("optional: expected true or false"));
+    if optional.transpose()? != Some(true) {
+        return Ok(true);
+    }
+    let patterns = match table.get("systemd").and_then(Item::as_array) {
+        Some(list) => list.iter().map(|it| it.as_str()).collect(),
+        None => text_of(table, "systemd").map(|it| vec![it]),
+    };
+    let service = find(&patterns.context("an optional unit needs a service or a list of services in `systemd`")?)?;
+    Ok(service.map(|it| table["systemd"] = toml_edit::value(it)).is_some())
+}
+
+fn change(unit: &mut Table, changes: &Table) {
+    for (key, value) in changes.iter().filter_map(|(name, _)| changes.get_key_value(name)) {
+        match (unit.get_mut(key).and_then(Item::as_array_mut), value.as_array()) {
+            (Some(known), Some(added)) if PATH_LISTS.contains(&key.get()) => {
+                known.extend(added.iter().cloned());
+                known.fmt();
+            }
+            _ => drop(unit.insert_formatted(key, value.clone())),
+        }
+    }
+}
+
+pub(crate) fn merge<'a>(files: impl IntoIterator<Item = &'a str>, find: FindService<'_>) -> Result<String> {
+    let (mut units, mut last_comments) = (Vec::<Table>::new(), String::new());
+    for file in files {
+        let (document, mut new) = (file.parse::<DocumentMut>()?, Vec::new());
+        last_comments += document.trailing().as_str().unwrap_or_default();
+        for (key, item) in document.iter() {
+            let tables = item.as_array_of_tables().filter(|_| key == "unit");
+            for mut table in tables
+                .with_context(|| format!("expected only [[unit]] tables; got {key:?}"))?
+                .clone()
+            {
+                if !resolve(&mut table, find)? {
+                    continue;
+                }
+                match units
+                    .iter()
+                    .position(|it| text_of(it, "name") == text_of(&table, "name"))
+                {
+                    Some(known) => {
+                        change(&mut units[known], &table);
+                        units.splice(known..known, new.drain(..));
+                    }
+                    None => new.push(table),
+                }
+            }
+        }
+        units.extend(new);
+    }
+    // One document would sort the tables by their positions in their own files.
+    let render = |table| {
+        let mut document = DocumentMut::new();
+        document.insert("unit", ArrayOfTables::from_iter([table]).into());
+        document.to_string().trim_start().to_owned()
+    };
+    Ok(Vec::from_iter(units.into_iter().map(render)).join("\n") + &last_comments)
+}
+
+/// Returns the service of the last critical unit.
+pub(super) fn main_service(units: &str) -> Option<String> {
+    let document = units.parse::<DocumentMut>().ok()?;
+    let all = document.get("unit")?.as_array_of_tables()?.iter();
+    let main = all
+        .filter(|it| it.get("critical").and_then(Item::as_bool) != Some(false))
+        .last()?;
+    text_of(main, "systemd").map(str::to_owned)
+}
+
+/// Removes a database's default directory from its unit's `binds`, if the site uses another.
+pub(super) fn without_unused_database(units: &str) -> Result<String> {
+    let mut document = units.parse::<DocumentMut>()?;
+    for unit in document
+        .get_mut("unit")
+        .and_then(Item::as_array_of_tables_mut)
+        .into_iter()
+        .flat_map(ArrayOfTables::iter_mut)
+    {
+        let service = text_of(unit, "systemd").unwrap_or_default().to_owned();
+        let is_moved = || {
+            databases::of_service(&service)
+                .directories
+                .first()
+                .is_some_and(|used| used != Path::new(MYSQL_DATA))
+        };
+        if let Some(binds) = unit.get_mut("binds").and_then(Item::as_array_mut) {
+            binds.retain(|it| it.as_str() != Some(MYSQL_DATA) || !is_moved());
+        }
+    }
+    Ok(document.to_string())
+}

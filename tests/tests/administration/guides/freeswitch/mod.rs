@@ -1,0 +1,246 @@
+//! A real FreeSWITCH under systemd. It must be installed on the host, below `/usr` or the prefix in `FREESWITCH`.
+
+mod recordings;
+
+use std::path::Path;
+use std::process::Command;
+
+use holdfast_tests::clock::{now, pause};
+use holdfast_tests::phones::{Account, Network, PbxCall};
+use holdfast_tests::process::run_ok;
+
+use super::asterisk::call;
+use super::*;
+
+const RECORDINGS: &str = "/var/lib/freeswitch/recordings";
+const CONSOLE: &str = "fs_cli --password 'a&b' --execute";
+
+fn boot(site: &str) -> Option<Machines> {
+    let prefix = std::env::var("FREESWITCH").unwrap_or("/usr".into());
+    if !Path::new(&prefix).join("bin/freeswitch").exists() {
+        crate::common::skip::skip("FreeSWITCH is not installed; FREESWITCH names its prefix");
+        return None;
+    }
+    let copy = |machine: &Machine| {
+        run_ok(
+            Command::new("sh")
+                .args(["-c", include_str!("copy.sh"), "sh", &prefix])
+                .arg(machine.directory().join("root")),
+            PATIENCE,
+        )
+        .map(drop)
+    };
+    let machines = Machines::boot_for_freeswitch(ADDRESSES, VIP, copy).unwrap();
+    for machine in install(&machines) {
+        machine.try_run(&[include_str!("site.sh"), site].concat()).unwrap();
+    }
+    sh(
+        &machines.all()[0],
+        &format!("ip address add {VIP}/24 dev eth0; systemctl start freeswitch"),
+    );
+    Some(machines)
+}
+
+/// Follows the manual, with the settings that the migration shows. Returns the output of the setup and the migration.
+fn migrate(machines: &Machines) -> String {
+    let ([setup, migrate], first) = (blocks("freeswitch", "Set up"), &machines.all()[0]);
+    let output = set_up(machines, &format!("{setup} --log-mib 256"), "10.0.0.131\n");
+    let shown = refused(first, &format!("echo no | {migrate}"), "not confirmed");
+    assert!(shown.contains("ExecStartPre=\n") && shown.contains("#recordings"));
+    let include = |part: &str, text: &str| {
+        write(
+            first,
+            &format!("/etc/freeswitch/{part}.xml"),
+            &format!("<include>\n{text}\n</include>\n"),
+        )
+    };
+    for (part, place) in [
+        ("vars", "In vars.xml"),
+        ("core", "In switch.conf.xml"),
+        ("profile", "In the SIP profile"),
+    ] {
+        let tags = shown
+            .lines()
+            .filter(|it| it.contains(place))
+            .map(|it| &it[it.find('<').unwrap()..it.len() - 1]);
+        include(part, &Vec::from_iter(tags).join("\n"));
+    }
+    let page = fs::read_to_string("../docs/freeswitch.md").unwrap();
+    for (part, block) in ["record", "recorder"].into_iter().zip(page.split("```xml\n").skip(1)) {
+        include(part, block.split("```").next().unwrap());
+    }
+    output + &sh(first, &format!("echo yes | {migrate}; holdfast wait"))
+}
+
+fn account(number: usize) -> Account {
+    Account {
+        name: number.to_string(),
+        password: "secret".into(),
+    }
+}
+
+/// Answers the PBX's requests during the event, and checks that all calls go on afterwards.
+fn survive(calls: &[[PbxCall<'_>; 2]], name: &str, event: impl FnOnce() + Send) {
+    let began = now();
+    std::thread::scope(|scope| {
+        let cause = scope.spawn(|| {
+            event();
+            let ended = now();
+            let is_back = |[a, b]: &[PbxCall<'_>; 2]| a.has_heard_since(b, ended) && b.has_heard_since(a, ended);
+            wait_for(&format!("all calls after the {name}"), PATIENCE / 4, || {
+                Ok(calls.iter().all(is_back).then_some(()))
+            })
+            .unwrap();
+            pause(Duration::from_secs(3));
+        });
+        while !cause.is_finished() {
+            calls.iter().flatten().for_each(|leg| leg.serve().unwrap());
+            pause(Duration::from_millis(10));
+        }
+    });
+    let mut silences = Vec::from_iter(calls.iter().flatten().map(|leg| leg.longest_silence(began, now())));
+    silences.sort();
+    eprintln!(
+        "silence in the {name}: median {:.1?}, longest {:.1?}",
+        silences[calls.len()],
+        silences.last().unwrap()
+    );
+}
+
+#[test]
+fn twenty_recorded_calls_survive_a_cut_a_crash_a_switchover_and_a_restart_of_the_cluster() {
+    let Some(machines) = &boot("") else { return };
+    migrate(machines);
+    let run = |script: &str| sh(active(machines), script);
+    let network = Network::new(machines.switch_netns(), [10, 0, 0, 254].into(), VIP.parse().unwrap());
+    let phones = Vec::from_iter((100..142).map(|number| network.register(account(number)).unwrap()));
+    let dial = |pair: usize| {
+        call(
+            &network,
+            &phones[2 * pair],
+            &(101 + 2 * pair).to_string(),
+            &phones[2 * pair + 1],
+        )
+    };
+    let calls = Vec::from_iter((0..20).map(dial));
+    // Each node leaves messages whenever it runs FreeSWITCH, so that the kills hit voicemail's transactions.
+    run(&format!(
+        "mkdir {RECORDINGS}/old; cp $(ls {RECORDINGS}/*.wav | head -1) /var/lib/freeswitch/message.wav; chmod 644 /var/lib/freeswitch/message.wav"
+    ));
+    let leave_messages = format!(
+        "while sleep 0.5; do {CONSOLE} 'voicemail_inject 199@{VIP} /var/lib/freeswitch/message.wav' || true; done"
+    );
+    for machine in machines.all() {
+        sh(
+            machine,
+            &format!("systemd-run --unit messages sh -c \"{leave_messages}\""),
+        );
+    }
+    let messages = || {
+        let query = "PRAGMA integrity_check; SELECT count(*) FROM voicemail_msgs";
+        let found = run(&format!(
+            "sqlite3 -readonly -cmd '.timeout 9000' /var/lib/freeswitch/db/voicemail_default.db '{query}'"
+        ));
+        found.strip_prefix("ok\n").unwrap().parse::<usize>().unwrap()
+    };
+    survive(&calls, "start", || {
+        drop(wait_output(active(machines), "holdfast status", "Calls: 20"))
+    });
+    let (first, messages_before) = (active(machines).name(), messages());
+
+    survive(&calls, "cut", || {
+        machines.set_link(first, false).unwrap();
+        wait_output(&machines.all()[1], "holdfast events", "failover from");
+        machines.set_link(first, true).unwrap();
+        run(&format!("holdfast wait --node {first}"));
+    });
+    let second = active(machines).name();
+    survive(&calls, "crash", || {
+        machines.power_off(second).unwrap();
+        machines.wait_active_other_than(second).unwrap();
+        machines.power_cycle(second).unwrap();
+        run(&format!("holdfast wait --node {second}"));
+    });
+    survive(&calls, "switchover", || drop(run("holdfast switchover")));
+    survive(&calls, "restart of the cluster", || {
+        drop(run("holdfast cluster restart"))
+    });
+    let last = active(machines).name();
+    survive(&calls, "shutdown", || {
+        run("systemctl poweroff --no-block");
+        machines.wait_active_other_than(last).unwrap();
+        machines.power_cycle(last).unwrap();
+    });
+
+    let heard = Vec::from_iter(calls.iter().flatten().flat_map(|leg| leg.stream().heard()));
+    calls.into_iter().for_each(|[caller, _]| caller.hang_up().unwrap());
+    let directory = active(machines).root().unwrap() + RECORDINGS;
+    let share = wait_for("playable recordings", PATIENCE, || {
+        let share = recordings::playable_share(&directory, &heard);
+        anyhow::ensure!(share >= 0.95, "only {share} can be played");
+        Ok(Some(share))
+    });
+    eprintln!("{:.1} % of the audio can be played", 100.0 * share.unwrap());
+    assert!(messages() > messages_before && messages_before > 0);
+    assert_eq!(
+        run(&format!("stat --format %U {RECORDINGS}/old")),
+        "root",
+        "a start has swept the recordings"
+    );
+
+    // These phones have not registered again. Their call outlasts a damaged index, and the failover after that.
+    let calls = [dial(20)];
+    survive(&calls, "start", || ());
+    survive(&calls, "restart with a damaged core.db", || {
+        run("cd /var/lib/freeswitch/db; page=$(sqlite3 -readonly core.db \"SELECT rootpage - 1 FROM sqlite_master WHERE name = 'recovery3'\")
+            dd if=/dev/zero of=core.db bs=4096 seek=$page count=1 conv=notrunc; cd; holdfast pbx restart");
+        wait_output(active(machines), "holdfast status || true", "core.db.damaged-");
+    });
+    survive(&calls, "switchover", || {
+        drop(run("rm /var/lib/freeswitch/db/*.damaged-*; holdfast switchover"))
+    });
+
+    let server = active(machines);
+    let lost = sh(
+        server,
+        &format!("sed -i /track-calls/d /etc/freeswitch/profile.xml; {CONSOLE} reloadxml; holdfast doctor || true"),
+    );
+    assert!(lost.contains("track-calls"));
+    sh(server, "holdfast pbx stop");
+    assert!(calls[0][0].serve().is_err(), "a stop hangs up");
+    sh(server, "holdfast pbx start; holdfast leave --yes");
+    assert_eq!(sh(server, &format!("stat --format %U {RECORDINGS}/old")), "freeswitch");
+    wait_phone(machines);
+}
+
+#[test]
+fn a_stand_in_for_fusionpbx_moves_with_its_database_and_its_services() {
+    let Some(machines) = &boot(include_str!("fusionpbx.sh")) else {
+        return;
+    };
+    let output = migrate(machines);
+    assert!(output.contains("This is FusionPBX") && output.contains("iptables --insert INPUT --source 10.0.0.132"));
+    let [n1, n2, n3] = machines.all() else { unreachable!() };
+    let network = Network::new(machines.switch_netns(), [10, 0, 0, 254].into(), VIP.parse().unwrap());
+    let [one, two] = [100, 101].map(|number| network.register(account(number)).unwrap());
+    let calls = [call(&network, &one, "101", &two)];
+    survive(&calls, "start", || {
+        drop(sh(n1, "runuser -u postgres createdb fusionpbx"))
+    });
+    survive(&calls, "switchover", || {
+        drop(sh(n1, "holdfast switchover n2; holdfast wait"))
+    });
+    let has_the_site = "runuser -u postgres -- psql fusionpbx --command ''; grep of-n1 /etc/fusionpbx/config.conf";
+    sh(n2, has_the_site);
+    wait_output(n3, &freepbx::PAGE.replace("module", "queue"), "n1\nn2");
+    sh(n1, "! pidof postgres nginx freeswitch");
+    survive(&calls, "crash", || {
+        machines.power_off("n2").unwrap();
+        sh(machines.wait_active_other_than("n2").unwrap(), has_the_site);
+    });
+    machines.power_cycle("n2").unwrap();
+    let server = active(machines);
+    sh(server, "holdfast wait --node n2; holdfast leave --yes");
+    machines.power_cycle(server.name()).unwrap();
+    sh(server, has_the_site);
+}

@@ -1,0 +1,66 @@
+//! Runs a unit's `check_command` while the unit is healthy. Each line that it prints is an alarm, and nothing more.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use holdfast_logging::escape;
+use holdfast_status::Kind;
+use holdfast_status::internal::Fault;
+
+use super::Runner;
+use crate::pbx::probes;
+
+const TICK: Duration = Duration::from_secs(1);
+const TICKS_WHILE_GOOD: u32 = 30;
+const TICKS_WHILE_BAD: u32 = 5;
+const TIME_LIMIT: Duration = Duration::from_secs(30);
+/// The alarm travels with every status. `holdfast doctor` shows the whole output.
+const REPORTED_CHARS: usize = 1000;
+
+impl Runner {
+    pub(crate) async fn watch_check_command(&self, report: impl Fn(Vec<Fault>)) {
+        let (mut ticks_left, mut has_failed) = (0, false);
+        loop {
+            tokio::time::sleep(TICK).await;
+            if !self.cluster.mandate().has_role {
+                report(Vec::new());
+            }
+            if !self.is_healthy.load(Ordering::Relaxed) {
+                (ticks_left, has_failed) = (0, false);
+            } else if ticks_left > 0 {
+                ticks_left -= 1;
+            } else {
+                let output = probes::output_of(&self.settings.get().check_command, &self.environment, TIME_LIMIT).await;
+                ticks_left = TICKS_WHILE_BAD;
+                match (std::mem::replace(&mut has_failed, output.is_err()), output) {
+                    (_, Ok(output)) if output.trim().is_empty() => {
+                        ticks_left = TICKS_WHILE_GOOD;
+                        report(Vec::new());
+                    }
+                    (_, Ok(output)) => report(vec![self.check_alarm(&output)]),
+                    (true, Err(error)) => report(vec![
+                        self.check_alarm(&format!("its `check_command` fails: {}", error.sentence())),
+                    ]),
+                    // The unit may have been stopped meanwhile.
+                    (false, Err(_)) => {}
+                }
+            }
+        }
+    }
+
+    fn check_alarm(&self, output: &str) -> Fault {
+        let text = String::from_iter(
+            output
+                .trim()
+                .trim_end_matches('.')
+                .replace('\n', " ")
+                .chars()
+                .take(REPORTED_CHARS),
+        );
+        Fault::alarm(
+            Kind::UnitCheckFailed,
+            format!("unit {}: {}", self.name, escape::printable(&text)),
+        )
+        .about(&self.name)
+    }
+}
