@@ -46,6 +46,7 @@ pub mod internal {
     pub use crate::node::lineage_files::{never_rejoins, record_confirmation};
     pub use crate::node::relation::Relation;
     pub use crate::node::service::Period;
+    pub use crate::runtime::net::pacing::{RateLimit, set_rate};
     pub use crate::runtime::net::retired::{RetiredKeys, key_fingerprint, retirement};
     pub use crate::runtime::resident::{lock_code, lock_stack};
 

@@ -29,6 +29,8 @@ pub enum Error {
         "no interface has a static address in the network of the VIP {address}/{prefix}, and [vip] names no interface for it"
     )]
     NoInterfaceInNetwork { address: IpAddr, prefix: u8 },
+    #[error("there is no default route, on whose interface the routed VIP {address} belongs")]
+    NoDefaultRoute { address: IpAddr },
     #[error("interface {name} has no MAC address, so the VIP cannot be announced or probed on it")]
     NotEthernet { name: String },
     #[error("announcing {address} on interface {index}")]
@@ -112,7 +114,10 @@ impl Error {
     }
 
     pub(crate) fn is_missing_interface(&self) -> bool {
-        matches!(self, Self::NoSuchInterface { .. } | Self::NoInterfaceInNetwork { .. })
+        matches!(
+            self,
+            Self::NoSuchInterface { .. } | Self::NoInterfaceInNetwork { .. } | Self::NoDefaultRoute { .. }
+        )
     }
 
     pub(crate) fn errno(&self) -> Option<i32> {

@@ -43,7 +43,9 @@ pub(crate) fn draft(document: &Document) -> Option<(Config, Monitoring)> {
         scrub: scrub(document, &raw.scrub),
         recordings: crate::recordings::check(document, &raw.recordings, raw.archive),
         classes: classes::check(document, raw.classes),
-        vip: raw.vip.map(|raw| vip::check(document, raw, &cluster.nodes, &timers)),
+        vip: raw
+            .vip
+            .map(|raw| vip::check(document, raw, &cluster.nodes, priorities, &timers)),
         watchdog: raw.watchdog.map(|raw| watchdog::check(document, raw)),
         units: units::check(document, raw.unit),
         cluster,

@@ -139,6 +139,10 @@ pub(crate) fn priorities(document: &Document, raw: &raw::Cluster) -> Priorities 
     );
     Priorities {
         of_nodes,
+        // At a lower rate, one large message would hold the heartbeats back for longer than an election timeout.
+        remote_mbit_s: raw
+            .remote_mbit_s
+            .map(|it| document.number("cluster.remote_mbit_s", Some(it), 10, 10..=10_000)),
         failback_after: (raw.failback == Some(true)).then(|| Duration::from_secs(after_s)),
     }
 }

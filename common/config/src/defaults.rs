@@ -136,6 +136,7 @@ impl Default for VipCommands {
         Self {
             acquire: Vec::new(),
             release: Vec::new(),
+            check: Vec::new(),
             timeout: Duration::from_secs(10),
             attempts: 3,
         }

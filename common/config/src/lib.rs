@@ -67,6 +67,8 @@ pub use render::render;
 pub use review::{Finding, Review, Severity};
 pub use schema::keys;
 pub use units::{units_fingerprint, units_summary};
+#[doc(hidden)]
+pub use vip::is_routed;
 pub use vip::{ReachTarget, VIPS_MAX, renew_min_lease_limit};
 
 /// Reads and checks a node's configuration, with the certificate and the key that it names.
@@ -281,6 +283,8 @@ pub struct VipAddress {
 pub struct VipCommands {
     pub acquire: Vec<String>,
     pub release: Vec<String>,
+    /// Exits with 0 if the address still leads to this node.
+    pub check: Vec<String>,
     /// The deadline of each attempt.
     pub timeout: Duration,
     pub attempts: u32,
@@ -370,6 +374,10 @@ impl Config {
     pub fn unit_variables(&self) -> Vec<(&'static str, String)> {
         let mut variables = vec![
             ("HOLDFAST_NODE", self.cluster.nodes[self.this].name.clone()),
+            (
+                "HOLDFAST_NODE_ADDRESS",
+                self.cluster.nodes[self.this].address.to_string(),
+            ),
             ("HOLDFAST_MOUNT", self.mount.path.display().to_string()),
         ];
         if let Some(vip) = &self.vip {

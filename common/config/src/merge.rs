@@ -77,6 +77,7 @@ fn copy_priorities(target: &mut DocumentMut, source: &mut DocumentMut) {
         .and_then(Item::as_table_like_mut)
         .zip(source["cluster"].as_table_like())
     {
+        copy(target, source, "remote_mbit_s");
         copy(target, source, "failback");
         copy(target, source, "failback_after_s");
     }

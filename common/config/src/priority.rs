@@ -13,6 +13,8 @@ pub struct Priorities {
     pub of_nodes: [u32; 3],
     /// How long a node with a higher priority must be ready before an idle PBX moves there. `None` means never.
     pub failback_after: Option<Duration>,
+    /// The limit on what is sent to the node with priority 0, while no write waits for it.
+    pub remote_mbit_s: Option<u32>,
 }
 
 impl Default for Priorities {
@@ -20,6 +22,7 @@ impl Default for Priorities {
         Self {
             of_nodes: [DEFAULT; 3],
             failback_after: None,
+            remote_mbit_s: None,
         }
     }
 }

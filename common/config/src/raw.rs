@@ -48,6 +48,7 @@ pub(crate) struct Cluster {
     pub(crate) name: Option<String>,
     pub(crate) id: Option<String>,
     pub(crate) revision: Option<u64>,
+    pub(crate) remote_mbit_s: Option<u64>,
     pub(crate) failback: Option<bool>,
     pub(crate) failback_after_s: Option<u64>,
     #[serde(default)]
@@ -129,6 +130,7 @@ pub(crate) struct Vip {
     pub(crate) acquire: Option<Vec<String>>,
     pub(crate) release: Option<Vec<String>>,
     pub(crate) command_timeout_ms: Option<u64>,
+    pub(crate) check: Option<Vec<String>>,
     pub(crate) command_attempts: Option<u64>,
     pub(crate) reach: Option<toml::Value>,
 }

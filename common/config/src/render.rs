@@ -88,6 +88,9 @@ fn cluster(out: &mut String, cluster: &Cluster, priorities: Priorities) {
         "# Incremented by `holdfast node`. Nodes adopt the addresses with the highest revision."
     );
     line!(out, "revision = {}", cluster.revision);
+    if let Some(rate) = priorities.remote_mbit_s {
+        line!(out, "remote_mbit_s = {rate}");
+    }
     if let Some(after) = priorities.failback_after {
         line!(out, "failback = true");
         line!(out, "failback_after_s = {}", after.as_secs());
@@ -295,6 +298,7 @@ fn vip_options(out: &mut String, vip: &Vip) {
         ("additional_addresses", &additional),
         ("acquire", &commands.acquire),
         ("release", &commands.release),
+        ("check", &commands.check),
     ];
     for (key, words) in lists.into_iter().filter(|(_, words)| !words.is_empty()) {
         line!(out, "{key} = [{}]", list(words));

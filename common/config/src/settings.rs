@@ -27,9 +27,11 @@ pub fn is_shared(key: &str) -> bool {
         || (SHARED_TABLES.contains(&section) && key != OWN_KEY)
 }
 
-/// Returns true for a node's priority and for the failback settings.
+/// Returns true for a node's priority, and for the settings that depend on priorities.
 pub fn is_priority(key: &str) -> bool {
-    key.starts_with("cluster.failback") || (key.starts_with("cluster.nodes.") && key.ends_with(".priority"))
+    key == "cluster.remote_mbit_s"
+        || key.starts_with("cluster.failback")
+        || (key.starts_with("cluster.nodes.") && key.ends_with(".priority"))
 }
 
 /// Returns true if the key must have the same value on all nodes. That includes the addresses, which `holdfast node`

@@ -38,6 +38,12 @@ pub fn settings(config: &Config) -> HashMap<String, String> {
 pub fn priorities(config: &Config) -> String {
     let nodes = config.cluster.nodes.iter().zip(config.priorities.of_nodes);
     let nodes = Vec::from_iter(nodes.map(|(node, priority)| format!("{}={priority}", node.name))).join(" ");
+    let nodes = nodes
+        + &config
+            .priorities
+            .remote_mbit_s
+            .map(|it| format!(", {it} Mbit/s to priority 0"))
+            .unwrap_or_default();
     match config.priorities.failback_after {
         Some(after) => format!("priorities {nodes}, failback after {} s", after.as_secs()),
         None => format!("priorities {nodes}, no failback"),

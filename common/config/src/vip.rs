@@ -25,7 +25,7 @@ use toml::Value;
 use crate::check::{is_word, to_ms};
 use crate::document::{Document, shorten};
 use crate::units::sip_target;
-use crate::{KERNEL_SLACK, Node, SipTarget, Timers, Vip, VipAddress, VipCommands, network, raw, types};
+use crate::{KERNEL_SLACK, Node, Priorities, SipTarget, Timers, Vip, VipAddress, VipCommands, network, raw, types};
 
 /// The maximum number of addresses, including `vip.address`.
 pub const VIPS_MAX: usize = 16;
@@ -87,12 +87,23 @@ pub(crate) fn arithmetic(vip: &Vip, timers: &Timers) -> Result<(), Broken> {
     Ok(())
 }
 
-pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: &Timers) -> Vip {
+pub(crate) fn check(
+    document: &Document,
+    raw: raw::Vip,
+    nodes: &[Node],
+    priorities: Priorities,
+    timers: &Timers,
+) -> Vip {
     let what = "an IP address with its network's prefix, such as \"10.0.0.130/24\"";
     let address = document.required("vip.address", raw.address, what, parse);
     // A named interface may be in a network that the nodes do not use for replication.
     let needs_nodes_network = raw.interface.is_none() && document.is_valid("vip.interface");
-    if let Some((what, got)) = address.and_then(|address| conflict(address, nodes, needs_nodes_network)) {
+    let servers = nodes
+        .iter()
+        .zip(priorities.of_nodes)
+        .filter(|(_, priority)| needs_nodes_network && *priority > 0);
+    let servers = Vec::from_iter(servers.map(|(node, _)| node));
+    if let Some((what, got)) = address.and_then(|address| conflict(address, nodes, &servers)) {
         document.report(document.expected("vip.address", what, got));
     }
     let (address, prefix) = address.unwrap_or((Ipv4Addr::UNSPECIFIED.into(), 32));
@@ -102,6 +113,7 @@ pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: 
     let commands = VipCommands {
         acquire: command(document, "vip.acquire", raw.acquire),
         release: command(document, "vip.release", raw.release),
+        check: command(document, "vip.check", raw.check),
         timeout: document.millis(
             "vip.command_timeout_ms",
             raw.command_timeout_ms,
@@ -115,6 +127,13 @@ pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: 
             1..=20,
         ),
     };
+    if commands.acquire.is_empty() && !commands.check.is_empty() && document.is_valid("vip.acquire") {
+        document.report(document.expected(
+            "vip.check",
+            "this key only together with vip.acquire",
+            "no such command",
+        ));
+    }
     let ms = |name: &str, value, default, range| document.millis(&format!("vip.{name}"), value, default, range);
     let vip = Vip {
         interface,
@@ -141,6 +160,11 @@ pub(crate) fn check(document: &Document, raw: raw::Vip, nodes: &[Node], timers: 
         document.report(document.expected(key, what, got));
     }
     vip
+}
+
+/// An address with a host prefix has no network of its own, so a router or an API must move it.
+pub fn is_routed(address: IpAddr, prefix: u8) -> bool {
+    prefix == network::width(address)
 }
 
 impl Vip {
@@ -183,7 +207,7 @@ fn additional(document: &Document, texts: &[String], first: IpAddr, nodes: &[Nod
         };
         if vip.address == first || accepted.iter().any(|other| other.address == vip.address) {
             document.report(document.expected(KEY, "each address once", format!("{} twice", vip.address)));
-        } else if let Some((_, got)) = conflict((vip.address, vip.prefix), nodes, false) {
+        } else if let Some((_, got)) = conflict((vip.address, vip.prefix), nodes, &[]) {
             document.report(document.expected(KEY, "a free address", got));
         } else {
             accepted.push(vip);
@@ -288,23 +312,25 @@ fn command(document: &Document, key: &str, words: Option<Vec<String>>) -> Vec<St
     Vec::new()
 }
 
-/// Returns why an address cannot be the VIP of these nodes, as the expected and the actual value.
-fn conflict(
-    (address, prefix): (IpAddr, u8),
-    nodes: &[Node],
-    needs_nodes_network: bool,
-) -> Option<(&'static str, String)> {
+/// Returns why an address cannot be the VIP of these nodes, as the expected and the actual value. Its network must
+/// contain the `neighbours`, unless it is routed.
+fn conflict((address, prefix): (IpAddr, u8), nodes: &[Node], neighbours: &[&Node]) -> Option<(&'static str, String)> {
     const FREE: &str = "a free address in the nodes' network";
     let mut nodes = nodes.iter().filter(|node| !node.address.is_unspecified());
-    if let Some(node) = nodes.clone().find(|node| node.address == address) {
+    if let Some(node) = nodes.find(|node| node.address == address) {
         return Some((FREE, format!("{address}, which is the static address of {}", node.name)));
     }
-    let is_outside = |node: &&Node| !node.removed && !network::same_network(address, prefix, node.address);
+    let is_outside = |node: &&&Node| {
+        !node.removed && !node.address.is_unspecified() && !network::same_network(address, prefix, node.address)
+    };
     if let Some(Node {
         name, address: other, ..
-    }) = nodes.find(is_outside).filter(|_| needs_nodes_network)
+    }) = neighbours
+        .iter()
+        .find(is_outside)
+        .filter(|_| !is_routed(address, prefix))
     {
-        let what = "a network that contains all three nodes, unless vip.interface is set";
+        let what = "a network that contains all three nodes, unless the other has priority 0, the VIP is routed (/32 or /128) or vip.interface is set";
         return Some((
             what,
             format!("{address}/{prefix}, which is outside the network of {name} ({other})"),

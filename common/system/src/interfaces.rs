@@ -2,12 +2,14 @@
 //! port of a bridge or bond, the VIP belongs on the bridge or bond, because a port passes all that it receives to them.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use rtnetlink::packet_route::link::{InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 
 /// A bond in a bridge needs two steps. The limit only guards against a list that changed while it was read.
 const CONTROLLERS_MAX: usize = 4;
@@ -27,6 +29,8 @@ pub struct Link {
     pub addresses: Vec<IpAddr>,
     /// The prefix length of each of `addresses`.
     pub prefixes: Vec<u8>,
+    /// Whether the default route of IPv4, and that of IPv6, leaves by it. Only `list` sets this.
+    pub has_default_route: [bool; 2],
 }
 
 impl Link {
@@ -79,6 +83,35 @@ pub fn address_of(message: &AddressMessage) -> Option<IpAddr> {
     found
 }
 
+/// Returns the interface of the default route, on which a routed VIP belongs.
+///
+/// A list of the routes can be huge, so this asks the kernel for its route to a root name server, which no site has and no
+/// blocklist names. Nothing is sent.
+pub async fn default_route(handle: &rtnetlink::Handle, is_ipv6: bool) -> Result<Option<u32>, rtnetlink::Error> {
+    let (family, prefix, host): (_, _, IpAddr) = match is_ipv6 {
+        true => (
+            AddressFamily::Inet6,
+            128,
+            Ipv6Addr::new(0x2001, 0x7fd, 0, 0, 0, 0, 0, 1).into(),
+        ),
+        false => (AddressFamily::Inet, 32, Ipv4Addr::new(193, 0, 14, 129).into()),
+    };
+    let mut question = RouteMessage::default();
+    (
+        question.header.address_family,
+        question.header.destination_prefix_length,
+    ) = (family, prefix);
+    question.attributes.push(RouteAttribute::Destination(host.into()));
+    let routes: Vec<_> = match handle.route().get(question).execute().try_collect().await {
+        Err(rtnetlink::Error::NetlinkError(_)) => return Ok(None),
+        routes => routes?,
+    };
+    Ok(routes.iter().flat_map(|it| &it.attributes).find_map(|it| match it {
+        RouteAttribute::Oif(index) => Some(*index),
+        _ => None,
+    }))
+}
+
 /// Lists the interfaces. It has a thread of its own, so that it also works inside a runtime.
 pub fn list() -> io::Result<Vec<Link>> {
     let ask = async {
@@ -86,7 +119,13 @@ pub fn list() -> io::Result<Vec<Link>> {
         tokio::spawn(connection);
         let links: Vec<_> = (handle.link().get().execute().try_collect().await).map_err(io::Error::other)?;
         let addresses: Vec<_> = (handle.address().get().execute().try_collect().await).map_err(io::Error::other)?;
-        Ok(links.iter().map(|link| Link::of(link, &addresses)).collect())
+        let defaults = futures::future::try_join(default_route(&handle, false), default_route(&handle, true));
+        let defaults: [_; 2] = defaults.await.map_err(io::Error::other)?.into();
+        let convert = |link: &LinkMessage| Link {
+            has_default_route: defaults.map(|it| it == Some(link.header.index)),
+            ..Link::of(link, &addresses)
+        };
+        Ok(links.iter().map(convert).collect())
     };
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

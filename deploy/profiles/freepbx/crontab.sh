@@ -6,7 +6,8 @@
 set -euo pipefail
 copy=/var/lib/asterisk/holdfast.crontab
 shell=/usr/local/sbin/holdfast-cron-shell
-heading="# Holdfast copies this from the crontab on $HOLDFAST_NODE."
+# The copy as this node has last written it.
+last=/var/backups/holdfast.crontab
 
 # The PBX's user controls that directory.
 as_pbx() { setpriv --reuid asterisk --regid asterisk --init-groups -- "$@"; }
@@ -26,12 +27,12 @@ export SHELL="\${HOLDFAST_SHELL:-/bin/sh}"
 [ ! -e $copy ] || exec "\$SHELL" "\$@"
 END
 
-# If no other node has been active since this one, its own crontab is at least as new as the copy.
+# Unless another node or a restore has changed the copy, this node's own crontab is at least as new.
 if [[ -e $copy ]]; then
     own=$(installed) replicated=$(as_pbx cat "$copy")
-    if [[ $replicated != "$heading"* || $own != *"SHELL=$shell"* ]]; then
+    if [[ ! -e $last || $replicated != "$(cat "$last")" ]]; then
         [[ -e /var/backups/crontab.before-holdfast ]] || install -D --mode 600 /dev/stdin /var/backups/crontab.before-holdfast <<<"$own"
-        tail --lines +2 <<<"$replicated" | crontab -u asterisk -
+        crontab -u asterisk - <<<"$replicated"
     fi
 fi
 
@@ -41,8 +42,9 @@ while true; do
     if [[ $current != "$copied" ]]; then
         own=$(installed)
         wanted=$(guarded <<<"$own")
-        (umask 077 && printf '%s\n' "$heading" "$wanted" | as_pbx dd of="$copy.new" conv=fsync status=none)
+        (umask 077 && printf '%s\n' "$wanted" | as_pbx dd of="$copy.new" conv=fsync status=none)
         as_pbx mv "$copy.new" "$copy"
+        install -D --mode 600 /dev/stdin "$last" <<<"$wanted"
         [[ $wanted = "$own" || $(version) != "$current" ]] || crontab -u asterisk - <<<"$wanted"
         copied=$current
     fi

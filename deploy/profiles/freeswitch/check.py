@@ -1,6 +1,7 @@
 """Prints a line about each thing that would cost the running FreeSWITCH its calls in a failover."""
 
 import os
+import re
 import sqlite3
 import sys
 import time
@@ -60,21 +61,25 @@ def is_own_address(text: str, vip: str) -> bool:
 def check_settings(console: Console) -> Iterator[str]:
     variables, core = console.variables(), settings_of(configuration(console, "switch.conf"))
     # A variable stays set in the running process after its line was removed.
-    if "sofia recover" not in variables.get("api_on_startup", "") or not is_in_a_file(b"api_on_startup="):
+    if "sofia recover" not in variables.get("api_on_startup", "") or not is_in_a_file(rb"<X-PRE-PROCESS[^>]*api_on_startup="):
         yield 'In vars.xml, add <X-PRE-PROCESS cmd="set" data="api_on_startup=sofia recover"/>.'
     if not core.get("switchname"):
         yield f"In switch.conf.xml, set {param('switchname', 'pbx')}."
     if directory("db_dir").resolve().is_relative_to("/dev"):
         yield f"Move the databases from {directory('db_dir').resolve()} to /var/lib/freeswitch/db."
     yield from check_database("switch.conf.xml", core, ["core-db-dsn", "core-db-name"], "core-db-pre-trans-execute")
-    vip = os.environ.get("HOLDFAST_VIP", "")
+    vip, detected = os.environ.get("HOLDFAST_VIP", ""), variables.get("local_ip_v4", "")
+    moves = bool(vip) and is_own_address(detected, vip)
+    # The detected address differs between the servers, and between a start before and after the VIP's routes are set.
+    if "." in vip and is_in_a_file(rb"\$\{local_ip_v4\}") and (moves or not is_in_a_file(rb"<X-PRE-PROCESS[^>]*local_ip_v4=")):
+        yield f'In vars.xml, begin with <X-PRE-PROCESS cmd="set" data="local_ip_v4={vip}"/>.'
     for profile in configuration(console, "sofia.conf").iterfind("profiles/profile"):
         where, settings = f"the SIP profile {profile.get('name')}", settings_of(profile)
         if settings.get("track-calls", "").lower() not in TRUE:
             yield f"In {where}, set {param('track-calls', 'true')}."
         yield from check_database(where, settings, ["odbc-dsn", "dbname"], "db-pre-trans-execute")
         for name in ("sip-ip", "rtp-ip"):
-            address = settings.get(name, "auto").replace("auto", variables.get("local_ip_v4", ""))
+            address = settings.get(name, "auto").replace("auto", detected)
             if vip and is_own_address(address, vip):
                 yield f"In {where}, set {param(name, vip)}."
 
@@ -83,18 +88,43 @@ def xml_files() -> list[Path]:
     return [it for it in directory("conf_dir").rglob("*.xml") if it.is_file()]
 
 
-def is_in_a_file(text: bytes) -> bool:
-    return any(text in it.read_bytes() for it in xml_files())
+def is_in_a_file(pattern: bytes) -> bool:
+    return any(re.search(pattern, it.read_bytes()) for it in xml_files())
+
+
+def is_well_nested(text: str) -> bool:
+    """FreeSWITCH accepts much that an XML parser refuses, such as `<` in an attribute, so this checks only the tags."""
+    opened: list[str] = []
+    for closes, name, rest in re.findall(r"""<(/?)([\w:.-]+)((?:"[^"]*"|'[^']*'|[^<>"'])*>)?""", text):
+        if not rest or (closes and opened[-1:] != [name]):
+            return False
+        if closes:
+            opened.pop()
+        elif not rest.endswith("/>"):
+            opened.append(name)
+    return not opened
+
+
+def check_recordings(text: str) -> Iterator[str]:
+    for name, extension in re.findall(r'(?s)<extension\s+name="([^"]*)"(.*?)</extension>', text):
+        direct = re.findall(r'application="record_session"[^>]*', extension)
+        is_fixed = "=record_session " in extension or any(not re.search("strepoch|strftime", it) for it in direct)
+        if direct and 'application="bridge"' in extension:
+            yield f"In the extension {name}, record from execute_on_pre_bridge; see docs/freeswitch.md#recordings."
+        elif is_fixed and "record_append=true" not in extension.lower():
+            yield f"In the extension {name}, set RECORD_APPEND=true, or a restored call overwrites its recording."
 
 
 def check_files() -> Iterator[str]:
     loaded = loaded_configuration()
-    since, text = loaded.stat().st_mtime, loaded.read_bytes()
+    since, text = loaded.stat().st_mtime, loaded.read_text(errors="replace")
+    text = re.sub(r"(?s)<!--.*?-->|<!\[CDATA\[.*?\]\]>", "", text)
+    if not is_well_nested(text):
+        yield "Correct the XML error that `fs_cli -x reloadxml` names, or FreeSWITCH will not start on any server."
     edited = [it for it in xml_files() if since < it.stat().st_mtime < time.time() - RELOAD_WITHIN_S]
     if edited:
         yield f"Run `fs_cli -x reloadxml`, because the next start would use {edited[0]} unchecked."
-    if b'application="record_session"' in text and b"execute_on_pre_bridge" not in text:
-        yield "In the dialplan, start record_session from execute_on_pre_bridge; see docs/freeswitch.md#recordings."
+    yield from check_recordings(text)
     for damaged in sorted(directory("db_dir").glob("*.damaged-*")):
         yield f"A damaged database was set aside, which may have cost calls or registrations. Delete {damaged}."
     for rules in [*Path("/etc/monit").glob("conf.d/freeswitch*"), *Path("/etc/monit").glob("conf-enabled/freeswitch*")]:

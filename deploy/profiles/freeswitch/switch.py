@@ -13,7 +13,7 @@ DIRECTORIES = {
     "conf_dir": ("-conf", "/etc/freeswitch", "default"),
     "certs_dir": ("-certs", "/etc/freeswitch/tls", "default"),
     "db_dir": ("-db", "/var/lib/freeswitch/db", "database"),
-    "log_dir": ("-log", "/var/log/freeswitch", "logs"),
+    "log_dir": ("-log", "/var/log/freeswitch", "default"),
     "recordings_dir": ("-recordings", "/var/lib/freeswitch/recordings", "recordings"),
     "storage_dir": ("-storage", "/var/lib/freeswitch/storage", "default"),
     "script_dir": ("-scripts", "/usr/share/freeswitch/scripts", "default"),

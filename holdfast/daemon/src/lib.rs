@@ -39,6 +39,7 @@ mod procedures;
 mod readiness;
 mod recordings;
 mod recovery;
+mod remote;
 mod repair;
 mod replacement;
 mod resync;

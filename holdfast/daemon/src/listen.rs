@@ -4,6 +4,7 @@ use crate::access;
 use crate::events;
 use crate::live::Live;
 use crate::peers::{self, Client};
+use crate::remote::Paced;
 use crate::sync::blocking;
 use anyhow::Context as _;
 use holdfast_config::{Config, defaults};
@@ -15,7 +16,7 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -130,7 +131,7 @@ pub(crate) async fn start(
 }
 
 /// Accepts connections on the control port. Each handshake uses the certificates that are current when it begins.
-async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<io::Result<TlsStream<TcpStream>>>) {
+async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<io::Result<TlsStream<Paced>>>) {
     let permits = |count| Arc::new(Semaphore::new(count));
     let (greeting, strangers) = (permits(GREETING_MAX), permits(STRANGERS_MAX));
     loop {
@@ -150,7 +151,7 @@ async fn accept(listener: TcpListener, live: Arc<Live>, accepted: mpsc::Sender<i
             continue;
         };
         let _ = stream.set_nodelay(true);
-        let acceptor = acceptor(&live);
+        let (stream, acceptor) = (Paced::new(stream, from, &live.remote), acceptor(&live));
         let accepted = accepted.clone();
         tokio::spawn(async move {
             let _permit = permit;

@@ -37,6 +37,7 @@ pub(crate) struct Live {
     /// The fingerprint of the key with which each peer has called from its configured address, by its name.
     callers: Mutex<BTreeMap<String, String>>,
     adopted: OnceLock<Arc<Config>>,
+    pub(crate) remote: crate::remote::Link,
 }
 
 /// The configuration and the certificates that the daemon currently uses.
@@ -120,6 +121,7 @@ impl Current {
         Reach {
             places: peers.map(|(id, node)| (id, node.replication())).collect(),
             tls: self.tls.clone(),
+            rate_limit: None,
         }
     }
 
@@ -166,6 +168,7 @@ impl Live {
             adopting: AtomicBool::new(false),
             callers: Mutex::default(),
             adopted: OnceLock::new(),
+            remote: crate::remote::Link::default(),
         })
     }
 

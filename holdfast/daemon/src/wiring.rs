@@ -250,6 +250,8 @@ impl Tasks {
         tasks.keep(repairer, repair::watch_digests);
         tasks.keep(&parts.integrity, integrity::keep_trust);
         tasks.keep(&parts.local, last_heard::follow);
+        tasks.keep(&parts.local, crate::remote::limit_rate);
+        tasks.keep(&parts.local, crate::remote::measure_wait);
         tasks.keep(&parts.local, recovery::record);
         tasks.keep(replacements, Replacements::follow);
         tasks.keep(&parts.register, orders::persist);
@@ -325,14 +327,19 @@ async fn report_drills(local: Arc<LocalNode>, register: Arc<Register>, monitor: 
     }
 }
 
-/// Passes the peers' addresses and the certificates to the replicator whenever they change.
+/// Passes the peers' addresses, the certificates and the rate limit to the replicator whenever they change.
 async fn move_peers(live: Arc<Live>, reach: watch::Sender<Arc<Reach>>) {
-    let mut changes = live.changes();
+    let (mut changes, mut limit) = (live.changes(), live.remote.limit.subscribe());
     loop {
-        let now = changes.borrow_and_update().reach();
+        let now = Reach {
+            rate_limit: *limit.borrow_and_update(),
+            ..changes.borrow_and_update().reach()
+        };
         reach.send_replace(Arc::new(now));
-        if changes.changed().await.is_err() {
-            return;
+        // `live` owns both senders.
+        tokio::select! {
+            _ = changes.changed() => {}
+            _ = limit.changed() => {}
         }
     }
 }

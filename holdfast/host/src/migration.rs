@@ -242,7 +242,11 @@ fn obstacles(running: &Config, future: &Config, awaits_equipment: bool) -> Resul
     if let Some((interface, vip)) = foreign_vip(running, future)?.filter(|_| !runs_pbx) {
         found.push(format!("it has the VIP. If the PBX runs there, migrate there. Otherwise run `ip address flush dev {interface} to {vip}`"));
     }
-    if let Some(vip) = future.vip.as_ref().filter(|_| running.vip.is_none()) {
+    if let Some(vip) = future
+        .vip
+        .as_ref()
+        .filter(|_| running.vip.is_none() && !running.never_serves())
+    {
         found.extend(find_vip_interface(vip).err());
     }
     for unit in own_units(running, future) {

@@ -175,7 +175,11 @@ impl Replica {
         tls.retired.set(register_file::retired_keys(&options.store));
         let members = options.peers().filter(|(id, ..)| !options.removed.contains(id));
         let places = members.map(|(id, _, address)| (*id, *address)).collect();
-        let (reach, reachable) = watch::channel(Arc::new(Reach { places, tls }));
+        let (reach, reachable) = watch::channel(Arc::new(Reach {
+            places,
+            tls,
+            rate_limit: None,
+        }));
         let local = Arc::new(options.local(&shared, joined, Reachable(reachable)));
 
         let (to_node, reports) = mpsc::unbounded_channel();

@@ -57,6 +57,8 @@ pub enum Load {
     Paced,
     /// Recordings that are written in real time, with `write_behind = true`.
     PacedWriteBehind,
+    /// Recordings and PostgreSQL with one standby 30 ms away, against the same standby nearby.
+    Remote,
 }
 
 /// A system that Holdfast is compared with.
@@ -100,7 +102,7 @@ impl Load {
             Self::Paced => paced::record("", dir, length),
             Self::PacedWriteBehind => paced::record("write-behind, ", dir, length),
             Self::Postgresql => database::postgresql(dir, length),
-            Self::Budget | Self::Delay | Self::Loss | Self::Idle | Self::IoUring | Self::Growth => {
+            Self::Budget | Self::Delay | Self::Remote | Self::Loss | Self::Idle | Self::IoUring | Self::Growth => {
                 bail!("{self:?} is measured on Holdfast alone")
             }
         }
@@ -115,7 +117,12 @@ impl Load {
     fn runs_anywhere(self) -> bool {
         !matches!(
             self,
-            Self::RecordDefault | Self::WriteBehind | Self::PacedWriteBehind | Self::Budget | Self::Delay
+            Self::RecordDefault
+                | Self::WriteBehind
+                | Self::PacedWriteBehind
+                | Self::Budget
+                | Self::Delay
+                | Self::Remote
         )
     }
 
@@ -330,6 +337,9 @@ fn in_directory<T>(load: Load, root: &Path, is_ours: bool, work: impl FnOnce(&Pa
 }
 
 fn on_build(load: Load, place: &str, lab: &Lab, settings: &Settings) -> Result<Vec<Figure>> {
+    if load == Load::Remote {
+        return with_remote_node(place, lab, settings);
+    }
     if load == Load::Delay {
         return with_delay(place, lab, settings);
     }
@@ -375,7 +385,8 @@ fn with_delay(place: &str, lab: &Lab, settings: &Settings) -> Result<Vec<Figure>
         Load::WriteBehind,
         Load::Postgresql,
     ] {
-        let (mut figures, round_trip) = delay::during(lab.id(), LINK_DELAY, || on_build(load, place, lab, settings))?;
+        let (mut figures, round_trip) =
+            delay::during(lab.id(), [LINK_DELAY; 3], || on_build(load, place, lab, settings))?;
         if !figures.is_empty() {
             let row = format!("round trip during {load:?}").leak();
             figures.push(Figure::less(row, "ms", round_trip.as_secs_f64() * 1000.0));
@@ -383,6 +394,24 @@ fn with_delay(place: &str, lab: &Lab, settings: &Settings) -> Result<Vec<Figure>
         all.extend(figures.into_iter().map(|figure| Figure {
             row: format!("1 ms link: {}", figure.row).leak(),
             ..figure
+        }));
+    }
+    Ok(all)
+}
+
+/// The frames pass through the relay in both cases, so that its cost cancels out.
+fn with_remote_node(place: &str, lab: &Lab, settings: &Settings) -> Result<Vec<Figure>> {
+    let (remote, mut all) = (lab.others(active(lab)?.name())[1].name().to_owned(), Vec::new());
+    for load in [Load::Record, Load::Postgresql] {
+        let [near, far] = [0, 15].map(|ms| {
+            let delays = crate::lab::names::NODES.map(|it| Duration::from_millis(if it == remote { ms } else { 0 }));
+            delay::during(lab.id(), delays, || on_build(load, place, lab, settings))
+        });
+        all.extend(near?.0.into_iter().zip(far?.0).map(|(near, far)| Figure {
+            row: format!("remote against local: {}", near.row).leak(),
+            unit: "×",
+            value: far.value / near.value,
+            ..near
         }));
     }
     Ok(all)

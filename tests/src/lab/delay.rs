@@ -23,10 +23,11 @@ const BUFFER_BYTES: i32 = 32 << 20;
 const PROBE_EVERY: Duration = Duration::from_millis(20);
 const CLOSED_PORT: u16 = 9;
 
-/// Runs `work` while each frame between two nodes is delayed by `delay`. Also returns the mean round-trip time.
+/// Runs `work` while each frame between two nodes is delayed by the longer of their `delays`. Also returns the mean
+/// round-trip time between the first two.
 pub(crate) fn during<T: Send>(
     id: &LabId,
-    delay: Duration,
+    delays: [Duration; 3],
     work: impl FnOnce() -> Result<T> + Send,
 ) -> Result<(T, Duration)> {
     let switch = Netns::named(id.namespace("switch"));
@@ -42,7 +43,7 @@ pub(crate) fn during<T: Send>(
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         // The relay starts before the bridge stops and ends after it resumes, so that no frame is lost.
-        let relay = scope.spawn(|| relay(id, &sockets, delay, &stop));
+        let relay = scope.spawn(|| relay(id, &sockets, delays, &stop));
         let outcome = isolate("on").map(|()| {
             let worker = scope.spawn(work);
             let round_trip = Netns::named(id.namespace(NODES[0])).run(|| round_trip(id, || worker.is_finished()));
@@ -101,7 +102,7 @@ fn open_port(node: &str) -> Result<OwnedFd> {
     Ok(socket)
 }
 
-fn relay(id: &LabId, sockets: &[OwnedFd], delay: Duration, stop: &AtomicBool) -> Result<()> {
+fn relay(id: &LabId, sockets: &[OwnedFd], delays: [Duration; 3], stop: &AtomicBool) -> Result<()> {
     prefer_this_thread();
     let addresses = NODES
         .map(|node| id.hardware(node))
@@ -122,7 +123,11 @@ fn relay(id: &LabId, sockets: &[OwnedFd], delay: Duration, stop: &AtomicBool) ->
             let destination = &buffer[HEADER..HEADER + 6];
             let is_multicast = destination[0] & 1 == 1;
             for to in (0..ports.len()).filter(|to| *to != from && (is_multicast || addresses[*to] == destination)) {
-                held.push_back((now() + delay, to, buffer[..length].to_vec()));
+                let due = now() + delays[from].max(delays[to]);
+                held.insert(
+                    held.partition_point(|it| it.0 <= due),
+                    (due, to, buffer[..length].to_vec()),
+                );
             }
         }
         let due = held.partition_point(|(due, ..)| *due <= now());

@@ -8,9 +8,9 @@ sed --in-place '/ubuntu/s/ main$/ main universe/' "$2/etc/apt/sources.list"
 chroot "$2" apt-get update
 DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends \
     docker.io kamailio kamailio-postgres-modules rtpengine-daemon redis-server postgresql \
-    firewalld ufw ifupdown pacemaker pacemaker-cli-utils corosync resource-agents psmisc kmod
+    firewalld ufw ifupdown pacemaker pacemaker-cli-utils corosync resource-agents psmisc kmod bird2 curl nftables
 chroot "$2" systemctl mask kamailio rtpengine-daemon redis-server postgresql
-chroot "$2" systemctl disable docker.service docker.socket containerd firewalld pacemaker corosync
+chroot "$2" systemctl disable docker.service docker.socket containerd firewalld pacemaker corosync bird
 rm "$2/usr/sbin/policy-rc.d"
 chroot "$2" apt-get clean
 find "$2/var/lib/apt/lists" -type f -delete

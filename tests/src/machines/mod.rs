@@ -2,6 +2,7 @@
 //! test what the lab's plain processes cannot: how the daemons behave under systemd, and PBX units that are systemd
 //! services.
 
+mod distance;
 mod image;
 mod machine;
 
@@ -14,6 +15,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+#[doc(hidden)]
+pub use distance::Distance;
 pub use machine::Machine;
 
 use crate::clock::wait_for;
@@ -65,7 +68,8 @@ impl Machines {
         Ok(machines)
     }
 
-    /// Boots three machines without Holdfast, on a private /24 network.
+    /// Boots three machines without Holdfast, on a private /24 network. An address outside the first one's network
+    /// gets a network of its own, and the switch routes between them.
     pub fn boot_empty(addresses: [&'static str; 3], vip: &'static str) -> Result<Self> {
         let machines = Self::prepare(addresses, vip, [image::prepare; 3])?;
         machines.power_on(0..NODES.len())?;
@@ -250,9 +254,15 @@ impl Machines {
     fn make_switch(&self) -> Result<()> {
         ip(&["netns", "add", &self.switch])?;
         self.switch(&["link", "add", "br0", "address", "02:00:00:00:00:fe", "type", "bridge"])?;
-        let (network, _) = self.vip.rsplit_once('.').context("the VIP is not an IPv4 address")?;
-        self.switch(&["addr", "add", &format!("{network}.254/24"), "dev", "br0"])?;
+        self.switch(&["addr", "add", &format!("{}/24", self.gateway(0)), "dev", "br0"])?;
         self.switch(&["link", "set", "br0", "up"])
+    }
+
+    fn gateway(&self, number: usize) -> String {
+        self.addresses[number]
+            .trim_end_matches(|it: char| it.is_ascii_digit())
+            .to_owned()
+            + "254"
     }
 
     /// Creates the machine's network interface, connects it to the switch and assigns its address.
@@ -262,7 +272,12 @@ impl Machines {
         self.switch(&[
             "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &init,
         ])?;
-        self.switch(&["link", "set", &port, "master", "br0", "up"])?;
+        if self.gateway(number) == self.gateway(0) {
+            self.switch(&["link", "set", &port, "master", "br0", "up"])?;
+        } else {
+            self.switch(&["addr", "add", &format!("{}/24", self.gateway(number)), "dev", &port])?;
+            self.switch(&["link", "set", &port, "up"])?;
+        }
         machine.try_run_early(&[
             "ip",
             "addr",
@@ -271,7 +286,13 @@ impl Machines {
             "dev",
             "eth0",
         ])?;
-        machine.try_run_early(&["ip", "link", "set", "eth0", "up"])
+        machine.try_run_early(&["ip", "link", "set", "eth0", "up"])?;
+        if (1..NODES.len()).any(|it| self.gateway(it) != self.gateway(0)) {
+            self.switch_netns()
+                .run(|| Ok(fs::write("/proc/sys/net/ipv4/ip_forward", "1")?))?;
+            machine.try_run_early(&["ip", "route", "add", "default", "via", &self.gateway(number)])?;
+        }
+        Ok(())
     }
 
     fn switch(&self, words: &[&str]) -> Result<()> {

@@ -7,6 +7,7 @@ use holdfast_status::Kind;
 use std::time::Duration;
 
 use super::notices::Notices;
+use super::reacquire::Reacquire;
 use super::{Duty, Want};
 use crate::clock::{BootMs, Now};
 
@@ -19,6 +20,7 @@ const KEEP_TRYING_EVERY: Duration = Duration::from_secs(10);
 pub enum VipCommand {
     Acquire,
     Release,
+    Check,
 }
 
 impl VipCommand {
@@ -26,6 +28,7 @@ impl VipCommand {
         match self {
             Self::Acquire => "acquire",
             Self::Release => "release",
+            Self::Check => "check",
         }
     }
 }
@@ -46,6 +49,8 @@ pub(super) struct Commands {
     failures: u32,
     /// Why `acquire` used up its attempts here. A standby remembers it, or the role would go round for ever.
     failure: Option<String>,
+    /// What follows a successful `acquire`.
+    pub reacquire: Reacquire,
 }
 
 impl Commands {
@@ -57,6 +62,7 @@ impl Commands {
             job: 0,
             failures: 0,
             failure: None,
+            reacquire: Reacquire::default(),
         }
     }
 
@@ -77,6 +83,15 @@ impl Commands {
             (self.command, self.progress, self.failures) = (wanted, Progress::DueAt(now), 0);
             notices.clear((Kind::VipAcquireFailed, ""));
             notices.clear((Kind::VipReleaseFailed, ""));
+            self.reacquire.reset(notices);
+        }
+        if want == Want::Hold
+            && is_held
+            && self.is_acquired()
+            && let Some(command) = self.reacquire.next(now, notices)
+        {
+            self.job += 1;
+            duties.push(Duty::VipCommand { job: self.job, command });
         }
         // A lease that is about to end starts no attempt, which could take the address from the next holder.
         let may_start = self.command == VipCommand::Release || want != Want::Lapse;
@@ -90,11 +105,14 @@ impl Commands {
     }
 
     pub(super) fn hear(&mut self, now: Now, job: u64, error: Option<String>, notices: &mut Notices) {
-        if job != self.job || self.progress != Progress::Running {
+        if job != self.job {
             return;
         }
+        if self.progress != Progress::Running {
+            return self.reacquire.hear(now, error, notices);
+        }
         let (id, advice) = match self.command {
-            VipCommand::Acquire => (
+            VipCommand::Acquire | VipCommand::Check => (
                 Kind::VipAcquireFailed,
                 "Phones may not reach the VIP. vip-agent retries, and after the last attempt the PBX fails over if a \
                  standby is ready.",
@@ -119,7 +137,7 @@ impl Commands {
         notices.alarm(now, (id, ""), what).advise(advice);
         self.progress = match self.command {
             _ if self.failures < self.attempts => Progress::DueAt(now.boot.plus(COMMAND_PAUSE)),
-            VipCommand::Acquire => {
+            VipCommand::Acquire | VipCommand::Check => {
                 self.failure = Some(error);
                 Progress::DueAt(now.boot.plus(KEEP_TRYING_EVERY))
             }

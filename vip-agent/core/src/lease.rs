@@ -91,6 +91,8 @@ pub struct Facts {
     pub part_restarts: HashMap<String, u64>,
     /// The daemon has started with an empty store.
     pub began_empty: bool,
+    /// The lease is that of `holdfast recover --alone`, not of a quorum.
+    pub is_alone: bool,
     /// Programs have just read many files or set their permissions.
     pub mount_is_scanned: bool,
 }
@@ -124,6 +126,7 @@ impl Facts {
             records: wire.records.clone(),
             part_restarts: wire.part_restarts.clone(),
             began_empty: wire.began_empty,
+            is_alone: wire.alone,
             mount_is_scanned: wire.mount_is_scanned,
         }
     }
@@ -206,6 +209,7 @@ mod tests {
             records: HashMap::new(),
             part_restarts: HashMap::new(),
             began_empty: false,
+            is_alone: false,
             mount_is_scanned: false,
             mount: None,
         }

@@ -29,6 +29,7 @@ mod orders;
 mod pbx;
 mod probes;
 mod reach;
+mod reacquire;
 mod record;
 mod report;
 mod restarts;
@@ -345,6 +346,10 @@ impl Core {
         }
         self.additional.decide(now, want, &mut self.notices);
         let is_held = self.vip_held();
+        self.commands.reacquire.evidence = reacquire::Evidence {
+            has_quorum: self.facts.as_ref().is_some_and(|it| !it.is_alone),
+            probes_fail: self.reach.fails_from_outside(),
+        };
         self.commands
             .duties(now.boot, want, is_held, &mut self.notices, &mut duties);
         self.update_gate(now.boot, standing);

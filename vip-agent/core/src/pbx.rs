@@ -402,7 +402,11 @@ impl Pbx {
             Goal::Leave => self.units[index].finish(step),
             Goal::Stop => {
                 let mut others = self.units.iter().zip(&self.dependencies);
-                let is_its_turn = others.all(|(unit, after)| unit.state == State::Stopped || !after.contains(&index));
+                // At a shutdown, systemd would hang up the calls before a slow web server has stopped.
+                let is_urgent = self.units[index].policy.restores_calls && self.limits.after_stop == AfterStop::Starts;
+                let is_its_turn = others.all(|(unit, after)| {
+                    unit.state == State::Stopped || !after.contains(&index) || (is_urgent && !unit.policy.critical)
+                });
                 self.units[index].stop(is_its_turn && self.retiring.is_empty(), self.limits.after_stop, step);
                 // Calls are down, and only non-critical units keep the PBX from starting again.
                 let any = |state| self.critical().any(|unit| unit.state == state);

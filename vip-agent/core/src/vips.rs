@@ -48,6 +48,12 @@ impl Core {
         self.claims = Some(Claims::new(vips, may_wait));
     }
 
+    /// Lets the core check the VIP, and acquire it again.
+    #[doc(hidden)]
+    pub fn name_vip_commands(&mut self, commands: &holdfast_config::VipCommands) {
+        self.commands.reacquire.configure(commands);
+    }
+
     pub(super) fn follow_claims(&mut self, event: &Event) {
         let Some(claims) = &mut self.claims else { return };
         match event {
@@ -137,7 +143,15 @@ impl Core {
 
     #[doc(hidden)]
     pub fn reach_report(&self) -> Option<ReachReport> {
-        self.address.is_some().then(|| self.reach.report.clone())
+        (self.address.is_some() && !self.is_off_network()).then(|| self.reach.report.clone())
+    }
+
+    /// Returns true on a standby without an interface for the VIP, such as a remote one. What it reaches says nothing about
+    /// the phones' network, so the other nodes treat it as absent.
+    fn is_off_network(&self) -> bool {
+        self.address
+            .as_ref()
+            .is_some_and(|it| it.trouble().is_some() && !it.held())
     }
 
     pub(super) fn update_reach(&mut self, now: Now, standing: Standing) {
@@ -145,10 +159,11 @@ impl Core {
         let orders = self.orders.current();
         let situation = Situation {
             position: match standing {
-                Standing::Idle if !self.lacks_carrier() => Position::Standby,
+                Standing::Idle if !self.lacks_carrier() && !self.is_off_network() => Position::Standby,
                 Standing::Holding if is_serving => Position::Active { term: self.role_term },
                 _ => Position::Neither,
             },
+            may_reacquire: self.commands.reacquire.may_repair(now.boot),
             pbx_is_up: self.units_healthy_since().is_some(),
             has_slow_start: self.pbx.has_slow_start(now.boot),
             may_move: orders.intent() == holdfast_placement::Intent::Run && !orders.unconfirmed,

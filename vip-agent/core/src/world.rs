@@ -182,6 +182,7 @@ impl World {
             records: self.records.clone(),
             part_restarts: self.part_restarts.clone(),
             began_empty: self.began_empty,
+            is_alone: false,
             mount_is_scanned: self.mount_is_scanned,
         }
     }

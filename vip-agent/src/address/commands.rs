@@ -1,4 +1,4 @@
-//! Runs the `acquire` and `release` commands of `[vip]` on the ordinary runtime, one at a time.
+//! Runs the `acquire`, `check` and `release` commands of `[vip]` on the ordinary runtime, one at a time.
 
 use holdfast_config::{Config, VipCommands};
 use tokio::runtime::Handle;
@@ -35,6 +35,7 @@ impl CommandRunner {
         let words = match command {
             VipCommand::Acquire => self.commands.acquire.clone(),
             VipCommand::Release => self.commands.release.clone(),
+            VipCommand::Check => self.commands.check.clone(),
         };
         let environment = self.environment.clone().with("HOLDFAST_VIP_ACTION", command.name());
         let (earlier, events, within) = (self.running.take(), self.events.clone(), self.commands.timeout);
@@ -52,6 +53,7 @@ impl CommandRunner {
                     .map(|error| error.sentence());
                 match &error {
                     Some(error) => warn!("the VIP's {} command failed: {error}", command.name()),
+                    None if command == VipCommand::Check => {}
                     None => info!("the VIP's {} command succeeded", command.name()),
                 }
             }

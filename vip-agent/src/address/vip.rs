@@ -58,7 +58,9 @@ impl VipDriver {
             found: None,
             identity: None,
             is_confirmed: false,
-            may_probe: vip.probe,
+            // The holder of a routed VIP may be on another link, and a router may answer ARP in its place.
+            may_probe: vip.probe
+                && (address.interface.is_some() || !holdfast_config::is_routed(address.address, address.prefix)),
             neighbours: None,
             claimant: None,
             warned: String::new(),

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use holdfast_system::interfaces::{Carrier, Link, carrier_of, choose};
+use holdfast_system::interfaces::{Carrier, Link, carrier_of, choose, default_route};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 
 use super::lookup::bounds;
-use super::{Netlink, list};
+use super::{Netlink, ask, list};
 use crate::error::{Error, Result};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,6 +89,16 @@ impl Netlink {
     }
 
     pub(super) async fn configured_attachment(&self, links: &[LinkMessage]) -> Result<Attachment> {
+        if self.wanted_interface.is_none() && holdfast_config::is_routed(self.vip, self.prefix) {
+            let index = ask(
+                "looking up the default route",
+                default_route(&self.handle, self.vip.is_ipv6()),
+            )
+            .await?;
+            return index
+                .and_then(|it| attachment_of(links, it))
+                .ok_or(Error::NoDefaultRoute { address: self.vip });
+        }
         let addresses = match self.wanted_interface {
             Some(_) => Vec::new(),
             None => self.addresses().await?,

@@ -8,7 +8,7 @@ use holdfast_status::Kind;
 use holdfast_status::internal::Fault;
 
 /// Calls are served without these commands.
-const OPTIONAL: [&str; 4] = ["calls_command", "check_command", "reach", "release"];
+const OPTIONAL: [&str; 5] = ["calls_command", "check", "check_command", "reach", "release"];
 
 pub(crate) struct Needs {
     pub units: Vec<Unit>,

@@ -140,6 +140,7 @@ pub fn unit_among(unit: &Unit, all: &[Unit], mount: &Path) -> Checked {
 pub fn vip(vip: &Vip, mount: &Path) -> Checked {
     let mut checked = Checked::default();
     checked.command("acquire", &vip.commands.acquire, mount);
+    checked.command("check", &vip.commands.check, mount);
     checked.command("release", &vip.commands.release, mount);
     for target in &vip.reach {
         if let crate::ReachTarget::Command(words) = target {

@@ -191,6 +191,11 @@ catalog! {
             StoreChanged, DiskSlow, DiskError,
         ],
     }
+    WritesWaitForRemote, WRITES_WAIT_FOR_REMOTE = "writes-wait-for-remote", Network, Alarm {
+        text: "The only standby that confirms writes is [far away](networks.md#a-remote-third-node), so each write takes a round trip.",
+        advice: "Bring the other server back. Until then, `recordings.write_behind = true` keeps recorders from waiting.",
+        marks: [NoObjection],
+    }
     ResyncBlocked, RESYNC_BLOCKED = "resync-blocked", Network, Alarm {
         text: "A resync cannot start or continue.",
         advice: "Fix the reported cause. A new disk needs an active node.",
@@ -430,6 +435,7 @@ catalog! {
             standby takes over.",
         advice: "Restore the interface, or correct vip.interface and restart vip-agent. An active node that cannot \
             keep the VIP fails over.",
+        marks: [OfServer],
         findings: {
             NoInterface = 31: Unable, STANDBY, [], "it has no interface for the VIP";
         }
@@ -503,6 +509,11 @@ catalog! {
         text: "The [`acquire` command](vip.md#addresses-that-an-api-moves) failed or timed out, so phones may not \
             reach the VIP. A standby takes over after the last attempt.",
         advice: "Fix the reported cause, then run `holdfast clear`.",
+    }
+    VipElsewhere, VIP_ELSEWHERE = "vip-elsewhere", Vip, Alarm {
+        text: "The VIP's `check` command fails, so its traffic may go to another machine. With a quorum, the active node \
+            [repeats `acquire`](vip.md#when-the-address-has-gone-elsewhere).",
+        advice: "Find out where the address is assigned, and what has moved it.",
     }
     VipReleaseFailed, VIP_RELEASE_FAILED = "vip-release-failed", Vip, Alarm {
         text: "The `release` command failed or timed out.",

@@ -170,11 +170,19 @@ impl Profile {
             .map(|(name, _)| Self::built_in(name).expect("a test loads each of them"))
     }
 
-    /// Like `load`, for the PBX on this server. A built-in profile gives way to one that extends it and is recognised.
+    /// Like `load`, for the PBX on this server. A built-in profile gives way to one that extends it and is recognised,
+    /// also as the base of a directory.
     pub fn load_installed(source: &str) -> Result<Self> {
-        let is_variant =
-            |it: &Self| it.own().description.extends.as_deref() == Some(source) && it.own().is_recognised();
-        let this = Self::all().find(is_variant).map_or_else(|| Self::load(source), Ok)?;
+        let mut this = Self::load(source)?;
+        let own = if built_in::ALL.iter().any(|(name, _)| *name == source) {
+            None
+        } else {
+            this.layers.pop()
+        };
+        let base = this.layers.last().map(|it| it.description.name.clone());
+        let is_variant = |it: &Self| base.is_some() && it.own().description.extends == base && it.own().is_recognised();
+        let mut this = Self::all().find(is_variant).unwrap_or(this);
+        this.layers.extend(own);
         if let Some(path) = this.value(|it| &it.recognised_by) {
             ensure!(
                 path.exists(),

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_config::{Config, Node};
+use holdfast_config::{Config, Node, same_network};
 use holdfast_host::preflight::network::{connect, interfaces, is_local};
 
 use crate::client::block_on;
@@ -15,9 +15,10 @@ pub(super) fn check(config: &Config) -> Result<String> {
     ensure!(
         !config.never_serves(),
         "{} has priority 0, so it cannot serve. Install the PBX here, remove its `priority` from {} and restart \
-         vip-agent. Or use --force and add a PBX server. Nothing was changed",
+         vip-agent. Or use --force and add a PBX server. Nothing was changed{}",
         own.name,
-        escape::path(&config.file)
+        escape::path(&config.file),
+        remote_warning(config)
     );
     ensure!(
         is_local(own.address),
@@ -55,7 +56,31 @@ pub(super) fn check(config: &Config) -> Result<String> {
             );
         }
     }
-    Ok(warnings.0 + &warnings.1)
+    Ok(warnings.0 + &warnings.1 + &remote_warning(config))
+}
+
+/// Silence proves nothing if the other nodes are behind a router or a tunnel.
+pub(super) fn remote_warning(config: &Config) -> String {
+    let [own, one, other] = [0, 1, 2].map(|step| &config.cluster.nodes[(config.this + step) % 3]);
+    let links = holdfast_system::interfaces::list().unwrap_or_default();
+    let networks = links
+        .into_iter()
+        .flat_map(|it| it.addresses.into_iter().zip(it.prefixes));
+    let mut networks = networks
+        .filter(|it| it.0 == own.address)
+        .chain(config.vip.as_ref().map(|it| (it.address, it.prefix)));
+    if networks.all(|(address, prefix)| {
+        [own, one, other]
+            .iter()
+            .all(|it| same_network(address, prefix, it.address))
+    }) {
+        return String::new();
+    }
+    format!(
+        "\nWARNING: from another network, this node cannot tell a lost site from a cut link, so the site may still be serving. \
+         Both {} and {} must be off. See docs/networks.md#the-site-is-lost.",
+        one.name, other.name
+    )
 }
 
 async fn check_peer(own: &Node, peer: &Node) -> Result<String> {

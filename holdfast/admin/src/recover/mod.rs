@@ -48,7 +48,11 @@ impl Recovery<'_> {
         let config = self.config;
         let store = &config.store.path;
         let _held_until_the_end = lock(store)?;
-        let warnings = if alone { alone::check(config)? } else { String::new() };
+        let warnings = if alone {
+            alone::check(config)?
+        } else {
+            alone::remote_warning(config)
+        };
         let was_interrupted = (force || alone) && self.go_on()?;
         if was_interrupted && !alone {
             self.dialogue.report(&next_steps(config, false))?;

@@ -46,6 +46,7 @@ fn describe(error: &anyhow::Error) -> String {
     Vec::from_iter(format!("{error:#}").lines().map(crate::escape::printable)).join("\n")
 }
 
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 pub(super) fn invalid(error: anyhow::Error) -> Error {
     Error::Plan {
         key: "--profile".into(),

@@ -132,6 +132,7 @@ fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> Lea
     let orders_unconfirmed = !link.register.is_confirmed_in(view.role.term());
     let facts = LeaseFacts {
         orders_unconfirmed,
+        alone: view.alone,
         began_empty: link.began_empty,
         node: link.local.node().name.clone(),
         active: link.local.active().unwrap_or_default(),

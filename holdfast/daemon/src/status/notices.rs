@@ -191,6 +191,13 @@ impl Notices<'_> {
                 (notice.subject, notice.since_unix_ms, notice.serious) = (name, since, false);
             }
         }
+        if let Some((id, time)) = *sources.local.live.remote.awaited.borrow() {
+            let (name, ms) = (sources.local.name_of(id), time.as_millis());
+            self.raise(
+                Kind::WritesWaitForRemote,
+                format!("every write waits for {name}, with a round trip of {ms} ms"),
+            );
+        }
         if view.leader.is_some() && view.lag.silent_ms(self.now_ms) > 0 {
             self.raise(Kind::ReplicationStalled, "this node lacks changes, and none arrive");
         } else if view.lag.is_far() && view.lag.still_ms(self.now_ms) > 0 {

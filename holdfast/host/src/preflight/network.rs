@@ -67,7 +67,12 @@ impl Machine<'_> {
                 self.report(&key, Err(message));
             }
         }
-        if let Some((vip, interfaces)) = config.vip.as_ref().zip(interfaces::list().ok()) {
+        if let Some((vip, interfaces)) = config
+            .vip
+            .as_ref()
+            .filter(|_| !config.never_serves())
+            .zip(interfaces::list().ok())
+        {
             let key = if vip.interface.is_some() {
                 "vip.interface"
             } else {
@@ -121,6 +126,23 @@ pub async fn connect(from: IpAddr, to: SocketAddr) -> io::Result<()> {
     }
 }
 
+/// Returns the shortest time in which one of a few connections is accepted or refused.
+#[doc(hidden)]
+pub async fn round_trip(from: IpAddr, to: SocketAddr) -> Option<Duration> {
+    let mut shortest = Duration::MAX;
+    for _ in 0..5 {
+        let began = tokio::time::Instant::now();
+        if connect(from, to)
+            .await
+            .is_err_and(|it| it.kind() != io::ErrorKind::ConnectionRefused)
+        {
+            return None;
+        }
+        shortest = shortest.min(began.elapsed());
+    }
+    Some(shortest)
+}
+
 /// The MTU of the kernel's route between two addresses. Nothing is sent.
 pub fn route_mtu(from: IpAddr, to: IpAddr) -> io::Result<u32> {
     let socket = UdpSocket::bind((from, 0))?;
@@ -155,6 +177,17 @@ pub fn find_vip_interface(vip: &Vip) -> Result<String, String> {
 }
 
 pub(crate) fn choose<'a>(vip: &Vip, links: &'a [Link]) -> Result<&'a Link, String> {
+    if vip.interface.is_none() && holdfast_config::is_routed(vip.address, vip.prefix) {
+        let link = links
+            .iter()
+            .find(|it| it.has_default_route[usize::from(vip.address.is_ipv6())]);
+        return link.ok_or_else(|| {
+            format!(
+                "expected a default route for the routed VIP {}; got none. Add one, or set vip.interface",
+                vip.address
+            )
+        });
+    }
     let is_neighbour = |address| address != vip.address && same_network(vip.address, vip.prefix, address);
     match (
         interfaces::choose(links, vip.interface.as_deref(), is_neighbour),

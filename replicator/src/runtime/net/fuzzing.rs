@@ -32,6 +32,7 @@ fn reach() -> Reachable {
     let (_, reach) = watch::channel(Arc::new(Reach {
         places,
         tls: Tls::of_nobody(),
+        rate_limit: None,
     }));
     Reachable(reach)
 }

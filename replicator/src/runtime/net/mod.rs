@@ -10,6 +10,7 @@ mod greeting;
 mod incoming;
 mod neighbours;
 mod outgoing;
+pub(crate) mod pacing;
 pub mod reach;
 pub(crate) mod retired;
 pub mod tls;

@@ -9,7 +9,7 @@
 
 use super::frames::Batch;
 use super::reach::Reachable;
-use super::{Local, Remote, ToLoop, dial, greeting, in_words};
+use super::{Local, Remote, ToLoop, dial, greeting, in_words, pacing};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::raft::wire::{self, PeerMessage};
@@ -20,7 +20,7 @@ use socket2::TcpKeepalive;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +45,6 @@ const QUEUE_BYTES: usize = 48 << 20;
 const QUEUE_MESSAGES: usize = 8192;
 /// The bytes that are encrypted before a write to the socket. Large writes wake the peer less often.
 const WRITE_BYTES: usize = 256 << 10;
-/// The most unsent bytes in the kernel. The writer is woken when half of them are sent.
-const UNSENT_MAX: libc::c_int = 512 << 10;
 
 /// The loop's end of the connection.
 pub(crate) struct Outgoing {
@@ -121,27 +119,7 @@ pub(super) fn tune(stream: &TcpStream) -> io::Result<()> {
     // The accepting end only reads. Without probes it would wait forever for a machine that lost power.
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY))?;
     socket.set_tcp_user_timeout(Some(SILENT_MAX))?;
-    keep_unsent_short(stream)
-}
-
-/// Limits the unsent data in the kernel, because urgent messages cannot overtake it. Data in flight is not limited.
-fn keep_unsent_short(stream: &TcpStream) -> io::Result<()> {
-    let bytes: libc::c_int = UNSENT_MAX;
-    // SAFETY: The descriptor stays open while `stream` is borrowed, and the kernel reads one int of the given length.
-    let failed = unsafe {
-        libc::setsockopt(
-            stream.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_NOTSENT_LOWAT,
-            (&raw const bytes).cast(),
-            size_of_val(&bytes) as libc::socklen_t,
-        )
-    };
-    if failed == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    pacing::set_rate(stream.as_fd(), None)
 }
 
 /// Waits between two attempts. An incoming connection from the peer shortens the wait, but not to zero, or two nodes
@@ -298,6 +276,7 @@ impl Link {
             let address = stream.get_ref().0.peer_addr()?;
             stream = tokio::select! {
                 biased;
+                error = dialer.local.reach.clone().apply_rate_limit(old.as_fd(), address.ip()) => return Err(error),
                 ended = self.serve(stream, destination) => return ended,
                 new = dialer.replacement(old.as_fd(), address) => new,
             };

@@ -1,8 +1,10 @@
-//! The settings that can change while a node runs: the peers' addresses and the certificates.
+//! The settings that can change while a node runs: the peers' addresses, the certificates and the rate limit.
 
+use super::pacing::{RateLimit, set_rate};
 use super::tls::Tls;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -12,6 +14,8 @@ pub struct Reach {
     /// made.
     pub places: BTreeMap<u64, SocketAddr>,
     pub tls: Tls,
+    #[doc(hidden)]
+    pub rate_limit: Option<RateLimit>,
 }
 
 impl Reach {
@@ -44,6 +48,18 @@ impl Reachable {
     pub(crate) async fn gone(&mut self, peer: u64, from: IpAddr) {
         let is_elsewhere = |reach: &Arc<Reach>| reach.places.get(&peer).is_none_or(|known| known.ip() != from);
         self.until(is_elsewhere).await;
+    }
+
+    /// Keeps a connection's rate at the current limit. It completes only with an error.
+    pub(super) async fn apply_rate_limit(mut self, socket: BorrowedFd<'_>, peer: IpAddr) -> std::io::Error {
+        let (wanted, mut applied) = (|reach: &Reach| reach.rate_limit?.towards(peer), None);
+        loop {
+            self.until(|reach| wanted(reach) != applied).await;
+            applied = wanted(&self.now());
+            if let Err(error) = set_rate(socket, applied) {
+                return error;
+            }
+        }
     }
 
     async fn until(&mut self, is_so: impl FnMut(&Arc<Reach>) -> bool) {

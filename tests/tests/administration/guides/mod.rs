@@ -8,6 +8,7 @@ mod freeswitch;
 mod leaving;
 mod local_files;
 mod mistakes;
+mod networks;
 mod ordinary;
 mod outage;
 mod ownership;

@@ -90,6 +90,8 @@ pub(super) struct Situation {
     pub position: Position,
     pub pbx_is_up: bool,
     pub has_slow_start: bool,
+    /// Repeating `acquire` may still bring the traffic back.
+    pub may_reacquire: bool,
     /// Maintenance is off, and the operator has not stopped the PBX.
     pub may_move: bool,
 }
@@ -115,6 +117,8 @@ pub(super) struct Reach {
     /// The checks that are known to have passed on a standby, and on an active node.
     passed_on_standby: BTreeSet<String>,
     passed_on_active: BTreeSet<String>,
+    /// The checks that have passed this node's routers, in either direction.
+    passed_here: BTreeSet<String>,
     /// Since when each route has differed. `None` means that the operator has accepted the difference.
     differences: BTreeMap<String, Option<BootMs>>,
     /// Why this node gave up the role.
@@ -175,6 +179,7 @@ impl Reach {
     pub(super) fn forget(&mut self) {
         self.passed_on_standby.clear();
         self.passed_on_active.clear();
+        self.passed_here.clear();
         self.differences.values_mut().for_each(|since| *since = None);
         (self.left_for, self.forgiven_at, self.judged_in) = (None, None, None);
     }
@@ -182,6 +187,11 @@ impl Reach {
     /// Returns what the active node lacks and a standby has.
     pub(super) fn fault(&self) -> Option<Finding> {
         self.verdict.leave_for.as_ref().map(|cause| cause.finding)
+    }
+
+    /// Returns true if a probe that used to pass from outside now passes only on this node.
+    pub(super) fn fails_from_outside(&self) -> bool {
+        self.verdict.fails_from_outside
     }
 
     /// The daemon of an older release hands over whenever this is true, whatever the orders are.
@@ -286,8 +296,7 @@ impl Reach {
             let local = if is_public { &probe.as_configured } else { &probe.to_vip };
             return self.situation.pbx_is_up.then(|| Subject::LocalProbe(local.clone()));
         }
-        // Through a router, the probe would test that router.
-        let active = self.active_peer().filter(|_| routes.is_connected_to(probe.vip))?;
+        let active = self.active_peer().filter(|_| routes.can_probe(probe.vip))?;
         let local = find(active, &probe.name).filter(|it| passes(it.state()))?;
         Some(Subject::OutsideProbe {
             probe: probe.to_vip.clone(),
@@ -361,6 +370,17 @@ impl Reach {
             Position::Active { term } => term,
             _ => self.active_peer().map_or(0, |peer| peer.term),
         };
+        let is_no_witness = |UnitProbe { name, vip, .. }: &&UnitProbe| {
+            let is_witness =
+                |it: &Routes| it.is_connected_to(*vip) || (it.can_probe(*vip) && self.passed_here.contains(name));
+            !self.routes.as_ref().is_none_or(is_witness)
+        };
+        self.report.no_witness_of = self
+            .probes
+            .iter()
+            .filter(is_no_witness)
+            .map(|it| it.name.clone())
+            .collect();
         // A route through a dead gateway is nothing that the other nodes should have.
         let works = |route: &&Route| route.gateways.is_empty() || passes(state(&self.report, &route.gateway_name()));
         let routes = self.routes.iter().flat_map(Routes::for_phones);
@@ -371,6 +391,8 @@ impl Reach {
         for Check { name, subject, .. } in &self.checks {
             if passes(state(&self.report, name)) {
                 self.served_in.remove(name);
+                let has_crossed = !self.report.active || self.standbys().any(|it| passes(state(it, name)));
+                self.passed_here.extend(has_crossed.then(|| name.clone()));
             } else if let Some(active) = self
                 .active_peer()
                 .filter(|it| find(it, name).is_some_and(|it| it.serves_others))

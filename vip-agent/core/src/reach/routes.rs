@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::net::IpAddr;
 
-use holdfast_config::same_network;
+use holdfast_config::{is_routed, same_network};
 use holdfast_proto::control::ReachRoute;
 
 /// Bounds the number of gateway checks and the size of a report.
@@ -79,6 +79,11 @@ impl Routes {
         self.look_up(host, u32::MAX).is_some_and(|it| it.gateways.is_empty())
     }
 
+    /// For a VIP that is not routed, a probe through a router would test only that router.
+    pub(super) fn can_probe(&self, vip: IpAddr) -> bool {
+        self.is_connected_to(vip) || self.vips.iter().any(|it| it.0 == vip && is_routed(vip, it.1))
+    }
+
     /// Returns true if another node's route is a default route, and this node has none of its family.
     pub(super) fn lacks_default(&self, theirs: &ReachRoute) -> bool {
         theirs.prefix == 0 && theirs.network.parse().is_ok_and(|any| self.look_up(any, 0).is_none())
@@ -95,7 +100,9 @@ impl Routes {
         // A node without an address in a VIP's network has routes through it only while it holds the VIP.
         let next_hop = gateways.first().unwrap_or(network).parse().ok()?;
         let needs = |(vip, prefix): &(IpAddr, u8)| same_network(*vip, *prefix, next_hop) && !self.is_connected_to(*vip);
-        if own.as_ref() == Some(gateways) || self.vips.iter().any(needs) {
+        // Between networks, it matters only that there is a route.
+        let is_elsewhere = !self.is_connected_to(next_hop) && self.vips.iter().any(|it| is_routed(it.0, it.1));
+        if own.as_ref().is_some_and(|own| is_elsewhere || own == gateways) || self.vips.iter().any(needs) {
             return None;
         }
         let way = |via: &[String]| match via {

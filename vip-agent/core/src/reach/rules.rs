@@ -3,7 +3,8 @@
 //! 1. Only fresh evidence counts. A standby's probe must also belong to this term and to the current run of local passes.
 //! 2. The active node has a fault if a critical probe passes locally, fails from both standbys, has passed from a
 //!    standby before, and its port answers no other host. While one standby is away, a host that asks in vain stands in
-//!    for it, but only at zero calls, because that host may be a scanner. Anything less is only an alarm.
+//!    for it, but only at zero calls, because that host may be a scanner. Anything less is only an alarm. A standby counts
+//!    as away if it cannot send the probe, or if that has never passed its routers.
 //! 3. It also has one if it fails to reach a gateway or target that a standby reaches steadily.
 //! 4. A standby has a fault if another node reaches steadily what it does not.
 //! 5. A standby needs the routes of the active node, and above all its default route.
@@ -43,6 +44,7 @@ pub(super) struct Cause {
 #[derive(Default)]
 pub(super) struct Verdict {
     pub leave_for: Option<Cause>,
+    pub fails_from_outside: bool,
     /// The finding of each is what it means for a standby.
     alarms: Vec<Fault>,
 }
@@ -156,10 +158,15 @@ impl Reach {
         self.standbys().filter(is_current).collect()
     }
 
+    fn possible_witnesses(&self, name: &String) -> usize {
+        self.standbys().filter(|it| !it.no_witness_of.contains(name)).count()
+    }
+
     /// Returns true while a standby could confirm that a critical probe passes from outside, and none has.
     pub(super) fn awaits_witness(&self, now: BootMs) -> bool {
         let is_open = |Check { name, error, since, .. }: &Check| {
             error.is_none()
+                && self.possible_witnesses(name) > 0
                 && !self.serves_others(now, name)
                 && self.passed_on_standby.contains(name)
                 && self.probes.iter().any(|probe| probe.name == *name && probe.is_critical)
@@ -168,7 +175,7 @@ impl Reach {
                     .iter()
                     .any(|peer| super::check::passes(state(peer, name)))
         };
-        self.is_active() && self.standbys().next().is_some() && self.checks.iter().any(is_open)
+        self.is_active() && self.checks.iter().any(is_open)
     }
 
     /// The standbys remember it through a restart of this agent.
@@ -201,6 +208,7 @@ impl Reach {
             verdict.add(Kind::VipServiceUnverified, name, what);
             return false;
         }
+        verdict.fails_from_outside = true;
         if self.serves_others(now, name) {
             verdict.add(
                 Kind::VipProbesBlocked,
@@ -211,8 +219,11 @@ impl Reach {
         }
         let what = format!("{name} answers on this node, but no longer answers {from}");
         verdict.add(Kind::VipServiceBlocked, name, what);
-        let has_stand_in = self.standbys().count() == 1 && self.audiences.get(name).is_some_and(|it| it.was_asked(now));
-        probe.is_critical && (witnesses.len() == 2 || (has_stand_in && self.calls == Some(0)))
+        let counted = witnesses.iter().filter(|it| !it.no_witness_of.contains(name)).count();
+        let has_stand_in = counted == 1
+            && self.possible_witnesses(name) == 1
+            && self.audiences.get(name).is_some_and(|it| it.was_asked(now));
+        probe.is_critical && !self.situation.may_reacquire && (counted == 2 || (has_stand_in && self.calls == Some(0)))
     }
 
     /// Applies rules 3, 4 and 6 to a gateway or target. Returns true if a standby is steadily better.

@@ -23,6 +23,8 @@ enum Fault {
     SlowPbx(u64),
     /// The agent stands still, and its daemon repeats its last report.
     Frozen,
+    /// This standby's routers drop its probes.
+    NoPath,
 }
 use Fault::*;
 
@@ -117,7 +119,7 @@ impl Model {
             Subject::Target(_) => has(TrunkIgnoresVip) || (has(TrunkTires) && self.now > self.moved_at + 20_000),
             Subject::Traffic(_) | Subject::OtherPbx(_) | Subject::NameServers => false,
             Subject::LocalProbe(_) => is_slow,
-            Subject::OutsideProbe { .. } => is_slow || pbx.contains(&Firewall),
+            Subject::OutsideProbe { .. } => is_slow || pbx.contains(&Firewall) || has(NoPath),
         }
     }
 
@@ -140,6 +142,7 @@ impl Model {
             position,
             pbx_is_up: true,
             has_slow_start: false,
+            may_reacquire: false,
             may_move: !self.in_maintenance,
         };
         node.reach.update(now, situation, &mut node.notices);
@@ -213,6 +216,25 @@ proptest! {
             model.pass(1);
             prop_assert!(model.alarms(0).is_empty());
         }
+    }
+
+    #[test]
+    fn a_routed_vip_is_probed_through_routers_that_have_passed_a_probe(seed: u64, has_path: bool) {
+        let mut model = Model::new(seed, &[NoPath]);
+        for (network, node) in (1..).zip(&mut model.nodes) {
+            let Input::Routes(mut own) = routes(&[]) else { unreachable!() };
+            (own.table[0].gateways[0].address, own.table[1].network) = ([10, 0, network, 1].into(), [10, 0, network, 0].into());
+            own.vips[0].1 = 32;
+            node.reach.hear(BootMs(0), Input::Routes(own));
+            node.faults.retain(|_| network == 3 && !has_path);
+        }
+        model.pass(30);
+        prop_assert!((0..3).all(|index| model.alarms(index).is_empty() && model.is_ready(index)));
+        // The node that has only ever been active is a witness too.
+        (model.active, model.moves) = (1, 1);
+        model.nodes[1].faults.push(Firewall);
+        model.pass(30);
+        prop_assert_eq!((model.moves - 1, model.nodes[1].reach.fails_from_outside()), (has_path.into(), !has_path));
     }
 
     /// The faults change at random, but each lasts long enough to be noticed.

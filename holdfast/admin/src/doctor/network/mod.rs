@@ -1,5 +1,6 @@
-//! Checks the two ports in both directions, the path MTU, the peers' clocks and the interface of the VIP.
+//! Checks the two ports in both directions, the round trip, the path MTU, the peers' clocks and the interface of the VIP.
 
+mod distance;
 mod listener;
 mod peer;
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use holdfast_config::{Config, Node};
-use holdfast_host::preflight::network::connect;
+use holdfast_host::preflight::network::{connect, round_trip};
 use holdfast_proto::control::NodeStatusRequest;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::diagnostics::diagnostics_client::DiagnosticsClient;
@@ -84,6 +84,16 @@ impl Probe<'_> {
             false => None,
         };
         let peer_listens = replication.is_ok() || control.is_ok();
+        if control.is_ok()
+            && let Some(time) = round_trip(from, self.peer.control()).await
+        {
+            findings.push(super::distance::judge(
+                &self.peer.name,
+                time,
+                &self.config.timers,
+                self.config.vip.as_ref(),
+            ));
+        }
         findings.push(self.outgoing("replication", self.peer.replication(), replication, peer_listens));
         findings.push(self.outgoing("control", self.peer.control(), control, peer_listens));
         let back = answers.as_ref().and_then(|answers| answers.back.as_ref());

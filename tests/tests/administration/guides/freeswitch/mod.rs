@@ -52,7 +52,7 @@ fn migrate(machines: &Machines) -> String {
             first,
             &format!("/etc/freeswitch/{part}.xml"),
             &format!("<include>\n{text}\n</include>\n"),
-        )
+        );
     };
     for (part, place) in [
         ("vars", "In vars.xml"),
@@ -80,7 +80,7 @@ fn account(number: usize) -> Account {
 }
 
 /// Answers the PBX's requests during the event, and checks that all calls go on afterwards.
-fn survive(calls: &[[PbxCall<'_>; 2]], name: &str, event: impl FnOnce() + Send) {
+fn survive<T>(calls: &[[PbxCall<'_>; 2]], name: &str, event: impl FnOnce() -> T + Send) {
     let began = now();
     std::thread::scope(|scope| {
         let cause = scope.spawn(|| {
@@ -144,7 +144,7 @@ fn twenty_recorded_calls_survive_a_cut_a_crash_a_switchover_and_a_restart_of_the
         found.strip_prefix("ok\n").unwrap().parse::<usize>().unwrap()
     };
     survive(&calls, "start", || {
-        drop(wait_output(active(machines), "holdfast status", "Calls: 20"))
+        wait_output(active(machines), "holdfast status", "Calls: 20")
     });
     let (first, messages_before) = (active(machines).name(), messages());
 
@@ -161,9 +161,9 @@ fn twenty_recorded_calls_survive_a_cut_a_crash_a_switchover_and_a_restart_of_the
         machines.power_cycle(second).unwrap();
         run(&format!("holdfast wait --node {second}"));
     });
-    survive(&calls, "switchover", || drop(run("holdfast switchover")));
+    survive(&calls, "switchover", || run("holdfast switchover"));
     survive(&calls, "restart of the cluster", || {
-        drop(run("holdfast cluster restart"))
+        run("holdfast cluster restart --all")
     });
     let last = active(machines).name();
     survive(&calls, "shutdown", || {
@@ -197,10 +197,19 @@ fn twenty_recorded_calls_survive_a_cut_a_crash_a_switchover_and_a_restart_of_the
         wait_output(active(machines), "holdfast status || true", "core.db.damaged-");
     });
     survive(&calls, "switchover", || {
-        drop(run("rm /var/lib/freeswitch/db/*.damaged-*; holdfast switchover"))
+        run("rm /var/lib/freeswitch/db/*.damaged-*; holdfast switchover")
     });
 
     let server = active(machines);
+    for (edit, is_broken) in [("s,</context>,</contex>,", true), ("s,</contex>,</context>,", false)] {
+        let found = sh(
+            server,
+            &format!(
+                "sed -i '{edit}' /etc/freeswitch/recorder.xml; {CONSOLE} reloadxml; holdfast doctor | grep -A1 'Unit freeswitch'"
+            ),
+        );
+        assert_eq!(found.contains("XML error"), is_broken);
+    }
     let lost = sh(
         server,
         &format!("sed -i /track-calls/d /etc/freeswitch/profile.xml; {CONSOLE} reloadxml; holdfast doctor || true"),
@@ -224,12 +233,8 @@ fn a_stand_in_for_fusionpbx_moves_with_its_database_and_its_services() {
     let network = Network::new(machines.switch_netns(), [10, 0, 0, 254].into(), VIP.parse().unwrap());
     let [one, two] = [100, 101].map(|number| network.register(account(number)).unwrap());
     let calls = [call(&network, &one, "101", &two)];
-    survive(&calls, "start", || {
-        drop(sh(n1, "runuser -u postgres createdb fusionpbx"))
-    });
-    survive(&calls, "switchover", || {
-        drop(sh(n1, "holdfast switchover n2; holdfast wait"))
-    });
+    survive(&calls, "start", || sh(n1, "runuser -u postgres createdb fusionpbx"));
+    survive(&calls, "switchover", || sh(n1, "holdfast switchover n2; holdfast wait"));
     let has_the_site = "runuser -u postgres -- psql fusionpbx --command ''; grep of-n1 /etc/fusionpbx/config.conf";
     sh(n2, has_the_site);
     wait_output(n3, &freepbx::PAGE.replace("module", "queue"), "n1\nn2");

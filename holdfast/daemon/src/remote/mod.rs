@@ -1,0 +1,171 @@
+//! The link to a node on another network: the limit on its rate, and whether writes wait for it.
+//!
+//! 1. A standby carries the writes if it answers, and has what this leader had committed a moment ago.
+//! 2. `cluster.remote_mbit_s` applies while the other standby carries the writes, and commits and the lease are on time.
+//! 3. Status names the round trip to a distant standby while the other does not carry the writes.
+
+mod paced;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_config::Timers;
+use holdfast_host::preflight::network::round_trip;
+use holdfast_replicator::internal::RateLimit;
+use holdfast_replicator::node::view::View;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+pub(crate) use self::paced::Paced;
+use crate::local::LocalNode;
+
+/// The limit must end well before the lease, which may depend on the heartbeats that it delays.
+const LIMIT_EVERY: Duration = Duration::from_millis(50);
+/// The moment of rule 1.
+const MOMENT: Duration = Duration::from_secs(1);
+const MEASURE_EVERY_MS: u64 = 30_000;
+const DISTANT_FROM: Duration = Duration::from_millis(5);
+
+#[derive(Default)]
+pub(crate) struct Link {
+    pub(crate) limit: watch::Sender<Option<RateLimit>>,
+    /// The id of the distant standby for which writes wait, and the round trip to it.
+    pub(crate) awaited: watch::Sender<Option<(u64, Duration)>>,
+}
+
+/// Applies rule 1 to the standby other than `remote`.
+fn other_carries_writes(remote: u64, view: &View, earlier: &View) -> bool {
+    view.peers.iter().any(|(id, peer)| {
+        let answers = peer.up && view.at_ms <= peer.heard_ms + MOMENT.as_millis() as u64;
+        *id != remote && answers && !peer.strange && peer.stall.is_none() && peer.last_index >= earlier.committed
+    })
+}
+
+/// Applies rule 2.
+fn may_limit(remote: u64, view: &View, earlier: &View, timers: &Timers) -> bool {
+    // The lease shows a dead standby first, because a peer reports its state only a few times a second.
+    let lease_left = Duration::from_millis(view.lease_until_ms.saturating_sub(view.at_ms));
+    let is_renewed = !view.role.accepts() || lease_left + 3 * timers.heartbeat_ticks * timers.tick >= timers.lease();
+    view.leader.is_some()
+        && is_renewed
+        && view.committed >= earlier.sequenced
+        && other_carries_writes(remote, view, earlier)
+}
+
+pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
+    let (mut changes, mut views) = (local.live.changes(), VecDeque::new());
+    let set = |limit| {
+        local
+            .live
+            .remote
+            .limit
+            .send_if_modified(|it| std::mem::replace(it, limit) != limit)
+    };
+    loop {
+        let current = changes.borrow_and_update().clone();
+        let config = &current.config;
+        let remote = config
+            .priorities
+            .of_nodes
+            .iter()
+            .position(|it| *it == 0)
+            .filter(|it| *it != config.this);
+        let Some((remote, mbit_s)) = remote.zip(config.priorities.remote_mbit_s) else {
+            set(None);
+            // `local` owns the sender.
+            let _ = changes.changed().await;
+            continue;
+        };
+        views.push_front(local.view());
+        views.truncate(MOMENT.div_duration_f32(LIMIT_EVERY) as usize);
+        let limit = RateLimit {
+            peer: config.cluster.nodes[remote].address,
+            bytes_per_s: mbit_s * 125_000,
+        };
+        set(may_limit(remote as u64 + 1, &views[0], &views[views.len() - 1], &config.timers).then_some(limit));
+        sleep(LIMIT_EVERY).await;
+    }
+}
+
+/// Applies rule 3.
+pub(crate) async fn measure_wait(local: Arc<LocalNode>) {
+    let mut measured = None;
+    loop {
+        let earlier = local.view();
+        sleep(MOMENT).await;
+        let (view, current) = (local.view(), local.live.now());
+        let is_awaited = |id: &u64| view.peers[id].up && !other_carries_writes(*id, &view, &earlier);
+        let awaited = view
+            .peers
+            .keys()
+            .copied()
+            .find(is_awaited)
+            .filter(|_| view.role.accepts() && !view.alone);
+        let wanted = awaited.map(|id| (id, view.at_ms / MEASURE_EVERY_MS));
+        if std::mem::replace(&mut measured, wanted) != wanted {
+            let time = match awaited {
+                Some(id) => {
+                    round_trip(
+                        current.own().address,
+                        current.config.cluster.nodes[id as usize - 1].control(),
+                    )
+                    .await
+                }
+                None => None,
+            };
+            local
+                .live
+                .remote
+                .awaited
+                .send_replace(awaited.zip(time.filter(|it| *it >= DISTANT_FROM)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_replicator::node::view::PeerView;
+
+    use super::*;
+
+    #[test]
+    fn the_limit_ends_whenever_the_local_standby_does_not_carry_the_writes() {
+        let peer = PeerView {
+            up: true,
+            heard_ms: 600,
+            last_index: 9,
+            ..PeerView::default()
+        };
+        let earlier = View {
+            at_ms: 1100,
+            leader: Some(1),
+            committed: 9,
+            sequenced: 10,
+            ..View::default()
+        };
+        let holds = |committed, local| {
+            let view = View {
+                committed,
+                peers: [(2, local), (3, peer.clone())].into(),
+                ..earlier.clone()
+            };
+            may_limit(3, &view, &earlier, &Timers::default())
+        };
+        assert!(holds(10, peer.clone()) && !holds(9, peer.clone()));
+        assert!(!holds(
+            10,
+            PeerView {
+                heard_ms: 50,
+                ..peer.clone()
+            }
+        ));
+        assert!(!holds(
+            10,
+            PeerView {
+                last_index: 8,
+                ..peer.clone()
+            }
+        ));
+    }
+}

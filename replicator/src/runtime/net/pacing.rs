@@ -1,0 +1,42 @@
+//! Limits the rate of a TCP connection. The kernel spaces the packets evenly, so that no burst delays a trunk's audio.
+
+use std::net::IpAddr;
+use std::os::fd::{AsRawFd, BorrowedFd};
+
+/// The most unsent bytes in the kernel, where urgent messages cannot overtake them. Data in flight is not limited.
+const UNSENT_MAX: u32 = 512 << 10;
+const UNSENT_MAX_WHILE_LIMITED: u32 = 32 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RateLimit {
+    pub peer: IpAddr,
+    pub bytes_per_s: u32,
+}
+
+impl RateLimit {
+    pub fn towards(self, peer: IpAddr) -> Option<u32> {
+        (self.peer == peer.to_canonical()).then_some(self.bytes_per_s)
+    }
+}
+
+/// Sets the limit, or lifts it.
+pub fn set_rate(socket: BorrowedFd<'_>, bytes_per_s: Option<u32>) -> std::io::Result<()> {
+    for (level, option, value) in [
+        (
+            libc::SOL_SOCKET,
+            libc::SO_MAX_PACING_RATE,
+            bytes_per_s.unwrap_or(u32::MAX),
+        ),
+        (
+            libc::IPPROTO_TCP,
+            libc::TCP_NOTSENT_LOWAT,
+            bytes_per_s.map_or(UNSENT_MAX, |_| UNSENT_MAX_WHILE_LIMITED),
+        ),
+    ] {
+        // SAFETY: The descriptor is open while it is borrowed, and the kernel reads the four bytes of the value.
+        if unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const value).cast(), 4) } != 0 {
+            return Err(std::io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! Notices that an acquired address has gone elsewhere, as after a late request of the previous node, and takes it back.
+//!
+//! 1. The address counts as lost while the standbys' probes fail, or the last `check` has failed.
+//! 2. `acquire` is then repeated, but only with the lease of a quorum. Two sides would otherwise take it from each other.
+//! 3. The pause after a repeat doubles, until the address has not counted as lost for a minute.
+//! 4. Failing probes cause no failover until the first repeat has had its time.
+//! 5. A failed repeat is an alarm, and nothing more.
+
+use std::time::Duration;
+
+use holdfast_config::VipCommands;
+use holdfast_status::Kind;
+
+use crate::VipCommand;
+use crate::clock::{BootMs, Now};
+use crate::notices::Notices;
+
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// An API may answer before it has moved the address.
+const FIRST_PAUSE: Duration = Duration::from_secs(5);
+const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+const CALM_AFTER: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Evidence {
+    pub has_quorum: bool,
+    pub probes_fail: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Reacquire {
+    has_acquire: bool,
+    has_check: bool,
+    pub evidence: Evidence,
+    running: Option<VipCommand>,
+    /// `None` until the first step after the address was acquired.
+    check_at: Option<BootMs>,
+    /// A `check` has failed since the last repeat.
+    has_check_failed: bool,
+    repeats: u32,
+    repeat_at: Option<BootMs>,
+    lost_at: Option<BootMs>,
+}
+
+impl Reacquire {
+    pub(super) fn configure(&mut self, commands: &VipCommands) {
+        (self.has_acquire, self.has_check) = (!commands.acquire.is_empty(), !commands.check.is_empty());
+    }
+
+    pub(super) fn reset(&mut self, notices: &mut Notices) {
+        *self = Self {
+            has_acquire: self.has_acquire,
+            has_check: self.has_check,
+            ..Self::default()
+        };
+        notices.clear((Kind::VipElsewhere, ""));
+    }
+
+    /// Returns the command to begin now. Call this only while the address is acquired and the lease lasts.
+    pub(super) fn next(&mut self, now: BootMs, notices: &mut Notices) -> Option<VipCommand> {
+        if self.running.is_some() || !self.has_acquire {
+            return None;
+        }
+        let is_lost = self.evidence.probes_fail || self.has_check_failed;
+        if is_lost {
+            self.lost_at = Some(now);
+        } else if self.lost_at.take_if(|at| now.since(*at) >= CALM_AFTER).is_some() {
+            (self.repeats, self.repeat_at) = (0, None);
+            notices.clear((Kind::VipAcquireFailed, ""));
+        }
+        if is_lost && self.evidence.has_quorum && self.repeat_at.is_none_or(|at| now >= at) {
+            self.running = Some(VipCommand::Acquire);
+        } else if self.has_check && now >= *self.check_at.get_or_insert(now.plus(FIRST_PAUSE)) {
+            self.running = Some(VipCommand::Check);
+        }
+        self.running
+    }
+
+    pub(super) fn hear(&mut self, now: Now, error: Option<String>, notices: &mut Notices) {
+        match self.running.take() {
+            Some(VipCommand::Check) => {
+                (self.has_check_failed, self.check_at) = (error.is_some(), Some(now.boot.plus(CHECK_EVERY)));
+                let what = error
+                    .map(|it| format!("the VIP may lead to another machine, because its check command failed: {it}"));
+                notices.set_alarm(now, (Kind::VipElsewhere, ""), what);
+            }
+            Some(_) => {
+                let pause = FIRST_PAUSE
+                    .saturating_mul(2u32.saturating_pow(self.repeats))
+                    .min(LONGEST_PAUSE);
+                (self.repeats, self.repeat_at) = (self.repeats.saturating_add(1), Some(now.boot.plus(pause)));
+                (self.has_check_failed, self.check_at, self.lost_at) = (false, None, Some(now.boot));
+                let what = error.map(|it| {
+                    format!("the VIP seems to have gone elsewhere, and repeating its acquire command failed: {it}")
+                });
+                notices.set_alarm(now, (Kind::VipAcquireFailed, ""), what);
+            }
+            None => {}
+        }
+    }
+
+    /// Applies rule 4.
+    pub(super) fn may_repair(&self, now: BootMs) -> bool {
+        self.has_acquire && self.evidence.has_quorum && self.repeats <= 1 && self.repeat_at.is_none_or(|at| now < at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::world::at;
+
+    proptest! {
+        /// In each period of ten minutes, the address may be taken away, and the API or the quorum may be missing.
+        #[test]
+        fn a_lost_address_returns_with_few_requests_and_only_with_a_quorum(has_check: bool, periods: [(bool, bool, bool); 8]) {
+            let mut machine = Reacquire { has_acquire: true, has_check, ..Reacquire::default() };
+            let (mut notices, mut is_here, mut now) = (Notices::default(), true, 0);
+            for (is_taken, api_works, has_quorum) in periods {
+                is_here &= !is_taken;
+                let (was_here, mut requests) = (is_here, 0);
+                for _ in 0..600 {
+                    now += 1000;
+                    machine.evidence = Evidence { has_quorum, probes_fail: !is_here && !has_check };
+                    let Some(command) = machine.next(BootMs(now), &mut notices) else { continue };
+                    prop_assert_eq!(machine.next(BootMs(now), &mut notices), None);
+                    if command == VipCommand::Acquire {
+                        (requests, is_here) = (requests + 1, api_works);
+                    }
+                    machine.hear(at(now), (!is_here).then(String::new), &mut notices);
+                }
+                let may_repeat = !was_here && has_quorum;
+                prop_assert_eq!((requests > 0, is_here), (may_repeat, was_here || (has_quorum && api_works)));
+                prop_assert!(requests <= 8 && (is_here || !machine.may_repair(BootMs(now))));
+                if has_check || has_quorum {
+                    prop_assert_eq!(notices.iter().count() == 0, is_here);
+                }
+            }
+        }
+    }
+}
