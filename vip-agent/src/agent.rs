@@ -227,7 +227,7 @@ impl Agent {
             .as_ref()
             .is_some_and(|vip| vip.probe && vip.commands.acquire.is_empty());
         core.name_vips(&vip_addresses(config), may_wait);
-        config.vip.iter().for_each(|vip| core.name_vip_commands(&vip.commands));
+        config.vip.iter().for_each(|vip| core.describe_vip(vip));
         let (reports, report_receiver) = watch::channel(helpers.reporter.report(&core, None, now));
         let follower = Follower {
             socket: config.socket.clone(),

@@ -32,6 +32,12 @@ pub(crate) fn warnings(config: &Config) -> Vec<(String, String)> {
         let message = "failback waits for an idle PBX, so it never happens unless a unit has a `calls_command`";
         lint.0.push(("cluster.failback".to_owned(), message.to_owned()));
     }
+    if config.priorities.remote_mbit_s.is_some() && !config.priorities.of_nodes.contains(&0) {
+        lint.0.push((
+            "cluster.remote_mbit_s".to_owned(),
+            "this has no effect, because no node has priority 0".to_owned(),
+        ));
+    }
     lint.0
 }
 

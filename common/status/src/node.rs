@@ -151,19 +151,21 @@ fn of_replication(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> 
 fn lag(node: &Node<'_>) -> Problem {
     let (name, status) = (node.name, &node.status);
     let behind = format!("{name} is catching up: {} behind", node.lag());
+    let risk = "If another node fails first, the PBX waits until this one has caught up.";
     if status.lag_still_ms >= STALLED_MS && status.lag_silent_ms == 0 {
         let summary = format!(
             "{behind}, and the lag has not shrunk for {}",
             words::duration(status.lag_still_ms / 1000)
         );
-        let advice = format!("{name} cannot keep up with the writes. Check its disk (`iostat -x 1`) and its network.");
+        let advice =
+            format!("{name} cannot keep up with the writes. Check its disk (`iostat -x 1`) and its network. {risk}");
         return Problem::new(Kind::ReplicationLag, summary).advice(advice);
     }
     let summary = match status.lag_left_ms {
         0 => behind,
         ms => format!("{behind}, about {} left", words::seconds(ms)),
     };
-    let advice = "It catches up automatically. If the lag grows, check its disk and its network.";
+    let advice = format!("It catches up automatically. If the lag grows, check its disk and its network. {risk}");
     Problem::new(Kind::ReplicationLag, summary).advice(advice).passing()
 }
 

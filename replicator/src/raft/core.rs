@@ -48,6 +48,8 @@ pub(crate) const DEFAULT_PRIORITY: u32 = 1;
 pub const HERE_MS: u64 = 1500;
 /// The longest interval between two state messages.
 const STATE_EVERY_MS: u64 = 400;
+/// A node with priority 0 may be behind a slow link, where a heartbeat waits for the message before it.
+const REMOTE_MESSAGE_MAX: u64 = 64 << 10;
 /// The highest term accepted. No cluster gets this far, and raft-rs's arithmetic overflows beyond it. The log can store
 /// any term up to this one and a few more.
 const TERM_MAX: u64 = NUMBER_MAX / 2;
@@ -464,6 +466,9 @@ impl<O: OldEntries> Core<O> {
                         self.came_back();
                     }
                     self.go_on_within_log(from, state.last_index);
+                    if state.priority == Some(0) {
+                        self.node.raft.max_msg_size = self.config.sizes.message_max.min(REMOTE_MESSAGE_MAX);
+                    }
                 }
             }
             PeerMessage::Handover(handover) => {

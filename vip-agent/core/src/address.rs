@@ -174,6 +174,8 @@ pub struct Address {
     is_new: bool,
     /// Another PBX has had the address, so it is not added even while nobody answers for it.
     is_ceded: bool,
+    /// The address is routed, so only a probe can find another PBX before it is added.
+    pub(super) awaits_probe: bool,
     /// The MAC address of the host for which a new address waits.
     owner: Option<String>,
     conflict: Conflict,
@@ -206,6 +208,7 @@ impl Address {
             unanswered_query: None,
             is_new: false,
             is_ceded: false,
+            awaits_probe: false,
             owner: None,
             conflict: Conflict::default(),
             reachability: Reachability::default(),
@@ -235,12 +238,20 @@ impl Address {
         self.owner.is_some() || (self.is_ceded && self.wanted_since.is_some())
     }
 
-    /// Returns true if another host still answers for an address that a former active node would have lost by now.
+    /// Returns true if another host still answers for an address that a former active node would have lost by now,
+    /// or if that is not known yet.
     pub(super) fn is_contested(&self, now: BootMs) -> bool {
+        if self.awaits_probe {
+            return self.wanted_since.is_some() && !self.is_ceded;
+        }
         !self.is_new
             && self
                 .wanted_since
                 .is_some_and(|since| now.since(since) >= CONTESTED_MAX / 3)
+    }
+
+    pub(super) fn is_absent(&self) -> bool {
+        self.kernel == Kernel::Gone
     }
 
     pub(super) fn defer_source(&mut self, is_deferred: bool) {
@@ -516,6 +527,9 @@ impl Address {
     /// As far as the network says, or long enough though it says otherwise.
     fn nobody_else_has_it(&mut self, now: BootMs) -> bool {
         let since = *self.wanted_since.get_or_insert(now);
+        if self.awaits_probe && now.since(since) < CONTESTED_MAX / 3 {
+            return false;
+        }
         (self.unanswered >= QUESTIONS && !self.is_ceded) || (!self.is_new && now.since(since) >= CONTESTED_MAX)
     }
 

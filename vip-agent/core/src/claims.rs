@@ -22,6 +22,7 @@ pub(super) struct Claims {
     vips: Vec<(IpAddr, bool)>,
     /// False where the network answers for absent hosts.
     may_wait: bool,
+    pub is_routed: bool,
     is_served_elsewhere: bool,
     has_other_pbx: bool,
     is_overridden: bool,
@@ -32,6 +33,7 @@ impl Claims {
         Self {
             vips: vips.iter().map(|vip| (*vip, false)).collect(),
             may_wait,
+            is_routed: false,
             is_served_elsewhere: false,
             has_other_pbx: false,
             is_overridden: false,

@@ -87,6 +87,23 @@ fn a_cluster_that_starts_leaves_the_vip_to_another_pbx_and_a_failover_does_not()
 }
 
 #[test]
+fn a_routed_vip_is_probed_before_a_cluster_first_adds_it() {
+    for answers in [false, true] {
+        let (mut world, vip) = (World::new(1), holdfast_config::Vip::new([10, 0, 0, 9].into(), 32));
+        world.core.name_vips(&[vip.address], true);
+        world.core.describe_vip(&vip);
+        world.pass_leased(Role::Standby, 7, 500);
+        world.pass_leased(Role::Active, 7, 800);
+        assert!(!world.core.vip_held() && !world.core.take_reach_jobs().is_empty());
+        if answers {
+            world.core.hear_reach(BootMs(world.now), reach::Input::OtherPbx);
+        }
+        world.pass_leased(Role::Active, 7, 10_000);
+        assert_eq!([!world.core.vip_held(), world.has_alarm("another PBX")], [answers; 2]);
+    }
+}
+
+#[test]
 fn a_start_gets_more_time_until_its_progress_ends_or_for_ten_minutes() {
     for (quiet_ms, goes_on) in [(30_000, false), (600_000, true)] {
         let mut world = World::new(1);

@@ -48,10 +48,13 @@ impl Core {
         self.claims = Some(Claims::new(vips, may_wait));
     }
 
-    /// Lets the core check the VIP, and acquire it again.
+    /// Tells the core how the VIP is moved. Call this after `name_vips`.
     #[doc(hidden)]
-    pub fn name_vip_commands(&mut self, commands: &holdfast_config::VipCommands) {
-        self.commands.reacquire.configure(commands);
+    pub fn describe_vip(&mut self, vip: &holdfast_config::Vip) {
+        self.commands.reacquire.configure(&vip.commands);
+        if let Some(claims) = &mut self.claims {
+            claims.is_routed = holdfast_config::is_routed(vip.address, vip.prefix);
+        }
     }
 
     pub(super) fn follow_claims(&mut self, event: &Event) {
@@ -65,6 +68,9 @@ impl Core {
             Event::Address(AddressEvent::Peers { serve_vip: true, .. }) => claims.hear_served_elsewhere(),
             Event::Facts(facts) => {
                 claims.hear_facts(facts);
+                if let Some(address) = &mut self.address {
+                    address.awaits_probe = claims.is_routed && claims.yields_to_other_pbx() && address.is_absent();
+                }
                 if claims.yields_to_other_pbx() && self.address.as_ref().is_some_and(|it| it.is_contested(facts.heard))
                 {
                     self.reach.look_for_other_pbx();

@@ -71,8 +71,13 @@ pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
             .iter()
             .position(|it| *it == 0)
             .filter(|it| *it != config.this);
+        // Even without a rate, this keeps the data short that waits in the kernel ahead of a heartbeat.
+        let unlimited = remote.map(|it| RateLimit {
+            peer: config.cluster.nodes[it].address,
+            bytes_per_s: u32::MAX,
+        });
         let Some((remote, mbit_s)) = remote.zip(config.priorities.remote_mbit_s) else {
-            set(None);
+            set(unlimited);
             // `local` owns the sender.
             let _ = changes.changed().await;
             continue;
@@ -83,7 +88,11 @@ pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
             peer: config.cluster.nodes[remote].address,
             bytes_per_s: mbit_s * 125_000,
         };
-        set(may_limit(remote as u64 + 1, &views[0], &views[views.len() - 1], &config.timers).then_some(limit));
+        set(
+            may_limit(remote as u64 + 1, &views[0], &views[views.len() - 1], &config.timers)
+                .then_some(limit)
+                .or(unlimited),
+        );
         sleep(LIMIT_EVERY).await;
     }
 }

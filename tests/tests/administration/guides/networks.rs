@@ -114,10 +114,28 @@ fn a_remote_third_node_gives_the_quorum_and_outlasts_the_site() {
         machines.set_link("n3", true).unwrap();
         let (began, before) = (now(), distance.bytes());
         sh(first, "holdfast wait --node n3");
-        eprintln!(
-            "catch-up: {} bytes in {:.1?}",
-            distance.bytes() - before,
-            began.elapsed()
+        // A slow machine can only lower the rate. The count includes headers, acknowledgements and status.
+        let mbit_s = (distance.bytes() - before) as f64 / began.elapsed().as_secs_f64() / 125_000.0;
+        assert!(mbit_s < 14.0, "{mbit_s} Mbit/s");
+    });
+    calls.survive("loss of the standby during a catch-up", || {
+        on_router(
+            &machines.switch_netns(),
+            "tc qdisc add dev port2 root tbf rate 20mbit burst 32k latency 50ms",
+        )
+        .unwrap();
+        sh(first, "dd if=/dev/urandom of=/var/lib/pbx/backlog bs=32k count=700");
+        machines.set_link(second.name(), false).unwrap();
+        sh(
+            first,
+            &format!(
+                "for look in $(seq 60); do ip address | grep --quiet {VIP}/; sleep 0.1; done; rm /var/lib/pbx/backlog"
+            ),
+        );
+        machines.set_link(second.name(), true).unwrap();
+        sh(
+            first,
+            &format!("holdfast wait --node {}; holdfast wait --node n3", second.name()),
         );
     });
     assert_eq!(active(machines).name(), first.name());

@@ -117,8 +117,8 @@ pub(super) struct Reach {
     /// The checks that are known to have passed on a standby, and on an active node.
     passed_on_standby: BTreeSet<String>,
     passed_on_active: BTreeSet<String>,
-    /// The checks that have passed this node's routers, in either direction.
-    passed_here: BTreeSet<String>,
+    /// On a standby: true for a check that has passed here, and false for one that has passed only on the other standby.
+    has_path: BTreeMap<String, bool>,
     /// Since when each route has differed. `None` means that the operator has accepted the difference.
     differences: BTreeMap<String, Option<BootMs>>,
     /// Why this node gave up the role.
@@ -179,7 +179,7 @@ impl Reach {
     pub(super) fn forget(&mut self) {
         self.passed_on_standby.clear();
         self.passed_on_active.clear();
-        self.passed_here.clear();
+        self.has_path.clear();
         self.differences.values_mut().for_each(|since| *since = None);
         (self.left_for, self.forgiven_at, self.judged_in) = (None, None, None);
     }
@@ -189,7 +189,7 @@ impl Reach {
         self.verdict.leave_for.as_ref().map(|cause| cause.finding)
     }
 
-    /// Returns true if a probe that used to pass from outside now passes only on this node.
+    /// Returns true if a probe passes only on this node.
     pub(super) fn fails_from_outside(&self) -> bool {
         self.verdict.fails_from_outside
     }
@@ -226,6 +226,7 @@ impl Reach {
         self.plan(now.boot);
         self.write_report(now.boot);
         self.note_passes();
+        self.note_paths(now.boot);
         self.watch_traffic(now.boot);
         self.report.awaits_witness = self.awaits_witness(now.boot);
         let verdict = self.judge(now.boot);
@@ -371,8 +372,9 @@ impl Reach {
             _ => self.active_peer().map_or(0, |peer| peer.term),
         };
         let is_no_witness = |UnitProbe { name, vip, .. }: &&UnitProbe| {
-            let is_witness =
-                |it: &Routes| it.is_connected_to(*vip) || (it.can_probe(*vip) && self.passed_here.contains(name));
+            let is_witness = |it: &Routes| {
+                it.is_connected_to(*vip) || (it.can_probe(*vip) && self.has_path.get(name) != Some(&false))
+            };
             !self.routes.as_ref().is_none_or(is_witness)
         };
         self.report.no_witness_of = self
@@ -387,12 +389,26 @@ impl Reach {
         self.report.routes = routes.filter(works).map(Route::report).collect();
     }
 
+    fn note_paths(&mut self, now: BootMs) {
+        for check in self
+            .checks
+            .iter()
+            .filter(|it| matches!(it.subject, Subject::OutsideProbe { .. }))
+        {
+            if passes(check.state(now)) {
+                self.has_path.insert(check.name.clone(), true);
+            } else if check.state(now) == State::Failing
+                && self.standbys().any(|it| state(it, &check.name) == State::Steady)
+            {
+                self.has_path.entry(check.name.clone()).or_insert(false);
+            }
+        }
+    }
+
     fn note_passes(&mut self) {
         for Check { name, subject, .. } in &self.checks {
             if passes(state(&self.report, name)) {
                 self.served_in.remove(name);
-                let has_crossed = !self.report.active || self.standbys().any(|it| passes(state(it, name)));
-                self.passed_here.extend(has_crossed.then(|| name.clone()));
             } else if let Some(active) = self
                 .active_peer()
                 .filter(|it| find(it, name).is_some_and(|it| it.serves_others))

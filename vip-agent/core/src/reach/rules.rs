@@ -4,7 +4,7 @@
 //! 2. The active node has a fault if a critical probe passes locally, fails from both standbys, has passed from a
 //!    standby before, and its port answers no other host. While one standby is away, a host that asks in vain stands in
 //!    for it, but only at zero calls, because that host may be a scanner. Anything less is only an alarm. A standby counts
-//!    as away if it cannot send the probe, or if that has never passed its routers.
+//!    as away if it cannot send the probe, or if that has only ever passed from the other standby's network.
 //! 3. It also has one if it fails to reach a gateway or target that a standby reaches steadily.
 //! 4. A standby has a fault if another node reaches steadily what it does not.
 //! 5. A standby needs the routes of the active node, and above all its default route.
@@ -201,6 +201,7 @@ impl Reach {
         if witnesses.is_empty() || witnesses.iter().any(|peer| state(peer, name) != State::Failing) {
             return false;
         }
+        verdict.fails_from_outside |= witnesses.iter().any(|it| !it.no_witness_of.contains(name));
         let from = names(&witnesses);
         if !self.has_passed_outside(name) {
             let what =
@@ -208,7 +209,6 @@ impl Reach {
             verdict.add(Kind::VipServiceUnverified, name, what);
             return false;
         }
-        verdict.fails_from_outside = true;
         if self.serves_others(now, name) {
             verdict.add(
                 Kind::VipProbesBlocked,
