@@ -35,11 +35,23 @@ start() {
         --recording-method=pcap --recording-format=raw --recording-dir="$current"
 }
 
+# Succeeds if one in fifty audio ports has a full queue. One flooded port is no reason to interrupt many calls.
+has_full_queues() {
+    ss --udp --all --numeric --no-header "src [${HOLDFAST_VIP:?}] and sport >= $RTP_PORT_MIN and sport <= $RTP_PORT_MAX" |
+        awk '$2 >= 150000 { full++ } END { exit !(full && 50 * full >= NR) }'
+}
+
 # rtpengine answers from a cache if it has seen the cookie before, so each ping has a new one.
 probe() {
     exec 3<>"/dev/udp/127.0.0.1/$control_port"
     printf '%s d7:command4:pinge' "probe-$$-$EPOCHREALTIME" >&3
     [[ $(dd bs=512 count=1 status=none <&3) == *4:pong* ]]
+    # After writes have stalled for five seconds, rtpengine takes the queued packets for a loop, and never reads those ports
+    # again. A restart restores the calls. The write waits for the end of the stall.
+    if has_full_queues && as_rtpengine touch "$STATE_DIR/recordings/current" && sleep 0.3 && has_full_queues; then
+        echo "rtpengine no longer reads its audio ports" >&2
+        return 1
+    fi
 }
 
 case ${1:-} in

@@ -695,8 +695,12 @@ impl Core {
             // Not added here any more, but kept while the PBX says good-bye from it.
             Standing::Holding | Standing::Handover => Want::Keep,
             // Audio and signalling need no disk, so they continue through a stall.
-            Standing::Suspended if self.is_stalled(now) && enough && !leaving && now >= facts.vip_not_before => {
-                Want::Hold
+            Standing::Suspended if self.is_stalled(now) && !leaving && now >= facts.vip_not_before => {
+                if enough {
+                    Want::Hold
+                } else {
+                    Want::Lapse
+                }
             }
             Standing::Waiting | Standing::Idle | Standing::Suspended | Standing::Held | Standing::Lost => Want::Drop,
         }

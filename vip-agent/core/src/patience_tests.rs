@@ -104,6 +104,18 @@ fn a_routed_vip_is_probed_before_a_cluster_first_adds_it() {
 }
 
 #[test]
+fn a_late_heartbeat_during_a_stall_leaves_the_vip_until_the_lease_ends() {
+    let mut world = World::new(1).activated();
+    for (lease_ms, is_held) in [(900, true), (300, true), (0, false)] {
+        world.now += 100;
+        let mut facts = world.facts(Role::Suspended, 7, lease_ms);
+        (facts.stalled, facts.grace_until) = (true, Some(BootMs(world.now + 5000)));
+        world.step(Event::Facts(facts));
+        assert_eq!(world.core.vip_held(), is_held);
+    }
+}
+
+#[test]
 fn a_start_gets_more_time_until_its_progress_ends_or_for_ten_minutes() {
     for (quiet_ms, goes_on) in [(30_000, false), (600_000, true)] {
         let mut world = World::new(1);

@@ -342,9 +342,10 @@ impl Link {
         }
     }
 
-    /// Writes all queued messages, then flushes once.
+    /// Writes all queued messages, then flushes once. Towards a remote node it flushes each, so that no buffer fills ahead of
+    /// a heartbeat.
     async fn write(&mut self, stream: &mut (impl AsyncWrite + Unpin), first: PeerMessage) -> io::Result<()> {
-        let mut next = Some(first);
+        let (mut next, is_remote) = (Some(first), self.reach.is_limited(self.dialer.remote.id));
         while let Some(message) = next {
             if !message.may_pass() {
                 self.bytes.set(self.bytes.get().saturating_sub(message.size()));
@@ -352,6 +353,9 @@ impl Link {
             if !self.is_stale(&message) {
                 let (frame, payload) = wire::encode(&message);
                 self.batch.put(stream, &frame, &payload).await?;
+            }
+            if is_remote {
+                self.batch.flush(stream).await?;
             }
             next = self.next();
         }

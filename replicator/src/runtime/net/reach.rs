@@ -50,6 +50,13 @@ impl Reachable {
         self.until(is_elsewhere).await;
     }
 
+    pub(super) fn is_limited(&self, peer: u64) -> bool {
+        let reach = self.0.borrow();
+        reach
+            .rate_limit
+            .is_some_and(|limit| reach.places.get(&peer).is_some_and(|it| it.ip() == limit.peer))
+    }
+
     /// Keeps a connection's rate at the current limit. It completes only with an error.
     pub(super) async fn apply_rate_limit(mut self, socket: BorrowedFd<'_>, peer: IpAddr) -> std::io::Error {
         let (wanted, mut applied) = (|reach: &Reach| reach.rate_limit?.towards(peer), None);
