@@ -480,7 +480,8 @@ impl World {
                     "{duty:?} before the former owner's address is gone"
                 );
                 assert!(
-                    matches!(standing, Standing::Holding | Standing::Handover),
+                    matches!(standing, Standing::Holding | Standing::Handover)
+                        || (standing == Standing::Suspended && facts.stalled),
                     "{duty:?} while {standing:?}"
                 );
                 // Whoever has had it for some questions' time was seen, and waited for, but not for ever.
