@@ -37,7 +37,15 @@ pub(crate) struct Live {
     /// The fingerprint of the key with which each peer has called from its configured address, by its name.
     callers: Mutex<BTreeMap<String, String>>,
     adopted: OnceLock<Arc<Config>>,
-    pub(crate) remote: crate::remote::Link,
+    pub(crate) remote: RemoteLink,
+}
+
+/// The current state of the link to a node on another network.
+#[derive(Default)]
+pub(crate) struct RemoteLink {
+    pub(crate) limit: watch::Sender<Option<holdfast_replicator::internal::RateLimit>>,
+    /// The id of the distant standby for which writes wait, and the round trip to it.
+    pub(crate) awaited: watch::Sender<Option<(u64, Duration)>>,
 }
 
 /// The configuration and the certificates that the daemon currently uses.
@@ -168,7 +176,7 @@ impl Live {
             adopting: AtomicBool::new(false),
             callers: Mutex::default(),
             adopted: OnceLock::new(),
-            remote: crate::remote::Link::default(),
+            remote: RemoteLink::default(),
         })
     }
 

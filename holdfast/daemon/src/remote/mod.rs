@@ -14,7 +14,6 @@ use holdfast_config::Timers;
 use holdfast_host::preflight::network::round_trip;
 use holdfast_replicator::internal::RateLimit;
 use holdfast_replicator::node::view::View;
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub(crate) use self::paced::Paced;
@@ -26,13 +25,6 @@ const LIMIT_EVERY: Duration = Duration::from_millis(50);
 const MOMENT: Duration = Duration::from_secs(1);
 const MEASURE_EVERY_MS: u64 = 30_000;
 const DISTANT_FROM: Duration = Duration::from_millis(5);
-
-#[derive(Default)]
-pub(crate) struct Link {
-    pub(crate) limit: watch::Sender<Option<RateLimit>>,
-    /// The id of the distant standby for which writes wait, and the round trip to it.
-    pub(crate) awaited: watch::Sender<Option<(u64, Duration)>>,
-}
 
 /// Applies rule 1 to the standby other than `remote`.
 fn other_carries_writes(remote: u64, view: &View, earlier: &View) -> bool {
