@@ -533,7 +533,9 @@ impl World {
     fn suspect_all(&self) {
         let now = BootMs(self.now);
         let standing = self.core.standing(now);
-        if matches!(standing, Standing::Idle | Standing::Suspended | Standing::Lost) {
+        // The VIP stays through a stall of the disks, for as long as the lease lasts.
+        let lacks_lease = standing == Standing::Suspended && !self.core.is_stalled(now);
+        if matches!(standing, Standing::Idle | Standing::Lost) || lacks_lease {
             assert_eq!(self.address_until, None, "address still here while {standing:?}");
         }
         let is_blind = now < self.core.blind_until && self.core.is_lost_by_age();
