@@ -35,10 +35,10 @@ start() {
         --recording-method=pcap --recording-format=raw --recording-dir="$current"
 }
 
-# Succeeds if one in fifty audio ports has a full queue. One flooded port is no reason to interrupt many calls.
+# Succeeds if one in fifty audio ports has a full queue, and at least two. One flooded port is no reason to interrupt all calls.
 has_full_queues() {
     ss --udp --all --numeric --no-header "src [${HOLDFAST_VIP:?}] and sport >= $RTP_PORT_MIN and sport <= $RTP_PORT_MAX" |
-        awk '$2 >= 150000 { full++ } END { exit !(full && 50 * full >= NR) }'
+        awk '$2 >= 150000 { full++ } END { exit !(full > 1 && 50 * full >= NR) }'
 }
 
 # rtpengine answers from a cache if it has seen the cookie before, so each ping has a new one.

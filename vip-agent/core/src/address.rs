@@ -109,6 +109,8 @@ enum Source {
     Unknown,
     Set,
     Clear,
+    /// Cleared for a repeat of `acquire`, while the PBX goes on.
+    Lifted,
     /// The kernel did not answer. The duty is repeated, but neither a start nor a switchover waits for it.
     Unanswered,
 }
@@ -162,6 +164,8 @@ pub struct Address {
     source_at: Option<BootMs>,
     /// The routes keep their own source, because the network would drop what this node sends from the VIP.
     defers_source: bool,
+    /// The routes get their own source back, because the VIP has gone elsewhere.
+    lifts_source: bool,
     /// The routes are checked after the next read, which finds the interface that they depend on.
     routes_stale: bool,
     /// The VIP is renewed at once, because its interface is another one.
@@ -201,6 +205,7 @@ impl Address {
             source: Source::Unknown,
             source_at: None,
             defers_source: false,
+            lifts_source: false,
             routes_stale: false,
             moved: false,
             probed_at: None,
@@ -226,7 +231,8 @@ impl Address {
 
     /// Here, and used as source: the PBX may be started.
     pub fn ready(&self) -> bool {
-        self.kernel == Kernel::Held && (matches!(self.source, Source::Set | Source::Unanswered) || self.defers_source)
+        let is_source = matches!(self.source, Source::Set | Source::Lifted | Source::Unanswered);
+        self.kernel == Kernel::Held && (is_source || self.defers_source)
     }
 
     pub(super) fn set_claim(&mut self, is_new: bool, is_ceded: bool) {
@@ -256,6 +262,16 @@ impl Address {
 
     pub(super) fn defer_source(&mut self, is_deferred: bool) {
         self.defers_source = is_deferred;
+    }
+
+    pub(super) fn lift_source(&mut self, is_lifted: bool) {
+        if std::mem::replace(&mut self.lifts_source, is_lifted) != is_lifted {
+            self.source_at = None;
+        }
+    }
+
+    pub(super) fn is_source_lifted(&self) -> bool {
+        self.source == Source::Lifted
     }
 
     pub fn since(&self) -> Option<UnixMs> {
@@ -373,7 +389,8 @@ impl Address {
             AddressEvent::SourceSet => self.hear_source(now, Source::Set, None),
             AddressEvent::SourceCleared => {
                 notices.clear((Kind::VipSourceDiffers, ""));
-                self.hear_source(now, Source::Clear, None);
+                let is_lifted = self.lifts_source && self.held();
+                self.hear_source(now, if is_lifted { Source::Lifted } else { Source::Clear }, None);
             }
             AddressEvent::TablesChecked { problem } => {
                 let what = problem.map(|why| format!("some traffic is not sent from the VIP: {why}"));
@@ -607,14 +624,19 @@ impl Address {
 
     fn set_source(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
         let every = match self.source {
+            Source::Set | Source::Lifted if self.lifts_source != self.is_source_lifted() => RETRY,
             Source::Set if self.reachability.has_routing_fault() => READ_EVERY,
             Source::Unanswered => READ_EVERY,
-            Source::Set => SOURCE_EVERY,
+            Source::Set | Source::Lifted => SOURCE_EVERY,
             Source::Unknown | Source::Clear => RETRY,
         };
         if !self.defers_source && due(self.source_at, every, now) {
             self.source_at = Some(now);
-            duties.push(Duty::SetSource);
+            duties.push(if self.lifts_source {
+                Duty::ClearSource
+            } else {
+                Duty::SetSource
+            });
         }
     }
 

@@ -106,6 +106,7 @@ pub mod internal {
     /// The inputs and jobs of the network checks.
     pub mod reach {
         pub use crate::reach::{Gateway, Input, Job, Route, Routes, Subject, UnitProbe};
+        pub use crate::reacquire::VIP_SILENT_AFTER;
     }
 }
 
@@ -330,7 +331,7 @@ impl Core {
         self.follow_claims(&event);
         self.hear(now, event);
         self.settle();
-        self.defer_sources();
+        self.defer_sources(now.boot);
         self.notices.forget_old(now.unix);
         let standing = self.standing(now.boot);
         self.settle_exit(standing);
@@ -349,6 +350,7 @@ impl Core {
         self.commands.reacquire.evidence = reacquire::Evidence {
             has_quorum: self.facts.as_ref().is_some_and(|it| !it.is_alone),
             probes_fail: self.reach.fails_from_outside(),
+            is_source_lifted: self.address.as_ref().is_some_and(Address::is_source_lifted),
         };
         self.commands
             .duties(now.boot, want, is_held, &mut self.notices, &mut duties);

@@ -5,6 +5,8 @@
 //! 3. The pause after a repeat doubles, until the address has not counted as lost for a minute.
 //! 4. Failing probes cause no failover until the first repeat has had its time.
 //! 5. A failed repeat is an alarm, and nothing more.
+//! 6. The answers to a lost address go elsewhere too, so the node sends from its own address during a repeat. That would
+//!    harm a working PBX, so it begins only after a second without any packet for the VIP, and ends with the first one.
 
 use std::time::Duration;
 
@@ -20,17 +22,34 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 const CALM_AFTER: Duration = Duration::from_secs(60);
+/// How long no packet must arrive for rule 6.
+pub const VIP_SILENT_AFTER: Duration = Duration::from_secs(1);
+/// A repeat waits no longer than this for rule 6.
+const PREPARE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Evidence {
     pub has_quorum: bool,
     pub probes_fail: bool,
+    pub is_source_lifted: bool,
+}
+
+/// What has been seen of the VIP's traffic since a repeat became due.
+#[derive(Debug, Clone, Copy)]
+struct Watch {
+    since: BootMs,
+    /// `None` until the first report.
+    is_silent: Option<bool>,
 }
 
 #[derive(Default)]
 pub(super) struct Reacquire {
     has_acquire: bool,
     has_check: bool,
+    command_timeout: Duration,
+    watch: Option<Watch>,
+    /// The driver has yet to begin the watch.
+    is_watch_new: bool,
     pub evidence: Evidence,
     running: Option<VipCommand>,
     /// `None` until the first step after the address was acquired.
@@ -45,12 +64,14 @@ pub(super) struct Reacquire {
 impl Reacquire {
     pub(super) fn configure(&mut self, commands: &VipCommands) {
         (self.has_acquire, self.has_check) = (!commands.acquire.is_empty(), !commands.check.is_empty());
+        self.command_timeout = commands.timeout;
     }
 
     pub(super) fn reset(&mut self, notices: &mut Notices) {
         *self = Self {
             has_acquire: self.has_acquire,
             has_check: self.has_check,
+            command_timeout: self.command_timeout,
             ..Self::default()
         };
         notices.clear((Kind::VipElsewhere, ""));
@@ -69,11 +90,45 @@ impl Reacquire {
             notices.clear((Kind::VipAcquireFailed, ""));
         }
         if is_lost && self.evidence.has_quorum && self.repeat_at.is_none_or(|at| now >= at) {
-            self.running = Some(VipCommand::Acquire);
-        } else if self.has_check && now >= *self.check_at.get_or_insert(now.plus(FIRST_PAUSE)) {
+            self.running = self.prepare(now).then_some(VipCommand::Acquire);
+            return self.running;
+        }
+        self.watch = None;
+        if self.has_check && now >= *self.check_at.get_or_insert(now.plus(FIRST_PAUSE)) {
             self.running = Some(VipCommand::Check);
         }
         self.running
+    }
+
+    /// Returns true once the routes are as rule 6 wants them for a repeat.
+    fn prepare(&mut self, now: BootMs) -> bool {
+        self.is_watch_new |= self.watch.is_none();
+        let watch = self.watch.get_or_insert(Watch {
+            since: now,
+            is_silent: None,
+        });
+        watch.is_silent == Some(self.evidence.is_source_lifted) || now.since(watch.since) >= PREPARE_MAX
+    }
+
+    fn watch_lasts(&self) -> Duration {
+        PREPARE_MAX + self.command_timeout
+    }
+
+    /// Returns for how long the driver must watch the VIP's traffic from now on.
+    pub(super) fn take_new_watch(&mut self) -> Option<Duration> {
+        std::mem::take(&mut self.is_watch_new).then(|| self.watch_lasts())
+    }
+
+    pub(super) fn hear_traffic(&mut self, is_silent: bool) {
+        if let Some(watch) = &mut self.watch {
+            watch.is_silent = Some(is_silent && watch.is_silent != Some(false));
+        }
+    }
+
+    /// Applies rule 6. Returns true while the node must not send from the VIP.
+    pub(super) fn lifts_source(&self, now: BootMs) -> bool {
+        self.watch
+            .is_some_and(|it| it.is_silent == Some(true) && now.since(it.since) < self.watch_lasts())
     }
 
     pub(super) fn hear(&mut self, now: Now, error: Option<String>, notices: &mut Notices) {
@@ -85,6 +140,7 @@ impl Reacquire {
                 notices.set_alarm(now, (Kind::VipElsewhere, ""), what);
             }
             Some(_) => {
+                self.watch = None;
                 let pause = FIRST_PAUSE
                     .saturating_mul(2u32.saturating_pow(self.repeats))
                     .min(LONGEST_PAUSE);
@@ -116,18 +172,23 @@ mod tests {
         /// In each period of ten minutes, the address may be taken away, and the API or the quorum may be missing.
         #[test]
         fn a_lost_address_returns_with_few_requests_and_only_with_a_quorum(has_check: bool, periods: [(bool, bool, bool); 8]) {
-            let mut machine = Reacquire { has_acquire: true, has_check, ..Reacquire::default() };
+            let mut machine = Reacquire { has_acquire: true, has_check, command_timeout: FIRST_PAUSE, ..Reacquire::default() };
             let (mut notices, mut is_here, mut now) = (Notices::default(), true, 0);
             for (is_taken, api_works, has_quorum) in periods {
                 is_here &= !is_taken;
                 let (was_here, mut requests) = (is_here, 0);
                 for _ in 0..600 {
                     now += 1000;
-                    machine.evidence = Evidence { has_quorum, probes_fail: !is_here && !has_check };
+                    if machine.take_new_watch().is_some() {
+                        machine.hear_traffic(!is_here);
+                    }
+                    let is_source_lifted = machine.lifts_source(BootMs(now));
+                    prop_assert!(!is_source_lifted || !is_here);
+                    machine.evidence = Evidence { has_quorum, probes_fail: !is_here && !has_check, is_source_lifted };
                     let Some(command) = machine.next(BootMs(now), &mut notices) else { continue };
                     prop_assert_eq!(machine.next(BootMs(now), &mut notices), None);
                     if command == VipCommand::Acquire {
-                        (requests, is_here) = (requests + 1, api_works);
+                        (requests, is_here) = (requests + 1, api_works && is_source_lifted);
                     }
                     machine.hear(at(now), (!is_here).then(String::new), &mut notices);
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_proto::control::ReachReport;
 
 use super::claims::Claims;
-use super::reach::{Input, Job, Position, Situation};
+use super::reach::{Input, Job, Position, Situation, Subject};
 use super::{Address, AddressEvent, Core, Duty, Event, VipCommand, Want};
 use crate::clock::{BootMs, Now};
 use crate::lease::Standing;
@@ -117,6 +117,7 @@ impl Core {
     pub fn next_tick_in(&self, now: BootMs) -> Duration {
         let calm = match self.standing(now) {
             _ if self.shutdown || self.exit_notice.is_some() => Duration::ZERO,
+            _ if self.commands.reacquire.lifts_source(now) => Duration::ZERO,
             Standing::Idle | Standing::Lost if self.pbx.all_stopped() && self.address_gone() => CALM_TICK,
             Standing::Holding => {
                 let lease_left = self.facts.as_ref().map(|facts| facts.lease_left(now));
@@ -134,6 +135,9 @@ impl Core {
         if let (Input::OtherPbx, Some(claims)) = (&input, &mut self.claims) {
             claims.hear_other_pbx();
         }
+        if let Input::VipTraffic { is_silent } = input {
+            self.commands.reacquire.hear_traffic(is_silent);
+        }
         self.reach.hear(now, input);
     }
 
@@ -144,7 +148,12 @@ impl Core {
 
     #[doc(hidden)]
     pub fn take_reach_jobs(&mut self) -> Vec<Job> {
-        std::mem::take(&mut self.reach.jobs)
+        let watch = self.commands.reacquire.take_new_watch().map(|within| Job {
+            id: 0,
+            subject: Subject::VipTraffic,
+            within,
+        });
+        self.reach.jobs.drain(..).chain(watch).collect()
     }
 
     #[doc(hidden)]
@@ -186,7 +195,10 @@ impl Core {
     }
 
     /// The `acquire` command must reach its API from the node's own address.
-    pub(super) fn defer_sources(&mut self) {
+    pub(super) fn defer_sources(&mut self, now: BootMs) {
+        if let Some(address) = &mut self.address {
+            address.lift_source(self.commands.reacquire.lifts_source(now));
+        }
         let is_deferred = !self.commands.is_acquired();
         self.addresses_mut()
             .for_each(|address| address.defer_source(is_deferred));

@@ -136,7 +136,10 @@ impl Node {
                 self.is_source[position] = true;
                 AddressEvent::SourceSet
             }
-            Duty::ClearSource => AddressEvent::SourceCleared,
+            Duty::ClearSource => {
+                self.is_source[position] = false;
+                AddressEvent::SourceCleared
+            }
             Duty::VipCommand { job, command } => {
                 self.commands.push((job, command));
                 return None;
@@ -267,4 +270,35 @@ fn a_role_that_resumes_adds_every_address_without_probes() {
     assert_eq!(node.present, [false; 2]);
     node.pass(Role::Active, 50);
     assert_eq!(node.present, [true; 2]);
+}
+
+#[test]
+fn a_repeat_of_acquire_is_sent_from_the_node_only_while_nothing_arrives_for_the_vip() {
+    for (is_silent, packet_arrives) in [(false, false), (true, false), (true, true)] {
+        let mut node = Node::new();
+        let mut vip = holdfast_config::Vip::new([10, 0, 0, 9].into(), 24);
+        (vip.commands.acquire, vip.commands.check) = (vec!["acquire".into()], vec!["check".into()]);
+        node.core.describe_vip(&vip);
+        node.pass(Role::Active, 1000);
+        node.end(VipCommand::Acquire, None);
+        node.pass(Role::Active, 6000);
+        node.end(VipCommand::Check, Some("timeout"));
+        node.pass(Role::Active, 1000);
+        let jobs = node.core.take_reach_jobs();
+        assert!(jobs.iter().any(|it| it.subject == reach::Subject::VipTraffic) && node.commands.is_empty());
+        let hear = |node: &mut Node, is_silent| {
+            node.core
+                .hear_reach(BootMs(node.now), reach::Input::VipTraffic { is_silent });
+            node.pass(Role::Active, 100);
+            assert_eq!(node.is_source, [!is_silent, true]);
+            assert!(node.core.address_ready() && node.core.is_serving(BootMs(node.now)));
+        };
+        hear(&mut node, is_silent);
+        if packet_arrives {
+            hear(&mut node, false);
+        }
+        node.end(VipCommand::Acquire, Some("denied"));
+        node.pass(Role::Active, 100);
+        assert_eq!(node.is_source, [true; 2]);
+    }
 }

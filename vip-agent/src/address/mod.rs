@@ -4,6 +4,7 @@
 //! `connections` resets the TCP clients after a failover.
 
 pub(crate) mod announce;
+mod arrivals;
 pub(crate) mod commands;
 pub(crate) mod connections;
 pub(crate) mod frames;

@@ -13,6 +13,7 @@ const SOCK_DESTROY: u16 = 21;
 /// ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING. In these, the client may not have seen a FIN.
 const SOCKET_STATES: u32 = 1 << 1 | 1 << 3 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << 11;
 
+const ESTABLISHED: u32 = 1 << 1;
 const LISTEN: u32 = 1 << 10;
 /// These also include SYN_SENT and FIN_WAIT2. A connected UDP socket counts as established.
 const CONNECTED: u32 = SOCKET_STATES | 1 << 2 | 1 << 5;
@@ -117,6 +118,15 @@ pub(crate) fn tcp_listeners() -> io::Result<Vec<(u64, SocketAddr)>> {
         );
     })?;
     Ok(found)
+}
+
+/// Returns true if this machine has an established TCP connection with another, which has this port at either end.
+pub(crate) fn has_connection_on(port: u16) -> io::Result<bool> {
+    let mut is_found = false;
+    sockets(ESTABLISHED, |Connection { vip: own, client, .. }| {
+        is_found |= [own.port(), client.port()].contains(&port) && own.ip() != client.ip() && !own.ip().is_loopback();
+    })?;
+    Ok(is_found)
 }
 
 /// Aborts the connected sockets whose own address is a VIP, as `ss --kill` does, for as long as that `is_wanted`.

@@ -444,7 +444,7 @@ catalog! {
         text: "A route or rule drops the VIP's traffic, or the default route has disappeared. A standby takes over.",
         advice: "Check `ip route` and `ip rule`. If no default route is needed, run `holdfast clear`.",
         findings: {
-            GatewayUnreachable = 12: CutOff, NETWORK, [], "it cannot reach the default gateway";
+            GatewayUnreachable = 12: CutOff, NETWORK, [], "it cannot reach the default gateway or its BGP router";
         }
     }
     VipUnreachable, VIP_UNREACHABLE = "vip-unreachable", Vip, Alarm {

@@ -62,18 +62,19 @@ pub(super) fn check(config: &Config) -> Result<String> {
 /// Silence proves nothing if the other nodes are behind a router or a tunnel.
 pub(super) fn remote_warning(config: &Config) -> String {
     let [own, one, other] = [0, 1, 2].map(|step| &config.cluster.nodes[(config.this + step) % 3]);
-    let links = holdfast_system::interfaces::list().unwrap_or_default();
-    let networks = links
-        .into_iter()
-        .flat_map(|it| it.addresses.into_iter().zip(it.prefixes));
-    let mut networks = networks
-        .filter(|it| it.0 == own.address)
-        .chain(config.vip.as_ref().map(|it| (it.address, it.prefix)));
-    if networks.all(|(address, prefix)| {
+    let is_shared = |(address, prefix)| {
         [own, one, other]
             .iter()
             .all(|it| same_network(address, prefix, it.address))
-    }) {
+    };
+    // A node that cannot find its own network gets the warning too.
+    let links = holdfast_system::interfaces::list().unwrap_or_default();
+    let mut networks = links
+        .into_iter()
+        .flat_map(|it| it.addresses.into_iter().zip(it.prefixes));
+    if networks.find(|it| it.0 == own.address).is_some_and(is_shared)
+        && config.vip.as_ref().is_none_or(|it| is_shared((it.address, it.prefix)))
+    {
         return String::new();
     }
     format!(

@@ -236,8 +236,15 @@ fn bird_moves_a_routed_vip_between_three_networks() {
     wait_output(n1, "birdc show protocols uplink", "Established");
     sh(n2, "holdfast wait --node n1; sleep 12; holdfast health");
     calls.survive("switchover", || sh(n2, "holdfast switchover n1; sleep 8"));
+    // The PBX passes over the preferred standby, which could not announce the VIP.
+    sh(n2, "systemctl stop bird");
+    assert!(!wait_output(n1, STATUS, "no BGP session").contains("n2 and n3 could take over"));
     calls.survive("end of BIRD", || sh(n1, "systemctl stop bird"));
-    assert!(sh(n2, "holdfast events").contains("vip-service-blocked"));
+    assert_eq!(active(machines).name(), "n3");
+    for server in [n1, n2] {
+        sh(server, "systemctl start bird");
+    }
+    wait_output(n3, STATUS, "n2 could take over");
     calls.end();
 }
 
@@ -272,7 +279,8 @@ fn a_late_request_to_an_api_is_undone() {
     serve_api(machines.switch_netns());
     let [setup] = blocks("networks", "A routed address");
     set_up(machines, &format!("{setup} --log-mib 256 --priority n3=0"), "");
-    let command = "['/bin/sh', '-c', 'curl --noproxy 10.0.0.254 -fsS --interface $HOLDFAST_NODE_ADDRESS 10.0.0.254/$HOLDFAST_VIP_ACTION']";
+    // Like a cloud's own program, this one cannot choose its source address.
+    let command = "['/bin/sh', '-c', 'curl --noproxy 10.0.0.254 -fsS --max-time 2 10.0.0.254/$HOLDFAST_VIP_ACTION']";
     configure(n1, "vip", &format!("acquire = {command}"));
     sh(n1, "holdfast cluster restart");
     let (calls, old) = (Calls::begin(machines), active(machines));

@@ -26,6 +26,10 @@ pub enum Subject {
     /// One of these gateways must answer ARP or neighbour discovery.
     Gateway(Vec<Gateway>),
     GatewayPing(Gateway),
+    /// This node must have a BGP session, over which it can announce a routed VIP.
+    BgpSession,
+    /// The packets that arrive for the first VIP. It has no result, and reports `Input::VipTraffic` instead.
+    VipTraffic,
     /// The system's resolver must answer in time, whatever it answers.
     NameServers,
     /// An entry of `vip.reach`.

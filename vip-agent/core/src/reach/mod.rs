@@ -70,6 +70,12 @@ pub enum Input {
     },
     /// A PBX has answered at the VIP, which this node does not have.
     OtherPbx,
+    /// A packet has arrived for the first VIP, or none has for `VIP_SILENT_AFTER`.
+    VipTraffic {
+        is_silent: bool,
+    },
+    /// The VIP is routed, no command moves it, and this node may have to serve it.
+    MayNeedBgp,
     /// Why containers on a bridge network do not send from the VIP.
     ContainerSource(Option<String>),
 }
@@ -103,6 +109,7 @@ pub(super) struct Reach {
     probes: Vec<UnitProbe>,
     routes: Option<Routes>,
     container_source_error: Option<String>,
+    may_need_bgp: bool,
     checks: Vec<Check>,
     /// By the name of each probe that no standby confirms.
     audiences: BTreeMap<String, Audience>,
@@ -139,7 +146,8 @@ impl Reach {
     pub(super) fn hear(&mut self, now: BootMs, input: Input) {
         self.judged_in = None;
         match input {
-            Input::OtherPbx => {}
+            Input::OtherPbx | Input::VipTraffic { .. } => {}
+            Input::MayNeedBgp => self.may_need_bgp = true,
             Input::Targets(targets) => self.targets = targets,
             Input::Probes(probes) => self.probes = probes,
             Input::Routes(routes) => self.routes = Some(routes),
@@ -277,6 +285,10 @@ impl Reach {
                 ));
             }
         }
+        all.extend(
+            self.may_need_bgp
+                .then(|| ("a BGP router".to_owned(), Subject::BgpSession)),
+        );
         all.extend(
             self.targets
                 .iter()

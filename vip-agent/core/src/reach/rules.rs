@@ -8,7 +8,8 @@
 //! 3. It also has one if it fails to reach a gateway or target that a standby reaches steadily.
 //! 4. A standby has a fault if another node reaches steadily what it does not.
 //! 5. A standby needs the routes of the active node, and above all its default route.
-//! 6. What has never worked is no fault: a gateway may ignore pings, and a trunk may answer only the VIP.
+//! 6. What has never worked is no fault: a gateway may ignore pings, and a trunk may answer only the VIP. A BGP
+//!    session is needed only once an active node has had one, because a routed VIP may be moved in another way.
 //! 7. A node that gave up objects until `holdfast clear`, so a fault on all nodes causes at most two failovers. After
 //!    rule 3 there are two more ways back. If the check fails on the standby too, rule 4 takes over. If it is steady here
 //!    and on the new active node, the node is forgiven, but only once an hour.
@@ -141,6 +142,7 @@ impl Reach {
             .filter(|route| route.prefix == 0);
         match &check.subject {
             _ if check.is_probe() => Finding::VipFailed,
+            Subject::BgpSession => Finding::GatewayUnreachable,
             Subject::Gateway(gateways) if defaults.any(|route| route.gateways == *gateways) => {
                 Finding::GatewayUnreachable
             }
@@ -259,6 +261,7 @@ impl Reach {
                 false
             }
             Subject::Target(_) => true,
+            Subject::BgpSession => on_active,
             _ => on_active || on_standby,
         };
         if !counts {

@@ -25,6 +25,7 @@ enum Fault {
     Frozen,
     /// This standby's routers drop its probes.
     NoPath,
+    NoBgp,
 }
 use Fault::*;
 
@@ -117,7 +118,8 @@ impl Model {
             Subject::Target(_) if has(Router) || has(Trunk) => true,
             Subject::Target(_) if index != self.active => has(TrunkKnowsOnlyVip),
             Subject::Target(_) => has(TrunkIgnoresVip) || (has(TrunkTires) && self.now > self.moved_at + 20_000),
-            Subject::Traffic(_) | Subject::OtherPbx(_) | Subject::NameServers => false,
+            Subject::BgpSession => has(NoBgp),
+            Subject::Traffic(_) | Subject::VipTraffic | Subject::OtherPbx(_) | Subject::NameServers => false,
             Subject::LocalProbe(_) => is_slow,
             Subject::OutsideProbe { .. } => is_slow || pbx.contains(&Firewall) || has(NoPath),
         }
@@ -235,6 +237,24 @@ proptest! {
         model.nodes[1].faults.push(Firewall);
         model.pass(30);
         prop_assert_eq!((model.moves - 1, model.nodes[1].reach.fails_from_outside()), (has_path.into(), !has_path));
+    }
+
+    #[test]
+    fn a_node_needs_a_bgp_session_once_an_active_node_has_had_one(seed: u64) {
+        let mut model = Model::new(seed, &[NoBgp]);
+        model.nodes.iter_mut().for_each(|node| node.reach.hear(BootMs(0), Input::MayNeedBgp));
+        model.nodes[2].faults.clear();
+        model.pass(30);
+        prop_assert!(model.moves == 0 && (0..3).all(|index| model.alarms(index).is_empty() && model.is_ready(index)));
+        model.nodes[0].faults.clear();
+        model.pass(10);
+        prop_assert_eq!((model.is_ready(1), model.is_ready(2)), (false, true));
+        model.nodes[0].faults.push(NoBgp);
+        model.pass(30);
+        prop_assert_eq!((model.moves, model.active), (1, 2));
+        model.everywhere(&[]);
+        model.pass(10);
+        prop_assert!((0..3).all(|index| model.alarms(index).is_empty() && model.is_ready(index)));
     }
 
     /// The faults change at random, but each lasts long enough to be noticed.

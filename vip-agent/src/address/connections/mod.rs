@@ -4,7 +4,6 @@
 //! a VIP, it provokes a reset of the connections that its peers had, each as soon as its port listens here. All of this
 //! runs on the ordinary runtime.
 
-mod arrivals;
 mod tickle;
 
 use std::net::IpAddr;
@@ -19,10 +18,10 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tracing::{debug, info, warn};
 
+use crate::address::arrivals::Arrivals;
 use crate::clock;
 use crate::daemon::follow;
 use crate::sockets::{list, scan};
-use arrivals::Arrivals;
 
 /// The pauses after the rounds of tickle ACKs. Linux answers one of them in 0.5 s, so the early ones cover a lost
 /// segment and the late ones a client that still sent its answer to the old holder.
@@ -156,7 +155,8 @@ async fn publish_own(mut client: Client, mut held: watch::Receiver<Vec<IpAddr>>)
 }
 
 async fn keep_publishing(client: &mut Client, vips: &[IpAddr]) {
-    let arrivals = Arrivals::open(vips).inspect_err(|error| warn!(%error, "cannot notice new TCP connections at once"));
+    let arrivals =
+        Arrivals::of_syns(vips).inspect_err(|error| warn!(%error, "cannot notice new TCP connections at once"));
     let (mut logged, mut is_follow_up_due) = (None, false);
     loop {
         arrivals.iter().for_each(Arrivals::forget);

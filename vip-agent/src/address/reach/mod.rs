@@ -1,5 +1,6 @@
 //! Runs the checks that the core asks for, and tells it about the routes. The work is done on the ordinary runtime.
 
+mod bgp;
 mod container_source;
 mod dns;
 mod gateway;
@@ -18,8 +19,9 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 use vip_agent_core::internal::ProbeCause;
-use vip_agent_core::internal::reach::{Gateway, Input, Job, Subject, UnitProbe};
+use vip_agent_core::internal::reach::{Gateway, Input, Job, Subject, UnitProbe, VIP_SILENT_AFTER};
 
+use crate::address::arrivals::Arrivals;
 use crate::error::{Error, Result, program_of};
 use crate::netlink::{self, Netlink};
 use crate::pbx::probes::{cause_of, limited, probe, shortage};
@@ -61,6 +63,12 @@ impl Checker {
         if let Some(vip) = &config.vip {
             let targets = vip.reach.iter().map(|target| (name_of(target), target.clone()));
             let _ = checker.inputs.send(Input::Targets(targets.collect()));
+            if holdfast_config::is_routed(vip.address, vip.prefix)
+                && vip.commands.acquire.is_empty()
+                && config.priority() > 0
+            {
+                let _ = checker.inputs.send(Input::MayNeedBgp);
+            }
             checker.follow(&config.units);
             let sockets = vips.map(|it| {
                 Netlink::open(&Vip {
@@ -95,6 +103,7 @@ impl Checker {
         let refusal: fn(&Error) -> Option<String> = match subject {
             // ARP passes no conntrack table, and the PBX waits for its lookups whatever keeps them from an answer.
             Subject::Gateway(_) | Subject::NameServers => |error| error.is_shortage().then(|| error.sentence()),
+            Subject::BgpSession => |error| matches!(error, Error::Io { .. }).then(|| error.sentence()),
             Subject::LocalProbe(_) => |error| match cause_of(error) {
                 ProbeCause::Kernel(why) => Some(why),
                 _ => None,
@@ -104,6 +113,8 @@ impl Checker {
         let result = match subject {
             Subject::NameServers => limited(within, "asking the name servers", dns::ask()).await,
             Subject::Traffic(probe) => return self.watch_traffic(&probe, within),
+            Subject::VipTraffic => return self.watch_vip(within).await,
+            Subject::BgpSession => bgp::find_session().await,
             Subject::OtherPbx(own) => {
                 let usual = Health::Sip(holdfast_config::SipTarget {
                     transport: holdfast_config::SipTransport::Udp,
@@ -138,6 +149,23 @@ impl Checker {
             Err(Error::Busy { .. }) => Ok(()),
             other => other,
         }
+    }
+
+    /// Reports the first packet for the VIP, and a silence before it. Without a socket, the VIP counts as working.
+    async fn watch_vip(&self, period: Duration) {
+        let report = |is_silent| drop(self.inputs.send(Input::VipTraffic { is_silent }));
+        match Arrivals::from_outside(self.vips[0]) {
+            Ok(arrivals) => {
+                if timeout(VIP_SILENT_AFTER, arrivals.wait()).await.is_err() {
+                    report(true);
+                    if timeout(period, arrivals.wait()).await.is_err() {
+                        return;
+                    }
+                }
+            }
+            Err(error) => warn!(%error, "cannot see whether packets arrive for the VIP"),
+        }
+        report(false);
     }
 
     /// The runtime's own threads would delay the agent's exit.
