@@ -6,7 +6,7 @@
 //! 4. Failing probes cause no failover until the first repeat has had its time.
 //! 5. A failed repeat is an alarm, and nothing more.
 //! 6. The answers to a lost address go elsewhere too, so the node sends from its own address during a repeat. That would
-//!    harm a working PBX, so it begins only after a second without any packet for the VIP, and ends with the first one.
+//!    harm a working PBX, so it begins only when no packet arrives for the VIP, and ends with the first one.
 
 use std::time::Duration;
 
@@ -22,10 +22,10 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 const CALM_AFTER: Duration = Duration::from_secs(60);
-/// How long no packet must arrive for rule 6.
-pub const VIP_SILENT_AFTER: Duration = Duration::from_secs(1);
+/// How long no packet must arrive for rule 6. A standby's probe would arrive within this time.
+pub const VIP_SILENT_AFTER: Duration = Duration::from_millis(2500);
 /// A repeat waits no longer than this for rule 6.
-const PREPARE_MAX: Duration = Duration::from_secs(3);
+const PREPARE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Evidence {
