@@ -219,6 +219,48 @@ systemctl daemon-reload"#;
 }
 
 #[test]
+fn a_service_that_systemd_rejects_cannot_take_over() {
+    let machines = Machines::boot(CONFIGURATION, &[("pbx.service", PBX)]).unwrap();
+    let active = machines.wait_active_other_than("nobody").unwrap();
+    let standby = machines.all().iter().find(|it| it.name() != active.name()).unwrap();
+    active.try_run("holdfast wait").unwrap();
+    let second_command = r"mkdir -p /run/systemd/system/pbx.service.d; cd /run/systemd/system/pbx.service.d
+        printf '[Service]\nExecStart=/bin/true\n' >second.conf; systemctl daemon-reload";
+    standby.try_run(second_command).unwrap();
+    wait_for("the alarm", PATIENCE, || {
+        let problems = machines.status()?["problems"].to_string();
+        Ok(problems
+            .contains("systemd rejects the service of unit pbx")
+            .then_some(()))
+    })
+    .unwrap();
+    active
+        .try_run(&format!("! holdfast switchover {}", standby.name()))
+        .unwrap();
+    assert_eq!(lines(active).len(), 1);
+    standby
+        .try_run("rm /run/systemd/system/pbx.service.d/second.conf; systemctl daemon-reload; holdfast wait")
+        .unwrap();
+}
+
+#[test]
+fn a_shutdown_kills_a_service_that_was_given_restores_calls_while_it_ran() {
+    const HANGS_UP: &str = "[Service]
+ExecStart=/bin/sh -c 'trap \"touch /root/hung-up; exit\" TERM; echo begun >>/var/lib/portsip/pbx.log; sleep infinity & wait'";
+    const SLOW: &str = "[Unit]\nAfter=multi-user.target\n[Service]\nRemainAfterExit=yes\nExecStop=/bin/sleep 7";
+    let machines = Machines::boot(CONFIGURATION, &[("pbx.service", HANGS_UP), ("slow.service", SLOW)]).unwrap();
+    let active = machines.wait_active_other_than("nobody").unwrap();
+    let change = "set -e; holdfast wait; systemctl start slow
+        echo 'restores_calls = true' >>/etc/holdfast/holdfast.toml; holdfast config apply";
+    active.try_run(change).unwrap();
+    wait_state(active, "holdfast-shutdown@pbx", "active");
+    assert_eq!(lines(active).len(), 1, "the change has restarted the service");
+    active.try_run("holdfast wait; systemctl poweroff --no-block").unwrap();
+    wait_lines(machines.wait_active_other_than(active.name()).unwrap(), 2);
+    assert!(!active.directory().join("root/root/hung-up").exists());
+}
+
+#[test]
 fn a_backup_job_that_cannot_start_or_is_killed_degrades_health() {
     const SCRIPT: &str = "/usr/libexec/holdfast/holdfast-backup";
     let unit = include_str!("../../../deploy/systemd/holdfast-backup.service");

@@ -227,12 +227,8 @@ async fn take_inventory(
         let needs = needs.clone();
         let mut found = spawn_blocking(move || needs.check()).await.unwrap_or_default();
         for survey in &surveys {
-            if let Some(why) = survey.runner.not_installed() {
-                let what = format!(
-                    "the resource agent of unit {} answers that it is not installed here",
-                    survey.unit.name
-                );
-                let (unit, what) = (&survey.unit, format!("{what}: {why}"));
+            if let Some(what) = survey.runner.why_unavailable().await {
+                let unit = &survey.unit;
                 found.faults.push(unavailable(&unit.name, what, unit.critical));
             }
         }

@@ -149,10 +149,15 @@ impl Runner {
             .await
     }
 
-    /// Returns the complaint of a resource agent that has answered a probe with "not installed".
-    pub(crate) fn not_installed(&self) -> Option<String> {
+    /// Returns why the resource agent or systemd has declared that the unit cannot start here.
+    pub(crate) async fn why_unavailable(&self) -> Option<String> {
+        let name = &self.name;
         match &self.control {
-            Control::Ocf(ocf) => Option::clone(&ocf.not_installed.get()),
+            Control::Ocf(ocf) => Option::clone(&ocf.not_installed.get())
+                .map(|why| format!("the resource agent of unit {name} answers that it is not installed here: {why}")),
+            Control::Systemd(systemd) if systemd.is_rejected().await => Some(format!(
+                "systemd rejects the service of unit {name} or a drop-in of it; `systemctl status` names the setting"
+            )),
             _ => None,
         }
     }

@@ -25,11 +25,13 @@ const DROP_IN: &str = "holdfast-binds.conf";
 const HELPER: &str = "holdfast-permit@";
 const SHUTDOWN_DELAY: &str = "holdfast-shutdown@";
 /// At a shutdown, systemd stops all services at once, which would hang up the calls. This unit stops before them, and
-/// waits while the agent looks for a successor and kills the service.
+/// waits while the agent looks for a successor and kills the service. Like the agent, it stops after the target, so that
+/// a slow service that follows the target does not use up its time.
 const SHUTDOWN_DELAY_TEXT: &str = "\
 # Written by Holdfast.
 [Unit]
 Description=Let Holdfast move the calls of %i before a shutdown
+Before=multi-user.target
 [Service]
 Type=oneshot
 Slice=system.slice
@@ -57,6 +59,8 @@ pub(crate) struct DropIns {
     /// The services for which the drop-ins of all others have been removed.
     cleaned_for: Option<Vec<String>>,
     needs_reload: bool,
+    /// The services whose shutdown delay has been started.
+    delayed: Vec<String>,
     /// When each service was last enabled or found to be so, and why that has failed.
     asked: BTreeMap<String, (BootMs, Option<String>)>,
 }
@@ -102,6 +106,14 @@ impl DropIns {
         if self.needs_reload {
             systemctl::run(&["daemon-reload"])?;
             self.needs_reload = false;
+        }
+        // `Wants=` acts only at a start, and the service may be running already.
+        for conditions in wanted.iter().filter(|it| it.restores_calls) {
+            if !self.delayed.contains(&conditions.service) {
+                let delay = format!("{SHUTDOWN_DELAY}{}", conditions.service);
+                systemctl::run(&["start", "--no-block", "--", &delay])?;
+                self.delayed.push(conditions.service.clone());
+            }
         }
         self.enable(&services)
     }

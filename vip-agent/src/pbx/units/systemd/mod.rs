@@ -356,6 +356,11 @@ impl Systemd {
         Ok(cgroup::directory(&name).filter(|directory| !cgroup::members_below(directory).is_empty()))
     }
 
+    /// Returns true if systemd has refused the unit's files. A service that is running goes on, but cannot start again.
+    pub(super) async fn is_rejected(&self) -> bool {
+        is_booted() && matches!(self.text("LoadState").await.as_deref(), Ok("bad-setting" | "error"))
+    }
+
     async fn state(&self) -> Result<String> {
         self.text("ActiveState").await
     }
