@@ -27,19 +27,22 @@ export SHELL="\${HOLDFAST_SHELL:-/bin/sh}"
 [ ! -e $copy ] || exec "\$SHELL" "\$@"
 END
 
-# Unless another node or a restore has changed the copy, this node's own crontab is at least as new.
+# This node's own crontab wins only if it is an edit of the copy, and no other node or restore has changed that since.
 if [[ -e $copy ]]; then
     own=$(installed) replicated=$(as_pbx cat "$copy")
-    if [[ ! -e $last || $replicated != "$(cat "$last")" ]]; then
+    replaced=$replicated
+    if [[ ! -e $last || $replicated != "$(cat "$last")" || $own != *"SHELL=$shell"* ]]; then
         [[ -e /var/backups/crontab.before-holdfast ]] || install -D --mode 600 /dev/stdin /var/backups/crontab.before-holdfast <<<"$own"
         crontab -u asterisk - <<<"$replicated"
+        replaced=$own
     fi
+    [[ $own == "$replicated" ]] || install -D --mode 600 --backup=numbered /dev/stdin /var/backups/crontab.replaced <<<"$replaced"
 fi
 
 copied=never
 while true; do
     current=$(version)
-    if [[ $current != "$copied" ]]; then
+    if [[ $current != "$copied" || ! -e $copy ]]; then
         own=$(installed)
         wanted=$(guarded <<<"$own")
         (umask 077 && printf '%s\n' "$wanted" | as_pbx dd of="$copy.new" conv=fsync status=none)

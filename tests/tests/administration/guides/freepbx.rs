@@ -59,7 +59,12 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     wait_output(n2, "cat /var/tmp/job", "ran in /bin/bash");
     sh(n2, "crontab -u asterisk -l | grep of-n1");
     sh(n1, "sleep 2; test ! -e /var/tmp/job");
+    // Neither a standby that was silenced by hand nor a deleted copy costs the cluster its jobs.
+    sh(n1, "crontab -u asterisk -r");
     sh(n2, "holdfast wait --node n1; holdfast switchover n1");
+    wait_output(n1, "crontab -u asterisk -l", "/var/tmp/job");
+    sh(n1, "sleep 2; rm /var/lib/asterisk/holdfast.crontab");
+    wait_output(n1, "cat /var/lib/asterisk/holdfast.crontab", "/var/tmp/job");
     sh(
         n1,
         "mysql -e 'CREATE DATABASE since'; holdfast leave --yes; apt purge holdfast; mysql -e 'USE since'",
