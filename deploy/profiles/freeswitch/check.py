@@ -3,6 +3,7 @@
 import os
 import re
 import sqlite3
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -11,9 +12,11 @@ from ipaddress import ip_address
 from pathlib import Path
 from xml.etree.ElementTree import Element, ParseError, fromstring
 
+import recordings
 from switch import Console, become_owner, directory, loaded_configuration
 
 JOURNAL = "PRAGMA journal_mode=PERSIST"
+OWN_DROP_IN = "holdfast-binds.conf"
 TRUE = ("true", "yes", "on", "t", "enabled", "active", "allow", "1")
 # FreeSWITCH writes its tables through a queue, so a call that is younger than this may lack its row.
 TRACKED_WITHIN_S = 2
@@ -63,6 +66,8 @@ def check_settings(console: Console) -> Iterator[str]:
     # A variable stays set in the running process after its line was removed.
     if "sofia recover" not in variables.get("api_on_startup", "") or not is_in_a_file(rb"<X-PRE-PROCESS[^>]*api_on_startup="):
         yield 'In vars.xml, add <X-PRE-PROCESS cmd="set" data="api_on_startup=sofia recover"/>.'
+    if not is_in_a_file(rb"<X-PRE-PROCESS[^>]*enable_file_write_buffering="):
+        yield 'In vars.xml, add <X-PRE-PROCESS cmd="set" data="enable_file_write_buffering=6400"/>.'
     if not core.get("switchname"):
         yield f"In switch.conf.xml, set {param('switchname', 'pbx')}."
     if directory("db_dir").resolve().is_relative_to("/dev"):
@@ -105,16 +110,6 @@ def is_well_nested(text: str) -> bool:
     return not opened
 
 
-def check_recordings(text: str) -> Iterator[str]:
-    for name, extension in re.findall(r'(?s)<extension\s+name="([^"]*)"(.*?)</extension>', text):
-        direct = re.findall(r'application="record_session"[^>]*', extension)
-        is_fixed = "=record_session " in extension or any(not re.search("strepoch|strftime", it) for it in direct)
-        if direct and 'application="bridge"' in extension:
-            yield f"In the extension {name}, record from execute_on_pre_bridge; see docs/freeswitch.md#recordings."
-        elif is_fixed and "record_append=true" not in extension.lower():
-            yield f"In the extension {name}, set RECORD_APPEND=true, or a restored call overwrites its recording."
-
-
 def check_files() -> Iterator[str]:
     loaded = loaded_configuration()
     since, text = loaded.stat().st_mtime, loaded.read_text(errors="replace")
@@ -124,11 +119,21 @@ def check_files() -> Iterator[str]:
     edited = [it for it in xml_files() if since < it.stat().st_mtime < time.time() - RELOAD_WITHIN_S]
     if edited:
         yield f"Run `fs_cli -x reloadxml`, because the next start would use {edited[0]} unchecked."
-    yield from check_recordings(text)
     for damaged in sorted(directory("db_dir").glob("*.damaged-*")):
         yield f"A damaged database was set aside, which may have cost calls or registrations. Delete {damaged}."
     for rules in [*Path("/etc/monit").glob("conf.d/freeswitch*"), *Path("/etc/monit").glob("conf-enabled/freeswitch*")]:
         yield f"Remove {rules} on each server, because a restart by monit hangs up the calls."
+
+
+def check_drop_ins() -> Iterator[str]:
+    """systemd reads drop-ins in the order of their names, and an empty value removes the commands before it."""
+    command = ["systemctl", "show", "--property=DropInPaths", "--value", "freeswitch.service"]
+    for path in map(Path, subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()):
+        text = path.read_text(errors="replace") if path.exists() else ""
+        if path.name < OWN_DROP_IN and re.search(r"(?m)^\s*ExecStartPre[ \t]*=[ \t]*\S", text):
+            yield f"Rename {path} to site-{path.name} on each server, or its ExecStartPre= commands do not run."
+        if path.name > OWN_DROP_IN and (reset := re.search(r"(?m)^\s*(ExecStartPre|ExecStartPost)[ \t]*=[ \t]*$", text)):
+            yield f"In {path} on each server, remove the empty {reset[1]}=, which also removes Holdfast's commands."
 
 
 def untracked_calls(path: Path) -> set[tuple[str]]:
@@ -150,6 +155,14 @@ def check_tracking() -> Iterator[str]:
             yield "Some answered calls are not tracked. Apply the settings with `holdfast pbx restart --when-idle`."
 
 
+def check_recordings(console: Console) -> Iterator[str]:
+    """The notes' directory exists once the service has started with Holdfast's changes."""
+    if recordings.NOTES.exists() and (unnoted := recordings.unnoted(console)):
+        time.sleep(TRACKED_WITHIN_S)
+        if unnoted & recordings.unnoted(console):
+            yield "Some recordings would end at a failover, because the unit `recordings` does not note them. Run `holdfast pbx restart recordings`."
+
+
 def main() -> None:
     try:
         console = Console()
@@ -157,9 +170,9 @@ def main() -> None:
         sys.exit(f"cannot ask FreeSWITCH's mod_event_socket: {error}. docs/freeswitch.md lists the settings")
     try:
         settings = list(check_settings(console))
-        for line in [*settings, *check_files(), *([] if settings else check_tracking())]:
+        for line in [*settings, *check_files(), *check_drop_ins(), *check_recordings(console), *([] if settings else check_tracking())]:
             print(line)
-    except (OSError, ParseError, sqlite3.Error) as error:
+    except (OSError, ValueError, ParseError, sqlite3.Error, subprocess.CalledProcessError) as error:
         sys.exit(f"cannot read FreeSWITCH's settings or core.db: {error}")
 
 

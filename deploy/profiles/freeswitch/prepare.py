@@ -1,4 +1,4 @@
-"""Sets damaged databases of calls and registrations aside, before FreeSWITCH starts.
+"""Sets interrupted recordings, and damaged databases of calls and registrations, aside before FreeSWITCH starts.
 
 FreeSWITCH writes some transactions without a journal, and never repairs the file. It would then track no further call.
 Rows that can still be read go into the new file. check.py reports the old one until somebody deletes it.
@@ -11,6 +11,7 @@ import time
 from contextlib import closing, suppress
 from pathlib import Path
 
+import recordings
 from switch import become_owner, directory
 
 SALVAGED_TABLES = ("recovery", "registrations", "sip_registrations")
@@ -61,9 +62,12 @@ def main() -> None:
         return
     become_owner(databases)
     os.umask(0o007)
-    for path in [*databases.glob("core.db"), *databases.glob("sofia_reg_*.db")]:
-        if is_damaged(path):
-            set_aside(path)
+    try:
+        recordings.set_aside()
+    finally:
+        for path in [*databases.glob("core.db"), *databases.glob("sofia_reg_*.db")]:
+            if is_damaged(path):
+                set_aside(path)
 
 
 if __name__ == "__main__":

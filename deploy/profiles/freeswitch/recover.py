@@ -4,7 +4,6 @@
 silence, FreeSWITCH leaves the other waiting for ever.
 """
 
-import json
 import os
 import time
 from contextlib import suppress
@@ -17,8 +16,7 @@ ABANDONED_AFTER_S = 35
 
 
 def waiting_legs(console: Console) -> list[str]:
-    rows = json.loads(console.ask("show channels as json")).get("rows", [])
-    waiting = [row["uuid"] for row in rows if row["state"] == "CS_RESET"]
+    waiting = [row["uuid"] for row in console.channels() if row["state"] == "CS_RESET"]
     return [uuid for uuid in waiting if console.ask(f"uuid_getvar {uuid} recovered") == "true"]
 
 

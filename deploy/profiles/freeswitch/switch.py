@@ -1,12 +1,15 @@
 """Talks to the FreeSWITCH on this server. Usage: switch.py calls | directories"""
 
 import html
+import json
 import os
 import pwd
 import re
 import socket
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import unquote
 
 # For each of FreeSWITCH's variables: its command-line option, the packages' directory and Holdfast's class.
 DIRECTORIES = {
@@ -55,6 +58,12 @@ def console_settings() -> dict[str, str]:
     return settings
 
 
+def quote(text: str) -> str:
+    """Makes the text one argument of a command. A recording's name may contain whatever a caller has sent."""
+    escapes = {"\\": "\\\\", "'": "\\'", " ": "\\s", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
+    return "".join(escapes.get(character, character) for character in text)
+
+
 class Console:
     """A connection to mod_event_socket. Unlike fs_cli, it shows no password in the list of processes."""
 
@@ -62,7 +71,8 @@ class Console:
         settings = console_settings()
         address = settings.get("listen-ip", "127.0.0.1")
         address = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}.get(address, address)
-        self.stream = socket.create_connection((address, int(settings.get("listen-port", 8021))), 5).makefile("rwb")
+        self.socket = socket.create_connection((address, int(settings.get("listen-port", 8021))), 5)
+        self.stream = self.socket.makefile("rwb")
         self.receive()
         headers, _ = self.exchange("auth " + settings.get("password", "ClueCon"))
         if not headers.get("Reply-Text", "").startswith("+OK"):
@@ -75,10 +85,10 @@ class Console:
             headers[name] = value
         if not headers:
             raise ConnectionError("it has closed the connection")
-        return headers, self.stream.read(int(headers.get("Content-Length", 0))).decode(errors="replace")
+        return headers, os.fsdecode(self.stream.read(int(headers.get("Content-Length", 0))))
 
     def exchange(self, request: str) -> tuple[dict[str, str], str]:
-        self.stream.write(request.encode() + b"\n\n")
+        self.stream.write(os.fsencode(request) + b"\n\n")
         self.stream.flush()
         return self.receive()
 
@@ -87,6 +97,24 @@ class Console:
 
     def variables(self) -> dict[str, str]:
         return dict(line.partition("=")[::2] for line in self.ask("global_getvar").splitlines())
+
+    def channels(self) -> list[dict[str, str]]:
+        return list(json.loads(self.ask("show channels as json")).get("rows", []))
+
+    def subscribe(self, names: list[str], wanted: list[tuple[str, str]]) -> Iterator[dict[str, str]]:
+        """Returns the events of these names that have one of the `wanted` headers. The console serves nothing else afterwards."""
+        for request in [*(f"filter {name} {value}" for name, value in wanted), f"event plain {' '.join(names)}"]:
+            if not self.exchange(request)[0].get("Reply-Text", "").startswith("+OK"):
+                raise ConnectionError(f"it refuses `{request}`")
+        self.socket.settimeout(None)
+        return self.events()
+
+    def events(self) -> Iterator[dict[str, str]]:
+        while True:
+            headers, body = self.receive()
+            if headers.get("Content-Type") == "text/event-plain":
+                lines = (line.partition(": ") for line in body.partition("\n\n")[0].split("\n"))
+                yield {name: unquote(value, errors="surrogateescape") for name, _, value in lines}
 
 
 def print_calls() -> None:

@@ -24,6 +24,13 @@ pub(super) const ALL: &[(&str, &[(&str, &str)])] = &[
     ),
     directory!("asterisk", "directories.sh"),
     directory!("freepbx", "web-directories.sh", "crontab.sh"),
-    directory!("freeswitch", "switch.py", "check.py", "prepare.py", "recover.py"),
+    directory!(
+        "freeswitch",
+        "switch.py",
+        "check.py",
+        "prepare.py",
+        "recover.py",
+        "recordings.py"
+    ),
     directory!("fusionpbx"),
 ];

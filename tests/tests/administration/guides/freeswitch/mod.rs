@@ -46,7 +46,7 @@ fn migrate(machines: &Machines) -> String {
     let ([setup, migrate], first) = (blocks("freeswitch", "Set up"), &machines.all()[0]);
     let output = set_up(machines, &format!("{setup} --log-mib 256"), "10.0.0.131\n");
     let shown = refused(first, &format!("echo no | {migrate}"), "not confirmed");
-    assert!(shown.contains("ExecStartPre=\n") && shown.contains("#recordings"));
+    assert!(shown.contains("ExecStartPre=\n") && shown.contains("enable_file_write_buffering"));
     let include = |part: &str, text: &str| {
         write(
             first,
@@ -64,10 +64,6 @@ fn migrate(machines: &Machines) -> String {
             .filter(|it| it.contains(place))
             .map(|it| &it[it.find('<').unwrap()..it.len() - 1]);
         include(part, &Vec::from_iter(tags).join("\n"));
-    }
-    let page = fs::read_to_string("../docs/freeswitch.md").unwrap();
-    for (part, block) in ["record", "recorder"].into_iter().zip(page.split("```xml\n").skip(1)) {
-        include(part, block.split("```").next().unwrap());
     }
     output + &sh(first, &format!("echo yes | {migrate}; holdfast wait"))
 }
@@ -175,6 +171,7 @@ fn twenty_recorded_calls_survive_a_cut_a_crash_a_switchover_and_a_restart_of_the
     let heard = Vec::from_iter(calls.iter().flatten().flat_map(|leg| leg.stream().heard()));
     calls.into_iter().for_each(|[caller, _]| caller.hang_up().unwrap());
     let directory = active(machines).root().unwrap() + RECORDINGS;
+    run(&format!("ls -l {RECORDINGS}"));
     let share = wait_for("playable recordings", PATIENCE, || {
         let share = recordings::playable_share(&directory, &heard);
         anyhow::ensure!(share >= 0.95, "only {share} can be played");
@@ -201,11 +198,11 @@ fn twenty_recorded_calls_survive_a_cut_a_crash_a_switchover_and_a_restart_of_the
     });
 
     let server = active(machines);
-    for (edit, is_broken) in [("s,</context>,</contex>,", true), ("s,</contex>,</context>,", false)] {
+    for (edit, is_broken) in [("s,</extension>,</ext>,", true), ("s,</ext>,</extension>,", false)] {
         let found = sh(
             server,
             &format!(
-                "sed -i '{edit}' /etc/freeswitch/recorder.xml; {CONSOLE} reloadxml; holdfast doctor | grep -A1 'Unit freeswitch'"
+                "sed -i '{edit}' /etc/freeswitch/record.xml; {CONSOLE} reloadxml; holdfast doctor | grep -A1 'Unit freeswitch'"
             ),
         );
         assert_eq!(found.contains("XML error"), is_broken);
@@ -248,4 +245,74 @@ fn a_stand_in_for_fusionpbx_moves_with_its_database_and_its_services() {
     sh(server, "holdfast wait --node n2; holdfast leave --yes");
     machines.power_cycle(server.name()).unwrap();
     sh(server, has_the_site);
+}
+
+#[test]
+fn a_recording_goes_on_with_its_mask_unless_it_was_stopped_and_is_never_overwritten() {
+    let Some(machines) = &boot("") else { return };
+    migrate(machines);
+    let run = |script: &str| sh(active(machines), &format!("cd {RECORDINGS}; {script}"));
+    let network = Network::new(machines.switch_netns(), [10, 0, 0, 254].into(), VIP.parse().unwrap());
+    let callees = [101, 103, 107, 111];
+    let phones = callees.map(|it| [it - 1, it].map(|number| network.register(account(number)).unwrap()));
+    let calls =
+        Vec::from_iter((callees.iter().zip(&phones)).map(|(number, [a, b])| call(&network, a, &number.to_string(), b)));
+    survive(&calls, "start", || ());
+    let leg = |callee: u8| format!("$({CONSOLE} 'show channels' | grep ',inbound,.*,{callee},' | cut -d, -f1)");
+    let control = |callee: u8, action: &str| {
+        let leg = leg(callee);
+        let answer = run(&format!(
+            "{CONSOLE} \"uuid_record {leg} {action} {RECORDINGS}/{callee}.wav\""
+        ));
+        assert!(answer.starts_with("+OK"), "{answer}");
+    };
+    for (callee, action) in [
+        (101, "mask"),
+        (101, "unmask"),
+        (103, "mask"),
+        (107, "mask"),
+        (111, "stop"),
+    ] {
+        control(callee, action);
+    }
+    // This call is not bridged, so it runs its extension again, which records under the same name.
+    let phone = network.register(account(150)).unwrap();
+    let echo = PbxCall::dial(&network, &phone, "200").unwrap();
+    survive(&calls, "start", || ());
+    let echoed: u64 = run("stat --format %s 200.wav").parse().unwrap();
+    let names = "101.until.wav 101.wav 103.until.wav 103.wav 107.until.wav 107.wav 111.wav 200.until.wav 200.wav";
+    let list = "ls | sed 's/until-[0-9]*/until/' | LC_ALL=C sort | xargs";
+    std::thread::scope(|scope| {
+        let event = scope.spawn(|| survive(&calls, "switchover", || sh(active(machines), "holdfast switchover")));
+        while !event.is_finished() {
+            echo.serve().unwrap();
+            pause(Duration::from_millis(10));
+        }
+    });
+    assert_eq!(run(list), names);
+    assert!(run("stat --format %s 200.until-*").parse::<u64>().unwrap() >= echoed && echoed > 10_000);
+
+    let has_audio = |callee: u8| run(&format!("tail -c +1000 {callee}.wav | tr -d '\\0' | wc -c")) != "0";
+    assert_eq!([101, 103, 107].map(has_audio), [true, false, false]);
+    run(&format!("{CONSOLE} \"uuid_recv_dtmf {} ~*6\"", leg(103)));
+    survive(&calls, "start", || ());
+    assert_eq!([103, 107].map(has_audio), [true, false]);
+
+    let drop_ins = r"cd /etc/systemd/system/freeswitch.service.d; printf '[Service]\nExecStartPre=\n' >override.conf
+        printf '[Service]\nExecStartPre=/bin/true\n' >10-own.conf; systemctl daemon-reload
+        holdfast doctor || true; rm override.conf 10-own.conf; systemctl daemon-reload";
+    let found = run(drop_ins);
+    assert!(found.contains("site-10-own.conf") && found.contains("override.conf"));
+
+    // A recording that starts without a note is reported.
+    run("pkill -STOP --full 'recordings[.]py'");
+    control(111, "start");
+    wait_output(active(machines), "holdfast status || true", "does not note them");
+    run("pkill -KILL --full 'recordings[.]py'; holdfast wait");
+
+    // These calls end unnoticed, so their files are set aside, and get their names back.
+    run("pkill -STOP --full 'recordings[.]py'");
+    sh(active(machines), "holdfast pbx stop; holdfast pbx start; holdfast wait");
+    assert!(!run(list).contains("101.wav"));
+    wait_output(active(machines), &format!("cd {RECORDINGS}; {list}"), names);
 }

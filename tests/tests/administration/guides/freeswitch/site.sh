@@ -7,10 +7,24 @@ cd /etc/freeswitch
 # FreeSWITCH would generate these at its first start, which is slow.
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=pbx -keyout - 2>/dev/null >tls/wss.pem
 for part in vars core profile; do printf '<include>\n</include>\n' >$part.xml; done
+# The callee's number selects one of the ways in which FusionPBX records: for a user, a destination and a call centre.
 cat >record.xml <<'END'
-<action application="record_session" data="$${recordings_dir}/${uuid}.wav"/>
+<extension name="record" continue="true">
+<condition field="destination_number" expression="^1.[13]$" break="on-true">
+<action application="set" data="record_append=true"/>
+<action application="bind_digit_action" data="local,*6,api:uuid_record,${uuid} unmask $${recordings_dir}/${destination_number}.wav,both,self"/>
+<action application="set" data="recording_follow_transfer=true"/>
+<action application="set" data="result=${uuid_record ${uuid} start $${recordings_dir}/${destination_number}.wav}"/>
+</condition>
+<condition field="destination_number" expression="^1.5$" break="on-true">
+<action application="set" data="record_append=true"/>
+<action application="record_session" data="'$${recordings_dir}/call to ${destination_number}.wav'"/>
+</condition>
+<condition field="destination_number" expression="^1.[79]$">
+<action application="set" data="execute_on_pre_bridge=record_session $${recordings_dir}/${destination_number}.wav"/>
+</condition>
+</extension>
 END
-cp vars.xml recorder.xml
 params() { printf '<param name="%s" value="%s"/>\n' "$@"; }
 include() { printf '<X-PRE-PROCESS cmd="include" data="%s.xml"/>\n' "$1"; }
 cat >freeswitch.xml <<END
@@ -34,13 +48,17 @@ $(params sip-ip 10.0.0.130 rtp-ip 10.0.0.130 auth-calls true context default cod
 </section>
 <section name="dialplan">
 <context name="default">
-<extension name="phone"><condition field="destination_number" expression="^(1..)\$">
-<action application="set" data="RECORD_STEREO=true"/>
+<extension name="stereo" continue="true"><condition><action application="set" data="RECORD_STEREO=true"/></condition></extension>
 $(include record)
+<extension name="echo"><condition field="destination_number" expression="^200\$">
+<action application="answer"/>
+<action application="record_session" data="\$\${recordings_dir}/200.wav"/>
+<action application="echo"/>
+</condition></extension>
+<extension name="phone"><condition field="destination_number" expression="^(1..)\$">
 <action application="bridge" data="\${sofia_contact(internal/\$1@10.0.0.130)}"/>
 </condition></extension>
 </context>
-$(include recorder)
 </section>
 <section name="directory"><domain name="10.0.0.130"><params>$(params password secret)</params><users>
 $(seq --format '<user id="%g"/>' 100 199)

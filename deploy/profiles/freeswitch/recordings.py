@@ -1,0 +1,222 @@
+"""Carries the recordings of calls through a kill of FreeSWITCH, whatever dialplan or program has started them.
+
+FreeSWITCH restores a call without its recordings, and overwrites the file if the dialplan starts one again. Therefore:
+
+1. Each recording in progress has a note in the replicated directory `running`.
+2. Before FreeSWITCH starts, each noted file is renamed to NAME.until-TIME.EXT, and its note moves to `interrupted`.
+3. When the call is back, its recording goes on under the original name. It never opens a file that exists.
+4. It stays masked or paused, and the keys that do so work again, because somebody may be reading out a card number.
+5. A file whose recording has not gone on gets its name back.
+
+prepare.py applies rule 2. The others need this file to run as a unit, which is ready before the calls are back.
+"""
+
+import glob
+import hashlib
+import json
+import os
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from threading import Thread
+from typing import NamedTuple
+
+from switch import Console, become_owner, directory, quote
+
+NOTES = directory("db_dir") / "holdfast-recordings"
+RUNNING, INTERRUPTED = NOTES / "running", NOTES / "interrupted"
+# For each action of `uuid_record` and of the applications `record_session_*`: the action that is in effect afterwards.
+MUTES = {"mask": "mask", "pause": "pause", "unmask": "", "resume": ""}
+MUTING_KEY = re.compile(r"(record_session_|uuid_record,\S+ )(mask|unmask|pause|resume)")
+# A restored leg is in one of these states until its media and its partner are back.
+WAITING_STATES = ("CS_NEW", "CS_INIT", "CS_RESET")
+# recover.py restores calls for this long.
+RECOVERY_S = 60
+# This much of a restored call can be missing in its recording.
+RESUME_EVERY_S = 0.02
+MOST_ARE_BACK_S = 10
+RETRY_AFTER_S = 1
+CONNECT_EVERY_S = 0.1
+
+
+class Recording(NamedTuple):
+    leg: str
+    # The file's path, which may follow parameters in braces or brackets.
+    target: str
+    # The action of `uuid_record` that keeps the audio out of the file, if any.
+    muted_by: str = ""
+    # The arguments of the leg's `bind_digit_action` that mask or pause a recording, one in each line.
+    keys: str = ""
+
+    def path(self) -> Path:
+        return Path(re.sub(r"^(\{.*?\}|\[.*?\])+", "", self.target))
+
+    def is_one_local_file(self) -> bool:
+        """FreeSWITCH also records to URLs, and to two files if the name has no extension."""
+        return self.path().is_absolute() and bool(self.path().suffix)
+
+
+def note_of(target: str) -> Path:
+    return RUNNING / hashlib.sha256(os.fsencode(target)).hexdigest()
+
+
+def read(note: Path) -> Recording | None:
+    """Returns None for a note that is missing, or that a power failure has left incomplete."""
+    try:
+        return Recording(*json.loads(note.read_bytes()))
+    except (FileNotFoundError, ValueError, TypeError):
+        return None
+
+
+def write(recording: Recording) -> None:
+    if recording.is_one_local_file():
+        fresh = NOTES / "new"
+        fresh.write_text(json.dumps(recording))
+        fresh.replace(note_of(recording.target))
+
+
+def in_progress(console: Console) -> Iterator[Recording]:
+    for leg in (row["uuid"] for row in console.channels()):
+        listed = console.ask(f"uuid_buglist {leg}")
+        targets = re.findall(r"(?s)<function>session_record</function>\s*<target>(.*?)</target>", listed)
+        yield from filter(Recording.is_one_local_file, (Recording(leg, target) for target in targets))
+
+
+def unnoted(console: Console) -> set[Recording]:
+    return {it for it in in_progress(console) if not note_of(it.target).exists()}
+
+
+def change_notes(leg: str, change: Callable[[Recording], Recording]) -> None:
+    for recording in filter(None, map(read, list(RUNNING.iterdir()))):
+        if recording.leg == leg:
+            write(change(recording))
+
+
+def hear(event: dict[str, str], keys: dict[str, str]) -> None:
+    """Applies rule 1 to one event. `keys` has those of each leg, because a dialplan binds them before it records."""
+    name, leg = event["Event-Name"], event.get("Unique-ID", "")
+    if name == "CHANNEL_DESTROY":
+        keys.pop(leg, None)
+    elif name in ("MEDIA_BUG_START", "MEDIA_BUG_STOP"):
+        target = event["Media-Bug-Target"]
+        known = read(note_of(target))
+        # A transfer starts the recording on the new leg, with its mask, and then stops it on the old one.
+        if name == "MEDIA_BUG_START":
+            write(Recording(leg, target, known.muted_by if known else "", keys.get(leg, "")))
+        elif known and known.leg == leg:
+            note_of(target).unlink()
+    elif event.get("Application") == "bind_digit_action":
+        key = event.get("Application-Data", "")
+        # FreeSWITCH would expand a variable a second time.
+        if MUTING_KEY.search(key) and not re.search(r"\$\{|[\r\n]", key):
+            keys[leg] = f"{keys.get(leg, '')}{key}\n"
+            change_notes(leg, lambda it: it._replace(keys=keys[leg]))
+    else:
+        action = event.get("Application", "").rpartition("_")[2]
+        if name == "API":
+            leg, action, *_ = *event.get("API-Command-Argument", "").split(), "", ""
+        if action.lower() in MUTES:
+            change_notes(leg, lambda it: it._replace(muted_by=MUTES[action.lower()]))
+
+
+def follow() -> None:
+    """Keeps the notes up to date until the connection or a write fails."""
+    wanted = [("Media-Bug-Function", "session_record"), ("API-Command", "uuid_record"), ("Event-Name", "CHANNEL_DESTROY")]
+    wanted += [("Application", name) for name in ("bind_digit_action", *(f"record_session_{it}" for it in MUTES))]
+    names = ["MEDIA_BUG_START", "MEDIA_BUG_STOP", "API", "CHANNEL_EXECUTE", "CHANNEL_DESTROY"]
+    events = Console().subscribe(names, wanted)
+    RUNNING.mkdir(parents=True, exist_ok=True)
+    # The events up to the subscription have been missed.
+    current = {note_of(it.target): it for it in in_progress(Console())}
+    for note in set(RUNNING.iterdir()) - set(current):
+        note.unlink()
+    for note, recording in current.items():
+        write((read(note) or recording)._replace(leg=recording.leg))
+    Thread(target=resume_all, daemon=True).start()
+    keys: dict[str, str] = {}
+    for event in events:
+        hear(event, keys)
+
+
+def set_aside() -> None:
+    """Applies rule 2. The note moves last, so the next start repeats an interrupted attempt."""
+    for notes in (RUNNING, INTERRUPTED):
+        notes.mkdir(parents=True, exist_ok=True)
+    for note in list(RUNNING.iterdir()):
+        if recording := read(note):
+            path = recording.path()
+            try:
+                move(path, path.with_suffix(f".until-{time.time_ns() // 1_000_000}{path.suffix}"))
+            except OSError as error:
+                print(f"cannot rename the recording {str(path)!r}, so it does not go on: {error.strerror}")
+            note.replace(INTERRUPTED / note.name)
+
+
+def move(source: Path, destination: Path) -> None:
+    if source.is_file() and not destination.exists():
+        source.rename(destination)
+
+
+def restore_controls(console: Console, recording: Recording) -> bool:
+    """Applies rule 4. Returns false if the recording has not quite begun."""
+    leg, target, muted_by, keys = recording
+    if muted_by and not console.ask(f"uuid_record {quote(leg)} {muted_by} {quote(target)}").startswith("+OK"):
+        return False
+    for key in keys.split("\n")[:-1]:
+        console.exchange(f"sendmsg {leg}\ncall-command: execute\nexecute-app-name: bind_digit_action\nexecute-app-arg: {key}")
+    return True
+
+
+def resume(console: Console, recording: Recording, due: dict[Recording, float]) -> bool:
+    """Applies rule 3, and returns true once that is done. `due` has the time of each recording's next request."""
+    answer = console.ask(f"eval uuid:{recording.leg} ${{Channel-State}} ${{variable_execute_on_pre_bridge}}")
+    state, _, on_bridge = answer.partition(" ")
+    if not state.startswith("CS_") or state in WAITING_STATES:
+        return False
+    if recording.path().exists():
+        return restore_controls(console, recording)
+    # The dialplan goes first, because two starts at once would both write to the file.
+    runs_dialplan, now = state == "CS_EXECUTE" or bool(on_bridge), time.monotonic()
+    if now >= due.setdefault(recording, now + (RETRY_AFTER_S if runs_dialplan else 0)):
+        due[recording] = now + RETRY_AFTER_S
+        # In the background, so that no call waits for the files of the others.
+        console.exchange(f"bgapi uuid_record {quote(recording.leg)} start {quote(recording.target)}")
+    return False
+
+
+def give_name_back(path: Path) -> None:
+    """Applies rule 5."""
+    parts = path.parent.glob(f"{glob.escape(path.stem)}.until-*{glob.escape(path.suffix)}")
+    move(max(parts, default=path), path)
+
+
+def resume_all() -> None:
+    """The notes stay for the next attempt if FreeSWITCH ends meanwhile."""
+    with suppress(OSError):
+        console, began = Console(), time.monotonic()
+        waiting = {note: recording for note in INTERRUPTED.glob("*") if (recording := read(note))}
+        due: dict[Recording, float] = {}
+        while waiting and (elapsed := time.monotonic() - began) < RECOVERY_S:
+            for note in [note for note, recording in waiting.items() if resume(console, recording, due)]:
+                note.unlink(missing_ok=True)
+                del waiting[note]
+            time.sleep(RESUME_EVERY_S if elapsed < MOST_ARE_BACK_S else RETRY_AFTER_S)
+        for note, recording in waiting.items():
+            note.unlink(missing_ok=True)
+            give_name_back(recording.path())
+
+
+def main() -> None:
+    become_owner(directory("db_dir"))
+    os.umask(0o007)
+    while True:
+        # FreeSWITCH may be down. Otherwise check.py reports a recording without a note.
+        with suppress(OSError, ValueError):
+            follow()
+        time.sleep(CONNECT_EVERY_S)
+
+
+if __name__ == "__main__":
+    main()
