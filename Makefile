@@ -1,4 +1,4 @@
-.PHONY: help setup build demo evening failover-report stalls year soak pjdfstest kernel install-test upgrade-test crash power torture many bench test test-all check checks sim histories mutations fuzz properties catch-up digest archive-bench backup-bench outage-bench package docs
+.PHONY: help setup build demo evening failover-report stalls year soak pjdfstest kernel install-test upgrade-test crash power torture many bench compare test test-all check checks sim histories mutations fuzz properties catch-up digest archive-bench backup-bench outage-bench package docs
 
 # The scripts use the optimised build unless a recipe says otherwise.
 export HOLDFAST_PROFILE := release
@@ -35,6 +35,7 @@ help:
 	@echo
 	@echo "Measurements:"
 	@echo "make bench       Compare speed with GlusterFS, PostgreSQL's replication and the local disk (root)"
+	@echo "make compare     Take Holdfast, and DRBD with Pacemaker, through the same faults (root)"
 	@echo "make failover-report  Measure failover times and the silence in calls (root)"
 	@echo "make catch-up    Measure catch-up and resync (root)"
 	@echo "make digest      Measure the cost of the replica digest (root)"
@@ -133,6 +134,10 @@ bench: setup
 	@AGAINST=$(AGAINST) scripts/bench.sh $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 		$(if $(PLACES),--places $(PLACES)) $(if $(QUICK),--quick) \
 		$(if $(SVG),--svg $(SVG),$(if $(ONLY)$(PLACES),,--svg docs/benchmarks.svg))
+
+compare: setup
+	@$(if $(filter-out 0,$(QUICK)),HOLDFAST_PROFILE=dev scripts/compare.sh --quick,HOLDFAST_PROFILE=dist scripts/compare.sh) \
+		$(if $(SLOWDOWN),--slowdown $(SLOWDOWN))
 
 test: setup
 	@scripts/test.sh $(if $(ONLY),only "$$ONLY")

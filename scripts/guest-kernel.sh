@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Provides a user-mode Linux kernel for kernel.sh and prints its path. Its modules, if it has any, are in PATH.modules.
-# Usage: guest-kernel.sh prebuilt | source | DIRECTORY
+# Provides a user-mode Linux kernel for kernel.sh and compare.sh, and prints its path. Its modules, if it has any, are in PATH.modules.
+# Usage: guest-kernel.sh prebuilt | source | debian-SUITE | DIRECTORY
 #   prebuilt    unpacks the distribution's user-mode-linux package: Linux 6.1 on Debian 12
 #   source      compiles the distribution's source package: Linux 6.12 on Debian 12, and 6.8 on Ubuntu 24.04
+#   debian-SUITE  unpacks the user-mode-linux package of that Debian suite, with the C library that it needs
 #   DIRECTORY   compiles the kernel source in that directory
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -25,6 +26,31 @@ unpack() {
         fail "cannot download the package $name; run 'apt-get update'"
 }
 
+# Uses package lists of its own, so that this machine's apt never sees the other suite.
+unpack_from_debian() {
+    local keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+    DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes debian-archive-keyring patchelf >/dev/null
+    echo "deb [signed-by=$keyring] http://deb.debian.org/debian $1 main" >"$work/sources.list"
+    mkdir --parents "$work/lists/partial"
+    local apt=(apt-get --quiet -o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$work/lists"
+        -o "Dir::Cache=$work" -o Dir::State::Status=/dev/null -o APT::Sandbox::User=root)
+    (cd "$work" && "${apt[@]}" update && "${apt[@]}" download user-mode-linux libc6) &>"$work/log" ||
+        fail "cannot download user-mode-linux from Debian's $1: $(tail -n 5 "$work/log")"
+    for package in "$work"/*.deb; do
+        dpkg --extract "$package" "$work/package"
+    done
+}
+
+# The vDSO of a recent user-mode Linux lacks getcpu, so rustix panics at its first look at the clock. rustix ignores a vDSO with
+# an unknown ABI version, and makes the system calls that this one would make too. Nothing else reads that byte.
+hide_vdso_from_rustix() {
+    local offset
+    LC_ALL=C grep --text --byte-offset --only-matching --perl-regexp '\x7fELF(?=\x02\x01\x01\x00{9}\x03\x00)' "$1" | cut --delimiter=: --fields=1 |
+        while read -r offset; do
+            printf '\1' | dd of="$1" bs=1 seek=$((offset + 8)) conv=notrunc status=none
+        done
+}
+
 compile() {
     echo "kernel: building $name; this takes about ten minutes"
     DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes --no-install-recommends bc bison cpio flex >/dev/null
@@ -39,12 +65,13 @@ compile() {
 
 case $1 in
 prebuilt) name=user-mode-linux ;;
+debian-*) name=$1 ;;
 source)
     name=$(apt-cache pkgnames linux-source-6 | grep --extended-regexp '^linux-source-6\.(8\.0|12)$' | sort --version-sort | head -n1) ||
         fail "no package has the source of Linux 6.8 or 6.12; set SOURCE to a directory that has it"
     ;;
 *)
-    [[ -f $1/Kconfig ]] || fail "expected 'prebuilt', 'source' or a directory with a kernel's source; got '$1'"
+    [[ -f $1/Kconfig ]] || fail "expected 'prebuilt', 'source', 'debian-SUITE' or a directory with a kernel's source; got '$1'"
     name=$(basename "$(realpath "$1")")
     ;;
 esac
@@ -59,6 +86,15 @@ if [[ ! -x $kernel ]]; then
         unpack
         mkdir --parents "$kernel.modules/lib"
         cp --archive "$work/package/usr/lib/uml/modules" "$kernel.modules/lib"
+        cp "$work/package/usr/bin/linux.uml" "$kernel"
+        ;;
+    debian-*)
+        unpack_from_debian "${1#debian-}"
+        mkdir --parents "$kernel.modules/lib" "$kernel.libc"
+        cp --archive "$work/package/usr/lib/uml/modules" "$kernel.modules/lib"
+        cp --archive "$work"/package/usr/lib/x86_64-linux-gnu/*.so* "$kernel.libc"
+        hide_vdso_from_rustix "$work/package/usr/bin/linux.uml"
+        patchelf --set-interpreter "$kernel.libc/ld-linux-x86-64.so.2" --set-rpath "$kernel.libc" "$work/package/usr/bin/linux.uml"
         cp "$work/package/usr/bin/linux.uml" "$kernel"
         ;;
     source)

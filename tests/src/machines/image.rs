@@ -66,7 +66,8 @@ pub(super) fn prepare_for_freeswitch() -> Result<PathBuf> {
     extend("freeswitch", include_str!("add-freeswitch.sh"))
 }
 
-fn extend(name: &str, script: &str) -> Result<PathBuf> {
+/// Returns a copy of the base image that this script has changed. The script gets both directories.
+pub fn extend(name: &str, script: &str) -> Result<PathBuf> {
     let base = prepare()?;
     let image = base.with_extension(format!("{name}-{:.8}", blake3::hash(script.as_bytes()).to_hex()));
     if !image.exists() {

@@ -17,6 +17,8 @@ use serde_json::Value;
 
 #[doc(hidden)]
 pub use distance::Distance;
+#[doc(hidden)]
+pub use image::extend as extend_image;
 pub use machine::Machine;
 
 use crate::clock::wait_for;

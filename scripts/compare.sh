@@ -1,0 +1,29 @@
+#!/usr/bin/env bash
+# Takes Holdfast, and DRBD with Pacemaker, through the same faults in three user-mode Linux guests.
+# Usage: compare.sh [--quick] [OPTION...]; `holdfast-compare run --help` lists the options.
+# A whole run saves each row in the target directory, and resumes from there. A quick run causes one fault and saves nothing, and
+# its timers are long enough for the quick build.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/env.sh
+
+needs_root_and_fuse compare
+[[ -e /dev/net/tun ]] || { echo "compare: /dev/net/tun does not exist; run 'modprobe tun'" >&2; exit 1; }
+scratch=$(mktemp --directory)
+maps=$(sysctl --values vm.max_map_count)
+trap 'sysctl --quiet --write vm.max_map_count="$maps"; rm -rf "$scratch"' EXIT
+if [[ ${1:-} == --quick ]]; then
+    shift
+    options=(--results "$scratch/rows" --only power-failure --slowdown 6)
+else
+    options=(--results "$CARGO_TARGET_DIR/compare.jsonl" --svg "$PWD/docs/comparison.svg")
+    echo "compare: the rows are saved in ${options[1]}; delete that file to measure them again"
+fi
+
+scripts/build.sh holdfast vip-agent holdfast-compare
+# Debian 13's kernel panics when a process is killed while it forks.
+kernel=$(scripts/guest-kernel.sh debian-sid)
+# Each page of a guest is a mapping of its own.
+((maps >= 4000000)) || sysctl --quiet --write vm.max_map_count=4000000
+cd tests
+"$programs/holdfast-compare" run --kernel "$kernel" "${options[@]}" "$@"

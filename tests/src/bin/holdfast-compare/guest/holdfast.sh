@@ -1,0 +1,44 @@
+#!/bin/bash
+# The contender Holdfast. Usage: holdfast.sh STEP [ARGUMENT...]; contender.rs describes the steps.
+set -euo pipefail
+
+case $1 in
+share)
+    holdfast init --cluster compare --node n1=10.0.0.131 --node n2=10.0.0.132 --node n3=10.0.0.133 --priority n3=0 \
+        --vip 10.0.0.130/24 --profile kamailio --out /root/cluster >/dev/null
+    tar --create --gzip --directory /root/cluster . | base64 --wrap=0
+    ;;
+install)
+    mkdir -p /root/cluster /var/lib/holdfast /var/lib/pbx
+    base64 --decode <<<"$3" | tar --extract --gzip --directory /root/cluster
+    cp --archive "/root/cluster/$(uname -n)/." /etc/holdfast
+    for setting in election_ticks=20 disk_stall_ms=3000; do
+        line="${setting%=*} = $((${setting#*=} * $2))"
+        sed --in-place "s/^#\? *${setting%=*} = ${setting#*=}\b/$line/" /etc/holdfast/holdfast.toml
+        grep --quiet "^$line\b" /etc/holdfast/holdfast.toml
+    done
+    cat >>/etc/holdfast/holdfast.toml <<'END'
+
+[[unit]]
+name = "ledger"
+start = ["/opt/compare/holdfast-compare", "write-ledger"]
+after = []
+needs_vip = false
+critical = false
+END
+    mkfs.xfs -q /dev/ubdb
+    mount /dev/ubdb /var/lib/holdfast
+    systemctl enable --quiet --no-reload --now --no-block holdfast vip-agent
+    ;;
+start) ;;
+is-redundant)
+    for node in n1 n2 n3; do
+        holdfast wait --timeout 0 --node "$node"
+    done
+    ;;
+move) holdfast switchover "$2" ;;
+volume) echo /var/lib/holdfast ;;
+describe) holdfast status --verbose ;;
+versions) holdfast --version ;;
+*) exit 2 ;;
+esac

@@ -1,0 +1,208 @@
+//! `holdfast-compare`, the program behind `make compare`. docs/benchmarks.md describes its method.
+
+mod contender;
+mod fault;
+mod guests;
+mod image;
+mod ledger;
+mod observer;
+mod play;
+mod report;
+mod results;
+mod site;
+mod speed;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::{Args, Parser, Subcommand, ValueEnum as _};
+use holdfast_tests::clock::pause;
+use holdfast_tests::lab::netns::Netns;
+use holdfast_tests::signals;
+
+use contender::Contender;
+use fault::Fault;
+use guests::Guests;
+use image::Image;
+use results::{Measured, Results, Row};
+use site::Site;
+
+#[derive(Parser)]
+#[command(name = "holdfast-compare", version)]
+struct Cli {
+    #[command(subcommand)]
+    part: Part,
+}
+
+#[derive(Subcommand)]
+enum Part {
+    /// Takes Holdfast, and DRBD with Pacemaker, through the same faults in user-mode Linux guests. Exits with 1 if Holdfast
+    /// has lost a call or a write, served twice or needed an operator. Start it through `make compare`.
+    Run(Options),
+    /// Internal. Writes the ledger in a guest.
+    #[command(hide = true)]
+    WriteLedger,
+    /// Internal. Prints the damage to a file of the ledger.
+    #[command(hide = true)]
+    VerifyLedger { file: String, count: u64 },
+    /// Internal. Prints the writes to recordings per second.
+    #[command(hide = true)]
+    Record { directory: PathBuf, seconds: u64 },
+}
+
+#[derive(Args)]
+struct Options {
+    /// The kernel, as scripts/guest-kernel.sh provides it.
+    #[arg(long)]
+    kernel: PathBuf,
+    /// The file of the results. Rows that it has are not measured again.
+    #[arg(long)]
+    results: PathBuf,
+    /// The contenders to measure [default: all].
+    #[arg(long, value_delimiter = ',')]
+    contenders: Vec<Contender>,
+    /// Causes only these faults, once each, and measures no speed.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Fault>,
+    /// Lengthens the timers of Holdfast and of the tuned rival by this factor, for guests that are too slow.
+    #[arg(long, default_value_t = 1, overrides_with = "slowdown", value_parser = clap::value_parser!(u32).range(1..=6))]
+    slowdown: u32,
+    /// Writes the chart to this file.
+    #[arg(long)]
+    svg: Option<PathBuf>,
+}
+
+fn main() -> ExitCode {
+    let outcome = match Cli::parse().part {
+        Part::Run(options) => run(&options),
+        Part::WriteLedger => ledger::write(),
+        Part::VerifyLedger { file, count } => {
+            (serde_json::to_string(&ledger::verify(&file, count)).map(|it| println!("{it}"))).map_err(Into::into)
+        }
+        Part::Record { directory, seconds } => {
+            ledger::measure_recordings(&directory, Duration::from_secs(seconds)).map(|it| println!("{it}"))
+        }
+    };
+    let Err(error) = outcome else { return ExitCode::SUCCESS };
+    if signals::are_cleaning_up() {
+        // The thread that received the signal is cleaning up and will end this process.
+        pause(Duration::from_secs(60));
+    }
+    eprintln!("holdfast-compare: {error:#}");
+    ExitCode::FAILURE
+}
+
+fn run(options: &Options) -> Result<()> {
+    let mut results = Results::open(&options.results)?;
+    let work = tempfile::Builder::new()
+        .prefix("holdfast-compare-")
+        .tempdir_in("/var/tmp")?;
+    let netns = Netns::named(format!("hf-compare-{}", std::process::id()));
+    let (own_netns, directory) = (netns.clone(), work.path().to_owned());
+    signals::clean_up_at_signals(move || {
+        if let Err(error) = guests::remove(&own_netns, &directory) {
+            eprintln!("holdfast-compare: {error:#}");
+        }
+    })?;
+    let mut bench = Bench {
+        options,
+        directory: work.path(),
+        netns,
+        image: None,
+    };
+    for &contender in Contender::value_variants() {
+        if options.contenders.is_empty() || options.contenders.contains(&contender) {
+            bench.measure(contender, &mut results).context(contender.title())?;
+        }
+    }
+    print!("\n{}", report::tables(&results));
+    if let Some(svg) = &options.svg {
+        fs::write(svg, report::chart(&results)?).with_context(|| format!("writing {}", svg.display()))?;
+    }
+    let is_harmless = |fault: &Fault| (results.outcomes(Contender::Holdfast, *fault).iter()).all(|it| it.is_harmless());
+    let harmful = Vec::from_iter(
+        Fault::value_variants()
+            .iter()
+            .filter(|it| !is_harmless(it))
+            .map(|it| it.title()),
+    );
+    anyhow::ensure!(
+        harmful.is_empty(),
+        "Holdfast has failed in these rows: {}",
+        harmful.join(", ")
+    );
+    Ok(())
+}
+
+struct Bench<'a> {
+    options: &'a Options,
+    directory: &'a Path,
+    netns: Netns,
+    /// It is built when the first row needs it.
+    image: Option<Image>,
+}
+
+impl Bench<'_> {
+    /// Lists the rows that the results lack. `None` stands for the speed.
+    fn missing(&self, contender: Contender, results: &Results) -> Vec<Option<Fault>> {
+        let only = &self.options.only;
+        let runs = |&fault: &Fault| {
+            let wanted = if only.is_empty() {
+                fault.runs()
+            } else {
+                only.contains(&fault).into()
+            };
+            (results.outcomes(contender, fault).len()..wanted as usize).map(move |_| Some(fault))
+        };
+        let speed = (only.is_empty() && results.speed(contender).is_none()).then_some(None);
+        Fault::value_variants().iter().flat_map(runs).chain(speed).collect()
+    }
+
+    fn new_site(&mut self, contender: Contender) -> Result<Site> {
+        let image = match self.image.take() {
+            Some(image) => image,
+            None => Image::build(&self.options.kernel, self.directory).context("building the guests' image")?,
+        };
+        println!("{}: setting up three guests", contender.title());
+        let guests = Guests::boot(self.image.insert(image), &self.directory.join("guests"), &self.netns)?;
+        Site::set_up(guests, contender, self.options.slowdown)
+    }
+
+    /// A site is used again only if it has recovered without an operator, and the speed is measured on a new one.
+    fn measure(&mut self, contender: Contender, results: &mut Results) -> Result<()> {
+        let mut intact = None;
+        for fault in self.missing(contender, results) {
+            let site = intact
+                .take()
+                .filter(|_| fault.is_some())
+                .map_or_else(|| self.new_site(contender), Ok)?;
+            let setup = format!(
+                "{}, Linux {}, timers × {}",
+                contender.step(&site.guests, 0, "versions")?,
+                site.guests.run(0, "uname -r")?,
+                if contender == Contender::Vendor {
+                    1
+                } else {
+                    self.options.slowdown
+                },
+            );
+            let measured = match fault {
+                Some(fault) => Measured::Fault(fault, play::play(&site, fault).context(fault.title())?),
+                None => Measured::Speed(speed::measure(&site).context("measuring the speed")?),
+            };
+            if let Measured::Fault(fault, outcome) = &measured {
+                print!("{}", report::line(contender, *fault, &[outcome]));
+                intact = outcome.operator.is_none().then_some(site);
+            }
+            results.add(Row {
+                contender,
+                setup,
+                measured,
+            })?;
+        }
+        Ok(())
+    }
+}

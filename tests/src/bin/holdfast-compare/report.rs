@@ -1,0 +1,182 @@
+//! Turns the results into Markdown tables and a chart.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use clap::ValueEnum as _;
+use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
+
+use crate::contender::Contender;
+use crate::fault::Fault;
+use crate::ledger::Damage;
+use crate::play::{Outcome, PATIENCE};
+use crate::results::Results;
+use crate::site::CALLS;
+use crate::speed::WORKLOADS;
+
+const COLOURS: [RGBColor; 3] = [
+    RGBColor(0xb0, 0xb0, 0xb0),
+    RGBColor(0xe0, 0x8e, 0x2b),
+    RGBColor(0x2f, 0x6f, 0xb5),
+];
+
+fn seconds(value: Option<f64>, otherwise: &str) -> String {
+    value.map_or(otherwise.to_owned(), |it| format!("{it:.1}"))
+}
+
+fn damage(damage: Option<Damage>) -> String {
+    match damage {
+        None => "unreadable".to_owned(),
+        Some(Damage { lost, wrong: 0 }) => lost.to_string(),
+        Some(Damage { lost: 0, wrong }) => format!("{wrong} wrong"),
+        Some(Damage { lost, wrong }) => format!("{lost} and {wrong} wrong"),
+    }
+}
+
+/// Returns a line of the table. A cell lists every run, unless they are all equal.
+pub(crate) fn line(contender: Contender, fault: Fault, runs: &[&Outcome]) -> String {
+    let columns: [fn(&Outcome) -> String; 7] = [
+        |it| seconds(it.new_call_s, "never"),
+        |it| it.calls_survived.to_string(),
+        |it| seconds(it.silence_s, "-"),
+        |it| damage(it.synced),
+        |it| damage(it.unsynced),
+        |it| seconds(Some(it.overlap_s).filter(|it| *it > 0.0), "0"),
+        |it| it.operator.clone().unwrap_or("-".to_owned()),
+    ];
+    let cells = columns.map(|column| {
+        let mut values = Vec::from_iter(runs.iter().map(|it| column(it)));
+        if values.windows(2).all(|pair| pair[0] == pair[1]) {
+            values.truncate(1);
+        }
+        values.join(", ")
+    });
+    format!(
+        "| {} | {} | {} |\n",
+        fault.title(),
+        contender.title(),
+        cells.join(" | ")
+    )
+}
+
+pub(crate) fn tables(results: &Results) -> String {
+    let mut text = format!(
+        "| Fault | Contender | New call, s | Calls kept of {CALLS} | Silence, s | Synced writes lost | Unsynced writes lost \
+         | Two served, s | Operator needed |\n{}|\n",
+        "|---".repeat(9)
+    );
+    for &fault in Fault::value_variants() {
+        for &contender in Contender::value_variants() {
+            let runs = results.outcomes(contender, fault);
+            if !runs.is_empty() {
+                text += &line(contender, fault, &runs);
+            }
+        }
+    }
+    let speeds =
+        Vec::from_iter((Contender::value_variants().iter()).filter_map(|it| Some((it.title(), results.speed(*it)?))));
+    if !speeds.is_empty() {
+        let titles = Vec::from_iter(speeds.iter().map(|it| it.0)).join(" | ");
+        text += &format!(
+            "\n| Replicated / local | {titles} |\n{}|\n",
+            "|---".repeat(1 + speeds.len())
+        );
+        for (name, title) in WORKLOADS {
+            let cells = speeds.iter().map(|(_, speed)| {
+                let (own, local) = (speed.replicated[name], speed.local[name]);
+                let digits = usize::from(local < 100.0);
+                format!("{own:.digits$} / {local:.digits$} = {:.2} ×", own / local)
+            });
+            text += &format!("| {title} | {} |\n", Vec::from_iter(cells).join(" | "));
+        }
+    }
+    let setups = BTreeSet::from_iter(
+        results
+            .rows
+            .iter()
+            .map(|it| format!("{}: {}\n", it.contender.title(), it.setup)),
+    );
+    text + "\n" + &String::from_iter(setups)
+}
+
+/// Returns the median wait for a new call. `None` means that the median run had no answer.
+fn median_wait(runs: &[&Outcome]) -> Option<f64> {
+    let mut waits = Vec::from_iter(runs.iter().map(|it| it.new_call_s.unwrap_or(f64::INFINITY)));
+    waits.sort_by(f64::total_cmp);
+    Some(waits[waits.len() / 2]).filter(|it| it.is_finite())
+}
+
+pub(crate) fn chart(results: &Results) -> Result<String> {
+    let (faults, mut svg) = (Fault::value_variants(), String::new());
+    let root = SVGBackend::with_string(&mut svg, (820, 640)).into_drawing_area();
+    root.fill(&WHITE)?;
+    let (rows, longest) = (faults.len() as f64, PATIENCE.as_secs_f64());
+    let mut chart = ChartBuilder::on(&root)
+        .caption("Seconds until a new call is answered", ("sans-serif", 20))
+        .margin(10)
+        .x_label_area_size(30)
+        .y_label_area_size(170)
+        .build_cartesian_2d(0.0..longest * 1.4, 0.0..rows)?;
+    let label = |it: &f64| format!("{it}");
+    (chart.configure_mesh().disable_mesh().y_labels(0))
+        .x_label_formatter(&label)
+        .label_style(("sans-serif", 15))
+        .draw()?;
+    let font = |horizontal| TextStyle::from(("sans-serif", 15)).pos(Pos::new(horizontal, VPos::Center));
+    for (&fault, row) in faults.iter().zip(0..) {
+        let middle = rows - 0.5 - f64::from(row);
+        let (x, y) = chart.backend_coord(&(0.0, middle));
+        root.draw(&Text::new(fault.title(), (x - 8, y), font(HPos::Right)))?;
+        for ((&contender, colour), offset) in (Contender::value_variants().iter().zip(COLOURS)).zip([0.27, 0.0, -0.27])
+        {
+            let runs = results.outcomes(contender, fault);
+            if runs.is_empty() {
+                continue;
+            }
+            let (wait, y) = (median_wait(&runs), middle + offset);
+            let (end, area) = (wait.unwrap_or(longest).min(longest), chart.plotting_area());
+            area.draw(&Rectangle::new([(0.0, y - 0.12), (end, y + 0.12)], colour.filled()))?;
+            let text = format!("{}: {}", contender.title(), seconds(wait, "never"));
+            area.draw(&Text::new(text, (end + 0.7, y), font(HPos::Left)))?;
+        }
+    }
+    root.present()?;
+    drop(chart);
+    drop(root);
+    Ok(svg)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::results::{Measured, Row};
+
+    #[test]
+    fn saved_rows_come_back_and_every_run_is_shown() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("rows");
+        for (new_call_s, lost) in [(Some(4.0), 0), (None, 7), (Some(2.0), 0)] {
+            let outcome = Outcome {
+                new_call_s,
+                calls_survived: CALLS,
+                silence_s: Some(1.0),
+                synced: Some(Damage::default()),
+                unsynced: Some(Damage { lost, wrong: 0 }),
+                overlap_s: 0.0,
+                operator: None,
+            };
+            assert_eq!(outcome.is_harmless(), lost == 0);
+            let row = Row {
+                contender: Contender::Tuned,
+                setup: String::new(),
+                measured: Measured::Fault(Fault::CutLink, outcome),
+            };
+            Results::open(&file).unwrap().add(row).unwrap();
+        }
+        let results = Results::open(&file).unwrap();
+        let expected = "| Cut link | DRBD, tuned | 4.0, never, 2.0 | 5 | 1.0 | 0 | 0, 7, 0 | 0 | - |";
+        assert!(tables(&results).contains(expected), "{}", tables(&results));
+        assert!(chart(&results).unwrap().contains("DRBD, tuned: 4.0"));
+    }
+}
