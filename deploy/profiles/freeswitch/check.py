@@ -157,10 +157,22 @@ def check_tracking() -> Iterator[str]:
 
 def check_recordings(console: Console) -> Iterator[str]:
     """The notes' directory exists once the service has started with Holdfast's changes."""
-    if recordings.NOTES.exists() and (unnoted := recordings.unnoted(console)):
+    if not recordings.NOTES.exists():
+        return
+    unnoted, overdue = recordings.unnoted(console), recordings.overdue(console)
+    if unnoted or overdue:
         time.sleep(TRACKED_WITHIN_S)
         if unnoted & recordings.unnoted(console):
             yield "Some recordings would end at a failover, because the unit `recordings` does not note them. Run `holdfast pbx restart recordings`."
+        if paths := sorted(str(it.path()) for it in overdue & recordings.overdue(console)):
+            yield f"Some restored calls are not being recorded. Check that FreeSWITCH can create {paths[0]!r}, and read its log."
+    if any(it.is_assumed for it in recordings.read_all(recordings.RUNNING).values()):
+        yield (
+            "Some recordings are masked after a failover, because the unit `recordings` was not running and may have missed a mask. "
+            "This ends with their calls."
+        )
+    if any(recordings.COPIES.glob("*")):
+        yield f"Some recordings could not be renamed at a failover, and may have been overwritten. Move their copies out of {recordings.COPIES}."
 
 
 def main() -> None:

@@ -6,7 +6,8 @@ FreeSWITCH restores a call without its recordings, and overwrites the file if th
 2. Before FreeSWITCH starts, each noted file is renamed to NAME.until-TIME.EXT, and its note moves to `interrupted`.
 3. When the call is back, its recording goes on under the original name. It never opens a file that exists.
 4. It stays masked or paused, and the keys that do so work again, because somebody may be reading out a card number.
-5. A file whose recording has not gone on gets its name back.
+   FreeSWITCH cannot be asked about a mask, so a recording whose events were missed counts as masked.
+5. A file whose call has ended without a further recording gets its name back.
 
 prepare.py applies rule 2. The others need this file to run as a unit, which is ready before the calls are back.
 """
@@ -16,17 +17,20 @@ import hashlib
 import json
 import os
 import re
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from threading import Thread
+from threading import Event, Thread
 from typing import NamedTuple
 
 from switch import Console, become_owner, directory, quote
 
 NOTES = directory("db_dir") / "holdfast-recordings"
 RUNNING, INTERRUPTED = NOTES / "running", NOTES / "interrupted"
+# This has copies of the files that could not be renamed. check.py reports them.
+COPIES = NOTES / "copies"
 # For each action of `uuid_record` and of the applications `record_session_*`: the action that is in effect afterwards.
 MUTES = {"mask": "mask", "pause": "pause", "unmask": "", "resume": ""}
 MUTING_KEY = re.compile(r"(record_session_|uuid_record,\S+ )(mask|unmask|pause|resume)")
@@ -39,6 +43,8 @@ RESUME_EVERY_S = 0.02
 MOST_ARE_BACK_S = 10
 RETRY_AFTER_S = 1
 CONNECT_EVERY_S = 0.1
+# A starting FreeSWITCH takes calls a moment before this unit has connected. Nobody has masked a call that is this young.
+YOUNG_S = 5
 
 
 class Recording(NamedTuple):
@@ -49,6 +55,8 @@ class Recording(NamedTuple):
     muted_by: str = ""
     # The arguments of the leg's `bind_digit_action` that mask or pause a recording, one in each line.
     keys: str = ""
+    # True if `muted_by` is assumed, because events were missed.
+    is_assumed: bool = False
 
     def path(self) -> Path:
         return Path(re.sub(r"^(\{.*?\}|\[.*?\])+", "", self.target))
@@ -77,21 +85,53 @@ def write(recording: Recording) -> None:
         fresh.replace(note_of(recording.target))
 
 
+def read_all(notes: Path) -> dict[Path, Recording]:
+    return {note: recording for note in notes.glob("*") if (recording := read(note))}
+
+
+def targets_of(console: Console, leg: str) -> list[str]:
+    return re.findall(r"(?s)<function>session_record</function>\s*<target>(.*?)</target>", console.ask(f"uuid_buglist {leg}"))
+
+
 def in_progress(console: Console) -> Iterator[Recording]:
     for leg in (row["uuid"] for row in console.channels()):
-        listed = console.ask(f"uuid_buglist {leg}")
-        targets = re.findall(r"(?s)<function>session_record</function>\s*<target>(.*?)</target>", listed)
-        yield from filter(Recording.is_one_local_file, (Recording(leg, target) for target in targets))
+        yield from filter(Recording.is_one_local_file, (Recording(leg, target) for target in targets_of(console, leg)))
 
 
 def unnoted(console: Console) -> set[Recording]:
     return {it for it in in_progress(console) if not note_of(it.target).exists()}
 
 
+def overdue(console: Console) -> set[Recording]:
+    """Returns the interrupted recordings whose calls are back."""
+    legs = {row["uuid"] for row in console.channels() if row["state"] not in WAITING_STATES}
+    before = time.time() - MOST_ARE_BACK_S
+    with suppress(FileNotFoundError):
+        return {it for note, it in read_all(INTERRUPTED).items() if it.leg in legs and note.stat().st_ctime < before}
+    return set()
+
+
 def change_notes(leg: str, change: Callable[[Recording], Recording]) -> None:
-    for recording in filter(None, map(read, list(RUNNING.iterdir()))):
+    for recording in read_all(RUNNING).values():
         if recording.leg == leg:
             write(change(recording))
+
+
+def with_history(found: Recording) -> Recording:
+    """Adds what is noted about a recording that has been transferred to this leg, or was interrupted on it."""
+    note = note_of(found.target)
+    interrupted = read(INTERRUPTED / note.name)
+    known = read(note) or (interrupted if interrupted and interrupted.leg == found.leg else found)
+    return known._replace(leg=found.leg, keys=known.keys if known.leg == found.leg else "")
+
+
+def with_keys(recording: Recording, keys: str) -> Recording:
+    return recording._replace(keys="".join(f"{key}\n" for key in dict.fromkeys((recording.keys + keys).split("\n")[:-1])))
+
+
+def with_mute(recording: Recording, muted_by: str) -> Recording:
+    """An assumed mask stays assumed when this unit applies it."""
+    return recording if muted_by == recording.muted_by else recording._replace(muted_by=muted_by, is_assumed=False)
 
 
 def hear(event: dict[str, str], keys: dict[str, str]) -> None:
@@ -101,24 +141,33 @@ def hear(event: dict[str, str], keys: dict[str, str]) -> None:
         keys.pop(leg, None)
     elif name in ("MEDIA_BUG_START", "MEDIA_BUG_STOP"):
         target = event["Media-Bug-Target"]
-        known = read(note_of(target))
         # A transfer starts the recording on the new leg, with its mask, and then stops it on the old one.
         if name == "MEDIA_BUG_START":
-            write(Recording(leg, target, known.muted_by if known else "", keys.get(leg, "")))
-        elif known and known.leg == leg:
+            write(with_keys(with_history(Recording(leg, target)), keys.get(leg, "")))
+        elif (known := read(note_of(target))) and known.leg == leg:
             note_of(target).unlink()
     elif event.get("Application") == "bind_digit_action":
         key = event.get("Application-Data", "")
         # FreeSWITCH would expand a variable a second time.
         if MUTING_KEY.search(key) and not re.search(r"\$\{|[\r\n]", key):
             keys[leg] = f"{keys.get(leg, '')}{key}\n"
-            change_notes(leg, lambda it: it._replace(keys=keys[leg]))
+            change_notes(leg, lambda it: with_keys(it, keys[leg]))
     else:
         action = event.get("Application", "").rpartition("_")[2]
         if name == "API":
             leg, action, *_ = *event.get("API-Command-Argument", "").split(), "", ""
         if action.lower() in MUTES:
-            change_notes(leg, lambda it: it._replace(muted_by=MUTES[action.lower()]))
+            change_notes(leg, lambda it: with_mute(it, MUTES[action.lower()]))
+
+
+def catch_up(console: Console) -> None:
+    """Applies rules 1 and 4 to what has happened before the subscription."""
+    old = {row["uuid"] for row in console.channels() if int(row["created_epoch"]) < time.time() - YOUNG_S}
+    current = {note_of(it.target): with_history(it) for it in in_progress(console)}
+    for note in set(RUNNING.iterdir()) - set(current):
+        note.unlink()
+    for recording in current.values():
+        write(recording._replace(muted_by="mask", is_assumed=True) if recording.leg in old else recording)
 
 
 def follow() -> None:
@@ -128,30 +177,41 @@ def follow() -> None:
     names = ["MEDIA_BUG_START", "MEDIA_BUG_STOP", "API", "CHANNEL_EXECUTE", "CHANNEL_DESTROY"]
     events = Console().subscribe(names, wanted)
     RUNNING.mkdir(parents=True, exist_ok=True)
-    # The events up to the subscription have been missed.
-    current = {note_of(it.target): it for it in in_progress(Console())}
-    for note in set(RUNNING.iterdir()) - set(current):
-        note.unlink()
-    for note, recording in current.items():
-        write((read(note) or recording)._replace(leg=recording.leg))
-    Thread(target=resume_all, daemon=True).start()
+    catch_up(Console())
     keys: dict[str, str] = {}
-    for event in events:
-        hear(event, keys)
+    has_ended = Event()
+    Thread(target=resume_all, args=[has_ended], daemon=True).start()
+    try:
+        for event in events:
+            hear(event, keys)
+    finally:
+        has_ended.set()
 
 
 def set_aside() -> None:
     """Applies rule 2. The note moves last, so the next start repeats an interrupted attempt."""
     for notes in (RUNNING, INTERRUPTED):
         notes.mkdir(parents=True, exist_ok=True)
-    for note in list(RUNNING.iterdir()):
-        if recording := read(note):
-            path = recording.path()
-            try:
-                move(path, path.with_suffix(f".until-{time.time_ns() // 1_000_000}{path.suffix}"))
-            except OSError as error:
-                print(f"cannot rename the recording {str(path)!r}, so it does not go on: {error.strerror}")
-            note.replace(INTERRUPTED / note.name)
+    for note, recording in read_all(RUNNING).items():
+        path, now = recording.path(), time.time_ns() // 1_000_000
+        try:
+            move(path, path.with_suffix(f".until-{now}{path.suffix}"))
+        except OSError as error:
+            print(f"cannot rename the recording {str(path)!r}, so it is copied to {COPIES}: {error.strerror}")
+            keep_copy(path, COPIES / f"{path.stem[:50]}.until-{now}{path.suffix}")
+        note.replace(INTERRUPTED / note.name)
+
+
+def keep_copy(source: Path, copy: Path) -> None:
+    """A failure does not end the start, because the other recordings still have to be set aside."""
+    try:
+        COPIES.mkdir(exist_ok=True)
+        shutil.copyfile(source, copy)
+    except OSError as error:
+        # The file shows the failure to check.py.
+        with suppress(OSError):
+            copy.with_name(f"{copy.name}.incomplete").touch()
+        print(f"cannot copy the recording {str(source)!r}: {error.strerror}")
 
 
 def move(source: Path, destination: Path) -> None:
@@ -161,7 +221,7 @@ def move(source: Path, destination: Path) -> None:
 
 def restore_controls(console: Console, recording: Recording) -> bool:
     """Applies rule 4. Returns false if the recording has not quite begun."""
-    leg, target, muted_by, keys = recording
+    leg, target, muted_by, keys, _ = recording
     if muted_by and not console.ask(f"uuid_record {quote(leg)} {muted_by} {quote(target)}").startswith("+OK"):
         return False
     for key in keys.split("\n")[:-1]:
@@ -176,7 +236,9 @@ def resume(console: Console, recording: Recording, due: dict[Recording, float]) 
     if not state.startswith("CS_") or state in WAITING_STATES:
         return False
     if recording.path().exists():
-        return restore_controls(console, recording)
+        # The new note shows that FreeSWITCH records to the file, and carries the mask through the next kill.
+        noted = read(note_of(recording.target))
+        return noted is not None and noted.leg == recording.leg and restore_controls(console, recording)
     # The dialplan goes first, because two starts at once would both write to the file.
     runs_dialplan, now = state == "CS_EXECUTE" or bool(on_bridge), time.monotonic()
     if now >= due.setdefault(recording, now + (RETRY_AFTER_S if runs_dialplan else 0)):
@@ -189,23 +251,31 @@ def resume(console: Console, recording: Recording, due: dict[Recording, float]) 
 def give_name_back(path: Path) -> None:
     """Applies rule 5."""
     parts = path.parent.glob(f"{glob.escape(path.stem)}.until-*{glob.escape(path.suffix)}")
-    move(max(parts, default=path), path)
-
-
-def resume_all() -> None:
-    """The notes stay for the next attempt if FreeSWITCH ends meanwhile."""
+    # The part stays under its other name if this fails.
     with suppress(OSError):
-        console, began = Console(), time.monotonic()
-        waiting = {note: recording for note in INTERRUPTED.glob("*") if (recording := read(note))}
-        due: dict[Recording, float] = {}
-        while waiting and (elapsed := time.monotonic() - began) < RECOVERY_S:
-            for note in [note for note, recording in waiting.items() if resume(console, recording, due)]:
+        move(max(parts, default=path), path)
+
+
+def resume_all(has_ended: Event) -> None:
+    """Applies rules 3 to 5, and repeats whatever fails. check.py reports a call that waits for its recording."""
+    began, console = time.monotonic(), None
+    due: dict[Recording, float] = {}
+    waiting = None
+    while waiting != {} and not has_ended.is_set():
+        elapsed = time.monotonic() - began
+        try:
+            console, waiting = console or Console(), waiting or read_all(INTERRUPTED)
+            for note, recording in list(waiting.items()):
+                if not resume(console, recording, due):
+                    if elapsed < RECOVERY_S or console.ask(f"uuid_exists {recording.leg}") != "false":
+                        continue
+                    give_name_back(recording.path())
                 note.unlink(missing_ok=True)
                 del waiting[note]
-            time.sleep(RESUME_EVERY_S if elapsed < MOST_ARE_BACK_S else RETRY_AFTER_S)
-        for note, recording in waiting.items():
-            note.unlink(missing_ok=True)
-            give_name_back(recording.path())
+        except (OSError, ValueError):
+            # A late answer would be taken for that of the next request.
+            console = None
+        has_ended.wait(RESUME_EVERY_S if elapsed < MOST_ARE_BACK_S else RETRY_AFTER_S)
 
 
 def main() -> None:

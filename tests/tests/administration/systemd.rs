@@ -245,7 +245,9 @@ fn a_service_that_systemd_rejects_cannot_take_over() {
 
 #[test]
 fn a_shutdown_kills_a_service_that_was_given_restores_calls_while_it_ran() {
-    const HANGS_UP: &str = "[Service]
+    const HANGS_UP: &str = "[Unit]
+After=multi-user.target
+[Service]
 ExecStart=/bin/sh -c 'trap \"touch /root/hung-up; exit\" TERM; echo begun >>/var/lib/portsip/pbx.log; sleep infinity & wait'";
     const SLOW: &str = "[Unit]\nAfter=multi-user.target\n[Service]\nRemainAfterExit=yes\nExecStop=/bin/sleep 7";
     let machines = Machines::boot(CONFIGURATION, &[("pbx.service", HANGS_UP), ("slow.service", SLOW)]).unwrap();

@@ -155,9 +155,15 @@ impl Runner {
         match &self.control {
             Control::Ocf(ocf) => Option::clone(&ocf.not_installed.get())
                 .map(|why| format!("the resource agent of unit {name} answers that it is not installed here: {why}")),
-            Control::Systemd(systemd) if systemd.is_rejected().await => Some(format!(
-                "systemd rejects the service of unit {name} or a drop-in of it; `systemctl status` names the setting"
-            )),
+            Control::Systemd(systemd) => match systemd.is_rejected().await {
+                Ok(false) => None,
+                Ok(true) => Some(format!(
+                    "systemd rejects the service of unit {name} or a drop-in of it; `systemctl status` names the setting"
+                )),
+                Err(_) => Some(format!(
+                    "systemd does not answer on D-Bus about the service of unit {name}"
+                )),
+            },
             _ => None,
         }
     }

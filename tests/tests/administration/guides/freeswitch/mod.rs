@@ -308,7 +308,37 @@ fn a_recording_goes_on_with_its_mask_unless_it_was_stopped_and_is_never_overwrit
     run("pkill -STOP --full 'recordings[.]py'");
     control(111, "start");
     wait_output(active(machines), "holdfast status || true", "does not note them");
-    run("pkill -KILL --full 'recordings[.]py'; holdfast wait");
+    run("pkill -KILL --full 'recordings[.]py'");
+
+    // A mask may have been missed meanwhile, so only a recording that is unmasked afterwards goes on with audio.
+    let wait_status = |text: &str| wait_output(active(machines), "holdfast doctor || true", text);
+    wait_status("may have missed a mask");
+    control(103, "unmask");
+    // This file can be neither renamed nor started again.
+    run("mkdir locked; chown freeswitch locked");
+    run(&format!(
+        "{CONSOLE} \"uuid_record {} start {RECORDINGS}/locked/a.wav\"",
+        leg(111)
+    ));
+    survive(&calls, "start", || run("chown root locked"));
+    echo.hang_up().unwrap();
+    survive(&calls, "restart", || {
+        sh(active(machines), "holdfast pbx restart freeswitch")
+    });
+    assert_eq!([101, 103].map(has_audio), [false, true]);
+    wait_status("Move their copies");
+    wait_status("locked/a.wav");
+    run("cmp /var/lib/freeswitch/db/holdfast-recordings/copies/a.until-*.wav --ignore-initial 100 locked/a.wav");
+
+    // The recording goes on once its cause is gone, and the alarms end with the calls.
+    run("rm -r locked /var/lib/freeswitch/db/holdfast-recordings/copies; install -d -o freeswitch locked");
+    wait_output(active(machines), &format!("ls {RECORDINGS}/locked"), "a.wav");
+    run(&format!("{CONSOLE} \"uuid_kill {}\"", leg(111)));
+    for callee in [101, 107] {
+        control(callee, "unmask");
+    }
+    run("holdfast wait");
+    let names = &run(list);
 
     // These calls end unnoticed, so their files are set aside, and get their names back.
     run("pkill -STOP --full 'recordings[.]py'");

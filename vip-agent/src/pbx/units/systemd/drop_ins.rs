@@ -25,17 +25,17 @@ const DROP_IN: &str = "holdfast-binds.conf";
 const HELPER: &str = "holdfast-permit@";
 const SHUTDOWN_DELAY: &str = "holdfast-shutdown@";
 /// At a shutdown, systemd stops all services at once, which would hang up the calls. This unit stops before them, and
-/// waits while the agent looks for a successor and kills the service. Like the agent, it stops after the target, so that
-/// a slow service that follows the target does not use up its time.
+/// waits while the agent looks for a successor and kills the service. It tells the agent to stop, because systemd does so
+/// only after every service that follows `multi-user.target`. Those may be slow, or include the PBX.
 const SHUTDOWN_DELAY_TEXT: &str = "\
 # Written by Holdfast.
 [Unit]
 Description=Let Holdfast move the calls of %i before a shutdown
-Before=multi-user.target
 [Service]
 Type=oneshot
 Slice=system.slice
 RemainAfterExit=yes
+ExecStop=-/bin/sh -c 'systemctl is-system-running | grep -qx stopping && systemctl kill --kill-who=main vip-agent.service'
 ExecStop=-/usr/bin/timeout 5 /bin/sh -c 'while systemctl is-active --quiet %i.service; do sleep 0.05; done'
 ";
 pub(super) const TARGET: &str = "multi-user.target";

@@ -119,6 +119,7 @@ pub(crate) struct Systemd {
     known_cgroup: std::sync::Mutex<Option<std::path::PathBuf>>,
     /// The path of the unit's object, once its signals are followed.
     known_path: std::sync::Mutex<String>,
+    known_rejection: std::sync::Mutex<Option<bool>>,
 }
 
 impl Systemd {
@@ -128,6 +129,7 @@ impl Systemd {
             permit: permit::Permit::of(unit),
             known_cgroup: std::sync::Mutex::default(),
             known_path: std::sync::Mutex::default(),
+            known_rejection: std::sync::Mutex::default(),
         }
     }
 
@@ -357,8 +359,17 @@ impl Systemd {
     }
 
     /// Returns true if systemd has refused the unit's files. A service that is running goes on, but cannot start again.
-    pub(super) async fn is_rejected(&self) -> bool {
-        is_booted() && matches!(self.text("LoadState").await.as_deref(), Ok("bad-setting" | "error"))
+    /// The last answer counts while systemd does not answer, and there is an error if it never has.
+    pub(super) async fn is_rejected(&self) -> Result<bool> {
+        if !is_booted() {
+            return Ok(false);
+        }
+        let answer = self.text("LoadState").await;
+        let mut known = lock(&self.known_rejection);
+        match answer {
+            Ok(state) => Ok(*known.insert(matches!(state.as_str(), "bad-setting" | "error"))),
+            Err(error) => known.ok_or(error),
+        }
     }
 
     async fn state(&self) -> Result<String> {
