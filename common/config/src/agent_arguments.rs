@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 const HELP: &str = "\
-Stopping or restarting the agent on the active node stops the PBX, which interrupts calls.
+Stopping the agent on the active node causes a switchover, which interrupts calls. `systemctl restart vip-agent` does
+not affect calls, because the new agent adopts the running PBX and the VIP.
 
 SIGHUP reloads the [[unit]] sections. That interrupts calls only if it removes a unit or changes what a unit starts.
 

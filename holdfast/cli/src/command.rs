@@ -91,7 +91,7 @@ Example:
         after_help = "`stop` and `restart` interrupt all calls.\n\nExample:\n  holdfast pbx restart"
     )]
     Pbx(operate::Pbx),
-    /// Suspend restarts and failovers of the PBX, for example during its upgrade
+    /// Suspend restarts and failovers of the PBX, during work that would count as a fault
     #[command(subcommand, after_help = "Example:\n  holdfast maintenance on")]
     Maintenance(operate::Maintenance),
     /// Take a new VIP from another host

@@ -86,10 +86,10 @@ pub enum Backup {
     /// Run it on the active node. It shows what there is, and asks.
     #[command(after_help = "Example:\n  holdfast backup discard")]
     Discard(discard::Discard),
-    /// Set how old the last backup may be before health degrades, for all nodes. The default is 36h
+    /// Set how old the last backup may be before health degrades. `backup setup` chooses four intervals, from 1h to 36h
     #[command(after_help = "Examples:\n  holdfast backup expect 8d\n  holdfast backup expect never")]
     Expect {
-        /// A duration, or `never` if this cluster makes no backups any more
+        /// A duration, or `never` if this cluster makes no backups any more. It applies to all nodes
         #[arg(value_name = "AGE", value_parser = parse_age)]
         max_age_s: u64,
         #[command(flatten)]

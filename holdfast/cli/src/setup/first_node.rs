@@ -37,7 +37,7 @@ pub(super) struct Options {
     /// The cluster's name
     #[arg(long, value_name = "NAME", default_value = "pbx")]
     cluster: String,
-    /// The PBX that is installed on the servers: portsip, kamailio, asterisk, freeswitch, or a profile's directory. The first two start with empty data, and the others with `holdfast migrate`
+    /// The PBX of a new site: portsip, kamailio, asterisk, freeswitch, or a profile's directory. Setup starts the first two with empty data, and `holdfast migrate` adds the others afterwards. If the PBX already serves phones, use --no-vip instead
     #[arg(long, value_name = "PBX", value_parser = Profile::parse)]
     pub(super) profile: Option<Profile>,
     /// With `--profile kamailio`: the address that phones use, if a router maps it to the VIP
