@@ -11,7 +11,7 @@ scope=${1:-gate}
 pattern=${2:-}
 case $scope in
 gate) steps=6 HOLDFAST_PROFILE=dev ;;
-all) steps=8 HOLDFAST_PROFILE=release ;;
+all) steps=9 HOLDFAST_PROFILE=release ;;
 only) steps=2 HOLDFAST_PROFILE=dev ;;
 *) echo "usage: test.sh [all | only PATTERN]" >&2; exit 2 ;;
 esac
@@ -180,4 +180,5 @@ step "cluster tests that run alone" scripts/run-tests.sh 1 "$work/alone"
 # shellcheck disable=SC2016 # The inner shell expands its arguments.
 [[ -z ${beside:-} ]] || step "fuzzing" \
     bash -c 'tail --pid="$1" -f /dev/null; cat "$2"; exit "$(<"$2.status")"' - "$beside" "$work/fuzz"
+[[ $scope != all ]] || step "a power failure with Holdfast and with DRBD" scripts/compare.sh --quick
 finish

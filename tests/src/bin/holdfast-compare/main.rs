@@ -97,6 +97,7 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> Result<()> {
     let mut results = Results::open(&options.results)?;
+    results.refuse(|row| (row.slowdown != options.slowdown).then(|| format!("SLOWDOWN={}", row.slowdown)))?;
     let work = tempfile::Builder::new()
         .prefix("holdfast-compare-")
         .tempdir_in("/var/tmp")?;
@@ -180,15 +181,11 @@ impl Bench<'_> {
                 .filter(|_| fault.is_some())
                 .map_or_else(|| self.new_site(contender), Ok)?;
             let setup = format!(
-                "{}, Linux {}, timers × {}",
+                "{}, Linux {}",
                 contender.step(&site.guests, 0, "versions")?,
                 site.guests.run(0, "uname -r")?,
-                if contender == Contender::Vendor {
-                    1
-                } else {
-                    self.options.slowdown
-                },
             );
+            results.refuse(|row| (row.contender == contender && row.setup != setup).then(|| row.setup.clone()))?;
             let measured = match fault {
                 Some(fault) => Measured::Fault(fault, play::play(&site, fault).context(fault.title())?),
                 None => Measured::Speed(speed::measure(&site).context("measuring the speed")?),
@@ -200,6 +197,7 @@ impl Bench<'_> {
             results.add(Row {
                 contender,
                 setup,
+                slowdown: self.options.slowdown,
                 measured,
             })?;
         }

@@ -16,6 +16,8 @@ use crate::ledger::REPORT_PORT;
 const ASK_EVERY: Duration = Duration::from_millis(200);
 /// A guest has served without a break between two signs that are no further apart.
 const GAP_MAX: Duration = Duration::from_millis(500);
+/// A single sign during the other guest's service counts as this much overlap.
+const OVERLAP_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(crate) struct Seen {
@@ -47,7 +49,8 @@ impl Seen {
         });
         let pairs = first.iter().flat_map(|a| second.iter().map(move |b| (a, b)));
         pairs
-            .map(|(a, b)| a.1.min(b.1).saturating_duration_since(a.0.max(b.0)))
+            .filter_map(|(a, b)| a.1.min(b.1).checked_duration_since(a.0.max(b.0)))
+            .map(|it| it.max(OVERLAP_MIN))
             .sum()
     }
 
@@ -123,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unbroken_service_of_both_servers_counts_as_an_overlap() {
+    fn any_sign_of_one_server_during_the_service_of_the_other_counts_as_an_overlap() {
         let began = now();
         let overlap_ms = |first: &[u64], second: &[u64]| {
             let times = |all: &[u64]| Vec::from_iter(all.iter().map(|ms| began + Duration::from_millis(*ms)));
@@ -135,7 +138,8 @@ mod tests {
         };
         assert_eq!(overlap_ms(&[0, 100, 200], &[300, 400]), 0);
         assert_eq!(overlap_ms(&[0, 400, 800], &[500, 900]), 300);
-        assert_eq!(overlap_ms(&[0, 100, 5000], &[4800, 5200]), 0);
-        assert_eq!(overlap_ms(&[0, 100, 5000, 5100], &[50, 150, 4800, 5200]), 150);
+        assert_eq!(overlap_ms(&[0, 100, 5000], &[4800, 5200]), 100);
+        assert_eq!(overlap_ms(&[0, 100, 5000], &[4000, 6000]), 0);
+        assert_eq!(overlap_ms(&[0, 200, 5000, 5100], &[50, 250, 4800, 5200]), 250);
     }
 }

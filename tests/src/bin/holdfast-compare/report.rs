@@ -91,12 +91,14 @@ pub(crate) fn tables(results: &Results) -> String {
             text += &format!("| {title} | {} |\n", Vec::from_iter(cells).join(" | "));
         }
     }
-    let setups = BTreeSet::from_iter(
-        results
-            .rows
-            .iter()
-            .map(|it| format!("{}: {}\n", it.contender.title(), it.setup)),
-    );
+    let setups = BTreeSet::from_iter(results.rows.iter().map(|it| {
+        let factor = if it.contender == Contender::Vendor {
+            1
+        } else {
+            it.slowdown
+        };
+        format!("{}: {}, timers × {factor}\n", it.contender.title(), it.setup)
+    }));
     text + "\n" + &String::from_iter(setups)
 }
 
@@ -170,6 +172,7 @@ mod tests {
             let row = Row {
                 contender: Contender::Tuned,
                 setup: String::new(),
+                slowdown: 1,
                 measured: Measured::Fault(Fault::CutLink, outcome),
             };
             Results::open(&file).unwrap().add(row).unwrap();

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::contender::Contender;
@@ -22,8 +22,10 @@ pub(crate) enum Measured {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Row {
     pub contender: Contender,
-    /// The versions of the contender and the kernel, and the factor of its timers.
+    /// The versions of the contender and the kernel.
     pub setup: String,
+    /// The run's factor for the timers of Holdfast and the tuned rival.
+    pub slowdown: u32,
     pub measured: Measured,
 }
 
@@ -46,6 +48,17 @@ impl Results {
             rows: (1..).zip(text.lines()).map(parse).collect::<Result<_>>()?,
             file: file.to_owned(),
         })
+    }
+
+    /// Fails if a saved row does not fit the run that would be added to it. `differs` describes the row in that case.
+    pub(crate) fn refuse(&self, differs: impl Fn(&Row) -> Option<String>) -> Result<()> {
+        if let Some(other) = self.rows.iter().find_map(differs) {
+            bail!(
+                "{} has rows that were measured with {other}; delete the file to begin again",
+                self.file.display()
+            );
+        }
+        Ok(())
     }
 
     pub(crate) fn add(&mut self, row: Row) -> Result<()> {

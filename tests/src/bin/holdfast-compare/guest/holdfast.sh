@@ -39,6 +39,6 @@ is-redundant)
 move) holdfast switchover "$2" ;;
 volume) echo /var/lib/holdfast ;;
 describe) holdfast status --verbose ;;
-versions) holdfast --version ;;
+versions) echo "$(holdfast --version), build $(cat /usr/bin/{holdfast,vip-agent} | sha256sum | cut --characters=-8)" ;;
 *) exit 2 ;;
 esac
