@@ -6,6 +6,7 @@
 //! | `install SLOWDOWN SHARED` | each guest | Sets the guest up, with its timers lengthened by a factor. |
 //! | `start` | n1 | Completes the cluster. |
 //! | `is-redundant` | the serving guest | Succeeds if the other server could take over, and the third guest votes. |
+//! | `forget-failures` | the serving guest | Keeps one row's failures from counting in the next. |
 //! | `move GUEST` | the serving guest | Moves the PBX, and waits for that. |
 //! | `volume` | each guest | Prints where the file system with the PBX's data is mounted, if it is. |
 //! | `describe`, `versions` | any guest | Print the cluster's state, and the programs' versions. |
@@ -34,6 +35,11 @@ impl Contender {
             Self::Tuned => "DRBD, tuned",
             Self::Holdfast => "Holdfast",
         }
+    }
+
+    /// Returns by how much this run lengthens the contender's timers. The vendor's are long enough as they are.
+    pub(crate) fn factor(self, slowdown: u32) -> u32 {
+        if self == Self::Vendor { 1 } else { slowdown }
     }
 
     pub(crate) fn step(self, guests: &Guests, guest: usize, step: &str) -> Result<String> {

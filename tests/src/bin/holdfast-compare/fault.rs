@@ -107,7 +107,7 @@ fn volumes(site: &Site) -> impl Iterator<Item = (usize, String)> {
 fn fill(site: &Site, server: usize) -> Result<()> {
     let free_mib: u64 = (site.guests.run(
         server,
-        &format!("df --block-size 1M --output=avail {MOUNT} | tail -n 1"),
+        &format!("df --block-size 1M --output=avail {MOUNT}/recordings | tail -n 1"),
     )?)
     .parse()?;
     for (guest, volume) in volumes(site) {

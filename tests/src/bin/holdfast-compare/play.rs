@@ -17,7 +17,8 @@ use crate::site::{CALLS, Site, audible};
 const STEADY: Duration = Duration::from_secs(5);
 /// A full disk harms the PBX only when one of its files has to grow.
 const FULL_FOR: Duration = Duration::from_secs(30);
-/// An operator must act if no call is answered for this long, or if the cluster takes twice as long to be redundant again.
+/// An operator must act if no call is answered for this long, times the factor of the contender's timers, or if the cluster
+/// takes twice this time to be redundant again.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 const DIAL_PAUSE: Duration = Duration::from_millis(300);
 
@@ -64,15 +65,16 @@ impl Answers {
     }
 
     /// Returns false if no further call is answered.
-    fn wait_for_next(&self) -> bool {
+    fn wait_for_next(&self, site: &Site) -> bool {
         let since = now();
         let is_answered = || Ok(self.all().last().filter(|it| **it > since).map(drop));
-        wait_for("a new call", PATIENCE, is_answered).is_ok()
+        wait_for("a new call", site.factor * PATIENCE, is_answered).is_ok()
     }
 }
 
 pub(crate) fn play(site: &Site, fault: Fault) -> Result<Outcome> {
     let server = site.wait_redundant(2 * PATIENCE)?;
+    site.contender.step(&site.guests, server, "forget-failures")?;
     site.observer.forget();
     let calls = site.start_calls()?;
     pause(STEADY);
@@ -91,19 +93,19 @@ pub(crate) fn play(site: &Site, fault: Fault) -> Result<Outcome> {
 }
 
 fn measure(site: &Site, fault: Fault, server: usize, calls: &[Call], answers: &Answers) -> Result<Outcome> {
-    ensure!(answers.wait_for_next(), "no new call is answered before the fault");
+    ensure!(answers.wait_for_next(site), "no new call is answered before the fault");
     let began = now();
     fault.cause(site, server).context("causing the fault")?;
-    let has_recovered = answers.wait_for_next() && {
+    let has_recovered = answers.wait_for_next(site) && {
         pause(if fault == Fault::FullDisk { FULL_FOR } else { STEADY });
-        answers.wait_for_next()
+        answers.wait_for_next(site)
     };
     // A call that is silent until an operator acts has not survived.
     let unaided = (!has_recovered).then(|| audible(calls));
     fault.end(site, server).context("ending the fault")?;
     pause(STEADY);
     let redundant = site.wait_redundant(2 * PATIENCE);
-    let is_serving = answers.wait_for_next();
+    let is_serving = answers.wait_for_next(site);
     let (survivors, ended) = (unaided.unwrap_or_else(|| audible(calls)), now());
     let longest_wait = answers.all().windows(2).map(|pair| pair[1] - pair[0]).max();
     let overlap = site.observer.seen().overlap();

@@ -10,8 +10,8 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 use crate::contender::Contender;
 use crate::fault::Fault;
 use crate::ledger::Damage;
-use crate::play::{Outcome, PATIENCE};
-use crate::results::Results;
+use crate::play::Outcome;
+use crate::results::{Measured, Results};
 use crate::site::CALLS;
 use crate::speed::WORKLOADS;
 
@@ -92,34 +92,37 @@ pub(crate) fn tables(results: &Results) -> String {
         }
     }
     let setups = BTreeSet::from_iter(results.rows.iter().map(|it| {
-        let factor = if it.contender == Contender::Vendor {
-            1
-        } else {
-            it.slowdown
-        };
+        let factor = it.contender.factor(it.slowdown);
         format!("{}: {}, timers × {factor}\n", it.contender.title(), it.setup)
     }));
     text + "\n" + &String::from_iter(setups)
 }
 
-/// Returns the median wait for a new call. `None` means that the median run had no answer.
-fn median_wait(runs: &[&Outcome]) -> Option<f64> {
-    let mut waits = Vec::from_iter(runs.iter().map(|it| it.new_call_s.unwrap_or(f64::INFINITY)));
-    waits.sort_by(f64::total_cmp);
-    Some(waits[waits.len() / 2]).filter(|it| it.is_finite())
+/// Returns the longest wait for a new call. `None` means that a run had no answer.
+fn longest_wait(runs: &[&Outcome]) -> Option<f64> {
+    runs.iter()
+        .try_fold(0.0, |longest, it| Some(it.new_call_s?.max(longest)))
 }
 
 pub(crate) fn chart(results: &Results) -> Result<String> {
     let (faults, mut svg) = (Fault::value_variants(), String::new());
     let root = SVGBackend::with_string(&mut svg, (820, 640)).into_drawing_area();
     root.fill(&WHITE)?;
-    let (rows, longest) = (faults.len() as f64, PATIENCE.as_secs_f64());
+    let waits = results.rows.iter().filter_map(|row| match &row.measured {
+        Measured::Fault(_, outcome) => outcome.new_call_s,
+        Measured::Speed(_) => None,
+    });
+    // A bar of this length stands for no answer.
+    let (rows, longest) = (faults.len() as f64, 1.15 * waits.fold(1.0, f64::max));
     let mut chart = ChartBuilder::on(&root)
-        .caption("Seconds until a new call is answered", ("sans-serif", 20))
+        .caption(
+            "Seconds until a new call is answered in user-mode Linux, worst run",
+            ("sans-serif", 20),
+        )
         .margin(10)
         .x_label_area_size(30)
         .y_label_area_size(170)
-        .build_cartesian_2d(0.0..longest * 1.4, 0.0..rows)?;
+        .build_cartesian_2d(0.0..longest * 1.5, 0.0..rows)?;
     let label = |it: &f64| format!("{it}");
     (chart.configure_mesh().disable_mesh().y_labels(0))
         .x_label_formatter(&label)
@@ -136,11 +139,11 @@ pub(crate) fn chart(results: &Results) -> Result<String> {
             if runs.is_empty() {
                 continue;
             }
-            let (wait, y) = (median_wait(&runs), middle + offset);
-            let (end, area) = (wait.unwrap_or(longest).min(longest), chart.plotting_area());
+            let (wait, y) = (longest_wait(&runs), middle + offset);
+            let (end, area) = (wait.unwrap_or(longest), chart.plotting_area());
             area.draw(&Rectangle::new([(0.0, y - 0.12), (end, y + 0.12)], colour.filled()))?;
             let text = format!("{}: {}", contender.title(), seconds(wait, "never"));
-            area.draw(&Text::new(text, (end + 0.7, y), font(HPos::Left)))?;
+            area.draw(&Text::new(text, (end + 0.01 * longest, y), font(HPos::Left)))?;
         }
     }
     root.present()?;
@@ -152,7 +155,7 @@ pub(crate) fn chart(results: &Results) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::results::{Measured, Row};
+    use crate::results::Row;
 
     #[test]
     fn saved_rows_come_back_and_every_run_is_shown() {
@@ -180,6 +183,6 @@ mod tests {
         let results = Results::open(&file).unwrap();
         let expected = "| Cut link | DRBD, tuned | 4.0, never, 2.0 | 5 | 1.0 | 0 | 0, 7, 0 | 0 | - |";
         assert!(tables(&results).contains(expected), "{}", tables(&results));
-        assert!(chart(&results).unwrap().contains("DRBD, tuned: 4.0"));
+        assert!(chart(&results).unwrap().contains("DRBD, tuned: never"));
     }
 }

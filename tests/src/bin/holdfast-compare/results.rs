@@ -54,7 +54,7 @@ impl Results {
     pub(crate) fn refuse(&self, differs: impl Fn(&Row) -> Option<String>) -> Result<()> {
         if let Some(other) = self.rows.iter().find_map(differs) {
             bail!(
-                "{} has rows that were measured with {other}; delete the file to begin again",
+                "{} has rows that were measured with {other}; use that again, or delete the file",
                 self.file.display()
             );
         }

@@ -21,6 +21,8 @@ const AUDIO_LIMIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Site {
     pub contender: Contender,
+    /// The factor of the contender's timers.
+    pub factor: u32,
     pub observer: Observer,
     network: Network,
     /// The callers and their callees. The last pair makes the new calls.
@@ -32,6 +34,7 @@ impl Site {
     pub(crate) fn set_up(guests: Running, contender: Contender, slowdown: u32) -> Result<Self> {
         let mut site = Self {
             contender,
+            factor: contender.factor(slowdown),
             observer: Observer::start(&guests)?,
             network: Network::new(guests.netns().clone(), PHONES, VIP),
             lines: Vec::new(),

@@ -120,6 +120,7 @@ case $1 in
 share) head --bytes 256 /dev/urandom | base64 --wrap=0 ;;
 install)
     mkdir -p /var/lib/pbx
+    echo "$2" >/etc/slowdown
     install_services
     tune_kernel
     install_drbd "$2"
@@ -132,13 +133,14 @@ start)
     drbdadm primary pbx
     # A discard of the whole device would fill the activity log, so the first crash would resync everything.
     mkfs.xfs -q -K /dev/drbd1
+    prepare_volume
     drbdadm secondary pbx
     until all_are_online 2>/dev/null; do sleep 1; done
     # With one processor, Pacemaker would run at most two actions at once. A real server has more.
     cibadmin --modify --scope configuration --xml-pipe <<END
 <configuration>
-<crm_config>$(properties)$(pairs cluster_property_set unthrottled node-action-limit=8 load-threshold=1000%)</crm_config>
-<resources>$(resources)</resources>
+<crm_config>$(properties)$(pairs cluster_property_set unthrottled node-action-limit=8 load-threshold=100000%)</crm_config>
+<resources>$(resources "$(</etc/slowdown)")</resources>
 <constraints>
 <rsc_location id="n3-only-votes" rsc-pattern="!power" node="n3" score="-INFINITY" resource-discovery="never"/>
 $(constraints)
@@ -148,20 +150,24 @@ $(constraints)
 END
     ;;
 is-redundant)
-    # A resync needs no operator, however long it takes.
-    while grep --quiet cs:Sync /proc/drbd; do sleep 1; done
+    # A resync needs no operator, however long it takes. The handler that lifts the ban starts only after it.
+    if grep --quiet cs:Sync /proc/drbd; then
+        while grep --quiet cs:Sync /proc/drbd; do sleep 1; done
+        timeout 30 sh -c 'while cibadmin --query | grep --quiet drbd-fence-by-handler; do sleep 2; done'
+    fi
     grep --quiet 'cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate' /proc/drbd
     all_are_online
     # A ban or a failure without end would prevent the next failover.
     if cibadmin --query | grep --extended-regexp 'drbd-fence-by-handler|name="fail-count-[^>]*INFINITY'; then exit 1; fi
     crm_resource --wait --timeout 2s
     ;;
+forget-failures) crm_resource --cleanup ;;
 move)
     crm_resource --move --resource data --promoted --node "$2"
     crm_resource --wait --timeout 120s
     crm_resource --clear --resource data
     ;;
-volume) ! mountpoint --quiet /var/lib/pbx || echo /var/lib/pbx ;;
+volume) ! mountpoint --quiet /var/lib/pbx || echo /var/lib/pbx/recordings ;;
 describe)
     cat /proc/drbd
     crm_mon --one-shot --inactive --failcounts

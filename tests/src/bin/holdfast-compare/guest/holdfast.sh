@@ -2,6 +2,21 @@
 # The contender Holdfast. Usage: holdfast.sh STEP [ARGUMENT...]; contender.rs describes the steps.
 set -euo pipefail
 
+# Multiplies the interval and the timeout of each unit's probe, and adds them where the defaults would apply.
+lengthen_probes() {
+    awk -v factor="$1" '
+        function add_defaults() {
+            if (has_probe && !has["health_every_ms"]) print "health_every_ms = " 1000 * factor
+            if (has_probe && !has["health_timeout_ms"]) print "health_timeout_ms = " 5000 * factor
+            has_probe = has["health_every_ms"] = has["health_timeout_ms"] = 0
+        }
+        /^\[/ { add_defaults() }
+        /^health_(command|sip) / { has_probe = 1 }
+        /^health_(every|timeout)_ms / { has[$1] = 1; $3 *= factor }
+        { print }
+        END { add_defaults() }'
+}
+
 case $1 in
 share)
     holdfast init --cluster compare --node n1=10.0.0.131 --node n2=10.0.0.132 --node n3=10.0.0.133 --priority n3=0 \
@@ -12,6 +27,7 @@ install)
     mkdir -p /root/cluster /var/lib/holdfast /var/lib/pbx
     base64 --decode <<<"$3" | tar --extract --gzip --directory /root/cluster
     cp --archive "/root/cluster/$(uname -n)/." /etc/holdfast
+    lengthen_probes "$2" <"/root/cluster/$(uname -n)/holdfast.toml" >/etc/holdfast/holdfast.toml
     for setting in election_ticks=20 disk_stall_ms=3000; do
         line="${setting%=*} = $((${setting#*=} * $2))"
         sed --in-place "s/^#\? *${setting%=*} = ${setting#*=}\b/$line/" /etc/holdfast/holdfast.toml
@@ -36,6 +52,7 @@ is-redundant)
         holdfast wait --timeout 0 --node "$node"
     done
     ;;
+forget-failures) holdfast clear ;;
 move) holdfast switchover "$2" ;;
 volume) echo /var/lib/holdfast ;;
 describe) holdfast status --verbose ;;

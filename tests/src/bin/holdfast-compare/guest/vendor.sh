@@ -8,6 +8,8 @@ stop_timeout() { echo 1; }
 
 tune_kernel() { :; }
 
+prepare_volume() { :; }
+
 # The kit keeps Corosync's default timers.
 totem_settings() { :; }
 
