@@ -31,7 +31,7 @@ drbd_settings() {
         after-sb-0pri discard-zero-changes; after-sb-1pri consensus; after-sb-2pri disconnect;
     }
     disk { fencing resource-and-stonith; on-io-error detach; al-extents 3389; c-min-rate 4M; c-max-rate 300M; c-fill-target 1M; }
-    handlers { fence-peer /usr/lib/drbd/crm-fence-peer.sh; after-resync-target /usr/lib/drbd/crm-unfence-peer.sh; }"
+    handlers { fence-peer /opt/compare/fence-peer; after-resync-target /usr/lib/drbd/crm-unfence-peer.sh; }"
 }
 
 # A quota for the recordings is the counterpart of Holdfast's floor.
