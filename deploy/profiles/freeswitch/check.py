@@ -168,7 +168,7 @@ def check_recordings(console: Console) -> Iterator[str]:
             yield f"Some restored calls are not being recorded. Check that FreeSWITCH can create {paths[0]!r}, and read its log."
     if any(it.is_assumed for it in recordings.read_all(recordings.RUNNING).values()):
         yield (
-            "Some recordings are masked after a failover, because the unit `recordings` was not running and may have missed a mask. "
+            "A failover would mask some recordings, or has done so, because the unit `recordings` was not running and may have missed a mask. "
             "This ends with their calls."
         )
     if any(recordings.COPIES.glob("*")):

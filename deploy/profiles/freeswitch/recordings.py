@@ -86,7 +86,12 @@ def write(recording: Recording) -> None:
 
 
 def read_all(notes: Path) -> dict[Path, Recording]:
-    return {note: recording for note in notes.glob("*") if (recording := read(note))}
+    """Raises an I/O error, which `glob` hides in newer versions of Python."""
+    try:
+        found = list(notes.iterdir())
+    except FileNotFoundError:
+        return {}
+    return {note: recording for note in found if (recording := read(note))}
 
 
 def targets_of(console: Console, leg: str) -> list[str]:
