@@ -101,11 +101,10 @@ async fn publish(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Mo
         let looked = tokio::task::spawn_blocking(move || (supervisor.look(), supervisor)).await;
         let Ok((mut all, returned)) = looked else { return };
         supervisor = returned;
-        track_outages(
-            &procedures::of_node(&register.current(), &local.node().name),
-            &mut all,
-            &monitor,
-        );
+        let before = procedures::of_node(&register.current(), &local.node().name);
+        for (command, duration_ms) in track_outages(&before, &mut all, monitor.pbx_healthy_unix_ms(), unix_ms()) {
+            monitor.record_outage(&command, duration_ms);
+        }
         let value = match all.is_empty() {
             true => String::new(),
             false => serde_json::json!(all).to_string(),
@@ -122,20 +121,26 @@ async fn publish(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Mo
     }
 }
 
-/// Notes since when each procedure keeps the PBX down, and records each such outage when it ends. The register has the
-/// earlier progress, so this outlasts the restarts of the daemon that a procedure causes.
-fn track_outages(before: &[Progress], now: &mut [Progress], monitor: &Monitor) {
+/// Notes since when each procedure keeps the PBX down, and returns the command and the duration of each outage that has
+/// ended. An outage includes the PBX's start, unless the procedure ends first or is undone, which may start the PBX outside
+/// the cluster. The register has the earlier progress, so this outlasts the restarts of the daemon that a procedure causes.
+fn track_outages(before: &[Progress], now: &mut [Progress], healthy_unix_ms: u64, unix_ms: u64) -> Vec<(String, u64)> {
     for progress in now.iter_mut().filter(|it| it.is_down) {
-        let earlier = before
-            .iter()
-            .find(|it| it.command == progress.command && it.down_since_unix_ms > 0);
-        progress.down_since_unix_ms = earlier.map_or_else(unix_ms, |it| it.down_since_unix_ms);
+        progress.down_since_unix_ms = unix_ms;
     }
+    let mut ended = Vec::new();
     for earlier in before.iter().filter(|it| it.down_since_unix_ms > 0) {
-        if !now.iter().any(|it| it.command == earlier.command && it.is_down) {
-            monitor.record_outage(&earlier.command, unix_ms().saturating_sub(earlier.down_since_unix_ms));
+        let since = earlier.down_since_unix_ms;
+        let has_started = healthy_unix_ms >= since;
+        match now.iter_mut().find(|it| it.command == earlier.command) {
+            Some(it) if it.is_down || !(has_started || it.is_undoing) => it.down_since_unix_ms = since,
+            _ => {
+                let end = if has_started { healthy_unix_ms } else { unix_ms };
+                ended.push((earlier.command.clone(), end.min(unix_ms).saturating_sub(since)));
+            }
         }
     }
+    ended
 }
 
 /// Asks each unfinished procedure that no process is running to undo itself if it still can, and tells the monitor
@@ -269,4 +274,34 @@ fn start(files: &Files, config_file: &Path) -> io::Result<Child> {
         .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())
         .spawn()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_lasts_until_the_pbx_is_healthy_again() {
+        let progress = |is_down, is_undoing| {
+            vec![Progress {
+                command: "migrate".to_owned(),
+                is_down,
+                is_undoing,
+                ..Progress::default()
+            }]
+        };
+        let outage = |ms| [("migrate".to_owned(), ms)];
+        let (mut stopped, mut starting, mut started) =
+            (progress(true, false), progress(false, false), progress(false, false));
+        assert_eq!(track_outages(&[], &mut stopped, 500, 1000), []);
+        assert_eq!(track_outages(&stopped, &mut starting, 500, 3000), []);
+        assert_eq!(track_outages(&starting, &mut started, 8000, 9000), outage(7000));
+        assert_eq!(track_outages(&started, &mut [], 8000, 20_000), []);
+
+        assert_eq!(track_outages(&starting, &mut [], 0, 5000), outage(4000));
+        assert_eq!(
+            track_outages(&stopped, &mut progress(false, true), 0, 4000),
+            outage(3000)
+        );
+    }
 }

@@ -194,6 +194,20 @@ impl Monitor {
         self.record(Draft::new(kind::DRILL_FAILED, Severity::Warning, message));
     }
 
+    /// Returns when the units last became healthy on the active node, or 0.
+    #[doc(hidden)]
+    pub fn pbx_healthy_unix_ms(&self) -> u64 {
+        let of = |it: Arc<Snapshot>| {
+            Some(
+                report::view::Cluster::of(&it.status)
+                    .active()?
+                    .agent()?
+                    .units_healthy_unix_ms,
+            )
+        };
+        self.snapshot().and_then(of).unwrap_or(0)
+    }
+
     /// Records that a procedure has stopped keeping the PBX down.
     #[doc(hidden)]
     pub fn record_outage(&self, command: &str, duration_ms: u64) {
