@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    /// The PBX is served, and both standbys could take over.
+    /// The PBX is served, all three nodes are up, and a standby could take over.
     Ok,
     /// The PBX is served, but redundancy is reduced or an operator should act.
     Degraded,

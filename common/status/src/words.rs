@@ -40,12 +40,16 @@ pub fn seconds(ms: u64) -> String {
     format!("{}.{:02} s", ms / 1000, ms % 1000 / 10)
 }
 
-/// `5 s`, `1 min 20 s`, `3 h 2 min`.
+/// `5 s`, `1 min 20 s`, `3 h 2 min`, `365 days`, `2 days 5 h`.
 pub fn duration(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds} s"),
         60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
-        _ => format!("{} h {} min", seconds / 3600, seconds % 3600 / 60),
+        3600..172_800 => format!("{} h {} min", seconds / 3600, seconds % 3600 / 60),
+        _ => match (seconds / 86_400, seconds % 86_400 / 3600) {
+            (days, 0) => format!("{days} days"),
+            (days, hours) => format!("{days} days {hours} h"),
+        },
     }
 }
 
@@ -117,6 +121,8 @@ mod tests {
         assert_eq!(bytes(u64::MAX), "16777215.9 TiB");
         assert_eq!(behind(0, 0), "0 B");
         assert_eq!(behind(2 << 20, 3204), "2.0 MiB, 3.20 s");
+        let durations = [59, 3660, 47 * 3600, 53 * 3600, 365 * 86_400].map(duration);
+        assert_eq!(durations, ["59 s", "1 h 1 min", "47 h 0 min", "2 days 5 h", "365 days"]);
         assert_eq!(count(1, "file"), "1 file");
         assert_eq!([list(&["a"]), list(&["a", "b", "c"])], ["a", "a, b and c"]);
     }
