@@ -22,6 +22,8 @@ use crate::clock::{self, BootMs};
 
 const SYSTEMD: &str = "/etc/systemd/system";
 const DROP_IN: &str = "holdfast-binds.conf";
+/// The package's `postrm` creates this file when it disables the services for a release that cannot grant permits.
+const DOWNGRADED: &str = "/run/holdfast-downgraded";
 const HELPER: &str = "holdfast-permit@";
 const SHUTDOWN_DELAY: &str = "holdfast-shutdown@";
 /// At a shutdown, systemd stops all services at once, which would hang up the calls. This unit stops before them, and
@@ -68,7 +70,7 @@ pub(crate) struct DropIns {
 impl DropIns {
     /// This may wait for systemd.
     pub(crate) fn keep(&mut self, mount: &Path, wanted: &[Conditions]) -> Result<()> {
-        if !super::is_booted() {
+        if !super::is_booted() || Path::new(DOWNGRADED).exists() {
             return Ok(());
         }
         // The first line tells this node's drop-ins from those of another agent on the same machine.
