@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Brings a fresh Debian 12 or Ubuntu 24.04 to where `make demo` and `make test` work; installs only what is missing.
+# Brings a fresh Debian 12, Debian 13 or Ubuntu 24.04 to where `make demo` and `make test` work; installs only what is missing.
 # Everything but the Rust toolchain comes from the distribution's packages.
 set -euo pipefail
 
@@ -34,6 +34,8 @@ packages=(
 if [[ ${1:-} == all ]] && grep --quiet --line-regexp 'ID=debian' /etc/os-release; then
     packages+=(chromium fonts-dejavu-core)
 fi
+# debootstrap verifies Debian 13 with these keys, which Ubuntu does not install by default.
+[[ ${1:-} != all ]] || packages+=(debian-archive-keyring)
 oldest_rust=1.88
 
 missing_packages() {

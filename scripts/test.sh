@@ -11,7 +11,7 @@ scope=${1:-gate}
 pattern=${2:-}
 case $scope in
 gate) steps=6 HOLDFAST_PROFILE=dev ;;
-all) steps=9 HOLDFAST_PROFILE=release ;;
+all) steps=10 HOLDFAST_PROFILE=release ;;
 only) steps=2 HOLDFAST_PROFILE=dev ;;
 *) echo "usage: test.sh [all | only PATTERN]" >&2; exit 2 ;;
 esac
@@ -177,6 +177,10 @@ if [[ $scope == all ]]; then
 fi
 step "cluster tests, $cluster_jobs at a time" scripts/run-tests.sh "$cluster_jobs" "$work/shared"
 step "cluster tests that run alone" scripts/run-tests.sh 1 "$work/alone"
+if [[ $scope == all ]]; then
+    names_in tests/debian-13.txt | cluster_jobs_for >"$work/debian-13"
+    step "booted machines with Debian 13" env HOLDFAST_SUITE=trixie scripts/run-tests.sh 1 "$work/debian-13"
+fi
 # shellcheck disable=SC2016 # The inner shell expands its arguments.
 [[ -z ${beside:-} ]] || step "fuzzing" \
     bash -c 'tail --pid="$1" -f /dev/null; cat "$2"; exit "$(<"$2.status")"' - "$beside" "$work/fuzz"

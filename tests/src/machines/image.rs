@@ -1,5 +1,4 @@
-//! Minimal root file systems of the host's distribution. Each image is built once and shared by the machines of all
-//! tests.
+//! Minimal root file systems. Each image is built once and shared by the machines of all tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -43,7 +42,11 @@ fn publish(root: &Path, image: PathBuf) -> Result<PathBuf> {
     }
 }
 
+/// Returns the codename of the host's distribution, unless `HOLDFAST_SUITE` names another.
 fn suite() -> Result<String> {
+    if let Some(suite) = std::env::var("HOLDFAST_SUITE").ok().filter(|it| !it.is_empty()) {
+        return Ok(suite);
+    }
     let release = fs::read_to_string("/etc/os-release").context("reading /etc/os-release")?;
     let name = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
     Ok(name
