@@ -41,7 +41,7 @@ help:
 	@echo "make digest      Measure the cost of the replica digest (root)"
 	@echo "make archive-bench  Measure the reindex and the audit of a slow archive (root)"
 	@echo "make backup-bench  Measure an unchanged backup of 10,000 and 100,000 files (root)"
-	@echo "make outage-bench  Measure the outage of migrate and leave (root)"
+	@echo "make outage-bench  Measure the outage of migrate, failovers and leave with Asterisk (root)"
 	@echo "make many        Measure memory and failover with ten million files (root)"
 	@echo
 	@echo "The other targets run this one when needed:"

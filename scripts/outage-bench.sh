@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures how long `holdfast migrate` and `holdfast leave` keep an Asterisk on booted machines from answering.
+# Measures how long `holdfast migrate`, failovers and `holdfast leave` keep an Asterisk on booted machines from answering.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh

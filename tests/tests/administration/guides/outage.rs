@@ -1,5 +1,5 @@
-//! A benchmark: how long a phone gets no answer during `holdfast migrate` and `holdfast leave`, next to a plain restart
-//! of the same Asterisk.
+//! A benchmark: how long a phone gets no answer during `holdfast migrate`, failovers and `holdfast leave`, next to a plain
+//! restart of the same Asterisk.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,9 +11,14 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// A phone's first answer after the command may come a little later.
 const SETTLE: Duration = Duration::from_secs(3);
 
-/// Runs a command while a phone keeps asking. Returns the longest silence in seconds, and the command's output with the
-/// time of each line.
-fn silence(machines: &Machines, machine: &Machine, command: &str) -> (f64, String) {
+/// Runs a command, and returns its output with the time of each line.
+fn timed(machine: &Machine, command: &str) -> anyhow::Result<String> {
+    let stamp = r#"while IFS= read -r line; do echo "$EPOCHREALTIME $line"; done"#;
+    machine.try_run(&format!("bash -o pipefail -c '({command}) 2>&1 | {stamp}'"))
+}
+
+/// Causes an event while a phone keeps asking. Returns the longest silence in seconds, and the event's result.
+fn silence<T>(machines: &Machines, event: impl FnOnce() -> anyhow::Result<T>) -> (f64, T) {
     let has_ended = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let phone = scope.spawn(|| {
@@ -27,8 +32,7 @@ fn silence(machines: &Machines, machine: &Machine, command: &str) -> (f64, Strin
             }
             longest.max(answered.elapsed())
         });
-        let stamp = r#"while IFS= read -r line; do echo "$EPOCHREALTIME $line"; done"#;
-        let output = machine.try_run(&format!("bash -o pipefail -c '({command}) 2>&1 | {stamp}'"));
+        let output = event();
         let is_back = wait_for("an answer", PATIENCE, || ask_phone(machines, ASK_EVERY).map(Some));
         pause(SETTLE);
         has_ended.store(true, Ordering::Relaxed);
@@ -47,10 +51,32 @@ fn step_time(output: &str, title: &str) -> f64 {
     times.next().unwrap() - began
 }
 
+/// Cuts the link of n1 and switches back to it, three times. Returns a table row for each of the two events.
+fn failovers(machines: &Machines, timers: &str) -> [String; 2] {
+    let n1 = &machines.all()[0];
+    let (mut cuts, mut switchovers) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        sh(n1, "holdfast wait");
+        let cut = || {
+            machines
+                .set_link("n1", false)
+                .and_then(|()| machines.wait_active_other_than("n1"))
+        };
+        cuts.push(silence(machines, cut).0);
+        machines.set_link("n1", true).unwrap();
+        sh(n1, "holdfast wait --node n1; holdfast wait");
+        switchovers.push(silence(machines, || n1.try_run("holdfast switchover --to n1")).0);
+    }
+    [("Link cut", cuts), ("Planned switchover", switchovers)].map(|(event, mut seconds)| {
+        seconds.sort_by(f64::total_cmp);
+        format!("| {event} | {timers} | {:.1} s | {:.1} s |", seconds[1], seconds[2])
+    })
+}
+
 #[test]
 #[ignore = "a benchmark; run `make outage-bench`"]
-fn migrate_and_leave() {
-    let mut rows = Vec::new();
+fn migrate_fail_over_and_leave() {
+    let (mut rows, mut failover_rows) = (Vec::new(), Vec::new());
     for (timers, option) in [("default", ""), ("virtual machines", "--virtual-machines")] {
         let machines = Machines::boot_with_asterisk(ADDRESSES, VIP).unwrap();
         let [n1, n2, _] = install(&machines);
@@ -67,9 +93,12 @@ fn migrate_and_leave() {
 
         let restart =
             "systemctl stop asterisk; systemctl stop mariadb; systemctl start mariadb; systemctl start asterisk";
-        let (own, _) = silence(&machines, n1, restart);
+        let (own, _) = silence(&machines, || timed(n1, restart));
         for (name, command) in [("migrate", &*migrate), ("leave", "holdfast leave")] {
-            let (down, output) = silence(&machines, n1, &format!("holdfast wait; {command} --yes"));
+            if name == "leave" {
+                failover_rows.extend(failovers(&machines, timers));
+            }
+            let (down, output) = silence(&machines, || timed(n1, &format!("holdfast wait; {command} --yes")));
             eprintln!("{output}");
             let pass = step_time(&output, "Making the final pass");
             let announced = output
@@ -87,4 +116,6 @@ fn migrate_and_leave() {
     }
     println!("\n| Command | Timers | No answer | Plain restart | Final pass | Beyond those | Announced |");
     println!("|---|---|---|---|---|---|---|\n{}", rows.join("\n"));
+    println!("\n| Event | Timers | No answer, median | Worst |\n|---|---|---|---|");
+    println!("{}", failover_rows.join("\n"));
 }
