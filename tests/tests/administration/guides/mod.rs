@@ -15,6 +15,7 @@ mod ownership;
 mod pacemaker;
 mod portsip;
 mod profiles;
+mod quick_start;
 mod starts;
 mod year;
 
