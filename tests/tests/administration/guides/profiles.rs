@@ -1,5 +1,7 @@
 //! `--profile`, with the real Kamailio.
 
+use holdfast_tests::phones::{Account, Call, Network};
+
 use super::*;
 
 #[test]
@@ -12,6 +14,20 @@ fn setup_starts_kamailio() {
         active(&machines),
         &format!("{add_subscribers}\nholdfast wait; holdfast status"),
     );
+    calls_work_as_soon_as_rtpengine_answers_again(&machines);
+}
+
+fn calls_work_as_soon_as_rtpengine_answers_again(machines: &Machines) {
+    let network = Network::new(machines.switch_netns(), [10, 0, 0, 254].into(), VIP.parse().unwrap());
+    let [caller, callee] = [("101", "first-password"), ("102", "second-password")].map(|(name, password)| {
+        let (name, password) = (name.into(), password.into());
+        network.register(Account { name, password }).unwrap()
+    });
+    let (node, dial) = (active(machines), || Call::dial(&network, &caller, &callee, PATIENCE));
+    sh(node, "holdfast maintenance on; pkill -STOP --exact rtpengine");
+    assert!(dial().is_err());
+    sh(node, "pkill -CONT --exact rtpengine; sleep 3");
+    dial().unwrap();
 }
 
 #[test]
