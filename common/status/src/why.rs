@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use holdfast_logging::escape::printable;
 use holdfast_placement::{Action, Claim, Decision, Facts, Finding, Grade, Intent, Node, Pin, Reason, Role, place};
+use holdfast_proto::control::UnitStatus;
+use holdfast_proto::internal::UnitState;
 use serde_json::{Value, json};
 
 use crate::view::Cluster;
@@ -21,6 +23,8 @@ pub struct Explanation {
     known_to: Option<String>,
     /// That node reaches no other, so those may be serving.
     is_isolated: bool,
+    /// The active node, if one of its critical units is not healthy.
+    unhealthy: Option<String>,
 }
 
 impl Explanation {
@@ -29,12 +33,19 @@ impl Explanation {
         let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name.to_owned()));
         let (mut facts, source) = cluster.placement_with_source()?;
         facts.orders.is_waiting = cluster.waiting().is_some();
+        let is_needed_and_unhealthy = |it: &UnitStatus| !it.non_critical && it.state() != UnitState::Healthy;
         Some(Self {
             facts,
             names: names.try_into().ok()?,
             waiting: cluster.waiting().map(|order| order.value.clone()),
             known_to: (source.status.leader != source.name).then(|| source.name.to_owned()),
             is_isolated: cluster.isolated().is_some(),
+            unhealthy: (cluster.active())
+                .filter(|node| {
+                    node.agent()
+                        .is_some_and(|it| it.units.iter().any(is_needed_and_unhealthy))
+                })
+                .map(|node| node.name.to_owned()),
         })
     }
 
@@ -46,6 +57,7 @@ impl Explanation {
             waiting: None,
             known_to: None,
             is_isolated: false,
+            unhealthy: None,
         })
     }
 
@@ -224,6 +236,11 @@ impl Explanation {
             ),
             Reason::Failback | Reason::FailbackWaits => {
                 format!("{holder} is active, but a node with a higher priority is ready.")
+            }
+            Reason::WaitingOrder | Reason::Healthy if self.unhealthy.as_deref() == Some(holder) => {
+                format!(
+                    "{holder} is active, but its PBX is not healthy; see `holdfast status`. It moves if it keeps failing."
+                )
             }
             Reason::WaitingOrder | Reason::Healthy => format!("{holder} is active and has no fault."),
         }

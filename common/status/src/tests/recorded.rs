@@ -74,3 +74,13 @@ fn status_shows_what_was_recorded() {
     }
     assert_eq!(text.lines().count(), recorded.lines().count());
 }
+
+#[test]
+fn why_does_not_call_a_node_with_an_unhealthy_pbx_faultless() {
+    let mut scene = Scene::asked_on("n1");
+    scene.place(|_| {});
+    let why = |scene: &Scene| Explanation::of(&Cluster::of(&scene.0)).unwrap().text();
+    assert!(why(&scene).starts_with("n1 is active and has no fault."));
+    scene.node("n1").agent.as_mut().unwrap().units[0].state = "starting".into();
+    assert!(why(&scene).starts_with("n1 is active, but its PBX is not healthy"));
+}
