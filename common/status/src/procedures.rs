@@ -28,7 +28,8 @@ pub struct Progress {
     pub is_committed: bool,
     /// It keeps the PBX down.
     pub is_down: bool,
-    /// The daemon sets this to the time at which it first saw `is_down`, and keeps it until the PBX has started.
+    /// When the PBX was told to stop, or else when the daemon first saw `is_down`. The daemon keeps it until the PBX has
+    /// started.
     pub down_since_unix_ms: u64,
     /// Its present step interrupts calls.
     pub interrupts: bool,

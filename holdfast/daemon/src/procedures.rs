@@ -125,20 +125,22 @@ async fn publish(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Mo
 /// ended. An outage includes the PBX's start, unless the procedure ends first or is undone, which may start the PBX outside
 /// the cluster. The register has the earlier progress, so this outlasts the restarts of the daemon that a procedure causes.
 fn track_outages(before: &[Progress], now: &mut [Progress], healthy_unix_ms: u64, unix_ms: u64) -> Vec<(String, u64)> {
-    for progress in now.iter_mut().filter(|it| it.is_down) {
-        progress.down_since_unix_ms = unix_ms;
-    }
     let mut ended = Vec::new();
     for earlier in before.iter().filter(|it| it.down_since_unix_ms > 0) {
         let since = earlier.down_since_unix_ms;
         let has_started = healthy_unix_ms >= since;
         match now.iter_mut().find(|it| it.command == earlier.command) {
+            // The procedure itself has noted when it stopped the PBX.
+            Some(it) if it.down_since_unix_ms > 0 => {}
             Some(it) if it.is_down || !(has_started || it.is_undoing) => it.down_since_unix_ms = since,
             _ => {
                 let end = if has_started { healthy_unix_ms } else { unix_ms };
                 ended.push((earlier.command.clone(), end.min(unix_ms).saturating_sub(since)));
             }
         }
+    }
+    for progress in now.iter_mut().filter(|it| it.is_down && it.down_since_unix_ms == 0) {
+        progress.down_since_unix_ms = unix_ms;
     }
     ended
 }
@@ -297,6 +299,11 @@ mod tests {
         assert_eq!(track_outages(&stopped, &mut starting, 500, 3000), []);
         assert_eq!(track_outages(&starting, &mut started, 8000, 9000), outage(7000));
         assert_eq!(track_outages(&started, &mut [], 8000, 20_000), []);
+
+        let mut noted = progress(true, false);
+        noted[0].down_since_unix_ms = 2500;
+        assert_eq!(track_outages(&stopped, &mut noted, 500, 3000), []);
+        assert_eq!(track_outages(&noted, &mut [], 8000, 9000), outage(5500));
 
         assert_eq!(track_outages(&starting, &mut [], 0, 5000), outage(4000));
         assert_eq!(

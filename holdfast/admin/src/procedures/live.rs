@@ -200,8 +200,12 @@ impl System for Live<'_> {
             };
             return remove(self.files, end);
         };
+        let mut progress = procedure.progress();
+        if progress.is_down {
+            progress.down_since_unix_ms = self.down_since_unix_ms;
+        }
         let record = Record {
-            progress: procedure.progress(),
+            progress,
             is_unattended: self.cx.is_unattended,
             process: self.process,
             down_since_unix_ms: self.down_since_unix_ms,
