@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs or probes PostgreSQL, in which Kamailio keeps subscribers, registrations and dialogs.
-# Usage: postgresql.sh start|probe
+# Runs, probes or names the version of PostgreSQL, in which Kamailio keeps subscribers, registrations and dialogs.
+# Usage: postgresql.sh start|probe|version
 set -eu
 # shellcheck source=/dev/null
 . "${0%/*}/settings.sh"
@@ -48,11 +48,20 @@ start() {
         -c recovery_init_sync_method=syncfs
 }
 
+# Prints the data's version if it is installed, and otherwise the newest one. A standby cannot read the data.
+version() {
+    version=${HOLDFAST_DATA_VERSION:-$(as_postgres cat "$data/PG_VERSION" 2>/dev/null || true)}
+    [ -x "/usr/lib/postgresql/$version/bin/postgres" ] || version=$(basename "${bin%/bin}")
+    [ -x "/usr/lib/postgresql/$version/bin/postgres" ] || { echo "no PostgreSQL server is installed" >&2; exit 1; }
+    echo "$version"
+}
+
 case ${1:-} in
 start) start ;;
 probe) as_postgres "$bin/pg_isready" --timeout=0 --dbname=postgres ;;
+version) version ;;
 *)
-    echo "usage: $0 start|probe" >&2
+    echo "usage: $0 start|probe|version" >&2
     exit 2
     ;;
 esac

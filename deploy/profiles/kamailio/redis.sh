@@ -7,7 +7,8 @@ set -eu
 data=${STATE_DIR:?}/redis
 install -d -o redis -g redis -m 750 "$data"
 
-# Redis syncs each change before it answers, so a call that was set up is on two disks.
+# Redis syncs each change before it answers, so a call that was set up is on two disks. Without an RDB preamble, a node with an
+# older Redis can read the files.
 exec setpriv --reuid=redis --regid=redis --clear-groups \
     redis-server --bind 127.0.0.1 --port 6379 --loglevel warning \
-    --dir "$data" --appendonly yes --appendfsync always --save ''
+    --dir "$data" --appendonly yes --appendfsync always --aof-use-rdb-preamble no --save ''

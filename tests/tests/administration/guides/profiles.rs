@@ -15,6 +15,22 @@ fn setup_starts_kamailio() {
         &format!("{add_subscribers}\nholdfast wait; holdfast status"),
     );
     calls_work_as_soon_as_rtpengine_answers_again(&machines);
+    a_standby_needs_the_same_programs(&machines);
+}
+
+fn a_standby_needs_the_same_programs(machines: &Machines) {
+    let node = active(machines);
+    let standby = machines.all().iter().find(|it| it.name() != node.name()).unwrap();
+    let (status, version) = ("holdfast status || true", sh(standby, "ls /usr/lib/postgresql"));
+    sh(standby, &format!("cd /usr/lib/postgresql; mv {version} 99"));
+    wait_output(node, status, "[version-differs]");
+    // An upgrade of the distribution keeps the old version beside the new one.
+    sh(
+        standby,
+        &format!("cd /usr/lib/postgresql; cp --archive 99 {version}; holdfast wait"),
+    );
+    sh(standby, "echo >>/usr/bin/rtpengine");
+    wait_output(node, status, "[software-differs]");
 }
 
 fn calls_work_as_soon_as_rtpengine_answers_again(machines: &Machines) {
@@ -28,6 +44,7 @@ fn calls_work_as_soon_as_rtpengine_answers_again(machines: &Machines) {
     assert!(dial().is_err());
     sh(node, "pkill -CONT --exact rtpengine; sleep 3");
     dial().unwrap();
+    sh(node, "holdfast maintenance off");
 }
 
 #[test]

@@ -72,7 +72,10 @@ impl Version {
 
     /// The last version stands in for one that cannot be read in time, as under load or during a hold.
     async fn read(&self, unit: &Unit, environment: &Environment) -> Result<Option<String>> {
-        let (outcome, mut last) = (installed(unit, environment).await, lock(&self.last_read));
+        let environment = environment
+            .clone()
+            .with("HOLDFAST_DATA_VERSION", self.recorded(&unit.name));
+        let (outcome, mut last) = (installed(unit, &environment).await, lock(&self.last_read));
         match outcome {
             Err(Error::CommandSlow { .. }) if last.is_some() => Ok(last.clone()),
             outcome => outcome.inspect(|version| last.clone_from(version)),
