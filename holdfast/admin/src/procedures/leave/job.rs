@@ -99,7 +99,10 @@ impl Job {
                     );
                 }
                 if !self.starts_pbx {
-                    return Ok(State::Settled("The PBX stays stopped, as it was.".to_owned()));
+                    return Ok(State::Settled(
+                        "The PBX stays stopped, as it was. Start its services or containers yourself, or reboot."
+                            .to_owned(),
+                    ));
                 }
                 pbx::ensure_serving(&config).map(|()| State::Good(String::new()))
             }
