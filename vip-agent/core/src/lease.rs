@@ -95,6 +95,9 @@ pub struct Facts {
     pub is_alone: bool,
     /// Programs have just read many files or set their permissions.
     pub mount_is_scanned: bool,
+    /// Writes fail for lack of space.
+    #[doc(hidden)]
+    pub is_full: bool,
 }
 
 impl Facts {
@@ -128,6 +131,7 @@ impl Facts {
             began_empty: wire.began_empty,
             is_alone: wire.alone,
             mount_is_scanned: wire.mount_is_scanned,
+            is_full: wire.is_full,
         }
     }
 
@@ -211,6 +215,7 @@ mod tests {
             began_empty: false,
             is_alone: false,
             mount_is_scanned: false,
+            is_full: false,
             mount: None,
         }
     }

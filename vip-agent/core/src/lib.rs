@@ -607,6 +607,9 @@ impl Core {
         if let Some(last) = self.facts.as_ref().filter(|_| facts.mount_is_scanned) {
             self.pbx.hear_progress(now.boot, facts.heard.since(last.heard));
         }
+        if facts.role == Role::Active && !facts.is_full && self.facts.as_ref().is_some_and(|it| it.is_full) {
+            self.pbx.hear_free_space(now);
+        }
         self.pbx.hear_records(&facts);
         let is_cleared = self.orders.hear(&facts, now, &mut self.pbx, &mut self.notices);
         if is_cleared || facts.role == Role::Active {

@@ -130,6 +130,15 @@ impl Pbx {
         self.failure = None;
     }
 
+    /// Writes work again after they have failed for lack of space.
+    pub(super) fn hear_free_space(&mut self, now: Now) {
+        for unit in &mut self.units {
+            if unit.hear_free_space(now) {
+                self.failure.take_if(|failure| failure.unit == unit.policy.name);
+            }
+        }
+    }
+
     /// The PBX is stable on another node, so moving it here again cannot start an endless cycle.
     pub(super) fn hear_stable_elsewhere(&mut self) {
         self.failure = None;

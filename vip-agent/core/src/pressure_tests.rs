@@ -104,6 +104,36 @@ fn each_retry_of_a_start_that_timed_out_gets_twice_the_time() {
 }
 
 #[test]
+fn a_unit_that_is_down_is_retried_once_when_a_full_disk_has_space_again() {
+    let fill_and_free = |world: &mut World| {
+        world.is_full = true;
+        world.pass_long(Role::Active, 7, 1000);
+        world.is_full = false;
+        world.pass_long(Role::Active, 7, 1000);
+        world.verbs()
+    };
+    let restart = [(0, Verb::Abort), (0, Verb::Start)];
+    assert_eq!(fill_and_free(&mut World::new(1).activated()), []);
+
+    let mut world = hung_start(false);
+    assert_eq!(fill_and_free(&mut world), restart);
+    assert_eq!(fill_and_free(&mut world), []);
+
+    let mut world = hung_start(false);
+    while !world.reports("unit-failed") {
+        world.pass_long(Role::Active, 7, 200);
+    }
+    world.take();
+    assert_eq!(fill_and_free(&mut world), restart);
+    assert!(!world.reports("unit-failed"));
+
+    assert_eq!(fill_and_free(&mut hung_start(true)), []);
+    let mut world = hung_start(false);
+    world.orders.maintenance = true;
+    assert_eq!(fill_and_free(&mut world), []);
+}
+
+#[test]
 fn a_busy_pbx_and_a_refused_probe_are_only_alarms() {
     for (cause, has_calls, id) in [
         (ProbeCause::Busy, true, "unit-overloaded"),

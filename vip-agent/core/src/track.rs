@@ -75,6 +75,8 @@ struct Episode {
     start_interrupted: bool,
     /// systemd has started the unit again, so it fails instead of being slow.
     has_crashed: bool,
+    /// Writes have failed for lack of space during this start, and work again.
+    has_lacked_space: bool,
 }
 
 pub(super) struct Track {
@@ -101,6 +103,8 @@ pub(super) struct Track {
     start_due: bool,
     /// `holdfast pbx restart NAME` has named this unit.
     is_restart_ordered: bool,
+    /// The end of a full disk has given the unit a new try since it was last healthy.
+    was_retried_for_space: bool,
     /// Since when and why Docker or systemd does not answer.
     engine_down: Option<(BootMs, String)>,
     pub(super) probes: Probes,
@@ -128,6 +132,7 @@ impl Track {
             exhausted: None,
             start_due: false,
             is_restart_ordered: false,
+            was_retried_for_space: false,
             engine_down: None,
             probes: Probes::default(),
             interventions: Interventions::default(),

@@ -51,6 +51,7 @@ pub(super) struct World {
     pub(super) cause: internal::ProbeCause,
     pub(super) began_empty: bool,
     pub(super) mount_is_scanned: bool,
+    pub(super) is_full: bool,
     pub(super) is_engine_down: bool,
     /// What systemd reports about each unit.
     pub(super) interventions: Vec<Option<Intervention>>,
@@ -137,6 +138,7 @@ impl World {
             cause: internal::ProbeCause::Unit,
             began_empty: false,
             mount_is_scanned: false,
+            is_full: false,
             is_engine_down: false,
             interventions: vec![None; units],
             frozen: vec![false; units],
@@ -184,6 +186,7 @@ impl World {
             began_empty: self.began_empty,
             is_alone: false,
             mount_is_scanned: self.mount_is_scanned,
+            is_full: self.is_full,
         }
     }
 

@@ -5,6 +5,7 @@ use crate::backup::RestoreGuard;
 use holdfast_fuse_mount::traffic;
 use holdfast_proto::control::agent_server::Agent;
 use holdfast_proto::control::{self, AgentReport, LeaseFacts};
+use holdfast_replicator::node::disk_health::Fault;
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::register;
@@ -104,6 +105,7 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
         let latest = view.take();
         let mut now = lease_facts(&link, &latest, &mut restore);
         now.mount_is_scanned = is_scanned;
+        now.is_full = latest.full || latest.disk.as_ref().is_some_and(|it| it.fault == Fault::Full);
         link.state().is_restoring = restore.is_unfinished;
         // Most changes of the view do not concern the agent, so unchanged facts are not sent again. The exception is a
         // role without a lease, because the agent counts its grace period from the last message.

@@ -122,7 +122,10 @@ impl Track {
                 (self.judged_from, self.episode.failures) = (now, 0);
             }
         }
-        if self.state == State::Failed {
+        if self.episode.has_lacked_space {
+            self.restart("the disk was full during its start", step);
+            self.restarts.reset();
+        } else if self.state == State::Failed {
             if self.episode.again_at.is_none_or(|at| now >= at) && self.remedy() == Remedy::Restart {
                 self.restart(&self.detail.clone(), step);
             }
@@ -229,6 +232,7 @@ impl Track {
                 self.enter(now, State::Healthy, "");
                 (self.episode.failures, self.exhausted) = (0, None);
                 self.start_limit = StartLimit::default();
+                self.was_retried_for_space = false;
             }
             Seen::NotRunning if self.state == State::Starting => self.detail = "not running yet".to_owned(),
             Seen::NotRunning => self.detail = "it is not running".to_owned(),
@@ -305,6 +309,18 @@ impl Track {
         self.revivals.reset();
         self.services.reset_budgets();
         self.exhausted = None;
+    }
+
+    /// Retries a unit that is not healthy when a full disk has space again, and returns true if so. It does so only once,
+    /// or a disk that keeps filling up would prevent a failover.
+    pub(crate) fn hear_free_space(&mut self, now: Now) -> bool {
+        if self.is_healthy() || std::mem::replace(&mut self.was_retried_for_space, true) {
+            return false;
+        }
+        self.forget_failures(now);
+        // A start may wait long before it tries a write again. A unit with services also has some that work.
+        self.episode.has_lacked_space = self.has_live_start() && self.services.report().is_empty();
+        true
     }
 
     /// Gives the unit its full restart budget and a new grace period. A failed unit is retried at once.
