@@ -115,9 +115,12 @@ fn a_unit_that_is_down_is_retried_once_when_a_full_disk_has_space_again() {
     let restart = [(0, Verb::Abort), (0, Verb::Start)];
     assert_eq!(fill_and_free(&mut World::new(1).activated()), []);
 
-    let mut world = hung_start(false);
-    assert_eq!(fill_and_free(&mut world), restart);
-    assert_eq!(fill_and_free(&mut world), []);
+    for has_crashed in [false, true] {
+        let mut world = hung_start(false);
+        world.has_crashed = has_crashed;
+        assert_eq!(fill_and_free(&mut world), restart);
+        assert_eq!(fill_and_free(&mut world), []);
+    }
 
     let mut world = hung_start(false);
     while !world.reports("unit-failed") {

@@ -52,6 +52,8 @@ pub(super) struct World {
     pub(super) began_empty: bool,
     pub(super) mount_is_scanned: bool,
     pub(super) is_full: bool,
+    /// systemd has started each unit again by itself.
+    pub(super) has_crashed: bool,
     pub(super) is_engine_down: bool,
     /// What systemd reports about each unit.
     pub(super) interventions: Vec<Option<Intervention>>,
@@ -139,6 +141,7 @@ impl World {
             began_empty: false,
             mount_is_scanned: false,
             is_full: false,
+            has_crashed: false,
             is_engine_down: false,
             interventions: vec![None; units],
             frozen: vec![false; units],
@@ -461,7 +464,7 @@ impl World {
             intervention: None,
             has_calls: self.has_calls,
             causes: vec![self.cause.clone(); self.probes.len()],
-            has_crashed: false,
+            has_crashed: self.has_crashed,
         }
     }
 

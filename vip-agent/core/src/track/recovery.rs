@@ -319,7 +319,7 @@ impl Track {
         }
         self.forget_failures(now);
         // A start may wait long before it tries a write again. A unit with services also has some that work.
-        self.episode.has_lacked_space = self.has_live_start() && self.services.report().is_empty();
+        self.episode.has_lacked_space = self.state == State::Starting && self.services.report().is_empty();
         true
     }
 
