@@ -98,7 +98,8 @@ fn the_quick_start_prints_what_it_shows() {
     };
     let run = |step: &Step| start(step, &at_terminal(step)).finish(0);
 
-    assert_eq!(blocks("install", "1. Install the package"), [package.command.clone()]);
+    let [installed_with] = blocks("install", "1. Install the package");
+    assert_eq!(package.command, installed_with);
     // The smaller log only saves the time and the space of three large files.
     let terminal = start(setup, &format!("{} --log-mib 256", setup.command));
     for (step, join) in [join_n2, join_n3].into_iter().zip(terminal.joins()) {
