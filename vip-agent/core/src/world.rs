@@ -52,7 +52,7 @@ pub(super) struct World {
     pub(super) began_empty: bool,
     pub(super) mount_is_scanned: bool,
     pub(super) is_full: bool,
-    /// systemd has started each unit again by itself.
+    /// systemd has restarted each unit automatically.
     pub(super) has_crashed: bool,
     pub(super) is_engine_down: bool,
     /// What systemd reports about each unit.
