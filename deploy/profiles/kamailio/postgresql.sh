@@ -48,12 +48,14 @@ start() {
         -c recovery_init_sync_method=syncfs
 }
 
-# Prints the data's version if it is installed, and otherwise the newest one. A standby cannot read the data.
+# Prints the data's version if it is installed, and otherwise the newest one. It prints nothing while the data's version is
+# neither recorded nor readable, because Holdfast would record a guess as that version.
 version() {
     version=${HOLDFAST_DATA_VERSION:-$(as_postgres cat "$data/PG_VERSION" 2>/dev/null || true)}
-    [ -x "/usr/lib/postgresql/$version/bin/postgres" ] || version=$(basename "${bin%/bin}")
-    [ -x "/usr/lib/postgresql/$version/bin/postgres" ] || { echo "no PostgreSQL server is installed" >&2; exit 1; }
-    echo "$version"
+    installed=$version
+    [ -x "/usr/lib/postgresql/$installed/bin/postgres" ] || installed=$(basename "${bin%/bin}")
+    [ -x "/usr/lib/postgresql/$installed/bin/postgres" ] || { echo "no PostgreSQL server is installed" >&2; exit 1; }
+    [ -z "$version" ] || echo "$installed"
 }
 
 case ${1:-} in
