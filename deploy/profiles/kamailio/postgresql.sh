@@ -7,7 +7,8 @@ set -eu
 
 data=${STATE_DIR:?}/postgresql/data
 # The wrappers in /usr/bin start Perl, which is too slow for a probe.
-for bin in /usr/lib/postgresql/*/bin; do :; done
+for newest in /usr/lib/postgresql/*/bin/postgres; do :; done
+bin=${newest%/postgres}
 
 as_postgres() {
     setpriv --reuid=postgres --regid=postgres --clear-groups "$@"
@@ -48,14 +49,13 @@ start() {
         -c recovery_init_sync_method=syncfs
 }
 
-# Prints the data's version if it is installed, and otherwise the newest one. It prints nothing while the data's version is
-# neither recorded nor readable, because Holdfast would record a guess as that version.
+# Prints the installed version that would run, and then the data's. A standby cannot read the data.
 version() {
-    version=${HOLDFAST_DATA_VERSION:-$(as_postgres cat "$data/PG_VERSION" 2>/dev/null || true)}
-    installed=$version
+    stored=$(as_postgres cat "$data/PG_VERSION" 2>/dev/null || true)
+    installed=${stored:-${HOLDFAST_DATA_VERSION:-}}
     [ -x "/usr/lib/postgresql/$installed/bin/postgres" ] || installed=$(basename "${bin%/bin}")
     [ -x "/usr/lib/postgresql/$installed/bin/postgres" ] || { echo "no PostgreSQL server is installed" >&2; exit 1; }
-    [ -z "$version" ] || echo "$installed"
+    echo "$installed data=$stored"
 }
 
 case ${1:-} in

@@ -7,6 +7,9 @@ set -eu
 data=${STATE_DIR:?}/redis
 install -d -o redis -g redis -m 750 "$data"
 
+# Redis 8 exits if the system's locale has not been generated.
+export LC_ALL=C
+
 # Redis syncs each change before it answers, so a call that was set up is on two disks. Without an RDB preamble, a node with an
 # older Redis can read the files.
 exec setpriv --reuid=redis --regid=redis --clear-groups \

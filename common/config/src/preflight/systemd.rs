@@ -26,7 +26,10 @@ pub(super) fn check(name: &str, mount: &Path, checked: &mut Checked) {
     let fault = match files(name, &SYSTEMD_DIRECTORIES.map(Path::new)) {
         Err(fault) => fault,
         Ok(_) if !Path::new("/run/systemd/system").exists() => "cannot be started, because systemd is not running",
-        Ok(files) => return check_settings(files, mount, checked),
+        Ok(files) => {
+            check_postgresql(name, mount, checked);
+            return check_settings(files, mount, checked);
+        }
     };
     checked.note(
         KEY,
@@ -61,6 +64,29 @@ fn files(name: &str, directories: &[&Path]) -> Result<Vec<PathBuf>, &'static str
         .into_values()
         .filter(|file| file.extension().is_some_and(|it| it == "conf"));
     Ok(std::iter::once(main).chain(drop_ins).collect())
+}
+
+/// Debian's template for PostgreSQL is installed even if the server or the cluster that an instance names is not.
+fn check_postgresql(name: &str, mount: &Path, checked: &mut Checked) {
+    let instance = name
+        .strip_prefix("postgresql@")
+        .and_then(|it| it.strip_suffix(".service"))
+        .filter(|it| !it.contains('\\'));
+    let Some((version, cluster)) = instance.and_then(|it| it.split_once('-')) else {
+        return;
+    };
+    for (what, file) in [
+        (
+            "the PostgreSQL server",
+            format!("/usr/lib/postgresql/{version}/bin/postgres"),
+        ),
+        (
+            "PostgreSQL's settings",
+            format!("/etc/postgresql/{version}/{cluster}/postgresql.conf"),
+        ),
+    ] {
+        checked.note(KEY, regular_file(what, Path::new(&file), &checked.replicated(mount)));
+    }
 }
 
 /// Checks the programs, environment files, user and group of a service. Only plain values are checked. A value with a
@@ -150,6 +176,21 @@ fn check_settings(files: Vec<PathBuf>, mount: &Path, checked: &mut Checked) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_instance_of_postgresql_needs_its_server_and_its_settings() {
+        let mut checked = Checked::default();
+        check_postgresql("pbx@7-main.service", Path::new("/mnt"), &mut checked);
+        check_postgresql("postgresql@7-main.service", Path::new("/mnt"), &mut checked);
+        let missing = checked.faults.iter().map(|it| it.message.split('"').nth(1).unwrap());
+        assert_eq!(
+            Vec::from_iter(missing),
+            [
+                "/usr/lib/postgresql/7/bin/postgres",
+                "/etc/postgresql/7/main/postgresql.conf"
+            ]
+        );
+    }
 
     #[test]
     fn a_service_needs_its_program_and_user_unless_a_drop_in_replaces_them() {

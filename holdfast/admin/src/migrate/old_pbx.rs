@@ -277,7 +277,9 @@ impl OldPbx {
             }
             let state = properties(&name, "ActiveState,UnitFileState")?;
             let has = |wanted: &[&str]| state.iter().any(|it| wanted.contains(&it.as_str()));
-            if has(&["active", "reloading"]) || (name == unit && (has_been_stopped || has(&["activating"]))) {
+            if has(&["active", "reloading", "refreshing"])
+                || (name == unit && (has_been_stopped || has(&["activating"])))
+            {
                 self.active.push(name.clone());
             }
             if has(&["enabled"]) && own.contains(&name) {

@@ -27,7 +27,7 @@ pub(crate) fn find_service(patterns: &[&str]) -> Result<Option<String>> {
     let runs = |name: &str| {
         Ok(services::properties(name, "ActiveState")?
             .iter()
-            .any(|it| ["active", "activating", "reloading"].contains(&it.as_str())))
+            .any(|it| ["active", "activating", "reloading", "refreshing"].contains(&it.as_str())))
     };
     let is_enabled = |name: &str| Ok(services::exists(name) && !services::properties(name, "WantedBy")?.is_empty());
     for is_used in [&runs as &dyn Fn(&str) -> Result<bool>, &is_enabled] {

@@ -155,7 +155,7 @@ fn choose<'a>(
     let Some((report, version)) = named.first() else {
         let known = std::collections::BTreeSet::from_iter(all.map(|(_, it)| it.name.as_str()));
         return Err(match known.is_empty() {
-            true => "no node has another version than the data".to_owned(),
+            true => "no node has another version that can be accepted; see `holdfast status`".to_owned(),
             false => format!(
                 "there is no version {name:?}; the versions are {}",
                 words::list(&Vec::from_iter(known))

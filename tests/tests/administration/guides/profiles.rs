@@ -22,11 +22,9 @@ fn a_standby_needs_the_same_programs(machines: &Machines) {
     let node = active(machines);
     let standby = machines.all().iter().find(|it| it.name() != node.name()).unwrap();
     let (status, version) = ("holdfast status || true", sh(standby, "ls /usr/lib/postgresql"));
-    // Without the data or its recorded version, the script must not guess.
-    let script = "HOLDFAST_MOUNT=/missing /etc/holdfast/kamailio/postgresql.sh version";
-    assert_eq!(sh(standby, script), "");
     sh(standby, &format!("cd /usr/lib/postgresql; mv {version} 99"));
     wait_output(node, status, "[version-differs]");
+    refused(node, "holdfast pbx accept 99", "can be accepted");
     // An upgrade of the distribution keeps the old version beside the new one.
     sh(
         standby,

@@ -6,6 +6,9 @@
 //! 3. A start with software that may be older than the data is skipped, or stopped if it has not asked for a permit. A
 //!    newer version starts only if somebody names the service, and never because a package was installed.
 //!
+//! A `version_command` may report the data's version too, for a database that never converts its data by itself. That version
+//! is then recorded instead of following these rules, and nobody can accept another.
+//!
 //! No node starts the unit with another version than the recorded one.
 
 use std::path::Path;
@@ -24,6 +27,30 @@ use crate::pbx::software::Surveyed;
 /// These services need no `version_command`.
 const MYSQL_SERVICES: [&str; 3] = ["mariadb.service", "mysql.service", "mysqld.service"];
 const MYSQL_SERVERS: [&str; 2] = ["/usr/sbin/mariadbd", "/usr/sbin/mysqld"];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Reading {
+    installed: String,
+    /// The version in the data itself, if the command reports it. It is empty while the data cannot be read.
+    data: Option<String>,
+}
+
+impl Reading {
+    fn parse(output: &str) -> Option<Self> {
+        let shorten = |word: &str| String::from_iter(word.chars().take(64));
+        let mut words = output.split_whitespace();
+        Some(Self {
+            installed: shorten(words.next()?),
+            data: words.find_map(|word| word.strip_prefix("data=")).map(shorten),
+        })
+    }
+
+    /// The data may have changed since it was read.
+    fn outdated(mut self) -> Self {
+        self.data.iter_mut().for_each(String::clear);
+        self
+    }
+}
 
 #[derive(Debug, PartialEq, Eq)]
 enum Change {
@@ -58,7 +85,7 @@ fn decide(recorded: &str, installed: &str, before: &str, is_upgrading: bool, pha
 pub(super) struct Version {
     cluster: Arc<ClusterView>,
     matched: Mutex<String>,
-    last_read: Mutex<Option<String>>,
+    last_read: Mutex<Option<Reading>>,
 }
 
 impl Version {
@@ -71,13 +98,13 @@ impl Version {
     }
 
     /// The last version stands in for one that cannot be read in time, as under load or during a hold.
-    async fn read(&self, unit: &Unit, environment: &Environment) -> Result<Option<String>> {
+    async fn read(&self, unit: &Unit, environment: &Environment) -> Result<Option<Reading>> {
         let environment = environment
             .clone()
             .with("HOLDFAST_DATA_VERSION", self.recorded(&unit.name));
         let (outcome, mut last) = (installed(unit, &environment).await, lock(&self.last_read));
         match outcome {
-            Err(Error::CommandSlow { .. }) if last.is_some() => Ok(last.clone()),
+            Err(Error::CommandSlow { .. }) if last.is_some() => Ok(last.clone().map(Reading::outdated)),
             outcome => outcome.inspect(|version| last.clone_from(version)),
         }
     }
@@ -88,8 +115,8 @@ impl Version {
 
     /// Takes in a phase that may be over before the next survey. Returns false if the unit must be stopped.
     pub(super) async fn hear(&self, unit: &Unit, environment: &Environment, phase: Phase) -> bool {
-        let installed = self.read(unit, environment).await.ok().flatten();
-        installed.and_then(|it| self.follow(&unit.name, &it, phase)) != Some(Change::RefuseStart)
+        let reading = self.read(unit, environment).await.ok().flatten();
+        reading.and_then(|it| self.follow(&unit.name, &it, phase)) != Some(Change::RefuseStart)
     }
 
     fn recorded(&self, unit: &str) -> String {
@@ -99,21 +126,29 @@ impl Version {
             .to_owned()
     }
 
+    fn record(&self, unit: &str, version: &str) {
+        self.cluster.record_all([
+            (Record::Version(unit).to_string(), version.to_owned()),
+            (Record::Upgrade(unit).to_string(), String::new()),
+        ]);
+    }
+
     /// Applies the rules.
-    fn follow(&self, unit: &str, installed: &str, phase: Phase) -> Option<Change> {
+    fn follow(&self, unit: &str, Reading { installed, data }: &Reading, phase: Phase) -> Option<Change> {
         let (mut matched, recorded) = (lock(&self.matched), self.recorded(unit));
         if !self.cluster.mandate().is_active {
             matched.clear();
             return None;
         }
+        if let Some(data) = data {
+            if !data.is_empty() {
+                self.record(unit, data);
+            }
+            return None;
+        }
         let change = decide(&recorded, installed, &matched, self.is_in_doubt(unit), phase);
         match change {
-            Some(Change::Record) => {
-                self.cluster.record_all([
-                    (Record::Version(unit).to_string(), installed.to_owned()),
-                    (Record::Upgrade(unit).to_string(), String::new()),
-                ]);
-            }
+            Some(Change::Record) => self.record(unit, installed),
             Some(Change::BeginUpgrade) => {
                 let why = format!("its software was changed from {recorded} to {installed} on the active node");
                 self.cluster.record_all([(Record::Upgrade(unit).to_string(), why)]);
@@ -121,7 +156,7 @@ impl Version {
             }
             Some(Change::RefuseStart) | None => {}
         }
-        if self.recorded(unit) == installed {
+        if self.recorded(unit) == *installed {
             installed.clone_into(&mut matched);
         }
         change
@@ -129,11 +164,15 @@ impl Version {
 
     /// A version that cannot be read is reported by the survey, and keeps no PBX down.
     pub(super) async fn check_start(&self, unit: &Unit, environment: &Environment) -> Result<()> {
-        let Ok(Some(installed)) = self.read(unit, environment).await else {
+        let Ok(Some(reading)) = self.read(unit, environment).await else {
             return Ok(());
         };
-        self.follow(&unit.name, &installed, Phase::Down);
-        match self.recorded(&unit.name) {
+        self.follow(&unit.name, &reading, Phase::Down);
+        self.require_recorded(&unit.name, &reading.installed)
+    }
+
+    fn require_recorded(&self, unit: &str, installed: &str) -> Result<()> {
+        match self.recorded(unit) {
             recorded if recorded.is_empty() || recorded == installed => Ok(()),
             recorded => Err(Error::Unhealthy {
                 what: format!("this node has version {installed}, and the data has {recorded}"),
@@ -143,10 +182,14 @@ impl Version {
 
     /// Like `check_start`, for a start that somebody else has asked for.
     pub(super) async fn check_request(&self, unit: &Unit, environment: &Environment, may_upgrade: bool) -> Result<()> {
-        let Ok(Some(installed)) = self.read(unit, environment).await else {
+        let Ok(Some(reading)) = self.read(unit, environment).await else {
             return Ok(());
         };
-        self.follow(&unit.name, &installed, Phase::Down);
+        self.follow(&unit.name, &reading, Phase::Down);
+        let Reading { installed, data } = reading;
+        if data.is_some() {
+            return self.require_recorded(&unit.name, &installed);
+        }
         let (recorded, is_upgrading) = (self.recorded(&unit.name), self.is_in_doubt(&unit.name));
         match decide(
             &recorded,
@@ -170,8 +213,8 @@ impl Version {
         runs: impl Future<Output = Result<bool>>,
     ) -> Surveyed {
         let (mut found, name) = (Surveyed::default(), &unit.name);
-        let installed = match self.read(unit, environment).await {
-            Ok(Some(installed)) => installed,
+        let reading = match self.read(unit, environment).await {
+            Ok(Some(reading)) => reading,
             Ok(None) => return found,
             Err(error) => {
                 let what = format!("the version of unit {name} cannot be read here: {}", error.sentence());
@@ -183,8 +226,9 @@ impl Version {
             }
         };
         if let Ok(runs) = runs.await {
-            self.follow(name, &installed, if runs { Phase::Running } else { Phase::Down });
+            self.follow(name, &reading, if runs { Phase::Running } else { Phase::Down });
         }
+        let (installed, can_accept) = (reading.installed, reading.data.is_none());
         let recorded = self.recorded(name);
         let (differs, is_upgrading) = (
             !recorded.is_empty() && recorded != installed,
@@ -207,32 +251,34 @@ impl Version {
             .extend((is_upgrading && !recorded.is_empty()).then(|| choice(&recorded, "data that was not converted")));
         if differs {
             let own = choice(&installed, "the software that is installed");
-            let advice = match own.is_downgrade {
-                true => format!("Install version {recorded} on this node. If it is active, switch over first."),
-                false => format!(
+            let advice = if own.is_downgrade {
+                format!("Install version {recorded} on this node. If it is active, switch over first.")
+            } else if can_accept {
+                format!(
                     "Install version {recorded} on this node. To upgrade the data instead, make a backup, run `holdfast pbx \
                      accept {installed}` and switch over to this node."
-                ),
+                )
+            } else {
+                format!(
+                    "Install version {recorded} on this node, or convert the data to {installed} on the active node."
+                )
             };
             let what = format!("unit {name} has version {installed} on this node, but its data has {recorded}");
             found
                 .problems
                 .extend((!is_upgrading).then(|| Fault::alarm(Kind::VersionDiffers, what).advise(advice)));
-            found.versions.push(own);
+            found.versions.extend(can_accept.then_some(own));
         }
         found.has_other_version = differs && unit.critical;
         found
     }
 }
 
-async fn installed(unit: &Unit, environment: &Environment) -> Result<Option<String>> {
+async fn installed(unit: &Unit, environment: &Environment) -> Result<Option<Reading>> {
     let is_mysql = matches!(&unit.control, UnitControl::Systemd { unit } if MYSQL_SERVICES.contains(&unit.as_str()));
     if !unit.version_command.is_empty() {
         let output = output_of(&unit.version_command, environment, unit.health_timeout).await?;
-        return Ok(output
-            .split_whitespace()
-            .next()
-            .map(|word| word.chars().take(64).collect()));
+        return Ok(Reading::parse(&output));
     }
     match MYSQL_SERVERS
         .iter()
@@ -240,9 +286,8 @@ async fn installed(unit: &Unit, environment: &Environment) -> Result<Option<Stri
     {
         Some(server) => {
             let words = [*server, "--no-defaults", "--version"].map(str::to_owned);
-            Ok(mysql_series(
-                &output_of(&words, environment, unit.health_timeout).await?,
-            ))
+            let series = mysql_series(&output_of(&words, environment, unit.health_timeout).await?);
+            Ok(series.map(|installed| Reading { installed, data: None }))
         }
         None => Ok(None),
     }
@@ -275,6 +320,27 @@ mod tests {
             Some("8.0")
         );
         assert!(numbers("10.5") < numbers("10.11"));
+    }
+
+    #[test]
+    fn a_version_that_is_read_from_the_data_is_recorded_whatever_is_installed() {
+        let version = Version::new(Arc::default());
+        let recorded_after = |output, phase| {
+            assert_eq!(version.follow("db", &Reading::parse(output).unwrap(), phase), None);
+            assert!(!version.is_in_doubt("db"));
+            version.recorded("db")
+        };
+        assert_eq!(recorded_after("15 data=15", Running), "");
+        version.cluster.set_mandate(vip_agent_core::internal::Mandate {
+            is_active: true,
+            ..Default::default()
+        });
+        assert_eq!(recorded_after("17 data=", Running), "");
+        assert_eq!(recorded_after("15 data=15", Running), "15");
+        assert_eq!(recorded_after("17 data=15", Down), "15");
+        assert!(version.require_recorded("db", "17").is_err());
+        assert_eq!(recorded_after("17 data=17", Down), "17");
+        assert_eq!(recorded_after("15 data=15", Down), "15");
     }
 
     #[test]

@@ -142,7 +142,7 @@ impl Systemd {
             tokio::time::sleep(POLL).await;
             match self.state().await?.as_str() {
                 "active" => return Ok(()),
-                "activating" | "reloading" | "deactivating" => {}
+                "activating" | "reloading" | "refreshing" | "deactivating" => {}
                 // It waits for what it requires; failed is what it was killed as.
                 "inactive" | "failed" if self.has_job().await? => {}
                 // Somebody has stopped it meanwhile, which the next check reports.
@@ -335,7 +335,7 @@ impl Systemd {
 
     pub(crate) async fn up(&self) -> Result<()> {
         match self.state().await?.as_str() {
-            "active" | "reloading" => {
+            "active" | "reloading" | "refreshing" => {
                 if lock(&self.known_cgroup).is_none() {
                     let found = self.cgroup().await.unwrap_or_default();
                     *lock(&self.known_cgroup) = found;
