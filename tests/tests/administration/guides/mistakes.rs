@@ -175,7 +175,7 @@ fn a_migration_of_several_directories_is_completed_without_its_command_and_one_n
     wait_output(n1, "holdfast status || true", "[procedure-unfinished]");
     refused(n1, &migrate.replace("/etc/pbx", ""), "with the same directories");
     sh(n2, "systemctl start vip-agent holdfast");
-    sh(n1, "holdfast wait; holdfast switchover n2");
+    sh(n1, "holdfast wait --node n2; holdfast switchover n2; holdfast wait");
     let files = "cat /etc/pbx/file /var/spool/pbx/file /var/lib/pbx/starts; ls /opt/empty/";
     assert_eq!(sh(n2, files), "settings\nmail\nn1\nn1\nn2");
     assert!(sh(n1, &migrate).contains("Nothing was changed"));
