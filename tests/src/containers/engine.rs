@@ -152,7 +152,8 @@ impl Engine {
         self.try_docker(arguments).unwrap_or_else(|error| panic!("{error:#}"))
     }
 
-    fn try_docker(&self, arguments: &str) -> anyhow::Result<String> {
+    #[doc(hidden)]
+    pub fn try_docker(&self, arguments: &str) -> anyhow::Result<String> {
         let host = format!("unix://{}/docker/docker.sock", self.node.dir().display());
         let mut command = self.node.command(root().join("usr/bin/docker"))?;
         command.args(["--host", &host]).args(arguments.split_whitespace());

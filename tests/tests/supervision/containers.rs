@@ -253,7 +253,10 @@ fn a_standby_is_watched(cluster: &Cluster, active: &Node, standby: &Node) {
     let policy = || engine.docker("inspect --format {{.HostConfig.RestartPolicy.Name}} nats");
     wait(standby, "the restart policy to be removed", || policy() == "no");
 
-    engine.docker(&format!("run --detach {ORPHAN}"));
+    // Docker reports an error if the agent kills the container before its start is complete.
+    if let Err(error) = engine.try_docker(&format!("run --detach {ORPHAN}")) {
+        println!("{error:#}");
+    }
     wait_problem(active, "unit-stray", &[]);
     cluster.wait_nothing_runs(standby);
     engine.docker("rm initdt");
