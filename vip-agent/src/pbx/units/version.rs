@@ -6,7 +6,7 @@
 //! 3. A start with software that may be older than the data is skipped, or stopped if it has not asked for a permit. A
 //!    newer version starts only if somebody names the service, and never because a package was installed.
 //!
-//! A `version_command` may report the data's version too, for a database that never converts its data by itself. That version
+//! A `version_command` may report the data's version too, for a database that never converts it automatically. That version
 //! is then recorded instead of following these rules, and nobody can accept another.
 //!
 //! No node starts the unit with another version than the recorded one.
