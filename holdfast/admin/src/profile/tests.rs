@@ -107,3 +107,22 @@ fn asterisks_settings_name_its_directories_without_the_packages_own() {
     assert_eq!(found.local, [path("data/documentation")]);
     assert!(find("").is_err() && find(&format!("astdatadir => {name}/absent")).is_err());
 }
+
+#[test]
+fn asterisks_probe_fails_on_a_stuck_queue_and_without_its_console() {
+    let units: toml::Table = include_str!("../../../../deploy/profiles/asterisk/units.toml")
+        .parse()
+        .unwrap();
+    let probe = units["unit"][1]["health_command"][2].as_str().unwrap();
+    let passes = |console: &str, queue: &str| {
+        let script = probe
+            .replace("/usr/sbin/rasterisk -rx", &format!("printf '%s\\n' '{queue}'"))
+            .replace("/usr/sbin/rasterisk", console);
+        let output = std::process::Command::new("sh").args(["-c", &script]).output();
+        output.unwrap().status.success()
+    };
+    // The columns are the name, the tasks done, those that wait, their maximum, and the low and high water marks.
+    assert!(passes("/bin/true", "pjsip/distributor-01 10 0 3 450 500"));
+    assert!(!passes("/bin/true", "pjsip/distributor-01 10 3 3 450 500"));
+    assert!(!passes("/absent", "pjsip/distributor-01 10 0 3 450 500"));
+}
