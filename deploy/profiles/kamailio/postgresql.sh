@@ -1,14 +1,21 @@
 #!/bin/sh
-# Runs, probes or names the version of PostgreSQL, in which Kamailio keeps subscribers, registrations and dialogs.
-# Usage: postgresql.sh start|probe|version
+# Runs, probes or upgrades PostgreSQL, in which Kamailio keeps subscribers, registrations and dialogs.
+# Usage: postgresql.sh start|probe|version|upgrade
 set -eu
 # shellcheck source=/dev/null
 . "${0%/*}/settings.sh"
 
-data=${STATE_DIR:?}/postgresql/data
+data=${STATE_DIR:?set HOLDFAST_MOUNT to the mount}/postgresql/data
+new=$data.new
+old=$data.old
 # The wrappers in /usr/bin start Perl, which is too slow for a probe.
 for newest in /usr/lib/postgresql/*/bin/postgres; do :; done
 bin=${newest%/postgres}
+
+fail() {
+    echo "$*" >&2
+    exit 1
+}
 
 as_postgres() {
     setpriv --reuid=postgres --regid=postgres --clear-groups "$@"
@@ -19,20 +26,33 @@ run_sql() {
     as_postgres "$bin/postgres" --single -F -j -c exit_on_error=on -D "$1" "$2" >/dev/null
 }
 
-# The cluster gets its final name last, so that a failover during the first start leaves no incomplete one.
-create_cluster() {
-    new=$data.new
+begin_cluster() {
     install -d -o postgres -g postgres -m 700 "${data%/*}"
     # Below that directory, root would follow the links of the user postgres.
     as_postgres rm -rf "$new"
     as_postgres "$bin/initdb" --no-sync --auth-local=peer --auth-host=reject --encoding=UTF8 --locale=C \
         --pgdata="$new" >/dev/null
+}
+
+# The cluster gets its final name last, so that a failover leaves no incomplete one.
+finish_cluster() {
+    as_postgres "$bin/initdb" --sync-only --pgdata="$new" >/dev/null
+    as_postgres mv --no-target-directory "$new" "$data"
+    sync "${data%/*}"
+}
+
+refuse_unfinished_upgrade() {
+    [ -d "$data" ] || [ ! -e "$old" ] ||
+        fail "an upgrade is running or was interrupted; if none is running, rename $old to $data"
+}
+
+create_cluster() {
+    refuse_unfinished_upgrade
+    begin_cluster
     printf 'CREATE ROLE kamailio LOGIN;\n\nCREATE DATABASE kamailio OWNER kamailio;\n' | run_sql "$new" postgres
     schema=$(cd /usr/share/kamailio/postgres && cat standard-create.sql auth_db-create.sql usrloc-create.sql dialog-create.sql)
     printf 'SET ROLE kamailio;\n\n%s\n' "$schema" | run_sql "$new" kamailio
-    as_postgres "$bin/initdb" --sync-only --pgdata="$new" >/dev/null
-    as_postgres mv "$new" "$data"
-    sync "${data%/*}"
+    finish_cluster
 }
 
 start() {
@@ -54,16 +74,71 @@ version() {
     stored=$(as_postgres cat "$data/PG_VERSION" 2>/dev/null || true)
     installed=${stored:-${HOLDFAST_DATA_VERSION:-}}
     [ -x "/usr/lib/postgresql/$installed/bin/postgres" ] || installed=$(basename "${bin%/bin}")
-    [ -x "/usr/lib/postgresql/$installed/bin/postgres" ] || { echo "no PostgreSQL server is installed" >&2; exit 1; }
+    [ -x "/usr/lib/postgresql/$installed/bin/postgres" ] || fail "no PostgreSQL server is installed"
     echo "$installed data=$stored"
+}
+
+# Runs the command $3... against the cluster $2, served by the programs in $1. Kamailio cannot reach that server, and it
+# ends with this script.
+with_private_server() (
+    export PGHOST="$PGHOST-upgrade"
+    as_postgres rm -f "$2/postmaster.pid"
+    setpriv --pdeathsig=QUIT --reuid=postgres --regid=postgres --clear-groups \
+        "$1/postgres" -D "$2" -c listen_addresses= -c unix_socket_directories="$PGHOST" -c log_min_messages=fatal &
+    server=$!
+    trap 'kill -INT "$server" 2>/dev/null; wait' EXIT
+    trap 'exit 1' HUP INT TERM
+    until as_postgres "$bin/pg_isready" --quiet --dbname=postgres; do
+        kill -0 "$server" 2>/dev/null || fail "PostgreSQL did not start on $2"
+        sleep 1
+    done
+    shift 2
+    as_postgres "$@"
+)
+
+end_upgrade() {
+    if [ ! -d "$data" ]; then
+        as_postgres mv "$old" "$data"
+        echo "the upgrade failed, and the data is unchanged" >&2
+    fi
+    as_postgres rm -rf "$dump" "$new"
+}
+
+# Converts the stopped cluster to the newest installed version. It uses a dump, because pg_upgrade fails on a database
+# that was created in single-user mode.
+upgrade() {
+    cd /
+    refuse_unfinished_upgrade
+    [ -d "$data" ] || fail "$data does not exist; run this on the active node"
+    stored=$(as_postgres cat "$data/PG_VERSION")
+    [ "$stored" -lt "$(basename "${bin%/bin}")" ] || fail "the data has version $stored, and no newer PostgreSQL is installed"
+    [ ! -e "$old" ] || fail "$old is left from an earlier upgrade; delete it first"
+    # Exit code 2 means that no server answers.
+    answer=0
+    as_postgres "$bin/pg_isready" --quiet --dbname=postgres || answer=$?
+    [ "$answer" = 2 ] || fail "PostgreSQL is running; run 'holdfast pbx stop' first"
+
+    # From here on, a start of the unit fails until there is a complete cluster again.
+    dump=$data.sql
+    as_postgres mv "$data" "$old"
+    trap end_upgrade EXIT
+    trap 'exit 1' HUP INT TERM
+    with_private_server "/usr/lib/postgresql/$stored/bin" "$old" "$bin/pg_dumpall" --file="$dump"
+    # Every new cluster has this role already.
+    as_postgres sed -i '0,/^CREATE ROLE postgres;$/{//d}' "$dump"
+    begin_cluster
+    with_private_server "$bin" "$new" "$bin/psql" --no-psqlrc --set=ON_ERROR_STOP=1 --file="$dump" postgres >/dev/null
+    finish_cluster
+    echo "The data has version $(as_postgres cat "$data/PG_VERSION"). That of version $stored is kept in $old."
 }
 
 case ${1:-} in
 start) start ;;
 probe) as_postgres "$bin/pg_isready" --timeout=0 --dbname=postgres ;;
 version) version ;;
+upgrade) upgrade ;;
 *)
-    echo "usage: $0 start|probe|version" >&2
+    echo "usage: $0 start|probe|version|upgrade" >&2
     exit 2
     ;;
 esac

@@ -14,8 +14,35 @@ fn setup_starts_kamailio() {
         active(&machines),
         &format!("{add_subscribers}\nholdfast wait; holdfast status"),
     );
+    an_upgrade_of_postgresql_keeps_the_subscribers(active(&machines));
     calls_work_as_soon_as_rtpengine_answers_again(&machines);
     a_standby_needs_the_same_programs(&machines);
+}
+
+/// A copy of the installed version stands in for a newer one. The next step registers the subscribers.
+fn an_upgrade_of_postgresql_keeps_the_subscribers(node: &Machine) {
+    let [commands] = blocks("kamailio", "Upgrade PostgreSQL");
+    let script = "HOLDFAST_MOUNT=/var/lib/pbx /etc/holdfast/kamailio/postgresql.sh";
+    let (upgrade, start) = (format!("{script} upgrade"), format!("{script} start"));
+    refused(node, &upgrade, "no newer PostgreSQL");
+    sh(node, "cd /usr/lib/postgresql; cp --archive * 99");
+    refused(node, &upgrade, "holdfast pbx stop");
+
+    // A conversion that fails puts the old data back.
+    sh(
+        node,
+        "holdfast pbx stop; cd /usr/lib/postgresql/99/bin; mv psql psql.away",
+    );
+    refused(node, &upgrade, "the data is unchanged");
+    sh(node, "cd /usr/lib/postgresql/99/bin; mv psql.away psql");
+
+    // After one that was killed, no empty database is created.
+    sh(node, "cd /var/lib/pbx/postgresql; mv data data.old");
+    refused(node, &start, "rename /var/lib/pbx/postgresql/data.old");
+    sh(node, "cd /var/lib/pbx/postgresql; mv data.old data; holdfast pbx start");
+
+    assert!(sh(node, &commands).contains("is kept in /var/lib/pbx/postgresql/data.old"));
+    sh(node, "rm --recursive /usr/lib/postgresql/99; holdfast wait");
 }
 
 fn a_standby_needs_the_same_programs(machines: &Machines) {
