@@ -308,6 +308,10 @@ impl Drop for Held {
     }
 }
 
+/// The first shell command in a new mount namespace. The namespace has copies of the mounts of all labs, and their
+/// agents would report `stale-directory-in-use` when one of those ends.
+pub(crate) const DROP_COPIED_MOUNTS: &str = "umount --all --lazy --no-canonicalize --types fuse.holdfast 2>/dev/null";
+
 /// Returns the output of `holdfast status` on this node, with each wrapped entry and its advice joined into one line.
 pub(crate) fn status(node: &Node) -> String {
     let output = node.exec_within(&["holdfast", "status"], seconds(10)).unwrap();

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{TOKEN, curl, lab_with_tls, wait_until};
 use crate::common::packages::unpack;
-use crate::common::{Appender, PATIENCE, ready, seconds};
+use crate::common::{Appender, DROP_COPIED_MOUNTS, PATIENCE, ready, seconds};
 
 const API: &str = "127.0.0.1:9090";
 
@@ -61,7 +61,7 @@ fn prometheus_scrapes_the_lab_and_fires_an_alert_for_a_killed_standby() {
             "--mount",
             "sh",
             "-c",
-            r#"mount --bind hosts /etc/hosts && exec "$@""#,
+            &format!(r#"{DROP_COPIED_MOUNTS}; mount --bind hosts /etc/hosts && exec "$@""#),
             "sh",
         ])
         .arg(programs.join("prometheus"))

@@ -63,6 +63,8 @@ fn a_restore_after_a_broken_schema_survives_a_cut_and_keeps_newer_recordings() {
     wait_problem(&second, "procedure-unfinished", &["lacks the backup"]);
 
     // The PBX stays stopped even if all nodes have lost the stop order, which is stored in `orders.json`.
+    // Any node can win the election, and one with the download would complete the restore at once.
+    sh(&second, work, "rm --recursive holdfast-restore-*/*/");
     for node in lab.nodes() {
         node.kill().unwrap();
         fs::remove_file(node.files().store().join("orders.json")).unwrap();

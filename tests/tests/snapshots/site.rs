@@ -14,7 +14,7 @@ use holdfast_tests::process::run_ok;
 use super::backup::endpoint;
 use super::{sh, without_agent};
 use crate::applications::postgres::{sql, unit};
-use crate::common::{PATIENCE, lab_for, ready, seconds, status};
+use crate::common::{DROP_COPIED_MOUNTS, PATIENCE, lab_for, ready, seconds, status};
 
 const RESTORE: &str = "holdfast backup restore --repository $PWD/repository --password-file password";
 
@@ -34,14 +34,15 @@ fn on_bare_server(work: &Path, script: &str) -> String {
         "--mount-proc",
         "sh",
         "-c",
-        &format!("(set -e; {script}) 2>&1; echo exit $?"),
+        &format!("{DROP_COPIED_MOUNTS}; (set -e; {script}) 2>&1; echo exit $?"),
     ]);
     let output = run_ok(
         command
             .current_dir(work)
             .env("PATH", path)
             .env("RESTIC_CACHE_DIR", work.join("cache")),
-        seconds(200),
+        // restic alone waits for about two minutes before it gives up on a missing pack.
+        seconds(400),
     )
     .unwrap();
     assert!(output.ends_with("exit 0\n"), "{script}\n{output}");
