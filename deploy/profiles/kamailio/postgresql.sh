@@ -81,19 +81,19 @@ version() {
 # Runs the command $3... against the cluster $2, served by the programs in $1. Kamailio cannot reach that server, and it
 # ends with this script.
 with_private_server() (
-    export PGHOST="$PGHOST-upgrade"
+    private=$PGHOST-upgrade
     as_postgres rm -f "$2/postmaster.pid"
     setpriv --pdeathsig=QUIT --reuid=postgres --regid=postgres --clear-groups \
-        "$1/postgres" -D "$2" -c listen_addresses= -c unix_socket_directories="$PGHOST" -c log_min_messages=fatal &
+        "$1/postgres" -D "$2" -c listen_addresses= -c unix_socket_directories="$private" -c log_min_messages=fatal &
     server=$!
     trap 'kill -INT "$server" 2>/dev/null; wait' EXIT
     trap 'exit 1' HUP INT TERM
-    until as_postgres "$bin/pg_isready" --quiet --dbname=postgres; do
+    until as_postgres "$bin/pg_isready" --quiet --host="$private" --dbname=postgres; do
         kill -0 "$server" 2>/dev/null || fail "PostgreSQL did not start on $2"
         sleep 1
     done
     shift 2
-    as_postgres "$@"
+    as_postgres env PGHOST="$private" "$@"
 )
 
 end_upgrade() {
@@ -113,10 +113,9 @@ upgrade() {
     stored=$(as_postgres cat "$data/PG_VERSION")
     [ "$stored" -lt "$(basename "${bin%/bin}")" ] || fail "the data has version $stored, and no newer PostgreSQL is installed"
     [ ! -e "$old" ] || fail "$old is left from an earlier upgrade; delete it first"
-    # Exit code 2 means that no server answers.
-    answer=0
-    as_postgres "$bin/pg_isready" --quiet --dbname=postgres || answer=$?
-    [ "$answer" = 2 ] || fail "PostgreSQL is running; run 'holdfast pbx stop' first"
+    # A hung server answers no probe, but it still holds its socket.
+    sockets=$(cat /proc/net/unix)
+    case $sockets in *" $PGHOST"*) fail "PostgreSQL is running; run 'holdfast pbx stop' first" ;; esac
 
     # From here on, a start of the unit fails until there is a complete cluster again.
     dump=$data.sql
@@ -129,7 +128,7 @@ upgrade() {
     begin_cluster
     with_private_server "$bin" "$new" "$bin/psql" --no-psqlrc --set=ON_ERROR_STOP=1 --file="$dump" postgres >/dev/null
     finish_cluster
-    echo "The data has version $(as_postgres cat "$data/PG_VERSION"). That of version $stored is kept in $old."
+    echo "The data has version $(as_postgres cat "$data/PG_VERSION"). The old data, of version $stored, is kept in $old."
 }
 
 case ${1:-} in

@@ -27,6 +27,9 @@ fn an_upgrade_of_postgresql_keeps_the_subscribers(node: &Machine) {
     refused(node, &upgrade, "no newer PostgreSQL");
     sh(node, "cd /usr/lib/postgresql; cp --archive * 99");
     refused(node, &upgrade, "holdfast pbx stop");
+    sh(node, "holdfast maintenance on; pkill -STOP --exact postgres");
+    refused(node, &upgrade, "holdfast pbx stop");
+    sh(node, "pkill -CONT --exact postgres; holdfast maintenance off");
 
     // A conversion that fails puts the old data back.
     sh(
