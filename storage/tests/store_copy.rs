@@ -11,12 +11,16 @@ use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::repair::Since;
 use holdfast_storage::log::HardState;
 use holdfast_storage::meta::sim::SimMeta;
+use holdfast_storage::open;
 use holdfast_storage::plan::op::Op;
 use holdfast_storage::resync::{self, Joint, Source, Target};
+use holdfast_storage::store::ancestry::Span;
 use holdfast_storage::store::checkpoint;
 use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{LogIndex, Term};
 use proptest::prelude::*;
+use std::sync::Arc;
+use std::time::Duration;
 
 const TERM: Term = Term(3);
 const LEADER: u64 = 1;
@@ -391,6 +395,93 @@ fn a_block_that_the_disk_cant_give_back_holds_up_no_other() {
         node.append().and_then(|()| node.apply(usize::MAX)).expect("applies");
         assert!((0..=100).any(|_| damaged(&source).is_empty()));
     }
+}
+
+/// A torn block gets a checksum that fits its bytes, because redo rewrites it. That must not hide corruption elsewhere.
+#[test]
+fn a_source_excuses_only_the_readable_blocks_that_redo_rewrites() {
+    let mut node = Life::begin(SimDisk::new()).node;
+    node.make_file(crate::model::at(1), 4 * 4096);
+    node.append().unwrap();
+    let before = node.logged();
+    let file = holdfast_storage::types::Ino(2);
+    let write = Op::Write {
+        ino: file,
+        offset: 4096,
+        data: vec![8; 2 * 4096].into(),
+        clear_setid: false,
+    };
+    node.propose(crate::model::at(2), &write).unwrap();
+    node.append().unwrap();
+    node.apply(usize::MAX).unwrap();
+    let torn = Since::read(&node.log.reader(), before, node.logged()).unwrap().unwrap();
+
+    // Redo rewrites blocks 1 and 2, but not block 3.
+    let path = holdfast_storage::data::path(file);
+    node.disk.rot(&path, 4096).unwrap();
+    node.disk.spoil(&path, 2).unwrap();
+    node.disk.rot(&path, 3 * 4096).unwrap();
+    let (mut store, _) = open::as_it_lies(node.disk.clone(), node.meta.clone()).unwrap();
+    // Nothing is being applied, so the source need not wait before it reads a block again.
+    Arc::get_mut(&mut store).unwrap().look_every = Duration::ZERO;
+    let blocks = Source::new(store).blocks(file, 0..4, &torn).unwrap();
+    assert_eq!(blocks.damaged().collect::<Vec<_>>(), [2, 3]);
+}
+
+/// Peers would ignore the new store for good, because they accept only one with a higher `joined` index.
+#[test]
+fn a_resync_that_ends_no_later_than_the_previous_one_still_raises_the_joined_index() {
+    let previous = Identity {
+        joined: LogIndex(50),
+        ..identity()
+    };
+    for (end, expected) in [(20, 51), (50, 51), (60, 60)] {
+        let Node { disk, meta, log, .. } = Life::begin(SimDisk::new()).node;
+        drop(log);
+        let target = Target::begin(disk, meta, &previous, false, &mut |_, _| {}).unwrap();
+        let joint = Joint {
+            checkpoint: LogIndex(10),
+            checkpoint_term: TERM,
+            joined: LogIndex(end),
+            term: TERM,
+            leader: LEADER,
+            source_tip: None,
+            before_tip: None,
+        };
+        let resynced = target.finish(&previous, [8; 16], joint).unwrap();
+        assert_eq!(resynced.joined, LogIndex(expected));
+    }
+}
+
+/// A resync brings the changes of entries that the target has yet to apply. Other entries in their place are a fork.
+#[test]
+fn a_resynced_store_knows_the_entries_that_it_has_yet_to_apply() {
+    let mut source = Life::begin(SimDisk::new());
+    source.node.checkpoint().unwrap();
+    source.node.make_file(crate::model::at(1), 10);
+    source.node.append().unwrap();
+    source.node.apply(usize::MAX).unwrap();
+    let tip = source.node.store.ancestry_tip().unwrap();
+    let fate = Fate {
+        piece_keys: 10,
+        breaks: Vec::new(),
+        crashes: Vec::new(),
+        sound: false,
+        seed: 0,
+    };
+    let mut alive = Alive {
+        life: &mut source,
+        during: &[],
+    };
+    let copy = copy_all(&mut alive, Life::begin(SimDisk::new()).node, &fate);
+    assert!(copy.store.applied() < tip.last);
+    assert_eq!(copy.store.awaited_entries(), Some(tip));
+    assert_eq!(copy.store.ancestry_tip(), Some(tip));
+    assert!(!copy.store.ancestry_contradicts(&tip));
+    assert!(
+        copy.store
+            .ancestry_contradicts(&Span::of_entry(tip.last, Term(TERM.0 + 1)))
+    );
 }
 
 proptest! {

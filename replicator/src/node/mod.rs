@@ -51,6 +51,8 @@ mod stranded;
 mod survivor;
 pub mod switchover;
 mod switchover_driver;
+#[cfg(test)]
+pub(crate) mod tests;
 mod tick;
 pub mod view;
 pub mod worker;

@@ -391,3 +391,72 @@ pub fn records(report: &AgentReport, node: &str, is_active: bool) -> impl Iterat
         .chain(void)
         .map(|(key, value)| (Key::Record(&key).to_string(), value))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::RefCell;
+
+    /// A node that exchanges no message of the register.
+    struct Standby {
+        copy: RefCell<Orders>,
+        lineage: Arc<Lineage>,
+    }
+
+    impl Environment for Standby {
+        fn own_name(&self) -> String {
+            "n1".to_owned()
+        }
+        fn peer_names(&self) -> Vec<String> {
+            Vec::new()
+        }
+        fn now_ms(&self) -> u64 {
+            0
+        }
+        fn unix_ms(&self) -> u64 {
+            0
+        }
+        async fn pause(&self, _ms: u64) {}
+        fn copy(&self) -> Orders {
+            self.copy.borrow().clone()
+        }
+        fn merge(&self, _orders: &Orders) {
+            unreachable!("no order is given");
+        }
+        async fn is_stored(&self, _orders: &Orders) -> bool {
+            true
+        }
+        async fn send(&self, _peer: &str, _orders: Orders) -> Result<Orders, String> {
+            Err("it is unreachable".to_owned())
+        }
+        fn stop_of_peers(&self) -> u64 {
+            0
+        }
+        fn lineage(&self) -> Option<Arc<Lineage>> {
+            Some(self.lineage.clone())
+        }
+        fn assign_history(&self, history: u64, keeps_orders: bool) {
+            history::assign(&mut self.copy.borrow_mut(), history, keeps_orders);
+        }
+    }
+
+    #[test]
+    fn an_empty_store_drops_the_orders_of_another_history_as_soon_as_it_gets_its_own() {
+        let node = Standby {
+            copy: RefCell::default(),
+            lineage: Arc::new(Lineage::new(0, Vec::new())),
+        };
+        let maintenance = single(&Key::Maintenance.to_string(), order(&node, 1, true, String::new()));
+        *node.copy.borrow_mut() = Orders {
+            history: 5,
+            ..maintenance
+        };
+        follow_view(&node, true);
+        assert!(Key::Maintenance.in_force(&node.copy()).is_some());
+
+        node.lineage.begins(6);
+        follow_view(&node, true);
+        assert!(Key::Maintenance.in_force(&node.copy()).is_none());
+        assert_eq!(node.copy().history, 6);
+    }
+}

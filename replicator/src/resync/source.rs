@@ -332,6 +332,7 @@ impl Ending {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::tests::resynced_node;
 
     #[test]
     fn only_what_forgets_nothing_is_covered() {
@@ -351,6 +352,31 @@ mod tests {
         assert!(covers(0, 0), "it has never got an entry");
         let empty = given_up(0, 0);
         assert!(!is_covered(&empty, true, empty.last), "nothing to give");
+    }
+
+    /// The receiver gets changes from beyond the end of such a source's log, and is not consistent before it has applied
+    /// their entries.
+    #[test]
+    fn a_resync_from_a_node_that_was_just_resynced_ends_no_earlier_than_that_one() {
+        let node = resynced_node();
+        let mut view = View::clone(node.view());
+        view.stores.insert(2, store_ids::print("aa"));
+        assert_eq!(view.sequenced, 5);
+        let request = BeginRequest {
+            store: "aa".into(),
+            begun: true,
+            ..BeginRequest::default()
+        };
+        let source = node.shared().as_source(&view, 10);
+        let session = source.begin(NodeId(2), &request, false).unwrap();
+        let mut ending = Ending::new(NodeId(1), session);
+        assert!(matches!(ending.step(&source), Ok(EndStep::Wait)));
+
+        view.at_ms = 11;
+        let Ok(EndStep::Done(Some(joint))) = ending.step(&node.shared().as_source(&view, 11)) else {
+            panic!("the resync has not ended");
+        };
+        assert_eq!(joint.joined, LogIndex(9));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A standby comes back by the log: three cores under one clock, with disks and links that take a millisecond for anything.
 
 use bytes::Bytes;
+use holdfast_proto::stream::Received;
 use holdfast_replicator::raft::core::{Core, CoreConfig, CoreStart, Sizes};
 use holdfast_replicator::raft::memory_log::{OldEntries, Unread, Wanted};
 use holdfast_replicator::raft::wire::PeerMessage;
@@ -275,6 +276,41 @@ fn entries_that_were_replaced_while_they_were_read_go_to_nobody() {
         leader.core.output().send.iter().any(has_entries)
     };
     assert_eq!([sent(0), sent(1)], [true, false]);
+}
+
+/// A restored leader can use a term a second time, so a peer may have other entries of that term.
+#[test]
+fn a_confirmation_beyond_the_log_does_not_count_when_the_log_has_grown() {
+    let mut three = Three::after(0, KIB);
+    let now_ms = three.now_ms;
+    let leader = &mut three.nodes[0].core;
+    let index = leader.last() + 1;
+    let confirmation = PeerMessage::Received(Received {
+        term: leader.term(),
+        index,
+    });
+    leader.message(2, confirmation.clone(), now_ms);
+    leader
+        .propose(Bytes::from_static(b"change"))
+        .expect("the first one leads");
+    assert_eq!(leader.received(), index - 1);
+    leader.message(2, confirmation, now_ms);
+    assert_eq!(leader.received(), index);
+}
+
+#[test]
+fn a_leader_steps_down_when_a_connected_peer_has_more_entries_of_its_term() {
+    let mut three = Three::after(0, KIB);
+    let now_ms = three.now_ms;
+    let leader = &mut three.nodes[0].core;
+    let mut state = leader.peer(2).and_then(|peer| peer.state).expect("it is connected");
+    state.last_term = leader.term();
+    state.last_index = leader.last();
+    leader.message(2, PeerMessage::State(state), now_ms);
+    assert!(leader.is_leader());
+    state.last_index += 1;
+    leader.message(2, PeerMessage::State(state), now_ms);
+    assert!(!leader.is_leader());
 }
 
 proptest! {
