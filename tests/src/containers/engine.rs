@@ -20,10 +20,23 @@ fn root() -> PathBuf {
     packages::unpack(&["docker.io", "containerd", "runc", "busybox-static"])
 }
 
+/// The directory in which the command `docker` is unpacked. Debian 13 has a separate package for it.
+fn client_root() -> PathBuf {
+    let root = root();
+    if root.join("usr/bin/docker").exists() {
+        return root;
+    }
+    packages::unpack(&["docker-cli"])
+}
+
 /// A `PATH` on which Docker's programs come first.
 pub fn path() -> String {
-    let (root, rest) = (root(), std::env::var("PATH").unwrap());
-    format!("{0}/usr/bin:{0}/usr/sbin:{rest}", root.display())
+    format!(
+        "{client}/usr/bin:{engine}/usr/bin:{engine}/usr/sbin:{rest}",
+        client = client_root().display(),
+        engine = root().display(),
+        rest = std::env::var("PATH").unwrap()
+    )
 }
 
 /// Writes the tar archive of an image that contains BusyBox and a script that imitates a PBX service.
@@ -155,7 +168,7 @@ impl Engine {
     #[doc(hidden)]
     pub fn try_docker(&self, arguments: &str) -> anyhow::Result<String> {
         let host = format!("unix://{}/docker/docker.sock", self.node.dir().display());
-        let mut command = self.node.command(root().join("usr/bin/docker"))?;
+        let mut command = self.node.command(client_root().join("usr/bin/docker"))?;
         command.args(["--host", &host]).args(arguments.split_whitespace());
         Ok(run_ok(&mut command, PATIENCE)?.trim().to_owned())
     }

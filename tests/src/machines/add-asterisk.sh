@@ -6,7 +6,11 @@ printf '#!/bin/sh\nexit 101\n' >"$2/usr/sbin/policy-rc.d"
 chmod +x "$2/usr/sbin/policy-rc.d"
 # Debian 12 has no Asterisk, but it runs the package of Debian 11.
 sed --in-place '/ubuntu/s/ main$/ main universe/; / bookworm /{p;s/ bookworm / bullseye /}' "$2/etc/apt/sources.list"
-chroot "$2" apt-get update
+if ! chroot "$2" apt-get update; then
+    # Debian moves an old release from its mirrors to its archive.
+    sed --in-place '/ bullseye /s|//[^ ]*|//archive.debian.org/debian|' "$2/etc/apt/sources.list"
+    chroot "$2" apt-get update
+fi
 DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends \
     asterisk asterisk-voicemail mariadb-server odbc-mariadb logrotate fail2ban python3-pyinotify iptables apache2 nftables restic \
     cron incron tftpd-hpa tftp-hpa

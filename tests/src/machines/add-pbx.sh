@@ -9,6 +9,8 @@ chroot "$2" apt-get update
 DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends \
     docker.io kamailio kamailio-postgres-modules rtpengine-daemon redis-server postgresql \
     firewalld ufw ifupdown pacemaker pacemaker-cli-utils corosync resource-agents psmisc kmod bird2 curl nftables
+# Debian 13 has a separate package for Docker's client.
+[ -e "$2/usr/bin/docker" ] || DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends docker-cli
 chroot "$2" systemctl mask kamailio rtpengine-daemon redis-server postgresql
 chroot "$2" systemctl disable docker.service docker.socket containerd firewalld pacemaker corosync bird
 rm "$2/usr/sbin/policy-rc.d"
