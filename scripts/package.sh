@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Builds the Debian package with debhelper, from the files in deploy/debian. The package runs on this release of Debian or
 # Ubuntu and on later ones.
-# Usage: package.sh [BINARIES [PACKAGE]]
+# Usage: package.sh [--output PACKAGE] [BINARIES [PACKAGE]]
+# The package is written to cargo's target directory, unless PACKAGE names a file.
 # BINARIES is a directory that contains holdfast and vip-agent. Without it, they are built first.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -9,6 +10,10 @@ cd "$(dirname "$0")/.."
 . scripts/env.sh
 
 command -v dh >/dev/null || { echo "package: debhelper is not installed; run scripts/setup.sh" >&2; exit 1; }
+if [[ ${1:-} == --output ]]; then
+    output=${2:?usage: package.sh --output PACKAGE}
+    shift 2
+fi
 binaries=${1:-$programs}
 (($#)) || scripts/build.sh holdfast vip-agent
 umask 022
@@ -17,7 +22,7 @@ version=$(sed --quiet 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
 version+=$(git show --no-patch --format='+%cd.%h' --date=format:%Y%m%d%H%M 2>/dev/null) || true
 # The suffix sorts lower, so that apt replaces a quick build with the optimised build of the same commit.
 (($#)) || [[ $profile != dev ]] || version+='~quick'
-package=${2:-$CARGO_TARGET_DIR/holdfast_${version}_$(dpkg --print-architecture).deb}
+package=${2:-${output:-$CARGO_TARGET_DIR/holdfast_${version}_$(dpkg --print-architecture).deb}}
 work=$(mktemp --directory)
 trap 'rm -rf "$work"' EXIT
 source=$work/holdfast
@@ -48,5 +53,6 @@ if ! (cd "$source" && debian/rules binary) >"$work/log" 2>&1; then
     cat "$work/log" >&2
     exit 1
 fi
+mkdir --parents "$(dirname "$package")"
 mv "$work"/holdfast_*.deb "$package"
 echo "package: $package"

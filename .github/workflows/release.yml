@@ -19,14 +19,11 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - name: Check that the tag is the version
         run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: make package
+      # GitHub would change the + in the package's usual name, which would then differ from the name in the checksums.
+      - name: Build the package
+        run: make package OUTPUT="release/holdfast_${GITHUB_REF_NAME#v}_$(dpkg --print-architecture).deb"
       - name: Write the checksums
-        run: |
-          mkdir release
-          cd release
-          # GitHub would change the + in the file's name, which would then differ from the name in the checksums.
-          cp ../target/holdfast_*.deb "holdfast_${GITHUB_REF_NAME#v}_$(dpkg --print-architecture).deb"
-          sha256sum -- *.deb >SHA256SUMS
+        run: cd release && sha256sum -- *.deb >SHA256SUMS
       - uses: actions/upload-artifact@v4
         with:
           name: release
