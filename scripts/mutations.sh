@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Checks that the simulation finds each mutation. The patches in tests/mutations/ put all of them into one build, each
 # behind a switch. The run in tests/mutations/seeds.txt is tried first, then the scenarios, the histories and up to
-# SEEDS random seeds.
+# SEEDS random seeds. The check also fails if a recorded run no longer finds its mutation, because `make test` replays
+# those runs to find such bugs.
 # Usage: mutations.sh [--record] [NAME...]
 #   --record    writes the run that found each mutation to tests/mutations/seeds.txt
 #   SIMULATOR   names a holdfast-sim that already has the mutations, so that nothing is built
@@ -84,6 +85,7 @@ for name in "${names[@]}"; do
     fi
     printf '%-30s %.170s\n' "$name" "$result"
 done
-$record || ((searched == 0)) || echo "$searched needed a search; 'scripts/mutations.sh --record' updates $known"
+$record && searched=0
+((searched == 0)) || echo "$searched runs in $known no longer find their mutation; 'scripts/mutations.sh --record' replaces them"
 echo "$((${#names[@]} - missed)) of ${#names[@]} mutations were found"
-((missed == 0))
+((missed == 0 && searched == 0))

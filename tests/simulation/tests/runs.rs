@@ -1,44 +1,13 @@
-//! Runs the simulator on a sample of seeds, on seeds that once found a bug, and on all scenarios. `make sim` runs more
-//! seeds, or repeats one.
+//! Runs the simulator on the runs that are known to reach a bug, on all scenarios and on samples of seeds. CI also runs
+//! the ignored tests, which have the larger samples. `make sim` runs more seeds, or repeats one.
+
+use std::collections::BTreeSet;
 
 use holdfast_simulation::internal::{ENUMERATED, run_actions, run_history};
 use holdfast_simulation::{Options, Outcome, SCENARIOS, run, run_scenario, shrink};
 
-const SAMPLE: u64 = 220;
-
-/// Seeds that once found a bug, such as more data in memory than a short log holds, a cluster in which no node could be
-/// the source of a resync, or a bug in the simulator itself. A seed stops reproducing its case when the way of choosing
-/// faults changes.
-const KNOWN: [u64; 28] = [
-    219,
-    316,
-    393,
-    498,
-    1071,
-    59_018,
-    60_398,
-    60_496,
-    60_554,
-    70_085,
-    80_170,
-    990_669,
-    7_910_640,
-    7_910_763,
-    7_911_041,
-    7_911_204,
-    9_200_682,
-    9_201_751,
-    40_004_883,
-    70_000_492,
-    90_002_914,
-    90_007_046,
-    300_008_939,
-    510_006_101,
-    1_225_002_258,
-    1_225_107_660,
-    1_226_018_633,
-    1_226_030_035,
-];
+/// For each mutation, a run that finds it. `make mutations` fails if one of these runs no longer does.
+const FINDING_RUNS: &str = include_str!("../../mutations/seeds.txt");
 
 fn outcome_of(seed: u64) -> Outcome {
     run(&Options {
@@ -72,33 +41,63 @@ fn on_all_cores(seeds: std::ops::Range<u64>, check: impl Fn(u64) + Sync) {
 }
 
 #[test]
+#[ignore = "a larger sample, for CI"]
 fn every_promise_is_kept_in_a_sample_of_runs() {
-    on_all_cores(1..SAMPLE + 1, |seed| must_be_kept(&outcome_of(seed)));
+    on_all_cores(1..251, |seed| must_be_kept(&outcome_of(seed)));
 }
 
 #[test]
-fn every_promise_is_kept_where_one_was_broken_once() {
-    KNOWN.into_iter().for_each(|seed| must_be_kept(&outcome_of(seed)));
+fn every_promise_is_kept_in_the_runs_that_find_the_mutations() {
+    // Many mutations share a run. The mutation's name is the first word of a line.
+    let lines = FINDING_RUNS.lines().filter(|line| !line.starts_with('#'));
+    let runs: BTreeSet<&str> = lines.map(|line| line.split_once(' ').unwrap().1).collect();
+    let runs: Vec<&str> = runs.into_iter().collect();
+    assert!(!runs.is_empty());
+    on_all_cores(0..runs.len() as u64, |position| {
+        let words: Vec<&str> = runs[position as usize].splitn(3, ' ').collect();
+        let options = Options {
+            seed: words[1].parse().unwrap(),
+            ..Options::default()
+        };
+        match words[0] {
+            "random" => must_be_kept(&run(&options)),
+            // The next test plays each scenario with its first seed.
+            "scenario" if options.seed < SCENARIOS.len() as u64 => {}
+            "scenario" => assert_scenario_holds(options.seed),
+            "history" => assert_history_holds(&run_history(&options)),
+            "actions" => assert_history_holds(&run_actions(&options, words[2]).unwrap()),
+            kind => panic!("tests/mutations/seeds.txt has the unknown kind of run {kind}"),
+        }
+    });
+}
+
+#[test]
+fn every_scenario_comes_out_as_it_must() {
+    on_all_cores(0..SCENARIOS.len() as u64, assert_scenario_holds);
+}
+
+#[test]
+#[ignore = "a larger sample, for CI"]
+fn every_scenario_comes_out_as_it_must_with_three_more_seeds() {
+    let count = SCENARIOS.len() as u64;
+    on_all_cores(count..4 * count, assert_scenario_holds);
 }
 
 /// `holdfast-sim --scenarios` plays the same scenario for the same seed.
-#[test]
-fn every_scenario_comes_out_as_it_must() {
-    on_all_cores(0..4 * SCENARIOS.len() as u64, |seed| {
-        let scenario = &SCENARIOS[seed as usize % SCENARIOS.len()];
-        let options = Options {
-            seed,
-            ..Options::default()
-        };
-        let outcome = run_scenario(&options, scenario);
-        assert_eq!(
-            outcome.broken,
-            None,
-            "{}\n{}: repeat it with `holdfast-sim --scenarios --seed {seed}`",
-            outcome.story.join("\n"),
-            scenario.name
-        );
-    });
+fn assert_scenario_holds(seed: u64) {
+    let scenario = &SCENARIOS[seed as usize % SCENARIOS.len()];
+    let options = Options {
+        seed,
+        ..Options::default()
+    };
+    let outcome = run_scenario(&options, scenario);
+    assert_eq!(
+        outcome.broken,
+        None,
+        "{}\n{}: repeat it with `holdfast-sim --scenarios --seed {seed}`",
+        outcome.story.join("\n"),
+        scenario.name
+    );
 }
 
 /// Sequences of an operator's actions that once ended wrongly, or that each need one rule to end well.
@@ -163,6 +162,7 @@ fn the_export_that_status_advises_has_every_stranded_write() {
 
 /// `make histories` plays all enumerated sequences.
 #[test]
+#[ignore = "a larger sample, for CI"]
 fn a_sample_of_an_operator_s_actions_ends_well() {
     on_all_cores(0..60, |number| {
         let seed = if number < 30 {
