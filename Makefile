@@ -9,12 +9,12 @@ help:
 	@echo "make test        Run the checks to pass before a commit (root)"
 	@echo "make test ONLY=PATTERN  Build and run only the tests whose names contain it (root)"
 	@echo "make build       Build the optimised binaries"
-	@echo "make package     Build the Debian package; QUICK=1 packages the quick build"
+	@echo "make package     Build the Debian package; QUICK=1 packages the quick build, and OUTPUT= names the file"
 	@echo "make docs        Regenerate the command reference, docs/cli.md"
 	@echo "make check       Run the formatters and linters"
 	@echo
 	@echo "Longer tests (docs/testing.md has their options):"
-	@echo "make test-all    Run every test (root)"
+	@echo "make test-all    Run every test that has not passed yet; MINUTES= or SHARD=2/8 runs a part (root)"
 	@echo "make upgrade-test FROM=COMMIT  Upgrade from that commit under load (root)"
 	@echo "make install-test  Install with Cargo from Git, and run a drill (root)"
 	@echo "make year        Put an Asterisk site through 60 events of ordinary operation (root)"
@@ -70,7 +70,7 @@ year: setup
 	@$(quick) scripts/year.sh
 
 soak: setup
-	@scripts/soak.sh
+	@scripts/test.sh soak
 
 sim: setup
 	@$(quick) SEEDS=$(or $(SEEDS),1000) FROM=$(FROM) SEED=$(SEED) scripts/sim.sh
@@ -140,14 +140,14 @@ compare: setup
 		$(if $(SLOWDOWN),--slowdown $(SLOWDOWN))
 
 test: setup
-	@scripts/test.sh $(if $(ONLY),only "$$ONLY")
+	@scripts/test.sh
 
 test-all:
 	@scripts/setup.sh all
 	@scripts/test.sh all
 
 package: setup
-	@$(quick) scripts/package.sh
+	@$(quick) scripts/package.sh $(if $(OUTPUT),--output "$$OUTPUT")
 
 docs: setup
 	@HOLDFAST_PROFILE=dev scripts/docs.sh

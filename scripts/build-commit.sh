@@ -9,7 +9,7 @@ if ! commit=$(git rev-parse --quiet --verify "${1:-}^{commit}"); then
     echo "build: FROM or AGAINST must name a commit of this repository; got '${1:-}'. docs/formats.md lists the releases." >&2
     exit 2
 fi
-scripts/build.sh >&2
+scripts/build.sh holdfast vip-agent holdfast-lab >&2
 
 output=$(basename "$programs")
 old=$CARGO_TARGET_DIR/commits/$commit/$output

@@ -1,13 +1,18 @@
 #!/usr/bin/env bash
-# Builds test programs, and prints a line for each: its title, its package's directory and its path, separated by tabs.
-# Usage: build-tests.sh [PATTERN]
+# Builds test programs, and writes a line for each to LIST: its title, its package's directory and its path, separated by tabs.
+# Usage: build-tests.sh LIST [PATTERN]
 # With a pattern, only the programs that may have a test whose name contains it are built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/env.sh
 
+list=$1
+pattern=${2:-}
+# These are the features of the demo's build, so its programs are not compiled again. They leave out the benchmarks.
+options=(--profile "$profile" --locked --no-default-features --features holdfast-tests/clusters)
+
 build() {
-    cargo test --profile "$profile" --locked --no-run --message-format=json-render-diagnostics "$@" | jq --raw-output '
+    cargo test "${options[@]}" --no-run --message-format=json-render-diagnostics "$@" | jq --raw-output '
         select(.profile.test and .executable) | (.manifest_path | rtrimstr("/Cargo.toml")) as $directory
         | ["\($directory | split("/") | last): \(.target.kind[0]) \(.target.name)", $directory, .executable] | @tsv'
 }
@@ -23,20 +28,20 @@ may_match() {
     grep --recursive --quiet --include='*.rs' --extended-regexp "\\b(fn|mod) \\w*$rest" "$sources"
 }
 
-scripts/rocksdb.sh >&2
-if (($# == 0)); then
+scripts/rocksdb.sh
+if [[ -z $pattern ]]; then
     # This includes the programs that the cluster tests start.
-    build --workspace | sort
+    build --workspace | sort >"$list"
     exit
 fi
 
 cargo metadata --no-deps --format-version 1 | jq --raw-output '
-    .packages[] | .name as $package | .targets[] | select(.test) | [$package, .kind[0], .name, .src_path] | @tsv' |
+    .packages[] | .name as $package | .targets[] | select(.test and .kind != ["bin"]) | [$package, .kind[0], .name, .src_path] | @tsv' |
     while IFS=$'\t' read -r package kind name main; do
-        may_match "$(dirname "$main")" "$1" || continue
+        may_match "$(dirname "$main")" "$pattern" || continue
         target=(--test "$name")
         [[ $kind != lib ]] || target=(--lib)
-        [[ $name != clusters ]] || cargo build --profile "$profile" --locked --workspace --bins
+        [[ $name != clusters ]] || cargo build "${options[@]}" --workspace --bins
         # The second package builds nothing here; see its manifest.
         build --package "$package" --package holdfast-compatibility "${target[@]}"
-    done
+    done >"$list"

@@ -10,6 +10,7 @@ scripts/rocksdb.sh
 if (($# > 0)); then
     features=holdfast-tests/clusters
     [[ " $* " != *" holdfast-sim "* ]] || features+=,holdfast-tests/simulation
+    [[ ! " $* " =~ \ holdfast-(bench|compare)\  ]] || features+=,holdfast-tests/benchmarks
     exec cargo build --profile "$profile" --workspace --locked --no-default-features --features "$features" "${@/#/--bin=}"
 fi
 cargo build --profile "$profile" --workspace --bins --locked

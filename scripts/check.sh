@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Formatting, lints and type checks, the dependency rules of deny.toml, and whether the patches in tests/ apply.
+# Formatting, lints and type checks, the oldest supported Rust, the dependency rules of deny.toml, and whether the patches in tests/ apply.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Clippy shares the output of build scripts with the quick build, so it needs the same environment.
@@ -22,7 +22,7 @@ if_installed() {
     if command -v "$1" >/dev/null; then
         "$@"
     else
-        echo "skipped: $1 is not installed (conda-forge has it)"
+        echo "skipped: $1 is not installed (scripts/tools.sh linters)"
     fi
 }
 
@@ -30,9 +30,18 @@ echo "check: rustfmt"
 cargo fmt --check
 cargo fmt --check --manifest-path tests/fuzz/Cargo.toml
 echo "check: clippy"
-cargo clippy --locked --workspace --all-targets -- -D warnings
-echo "check: the fuzz targets compile"
-RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path tests/fuzz/Cargo.toml --target-dir "$CARGO_TARGET_DIR/fuzz"
+# Each version of Rust has other lints. They fail the check only with the version that CI uses, and in CI itself.
+rust_of_ci=$(sed --quiet 's/^ *RUST_VERSION: *//p' .github/workflows/ci.yml)
+if [[ -n ${CI:-} || $(rustc --version) == "rustc ${rust_of_ci%.*}."* ]]; then
+    level=(--deny warnings)
+else
+    echo "check: CI uses Rust $rust_of_ci, so the lints of this version are only warnings"
+    level=(--cap-lints warn)
+fi
+cargo clippy --locked --workspace --all-targets -- "${level[@]}"
+
+echo "check: the oldest supported Rust can build the locked dependencies"
+scripts/check-rust-version.sh
 
 # `make kernel` and the builds of other commits run programs outside the tree that they were compiled in.
 echo "check: no program has the checkout's path compiled in"
@@ -58,7 +67,7 @@ if ((${#python[@]} > 0)); then
     mapfile -t typed < <(printf '%s\n' "${python[@]}" | grep --invert-match --extended-regexp '(^|/)tests/')
     if ((${#typed[@]} > 0)); then
         echo "check: mypy"
-        mypy --strict --cache-dir=/dev/null "${typed[@]}"
+        mypy --strict --cache-dir="$CARGO_TARGET_DIR/mypy" "${typed[@]}"
     fi
 fi
 

@@ -7,6 +7,10 @@ command -v cargo >/dev/null || PATH=$HOME/.cargo/bin:$PATH
 cache=/var/cache/holdfast
 ((EUID == 0)) || cache=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast
 
+# scripts/tools.sh puts the programs here that the distribution lacks.
+tools=$cache/tools
+[[ :$PATH: == *:$tools/bin:* ]] || PATH=$tools/bin:$PATH
+
 # Checkouts must not share a target directory. Cargo names a crate's files without the checkout's path and compares
 # modification times, so it would take one checkout's objects for another's. The default is therefore not exported as
 # CARGO_TARGET_DIR, which the scripts of another checkout would obey.

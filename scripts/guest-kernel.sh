@@ -26,21 +26,6 @@ unpack() {
         fail "cannot download the package $name; run 'apt-get update'"
 }
 
-# Uses package lists of its own, so that this machine's apt never sees the other suite.
-unpack_from_debian() {
-    local keyring=/usr/share/keyrings/debian-archive-keyring.gpg
-    DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes debian-archive-keyring patchelf >/dev/null
-    echo "deb [signed-by=$keyring] http://deb.debian.org/debian $1 main" >"$work/sources.list"
-    mkdir --parents "$work/lists/partial"
-    local apt=(apt-get --quiet -o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::State::Lists=$work/lists"
-        -o "Dir::Cache=$work" -o Dir::State::Status=/dev/null -o APT::Sandbox::User=root)
-    (cd "$work" && "${apt[@]}" update && "${apt[@]}" download user-mode-linux libc6) &>"$work/log" ||
-        fail "cannot download user-mode-linux from Debian's $1: $(tail -n 5 "$work/log")"
-    for package in "$work"/*.deb; do
-        dpkg --extract "$package" "$work/package"
-    done
-}
-
 # The vDSO of a recent user-mode Linux lacks getcpu, so rustix panics at its first look at the clock. rustix ignores a vDSO with
 # an unknown ABI version, and makes the system calls that this one would make too. Nothing else reads that byte.
 hide_vdso_from_rustix() {
@@ -89,7 +74,8 @@ if [[ ! -x $kernel ]]; then
         cp "$work/package/usr/bin/linux.uml" "$kernel"
         ;;
     debian-*)
-        unpack_from_debian "${1#debian-}"
+        DEBIAN_FRONTEND=noninteractive apt-get install --quiet --yes patchelf >/dev/null
+        scripts/debian-packages.sh "${1#debian-}" "$work/package" user-mode-linux libc6
         mkdir --parents "$kernel.modules/lib" "$kernel.libc"
         cp --archive "$work/package/usr/lib/uml/modules" "$kernel.modules/lib"
         cp --archive "$work"/package/usr/lib/x86_64-linux-gnu/*.so* "$kernel.libc"

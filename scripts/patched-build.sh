@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a patched copy of the committed tree. The binaries go to $patched_programs of env.sh, so that they are
+# Builds a patched copy of the working tree. The binaries go to $patched_programs of env.sh, so that they are
 # never taken for those of this tree.
 # Usage: patched-build.sh CARGO_ARGUMENT... <PATCH
 # With TESTS_OF=PACKAGE, it builds that package's unit tests instead.
@@ -14,7 +14,8 @@ copy_dependencies "$patched_programs"
 copy=$(mktemp --directory)
 trap 'rm -rf "$copy"' EXIT
 # Each file gets the current time, so cargo compiles this project's crates again.
-git archive HEAD | tar --extract --touch --directory "$copy"
+git ls-files -z --cached --others --exclude-standard | tar --create --null --files-from - --ignore-failed-read |
+    tar --extract --touch --directory "$copy"
 cd "$copy"
 git apply
 # Without --workspace the dependencies would get other features and be compiled again.

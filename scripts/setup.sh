@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Brings a fresh Debian 12, Debian 13 or Ubuntu 24.04 to where `make demo` and `make test` work; installs only what is missing.
-# Everything but the Rust toolchain comes from the distribution's packages.
+# Everything but the Rust toolchain comes from the distribution's packages. `setup.sh all` also runs tools.sh.
 set -euo pipefail
 
 say() { echo "setup: $*"; }
@@ -36,7 +36,8 @@ if [[ ${1:-} == all ]] && grep --quiet --line-regexp 'ID=debian' /etc/os-release
 fi
 # debootstrap verifies Debian 13 with these keys, which Ubuntu does not install by default.
 [[ ${1:-} != all ]] || packages+=(debian-archive-keyring)
-oldest_rust=1.88
+scripts=$(dirname "$0")
+oldest_rust=$(sed --quiet 's/^rust-version = "\(.*\)"$/\1/p' "$scripts/../Cargo.toml")
 
 missing_packages() {
     local package
@@ -124,4 +125,5 @@ install_packages
 check_rust
 shared_folders
 check_fuse
+[[ ${1:-} != all ]] || "$scripts/tools.sh" all
 say "ready"

@@ -8,12 +8,16 @@ on:
 permissions:
   contents: read
 
+env:
+  # scripts/check.sh reads this line.
+  RUST_VERSION: 1.95.0
+
 jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95.0 --profile default && rustup default 1.95.0
+      - uses: ./.github/actions/prepare
       # The tests create mounts and network namespaces.
       - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run

@@ -84,7 +84,7 @@ fn down_finds_a_lab_whose_notes_are_gone() {
 #[test]
 fn a_signal_while_a_lab_is_made_leaves_nothing_behind() {
     for _ in 0..5 {
-        let mut bench = Command::new(env!("CARGO_BIN_EXE_holdfast-bench"));
+        let mut bench = Command::new(crate::common::bench_program());
         bench.args(["many", "--files", "1"]).stdout(Stdio::null());
         let mut bench = bench.stderr(Stdio::null()).spawn().unwrap();
         let pid = i32::try_from(bench.id()).unwrap();
@@ -101,6 +101,15 @@ fn a_signal_while_a_lab_is_made_leaves_nothing_behind() {
         let folder = dir.parent().expect("the bench's own");
         assert_eq!(traces(folder, LabId::of(&dir).as_str()), Vec::<String>::new());
     }
+}
+
+#[test]
+#[ignore = "the test runner calls this after it has ended a test"]
+fn remove_what_killed_tests_left() {
+    // The disks come first, because a frozen disk prevents killing its daemon.
+    crate::common::disks::sweep();
+    holdfast_tests::lab::sweep_orphans();
+    holdfast_tests::machines::sweep();
 }
 
 /// Returns the directory of the temporary lab that the process `pid` has created.

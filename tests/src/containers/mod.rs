@@ -15,7 +15,7 @@ use crate::lab::Lab;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub const PORTSIP_FILE: &str = include_str!("portsip.yml");
-pub const NO_COMPOSE: &str = "docker-compose is not installed (conda-forge has it)";
+pub const NO_COMPOSE: &str = "docker-compose is not installed (`scripts/setup.sh all`)";
 
 pub fn compose_program() -> Option<PathBuf> {
     std::env::split_paths(&std::env::var_os("PATH")?)

@@ -28,7 +28,7 @@ pub struct LabOptions {
     pub environment: Vec<(String, String)>,
     /// Gives each node a simulated disk whose power can be cut, with this type of file system. See `with_disks`.
     pub disks: Option<[FileSystem; 3]>,
-    /// The directory that contains `holdfast` and `vip-agent`. `None` means the directory of this executable.
+    /// The directory that contains `holdfast` and `vip-agent`. `None` leaves the choice to `find_binaries`.
     pub binaries: Option<PathBuf>,
     /// How long `up` waits for an active node.
     pub wait: Duration,
@@ -86,10 +86,11 @@ pub fn merge(under: &mut toml::Table, over: &toml::Table) {
     }
 }
 
-/// Returns the directory that contains `holdfast` and `vip-agent`. Unless `asked` names one, it is the directory of
-/// this executable, or its parent for a test binary in `deps`.
+/// Returns the directory that contains `holdfast` and `vip-agent`. Unless `asked` or the variable `HOLDFAST_BINARIES`
+/// names one, it is the directory of this executable, or its parent for a test binary in `deps`.
 pub fn find_binaries(asked: Option<&Path>) -> Result<PathBuf> {
-    let dir = match asked {
+    let variable = std::env::var_os("HOLDFAST_BINARIES").filter(|value| !value.is_empty());
+    let dir = match asked.or(variable.as_ref().map(Path::new)) {
         Some(dir) => dir.to_owned(),
         None => {
             let own = std::env::current_exe().context("locating this executable")?;

@@ -347,7 +347,8 @@ fn remove(dir: &Path, switch: &str) {
 }
 
 /// Removes the machines that dead test processes left behind.
-fn sweep() {
+#[doc(hidden)]
+pub fn sweep() {
     let Ok(entries) = fs::read_dir(FOLDERS) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

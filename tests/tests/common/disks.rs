@@ -231,7 +231,7 @@ pub(crate) fn folder() -> TempDir {
 }
 
 /// Removes the disks that crashed tests have left behind. A disk that is still frozen prevents killing its daemon.
-fn sweep() {
+pub(crate) fn sweep() {
     let Ok(entries) = fs::read_dir(FOLDERS) else { return };
     let left = entries
         .flatten()

@@ -47,6 +47,13 @@ pub(crate) fn linux_is_at_least(oldest: [u32; 2]) -> bool {
     version.ge(oldest)
 }
 
+/// Returns the path of `holdfast-bench`. The gate does not build it, so scripts/suite/catalog.py names its tests.
+pub(crate) fn bench_program() -> PathBuf {
+    let program = Path::new(env!("CARGO_BIN_EXE_holdfast-lab")).with_file_name("holdfast-bench");
+    assert!(program.exists(), "run `scripts/build.sh holdfast-bench`");
+    program
+}
+
 pub(crate) fn lab(options: LabOptions) -> Lab {
     lab_for(options, watch::TEST_LIMIT)
 }

@@ -72,8 +72,8 @@ fn what_applications_do_works_and_is_the_same_on_the_next_node() {
     run_and_fail_over(CASES);
 }
 
-/// Creating and listing the largest directory takes most of the other test's time, so the quick test selection
-/// (`tests/gate.txt`) runs this one instead.
+/// Creating and listing the largest directory takes most of the other test's time, so CI (`tests/ci.txt`) runs this
+/// one instead.
 #[test]
 fn the_same_without_the_largest_directory() {
     let small = CASES.iter().filter(|(name, _)| *name != LARGEST_DIRECTORY);

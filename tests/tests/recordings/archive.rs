@@ -246,7 +246,7 @@ fn with_minio(test: impl FnOnce(&Lab, &str, &mut Minio<'_>)) {
     let path = std::env::var_os("PATH").unwrap();
     let mut candidates = std::env::split_paths(&path).map(|directory| directory.join("minio"));
     let Some(program) = candidates.find(|program| program.is_file()) else {
-        return skip("minio is not installed (conda-forge has it as minio-server)");
+        return skip("minio is not installed (`scripts/setup.sh all`, with micromamba)");
     };
     let (lab, root) = (lab(options()), tempfile::tempdir().unwrap());
     let mut store = Minio {

@@ -1,0 +1,233 @@
+"""The jobs of `make test`, of CI and of `make test-all`, with their time limits."""
+
+import os
+import subprocess
+from dataclasses import replace
+from pathlib import Path
+
+import dependencies
+from job import ALONE, Job, Pool
+from programs import Program, read_list
+
+MINUTE = 60
+CLUSTER_PROGRAM = "tests: test clusters"
+SIMULATION_PROGRAM = "simulation: test runs"
+
+#: The released commits, oldest first. `make test-all` upgrades from each.
+RELEASES = ("d0b5a97", "af2807b", "5a04c3b", "d0b53d7", "8ca0bc72")
+UPGRADE_TESTS = "versions::upgrade::"
+#: The oldest release that has the commands that a test uses. The other tests run with every release.
+OLDEST_RELEASE = {
+    "a_store_that_was_left_serving_alone_opens_whole_and_takes_its_peers_back": "5a04c3b",
+    "a_stop_of_the_pbx_holds_through_a_failover_to_the_other_release": "d0b53d7",
+}
+
+CHECK_MACHINE = Job("check this machine", ("scripts/preflight.sh",), 2 * MINUTE)
+CHECK_SPACE = Job("check the free space", ("scripts/preflight.sh", "space"), 2 * MINUTE)
+BUILD_BENCHMARKS = Job(
+    "build the benchmarks' programs", ("scripts/build.sh", "holdfast-bench", "holdfast-compare"), 30 * MINUTE
+)
+BUILD_FUZZERS = Job("build the fuzzers", ("env", "BUILD=1", "scripts/fuzz.sh"), 60 * MINUTE)
+#: The cluster tests that start `holdfast-bench`.
+USE_BENCHMARKS = ("filesystem::many::", "lab::a_signal_while_a_lab_is_made")
+
+#: Unit tests use all cores, and the simulation runs beside them at low priority.
+UNIT = Pool("unit tests", 2)
+
+
+def build_tests(list_file: Path, pattern: str = "") -> Job:
+    command = ("scripts/build-tests.sh", str(list_file), pattern)
+    return Job("build the tests", command, 80 * MINUTE, needs=(CHECK_MACHINE,))
+
+
+def one_test(program: Program, test: str, name: str, pool: Pool, limit_minutes: int) -> Job:
+    command = (program.path, "--exact", test)
+    return Job(name, command, limit_minutes * MINUTE, pool, program.directory, names_one_test=True)
+
+
+def clean_up(programs: list[Program]) -> Job | None:
+    for program in programs:
+        if program.title == CLUSTER_PROGRAM:
+            job = one_test(program, "lab::remove_what_killed_tests_left", "clean up", ALONE, 5)
+            return replace(job, command=(*job.command, "--ignored"))
+    return None
+
+
+def matching(programs: list[Program], pattern: str, parallel: int) -> list[Job]:
+    """The jobs of `make test ONLY=PATTERN`."""
+    pool = Pool("matching tests", parallel)
+    jobs = []
+    for program in programs:
+        package = program.title.partition(":")[0]
+        for test in program.tests_not_ignored(pattern):
+            job = one_test(program, test, f"{package}: {test}", pool, 80)
+            if program.title == CLUSTER_PROGRAM and test.startswith(USE_BENCHMARKS):
+                job = replace(job, needs=(BUILD_BENCHMARKS,))
+            jobs.append(job)
+    return jobs
+
+
+class Catalog:
+    def __init__(self, programs: list[Program], target: Path, parallel: int) -> None:
+        self.programs = {program.title: program for program in programs}
+        self.target = target
+        self.cluster_pool = Pool("cluster tests", parallel)
+        self.cluster_tests = self.programs[CLUSTER_PROGRAM].tests_not_ignored()
+        self.exclusive = self.listed("exclusive")
+
+    def listed(self, name: str) -> list[str]:
+        return read_list(Path(f"tests/{name}.txt"), self.cluster_tests)
+
+    def gate(self) -> list[Job]:
+        return [*self.lints_and_unit_tests(), *self.clusters(self.listed("gate"))]
+
+    def rest_of_ci(self) -> list[Job]:
+        check = ("cargo", "check", "--locked", "--manifest-path", "tests/fuzz/Cargo.toml")
+        fuzz_targets = Job(
+            "the fuzz targets compile",
+            (*check, "--target-dir", str(self.target / "fuzz")),
+            30 * MINUTE,
+            environment={"RUSTFLAGS": "--cfg fuzzing"},
+        )
+        return [fuzz_targets, *self.longer_tests(), *self.clusters(self.listed("ci"))]
+
+    def everything(self, profile: str) -> list[Job]:
+        """`profile` is that of the programs which the cluster tests, the upgrades and the comparison drive."""
+        plain = [test for test in self.cluster_tests if not test.startswith(UPGRADE_TESTS)]
+        with_package = [*self.clusters(plain), *self.debian_13(), *self.upgrades(), self.comparison()]
+        return [
+            *self.lints_and_unit_tests(),
+            *self.longer_tests(),
+            *(self.driving_package(job, profile) for job in with_package),
+            *self.mutations(),
+            *self.fuzzers(),
+        ]
+
+    def lints_and_unit_tests(self) -> list[Job]:
+        simulation = self.programs[SIMULATION_PROGRAM]
+        runner_tests = ("python3", "-B", "-m", "unittest", "discover", "--start-directory", "tests")
+        jobs = [
+            Job("format and lints", ("scripts/check.sh",), 40 * MINUTE, shows_output=True),
+            # The simulation has its own clock, so it can use whatever processor time the other tests leave.
+            Job(
+                simulation.title,
+                ("nice", "-n", "19", simulation.path),
+                30 * MINUTE,
+                UNIT,
+                simulation.directory,
+                sources=dependencies.SIMULATION,
+            ),
+            Job("the test runner's own tests", runner_tests, 5 * MINUTE, UNIT, Path("scripts/suite")),
+        ]
+        for program in self.programs.values():
+            if program.title not in (CLUSTER_PROGRAM, SIMULATION_PROGRAM):
+                jobs.append(Job(program.title, (program.path,), 20 * MINUTE, UNIT, program.directory))
+        return jobs
+
+    def longer_tests(self) -> list[Job]:
+        simulation = self.programs[SIMULATION_PROGRAM]
+        compare = ("cargo", "test", "--locked", "--workspace", "--bin", "holdfast-compare")
+        features = ("--no-default-features", "--features", "holdfast-tests/benchmarks")
+        return [
+            Job(
+                "a larger sample of the simulation",
+                (simulation.path, "--ignored"),
+                30 * MINUTE,
+                directory=simulation.directory,
+                sources=dependencies.SIMULATION,
+                names_one_test=True,
+            ),
+            Job(
+                "the unit tests of holdfast-compare",
+                (*compare, *features),
+                30 * MINUTE,
+                needs=(BUILD_BENCHMARKS,),
+                sources=dependencies.CODE,
+                names_one_test=True,
+            ),
+        ]
+
+    def clusters(self, tests: list[str]) -> list[Job]:
+        """The tests that can share the machine come first, so that none that runs alone interrupts them."""
+        return [self.cluster(test) for test in sorted(tests, key=lambda test: test in self.exclusive)]
+
+    def cluster(self, test: str) -> Job:
+        program = self.programs[CLUSTER_PROGRAM]
+        if test in self.exclusive:
+            # The first test on booted machines also builds their system image.
+            job = one_test(program, test, test, ALONE, 45)
+        else:
+            job = one_test(program, test, test, self.cluster_pool, 20)
+        builds = (BUILD_BENCHMARKS,) if test.startswith(USE_BENCHMARKS) else ()
+        return replace(job, needs=(*builds, CHECK_SPACE), sources=dependencies.of_cluster_test(test))
+
+    def debian_13(self) -> list[Job]:
+        return [
+            replace(self.cluster(test), name=f"Debian 13: {test}", environment={"HOLDFAST_SUITE": "trixie"})
+            for test in self.listed("debian-13")
+        ]
+
+    def upgrades(self) -> list[Job]:
+        jobs = []
+        for release in reversed(RELEASES):
+            command = ["git", "rev-parse", "--quiet", "--verify", f"{release}^{{commit}}"]
+            commit = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False).stdout.strip()
+            build = Job(f"build release {release}", ("scripts/build-commit.sh", release), 60 * MINUTE)
+            for test in self.cluster_tests:
+                oldest = OLDEST_RELEASE.get(test.removeprefix(UPGRADE_TESTS), RELEASES[0])
+                if not test.startswith(UPGRADE_TESTS) or RELEASES.index(release) < RELEASES.index(oldest):
+                    continue
+                job = self.cluster(test)
+                job = replace(
+                    job,
+                    name=f"from {release}: {test}",
+                    environment={"HOLDFAST_UPGRADE_FROM": f"{self.target}/commits/{commit}/debug"},
+                    needs=(build, *job.needs),
+                    shard_group=release,
+                    skip_reason=None if commit else f"this clone lacks commit {release}; run `git fetch --unshallow`",
+                )
+                jobs.append(job)
+        return jobs
+
+    def comparison(self) -> Job:
+        return Job(
+            "comparison: a power failure with Holdfast and with DRBD",
+            ("scripts/compare.sh", "--quick"),
+            60 * MINUTE,
+            needs=(BUILD_BENCHMARKS, CHECK_SPACE),
+            sources=dependencies.CODE,
+        )
+
+    def driving_package(self, job: Job, profile: str) -> Job:
+        """Makes a job use the programs of the Debian package. Its own program stays that of the quick build."""
+        directory = self.target / "packaged" / profile
+        build = Job(
+            "build the package",
+            ("scripts/stage-package.sh", str(directory)),
+            120 * MINUTE,
+            environment={"HOLDFAST_PROFILE": profile},
+        )
+        paths = {"HOLDFAST_PACKAGE": f"{directory}/holdfast.deb", "HOLDFAST_BINARIES": f"{directory}/usr/bin"}
+        return replace(job, environment={**job.environment, **paths}, needs=(build, *job.needs))
+
+    def mutations(self) -> list[Job]:
+        return [
+            Job("mutations: the cluster", ("scripts/mutations.sh",), 90 * MINUTE, sources=dependencies.SIMULATION),
+            Job("mutations: Compose", ("scripts/compose-mutations.sh",), 45 * MINUTE, sources=dependencies.SIMULATION),
+        ]
+
+    def fuzzers(self) -> list[Job]:
+        pool = Pool("fuzzers", len(os.sched_getaffinity(0)))
+        return [
+            Job(
+                f"fuzzer: {file.stem}",
+                ("scripts/fuzz.sh",),
+                10 * MINUTE,
+                pool,
+                environment={"TARGET": file.stem, "SECONDS_EACH": "60", "SEED": "1"},
+                needs=(BUILD_FUZZERS,),
+                sources=dependencies.FUZZERS,
+                shard_group="fuzzers",
+            )
+            for file in sorted(Path("tests/fuzz/fuzz_targets").glob("*.rs"))
+        ]

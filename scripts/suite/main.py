@@ -1,0 +1,151 @@
+"""The test runner. scripts/test.sh starts it in the checkout, with the environment of the build.
+
+Usage: main.py gate|ci|all|soak TARGET_DIRECTORY VERDICT_DIRECTORY
+
+The exit code is 0 if nothing has failed or remains, 1 after a failure, 2 after bad input, 3 if jobs remain, and 130
+after an interruption.
+"""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+import catalog
+import options
+from job import Job, Verdict
+from options import Options
+from programs import Program, UsageError, read_programs
+from report import Summary, print_result, say
+from resume import resume, shard_of
+from runner import Runner
+from soak import soak_jobs
+from sources import Snapshot
+from verdicts import Verdicts
+
+#: Cluster tests mostly wait, so more of them run at once than there are cores.
+CLUSTER_JOBS = 3
+#: The variables with these prefixes change what tests do.
+TEST_VARIABLES = ("HOLDFAST_", "PROPTEST_", "FREESWITCH", "RUSTFLAGS", "SEEDS")
+
+
+def describe(job: Job, environment: Mapping[str, str], target: Path) -> str:
+    """Returns what decides a job's verdict besides its sources, in a form that is the same in every checkout."""
+    inherited = {name: value for name, value in environment.items() if name.startswith(TEST_VARIABLES)}
+    variables = sorted({**inherited, **job.environment}.items())
+    words = [*job.command, *(f"{name}={value}" for name, value in variables)]
+    return "\n".join(words).replace(str(target), "TARGET")
+
+
+def build_programs(runner: Runner, pattern: str = "") -> list[Program] | None:
+    with tempfile.TemporaryDirectory(prefix="holdfast-tests-") as directory:
+        list_file = Path(directory) / "programs"
+        if not runner.provide(catalog.build_tests(list_file, pattern)):
+            return None
+        programs = read_programs(list_file)
+    runner.clean_up = catalog.clean_up(programs)
+    return programs
+
+
+def run_once(runner: Runner, jobs: Sequence[Job]) -> Summary:
+    runner.run(jobs)
+    return Summary(dict(runner.results), [job.name for job in jobs if job.name not in runner.results])
+
+
+def not_built() -> Summary:
+    return Summary(results={}, remaining=["the tests"])
+
+
+def run_matching(runner: Runner, chosen: Options) -> Summary:
+    if not re.fullmatch(r"(::)?\w+(::\w+)*(::)?", chosen.only, re.ASCII):
+        raise UsageError(f"ONLY must be part of a test's name, such as failover::a_cut; got {chosen.only!r}")
+    programs = build_programs(runner, chosen.only)
+    if programs is None:
+        return not_built()
+    jobs = catalog.matching(programs, chosen.only, chosen.jobs or 1)
+    if not jobs:
+        say(f"test: no test has '{chosen.only}' in its name")
+        raise SystemExit(1)
+    return run_once(runner, jobs)
+
+
+def run_gate_or_ci(runner: Runner, scope: str, chosen: Options, target: Path) -> Summary:
+    programs = build_programs(runner)
+    if programs is None:
+        return not_built()
+    jobs = catalog.Catalog(programs, target, chosen.jobs or CLUSTER_JOBS)
+    return run_once(runner, jobs.gate() if scope == "gate" else jobs.rest_of_ci())
+
+
+def run_all(runner: Runner, chosen: Options, target: Path, directory: Path) -> Summary:
+    if chosen.minutes is not None:
+        runner.deadline = time.monotonic() + chosen.minutes * 60
+    # The snapshot comes before the build, so that an edit during the build is noticed.
+    try:
+        snapshot = Snapshot(Path())
+    except subprocess.CalledProcessError as error:
+        raise UsageError("the full suite needs a checkout that Git can read; see Git's message above") from error
+    verdicts = Verdicts(directory, snapshot, partial(describe, environment=runner.environment, target=target))
+    try:
+        verdicts.load()
+    except BlockingIOError as error:
+        raise UsageError(f"another `make test-all` is using {directory}; wait for it or interrupt it") from error
+    programs = build_programs(runner)
+    if programs is None:
+        return not_built()
+    jobs = catalog.Catalog(programs, target, chosen.jobs or CLUSTER_JOBS).everything("dev" if chosen.is_quick else "dist")
+    jobs = [job for job in jobs if chosen.only in job.name and shard_of(job, chosen.shard.count) == chosen.shard.number]
+    if not jobs:
+        raise UsageError("ONLY and SHARD select no job; docs/testing.md has the names of the jobs")
+    return resume(runner, jobs, verdicts)
+
+
+def run_soak(runner: Runner) -> Summary:
+    jobs = soak_jobs(os.environ)
+    summary = run_once(runner, jobs)
+    say("")
+    for job in jobs:
+        if job.name in summary.results:
+            print_result(job, summary.results[job.name])
+    return summary
+
+
+def main(scope: str, target: Path, verdict_directory: Path) -> int:
+    began = time.monotonic()
+    environment = {name: value for name, value in os.environ.items() if name not in options.NAMES}
+    runner = Runner(environment)
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda _number, _frame: runner.interrupt())
+
+    chosen = options.read_options(os.environ)
+    if scope == "soak":
+        summary = run_soak(runner)
+    elif scope == "all":
+        summary = run_all(runner, chosen, target, verdict_directory)
+    elif chosen.only:
+        summary = run_matching(runner, chosen)
+    else:
+        summary = run_gate_or_ci(runner, scope, chosen, target)
+
+    summary.is_strict = chosen.is_strict
+    for name, result in runner.need_results.items():
+        if result.verdict == Verdict.FAILED:
+            summary.results[name] = result
+    minutes, seconds = divmod(round(time.monotonic() - began), 60)
+    say(f"\n== {'interrupted after ' if runner.is_interrupted else ''}{minutes} min {seconds} s")
+    say("\n".join(summary.lines()))
+    return 130 if runner.is_interrupted else summary.exit_code()
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])))
+    except UsageError as error:
+        print(f"test: {error}", file=sys.stderr)
+        sys.exit(2)
