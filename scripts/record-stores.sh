@@ -36,6 +36,7 @@ printf '%5000s' first >"$mount/calls/small"
 printf '%100000s' first >"$mount/calls/large"
 echo second | tee "$mount"/calls/{small,large} >/dev/null
 wait_until is_archived
+holdfast-lab exec "$active" -- holdfast recordings hold --reason "case 7" "$mount/calls/large"
 rm "$mount/calls/archived"
 ln --symbolic calls/small "$mount/link"
 setfattr --name user.caller --value 42 "$mount/calls/small"
