@@ -76,5 +76,5 @@ if_installed actionlint .github/workflows/*.yml
 
 # Advisories are left out, because they need the internet.
 echo "check: licences, bans and sources"
-if_installed cargo-deny --locked check --hide-inclusion-graph licenses bans sources
+if_installed cargo-deny --locked --log-level error check --hide-inclusion-graph licenses bans sources
 echo "check: good"

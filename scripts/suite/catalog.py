@@ -33,6 +33,14 @@ USE_BENCHMARKS = ("filesystem::many::", "lab::a_signal_while_a_lab_is_made")
 
 #: Unit tests use all cores, and the simulation runs beside them at low priority.
 UNIT = Pool("unit tests", 2)
+#: These programs mostly wait, so they start first and leave the cores to the simulation.
+MOSTLY_WAITING = ("vip-agent: test all", "fuse-mount: test mount")
+#: The gate runs every test of these programs, but with fewer random cases or seeds. CI runs them again with all.
+SAMPLES = {
+    "core: lib vip_agent_core": {"PROPTEST_CASES": "32"},
+    "storage: test all": {"PROPTEST_CASES": "64"},
+    "vip-agent: lib vip_agent": {"HOLDFAST_COMPOSE_SEEDS": "0..15"},
+}
 
 
 def build_tests(list_file: Path, pattern: str = "") -> Job:
@@ -119,16 +127,23 @@ class Catalog:
             ),
             Job("the test runner's own tests", runner_tests, 5 * MINUTE, UNIT, Path("scripts/suite")),
         ]
-        for program in self.programs.values():
-            if program.title not in (CLUSTER_PROGRAM, SIMULATION_PROGRAM):
-                jobs.append(Job(program.title, (program.path,), 20 * MINUTE, UNIT, program.directory))
+        for title in sorted(self.programs, key=lambda title: title not in MOSTLY_WAITING):
+            if title not in (CLUSTER_PROGRAM, SIMULATION_PROGRAM):
+                # A variable that the caller has set takes precedence.
+                sample = {name: os.environ.get(name, value) for name, value in SAMPLES.get(title, {}).items()}
+                jobs.append(replace(self.unit_tests(title), environment=sample))
         return jobs
+
+    def unit_tests(self, title: str) -> Job:
+        program = self.programs[title]
+        return Job(title, (program.path,), 20 * MINUTE, UNIT, program.directory)
 
     def longer_tests(self) -> list[Job]:
         simulation = self.programs[SIMULATION_PROGRAM]
         compare = ("cargo", "test", "--locked", "--workspace", "--bin", "holdfast-compare")
         features = ("--no-default-features", "--features", "holdfast-tests/benchmarks")
         return [
+            *(replace(self.unit_tests(title), name=f"{title}, with all cases") for title in SAMPLES),
             Job(
                 "a larger sample of the simulation",
                 (simulation.path, "--ignored"),
