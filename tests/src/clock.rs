@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 
 /// The polling interval for conditions that have no event to wait for.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
+const LONGEST_STATUS_PAUSE: Duration = Duration::from_millis(300);
 
 #[allow(clippy::disallowed_methods, reason = "the edge at which this crate's time enters")]
 pub fn now() -> Instant {
@@ -46,9 +47,27 @@ impl Deadline {
 
 /// Polls `probe` until it returns a value. After `limit`, returns an error that names `what` was awaited and includes
 /// the last probe's error, if there was one.
-pub fn wait_for<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+pub fn wait_for<T>(what: &str, limit: Duration, probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    poll(what, limit, probe, LOOK_EVERY)
+}
+
+/// Like `wait_for`, for a probe that asks the nodes for their status. Such a probe starts programs, and would otherwise
+/// take most of a core from the cluster that it waits for.
+#[doc(hidden)]
+pub fn wait_for_status<T>(what: &str, limit: Duration, probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    poll(what, limit, probe, LONGEST_STATUS_PAUSE)
+}
+
+/// Pauses twice as long as the last probe took, but at least for `LOOK_EVERY` and at most for `longest_pause`.
+fn poll<T>(
+    what: &str,
+    limit: Duration,
+    mut probe: impl FnMut() -> Result<Option<T>>,
+    longest_pause: Duration,
+) -> Result<T> {
     let deadline = Deadline::after(limit);
     loop {
+        let probe_began = now();
         let last = match probe() {
             Ok(Some(value)) => return Ok(value),
             Ok(None) => None,
@@ -60,6 +79,7 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Resul
                 None => bail!("waited {limit:?} for {what}"),
             }
         }
-        pause(LOOK_EVERY.min(deadline.left()));
+        let interval = (2 * (now() - probe_began)).clamp(LOOK_EVERY, longest_pause);
+        pause(interval.min(deadline.left()));
     }
 }

@@ -38,7 +38,7 @@ pub use node::Node;
 pub use options::LabOptions;
 use state::{Phase, State};
 
-use crate::clock::wait_for;
+use crate::clock::{wait_for, wait_for_status};
 use crate::process::{ProcessId, run};
 use crate::signals;
 
@@ -261,7 +261,7 @@ impl Lab {
 
     /// Waits until the status shows an active node with a writable file system, and returns that node's name.
     pub fn wait_active(&self, limit: Duration) -> Result<String> {
-        wait_for("an active node", limit, || {
+        wait_for_status("an active node", limit, || {
             let view = self.status()?;
             let Some(name) = cluster_status::active(&view) else {
                 return Ok(None);
@@ -274,7 +274,7 @@ impl Lab {
 
     /// Like `wait_active`, but waits for a node other than `former`.
     pub fn wait_active_other_than(&self, former: &str, limit: Duration) -> Result<String> {
-        wait_for(&format!("an active node other than {former}"), limit, || {
+        wait_for_status(&format!("an active node other than {former}"), limit, || {
             Ok(Some(self.wait_active(Duration::ZERO)?).filter(|name| name != former))
         })
     }
@@ -291,7 +291,7 @@ impl Lab {
 
     fn wait_up_to_date_in(limit: Duration, status: impl Fn() -> Result<Value>) -> Result<()> {
         let mut goal = None;
-        wait_for("all three nodes up to date", limit, || {
+        wait_for_status("all three nodes up to date", limit, || {
             let view = status()?;
             let active = cluster_status::active(&view).context("no node is active")?;
             let committed = cluster_status::entry(&view, active)["committed"].as_u64().unwrap_or(0);

@@ -40,8 +40,8 @@ pub fn build_package(package: &Path) -> Result<()> {
     }
     // Tests run in their package's directory.
     let mut command = Command::new("../scripts/package.sh");
-    // Compressing unoptimised binaries would take longer than booting the machines.
-    command.env("DPKG_DEB_COMPRESSOR_TYPE", "none");
+    // The best compression of unoptimised binaries would take longer than booting the machines.
+    command.env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
     run_ok(command.arg(find_binaries(None)?).arg(package), BOOT_LIMIT).map(drop)
 }
 

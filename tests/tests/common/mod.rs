@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use holdfast_tests::clock::{now, pause, wait_for};
+use holdfast_tests::clock::{now, pause, wait_for, wait_for_status};
 use holdfast_tests::lab::{CheckVerdict, Lab, LabOptions, Node};
 use rustix::process::Signal;
 
@@ -328,7 +328,7 @@ pub(crate) fn status(node: &Node) -> String {
 /// Waits until one line of `holdfast status` contains all these words.
 pub(crate) fn wait_status(node: &Node, words: &[&str]) {
     let has_all = |line: &str| words.iter().all(|word| line.contains(word));
-    let shown = wait_for("a line of status", PATIENCE, || {
+    let shown = wait_for_status("a line of status", PATIENCE, || {
         Ok(status(node).lines().any(has_all).then_some(()))
     });
     shown.unwrap_or_else(|error| panic!("{error:#} with {words:?}:\n{}", status(node)));
