@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import dependencies
@@ -35,11 +35,26 @@ USE_BENCHMARKS = ("filesystem::many::", "lab::a_signal_while_a_lab_is_made")
 UNIT = Pool("unit tests", 2)
 #: These programs mostly wait, so they start first and leave the cores to the simulation.
 MOSTLY_WAITING = ("vip-agent: test all", "fuse-mount: test mount")
-#: The gate runs every test of these programs, but with fewer random cases or seeds. CI runs them again with all.
+
+
+@dataclass(frozen=True)
+class Sample:
+    """Slow random tests of one program. The gate runs them with fewer cases or seeds, and CI with all."""
+
+    #: Each selects the tests whose names contain it.
+    filters: tuple[str, ...]
+    variable: str
+    value: str
+
+
 SAMPLES = {
-    "core: lib vip_agent_core": {"PROPTEST_CASES": "32"},
-    "storage: test all": {"PROPTEST_CASES": "64"},
-    "vip-agent: lib vip_agent": {"HOLDFAST_COMPOSE_SEEDS": "0..15"},
+    "core: lib vip_agent_core": Sample(("policy_properties::",), "PROPTEST_CASES", "1"),
+    "storage: test all": Sample(
+        ("log_bypass::", "log_crash::", "store_copy::", "store_crash::", "store_damage::", "store_recover::"),
+        "PROPTEST_CASES",
+        "8",
+    ),
+    "vip-agent: lib vip_agent": Sample(("the_vendors_scripts_survive",), "HOLDFAST_COMPOSE_SEEDS", "0..15"),
 }
 
 
@@ -50,7 +65,7 @@ def build_tests(list_file: Path, pattern: str = "") -> Job:
 
 def one_test(program: Program, test: str, name: str, pool: Pool, limit_minutes: int) -> Job:
     command = (program.path, "--exact", test)
-    return Job(name, command, limit_minutes * MINUTE, pool, program.directory, names_one_test=True)
+    return Job(name, command, limit_minutes * MINUTE, pool, program.directory, must_find_tests=True)
 
 
 def clean_up(programs: list[Program]) -> Job | None:
@@ -129,28 +144,40 @@ class Catalog:
         ]
         for title in sorted(self.programs, key=lambda title: title not in MOSTLY_WAITING):
             if title not in (CLUSTER_PROGRAM, SIMULATION_PROGRAM):
-                # A variable that the caller has set takes precedence.
-                sample = {name: os.environ.get(name, value) for name, value in SAMPLES.get(title, {}).items()}
-                jobs.append(replace(self.unit_tests(title), environment=sample))
+                jobs += self.unit_tests(self.programs[title])
         return jobs
 
-    def unit_tests(self, title: str) -> Job:
-        program = self.programs[title]
-        return Job(title, (program.path,), 20 * MINUTE, UNIT, program.directory)
+    def unit_tests(self, program: Program) -> list[Job]:
+        whole = Job(program.title, (program.path,), 20 * MINUTE, UNIT, program.directory)
+        sample = SAMPLES.get(program.title)
+        if sample is None:
+            return [whole]
+        rest = replace(whole, command=(program.path, *(f"--skip={text}" for text in sample.filters)))
+        sampled = replace(
+            self.slow_tests(program),
+            name=f"{program.title}, a sample of its slow tests",
+            environment={sample.variable: sample.value},
+        )
+        return [rest, sampled]
+
+    def slow_tests(self, program: Program) -> Job:
+        command = (program.path, *SAMPLES[program.title].filters)
+        name = f"{program.title}, its slow tests"
+        return Job(name, command, 20 * MINUTE, UNIT, program.directory, must_find_tests=True)
 
     def longer_tests(self) -> list[Job]:
         simulation = self.programs[SIMULATION_PROGRAM]
         compare = ("cargo", "test", "--locked", "--workspace", "--bin", "holdfast-compare")
         features = ("--no-default-features", "--features", "holdfast-tests/benchmarks")
         return [
-            *(replace(self.unit_tests(title), name=f"{title}, with all cases") for title in SAMPLES),
+            *(self.slow_tests(self.programs[title]) for title in SAMPLES),
             Job(
                 "a larger sample of the simulation",
                 (simulation.path, "--ignored"),
                 30 * MINUTE,
                 directory=simulation.directory,
                 sources=dependencies.SIMULATION,
-                names_one_test=True,
+                must_find_tests=True,
             ),
             Job(
                 "the unit tests of holdfast-compare",
@@ -158,7 +185,7 @@ class Catalog:
                 30 * MINUTE,
                 needs=(BUILD_BENCHMARKS,),
                 sources=dependencies.CODE,
-                names_one_test=True,
+                must_find_tests=True,
             ),
         ]
 

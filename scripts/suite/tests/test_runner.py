@@ -148,13 +148,13 @@ class Suite(unittest.TestCase):
         self.assertEqual(self.call(jobs).totals(), "4 passed, 0 failed, 0 skipped")
 
     def test_a_skip_is_no_pass_and_fails_a_strict_call(self):
-        summary = self.call([self.job("skips", f"echo 'skipped: why'; {ONE_PASSED}", names_one_test=True)])
+        summary = self.call([self.job("skips", f"echo 'skipped: why'; {ONE_PASSED}", must_find_tests=True)])
         self.assertEqual((summary.totals(), summary.exit_code()), ("0 passed, 0 failed, 1 skipped", 0))
         summary.is_strict = True
         self.assertEqual((summary.totals(), summary.exit_code()), ("0 passed, 1 failed, 0 skipped", 1))
 
     def test_a_missing_test_and_a_crash_are_failures(self):
-        missing = self.job("missing", "echo 'test result: ok. 0 passed; 0 failed;'", names_one_test=True)
+        missing = self.job("missing", "echo 'test result: ok. 0 passed; 0 failed;'", must_find_tests=True)
         summary = self.call([missing, self.job("crashes", f"{ONE_PASSED}; kill -KILL $$")])
         self.assertEqual(summary.count_failed(), 2)
 
