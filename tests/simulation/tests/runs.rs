@@ -1,5 +1,5 @@
 //! Runs the simulator on the runs that are known to reach a bug, on all scenarios and on samples of seeds. CI also runs
-//! the ignored tests, which have the larger samples. `make sim` runs more seeds, or repeats one.
+//! the ignored tests, which take longer. `make sim` runs more seeds, or repeats one.
 
 use std::collections::BTreeSet;
 
@@ -190,6 +190,7 @@ fn a_seed_is_a_whole_run() {
 /// Checks the simulator itself. No software can keep its promises on a disk that confirms syncs without doing them, so
 /// the simulator must report a broken promise.
 #[test]
+#[ignore = "shrinking the run takes a minute, so only CI does it"]
 fn a_disk_that_lies_is_found_out() {
     let found = (1..=20).find_map(|seed| {
         let options = Options {
