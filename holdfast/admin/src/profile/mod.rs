@@ -103,11 +103,8 @@ impl Layer {
         }
     }
 
-    fn is_recognised(&self) -> bool {
-        self.description
-            .recognised_by
-            .as_ref()
-            .is_some_and(|path| path.exists())
+    fn is_recognised(&self, exists: fn(&Path) -> bool) -> bool {
+        self.description.recognised_by.as_deref().is_some_and(exists)
     }
 }
 
@@ -173,6 +170,11 @@ impl Profile {
     /// Like `load`, for the PBX on this server. A built-in profile gives way to one that extends it and is recognised,
     /// also as the base of a directory.
     pub fn load_installed(source: &str) -> Result<Self> {
+        Self::load_for_server(source, Path::exists)
+    }
+
+    /// `exists` tells whether the server has a file.
+    fn load_for_server(source: &str, exists: fn(&Path) -> bool) -> Result<Self> {
         let mut this = Self::load(source)?;
         let own = if built_in::ALL.iter().any(|(name, _)| *name == source) {
             None
@@ -180,12 +182,13 @@ impl Profile {
             this.layers.pop()
         };
         let base = this.layers.last().map(|it| it.description.name.clone());
-        let is_variant = |it: &Self| base.is_some() && it.own().description.extends == base && it.own().is_recognised();
+        let is_variant =
+            |it: &Self| base.is_some() && it.own().description.extends == base && it.own().is_recognised(exists);
         let mut this = Self::all().find(is_variant).unwrap_or(this);
         this.layers.extend(own);
         if let Some(path) = this.value(|it| &it.recognised_by) {
             ensure!(
-                path.exists(),
+                exists(path),
                 "{} does not exist, so this server lacks the PBX of the profile {}. For another layout, see docs/profiles.md",
                 escape::path(path),
                 this.name()
@@ -201,7 +204,7 @@ impl Profile {
                 .units_with(&units::assume_installed)
                 .ok()
                 .and_then(|text| units::main_service(&text));
-            (it.layers.len() == 1 || it.own().is_recognised())
+            (it.layers.len() == 1 || it.own().is_recognised(Path::exists))
                 && services::of(units).any(|it| Some(it) == main.as_deref())
         };
         Self::all().find(fits)
@@ -210,7 +213,7 @@ impl Profile {
     /// Returns the lines that tell how the firewall of the PBX on this server admits the nodes.
     pub(crate) fn firewall_advice(config: &Config) -> Vec<String> {
         let Some((profile, advice)) = Self::all()
-            .filter(|it| it.own().is_recognised())
+            .filter(|it| it.own().is_recognised(Path::exists))
             .find_map(|it| Some((it.name().to_owned(), it.value(|it| &it.firewall_advice)?.clone())))
         else {
             return Vec::new();

@@ -126,3 +126,59 @@ fn asterisks_probe_fails_on_a_stuck_queue_and_without_its_console() {
     assert!(!passes("/bin/true", "pjsip/distributor-01 10 3 3 450 500"));
     assert!(!passes("/absent", "pjsip/distributor-01 10 0 3 450 500"));
 }
+
+#[test]
+fn no_command_of_asterisks_unit_looks_like_the_server_to_fwconsole() {
+    let units = Profile::load("asterisk").unwrap().units_with(&units::assume_installed);
+    let units: toml::Table = units.unwrap().parse().unwrap();
+    for key in ["health_command", "calls_command"] {
+        let script = units["unit"][1][key][2].as_str().unwrap();
+        // fwconsole takes any process named `asterisk` for the server.
+        assert!(
+            script.contains("/rasterisk -rx") && !script.contains("/asterisk"),
+            "{script}"
+        );
+    }
+}
+
+#[test]
+fn a_profile_that_extends_freeswitch_includes_fusionpbx_where_that_is_installed() {
+    let directory = tempfile::tempdir().unwrap();
+    let description = "name = 'own'\nextends = 'freeswitch'";
+    fs::write(directory.path().join("profile.toml"), description).unwrap();
+    fs::write(directory.path().join("units.toml"), "").unwrap();
+    let source = directory.path().to_str().unwrap();
+
+    let with_fusionpbx = Profile::load_for_server(source, |_| true).unwrap();
+    assert_eq!(with_fusionpbx.name(), "own");
+    assert_eq!(with_fusionpbx.users(), ["freeswitch", "www-data", "postgres"]);
+
+    let without = Profile::load_for_server(source, |path| !path.starts_with("/etc/fusionpbx")).unwrap();
+    assert_eq!(without.users(), ["freeswitch"]);
+}
+
+#[test]
+fn freeswitch_can_write_its_log_while_the_class_logs_is_refused_space() {
+    let classes = Profile::load("freeswitch").unwrap().classes();
+    assert!(classes.iter().all(|rule| rule.class != "logs"), "{classes:?}");
+}
+
+/// Runs a file of Python tests from the directory `tests`. It can import the FreeSWITCH profile's scripts.
+fn run_python_tests(file: &str) {
+    let output = std::process::Command::new("python3")
+        .args(["-B", &format!("src/profile/tests/{file}")])
+        .env("PYTHONPATH", "../../deploy/profiles/freeswitch")
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn freeswitchs_scripts_carry_calls_and_recordings_through_a_kill() {
+    run_python_tests("freeswitch.py");
+}
+
+#[test]
+fn redis_needs_no_locale_and_a_restored_crontab_takes_effect() {
+    run_python_tests("shell.py");
+}

@@ -1,0 +1,236 @@
+"""Tests the FreeSWITCH profile's scripts against a fake console and a fake clock. tests.rs runs this file."""
+
+import io
+import os
+import unittest
+from contextlib import redirect_stdout
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+
+import check
+import recordings
+import recover
+import switch
+
+VIP = "10.0.0.130"
+NODE = "10.0.0.131"
+
+
+class Clock:
+    """Replaces the module `time`, and the event that would end `resume_all` after two minutes."""
+
+    def __init__(self):
+        self.now = 0.0
+
+    def monotonic(self):
+        return self.now
+
+    def time_ns(self):
+        return int(self.now * 1e9)
+
+    def sleep(self, seconds):
+        self.now += seconds
+
+    def wait(self, seconds):
+        self.sleep(seconds)
+
+    def is_set(self):
+        return self.now > 120
+
+
+class FreeSwitch:
+    """Replaces the console. It answers only the commands that these tests need."""
+
+    def __init__(self):
+        self.states = {}
+        self.restored = set()
+        self.masked = set()
+        self.global_variables = {}
+        self.sip_profile = ""
+        # `sofia recover` finds these legs only after this many calls, because their SIP profile starts late.
+        self.late_legs = []
+        self.early_recoveries = 0
+
+    def variables(self):
+        return self.global_variables
+
+    def channels(self):
+        return [{"uuid": leg, "state": state} for leg, state in self.states.items()]
+
+    def start_recording(self, leg, target):
+        Path(target).write_text("")
+        self.masked.discard(target)
+        recordings.hear({"Event-Name": "MEDIA_BUG_START", "Unique-ID": leg, "Media-Bug-Target": target}, {})
+
+    def exchange(self, request):
+        match request.split():
+            case ["bgapi", "uuid_record", leg, "start", target]:
+                self.start_recording(leg, target)
+            case _:
+                raise AssertionError(f"unexpected request: {request}")
+
+    def ask(self, command):
+        match command.split():
+            case ["eval", leg, *_]:
+                return self.states[leg.removeprefix("uuid:")]
+            case ["uuid_exists", leg]:
+                return str(leg in self.states).lower()
+            case ["uuid_getvar", leg, "recovered"]:
+                return "true" if leg in self.restored else "_undef_"
+            case ["xml_locate", *_, "sofia.conf"]:
+                profile = f'<profile name="internal"><settings>{self.sip_profile}</settings></profile>'
+                return f"<configuration><profiles>{profile}</profiles></configuration>"
+            case ["xml_locate", *_, "switch.conf"]:
+                return "<configuration/>"
+            case ["uuid_record", leg, "mask", target]:
+                self.masked.add(target)
+                event = {"Event-Name": "API", "API-Command-Argument": f"{leg} mask {target}"}
+                recordings.hear(event, {})
+            case ["uuid_kill", leg]:
+                del self.states[leg]
+            case ["sofia", "recover"] if self.early_recoveries > 0:
+                self.early_recoveries -= 1
+            case ["sofia", "recover"]:
+                self.states.update(dict.fromkeys(self.late_legs, "CS_EXCHANGE_MEDIA"))
+            case _:
+                raise AssertionError(f"unexpected command: {command}")
+        return "+OK"
+
+
+class HungConsole:
+    def ask(self, command):
+        raise TimeoutError(command)
+
+
+class Site(unittest.TestCase):
+    """Gives the scripts a temporary directory, the fake console and the fake clock."""
+
+    def setUp(self):
+        top = TemporaryDirectory()
+        self.addCleanup(top.cleanup)
+        self.top = Path(top.name)
+        self.clock = Clock()
+        self.freeswitch = FreeSwitch()
+        for module in (recordings, recover, switch):
+            self.replace(module, "Console", lambda: self.freeswitch)
+        for module in (recordings, recover):
+            self.replace(module, "time", self.clock)
+        for module in (check, switch):
+            self.replace(module, "directory", self.directory)
+
+    def replace(self, module, name, value):
+        replacement = patch.object(module, name, value)
+        replacement.start()
+        self.addCleanup(replacement.stop)
+
+    def directory(self, variable):
+        (self.top / variable).mkdir(exist_ok=True)
+        return self.top / variable
+
+
+class Recordings(Site):
+    def setUp(self):
+        super().setUp()
+        notes = self.directory("db_dir")
+        self.replace(recordings, "NOTES", notes)
+        self.replace(recordings, "RUNNING", notes / "running")
+        self.replace(recordings, "INTERRUPTED", notes / "interrupted")
+        recordings.RUNNING.mkdir()
+        self.file = self.directory("recordings_dir") / "call.wav"
+        self.freeswitch.states["leg"] = "CS_EXCHANGE_MEDIA"
+        self.freeswitch.start_recording("leg", str(self.file))
+
+    def kill_and_prepare(self):
+        self.freeswitch.masked.clear()
+        self.clock.sleep(1)
+        recordings.set_aside()
+
+    def assert_is_resumed(self):
+        self.assertTrue(self.file.exists())
+        self.assertEqual(list(recordings.INTERRUPTED.iterdir()), [])
+
+    def test_a_restored_call_does_not_overwrite_its_recording(self):
+        self.file.write_text("first part")
+        self.kill_and_prepare()
+        recordings.resume_all(self.clock)
+        self.assert_is_resumed()
+        self.assertEqual([part.read_text() for part in self.file.parent.glob("call.until-*.wav")], ["first part"])
+        self.assertEqual(self.freeswitch.masked, set())
+
+    def test_a_console_that_times_out_is_replaced_and_the_recording_resumes(self):
+        self.kill_and_prepare()
+        consoles = [HungConsole(), self.freeswitch]
+        self.replace(recordings, "Console", lambda: consoles.pop(0))
+        recordings.resume_all(self.clock)
+        self.assert_is_resumed()
+
+    def test_a_mask_survives_a_second_kill_between_the_resume_and_the_mask(self):
+        self.freeswitch.ask(f"uuid_record leg mask {self.file}")
+        self.kill_and_prepare()
+        self.freeswitch.start_recording("leg", str(self.file))
+        self.kill_and_prepare()
+        recordings.resume_all(self.clock)
+        self.assert_is_resumed()
+        self.assertEqual(self.freeswitch.masked, {str(self.file)})
+
+    def test_notes_that_cannot_be_listed_do_not_count_as_no_notes(self):
+        with self.assertRaises(NotADirectoryError):
+            recordings.read_all(self.file)
+        self.assertEqual(recordings.read_all(self.top / "absent"), {})
+
+
+class Recovery(Site):
+    def test_the_calls_of_a_sip_profile_that_starts_late_are_restored(self):
+        self.freeswitch.late_legs = ["late"]
+        self.freeswitch.early_recoveries = 30
+        recover.main()
+        self.assertIn("late", self.freeswitch.states)
+
+    def test_only_a_restored_leg_that_waits_for_its_partner_is_ended(self):
+        self.freeswitch.states = {"orphaned": "CS_RESET", "talking": "CS_EXCHANGE_MEDIA", "new": "CS_RESET"}
+        self.freeswitch.restored = {"orphaned", "talking"}
+        recover.main()
+        self.assertEqual(list(self.freeswitch.states), ["talking", "new"])
+
+
+class Settings(Site):
+    def advice_that_names_the_vip(self):
+        with patch.dict(os.environ, HOLDFAST_VIP=VIP, HOLDFAST_VIPS=VIP):
+            return [line for line in check.check_settings(self.freeswitch) if VIP in line]
+
+    def test_a_sip_profile_must_not_use_the_address_of_a_node(self):
+        self.freeswitch.global_variables["local_ip_v4"] = NODE
+        self.freeswitch.sip_profile = check.param("sip-ip", VIP) + check.param("rtp-ip", VIP)
+        self.assertEqual(self.advice_that_names_the_vip(), [])
+        for address in (NODE, "auto"):
+            self.freeswitch.sip_profile = check.param("sip-ip", VIP) + check.param("rtp-ip", address)
+            expected = f"In the SIP profile internal, set {check.param('rtp-ip', VIP)}."
+            self.assertEqual(self.advice_that_names_the_vip(), [expected])
+
+    def test_a_detected_address_must_be_fixed_even_while_it_is_the_vip(self):
+        self.freeswitch.global_variables["local_ip_v4"] = VIP
+        variables = self.directory("conf_dir") / "vars.xml"
+        domain = '<X-PRE-PROCESS cmd="set" data="domain=$${local_ip_v4}"/>'
+        fixed = f'<X-PRE-PROCESS cmd="set" data="local_ip_v4={VIP}"/>'
+        variables.write_text(domain)
+        self.assertEqual(self.advice_that_names_the_vip(), [f"In vars.xml, begin with {fixed}."])
+        variables.write_text(fixed + domain)
+        self.assertEqual(self.advice_that_names_the_vip(), [])
+
+    def reports_an_xml_error(self, text):
+        (self.directory("log_dir") / "freeswitch.xml.fsxml").write_text(text)
+        return any("XML error" in line for line in check.check_files())
+
+    def test_broken_xml_is_reported_but_not_what_freeswitch_accepts(self):
+        self.assertTrue(self.reports_an_xml_error("<context><extension></ext></context>"))
+        self.assertFalse(self.reports_an_xml_error('<context><!-- <old> --><action data="a<b"/></context>'))
+
+    def test_the_log_directory_keeps_the_default_class(self):
+        with redirect_stdout(io.StringIO()) as output:
+            switch.print_directories()
+        self.assertIn(f"default {self.directory('log_dir')}", output.getvalue().splitlines())
+
+
+if __name__ == "__main__":
+    unittest.main()
