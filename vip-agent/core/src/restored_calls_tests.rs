@@ -40,3 +40,22 @@ fn a_shutdown_waits_to_hear_of_a_successor() {
         assert_eq!(world.verbs(), expected, "{role:?}");
     }
 }
+
+#[test]
+fn the_kill_waits_for_a_slow_unit_only_if_that_is_critical() {
+    for critical in [false, true] {
+        let switch = UnitPolicy {
+            restores_calls: true,
+            ..unit("switch")
+        };
+        let web = UnitPolicy {
+            critical,
+            ..unit("web")
+        };
+        let mut world = World::of(vec![switch, web]).activated();
+        world.immortal[1] = true;
+        world.step(Event::Shutdown);
+        world.pass_leased(Role::Handover, 7, 1000);
+        assert_eq!(world.running, [critical, true], "critical: {critical}");
+    }
+}

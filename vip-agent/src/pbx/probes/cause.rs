@@ -7,9 +7,14 @@ use crate::error::Error;
 /// Returns why this machine could not make a check. A full conntrack table drops a new TCP connection without an error, so
 /// it explains a timeout too. A refused connection, a status code and an exit code are answers.
 pub(crate) fn shortage(error: &Error) -> Option<String> {
+    shortage_with(error, full_conntrack_table())
+}
+
+/// `full_table` is the limit of the conntrack table, if that is full.
+fn shortage_with(error: &Error, full_table: Option<u64>) -> Option<String> {
     let is_silence = matches!(error, Error::NoAnswer { .. } | Error::CommandSlow { .. })
         || matches!(error.errno(), Some(libc::EPERM | libc::ENOMEM | libc::ENOBUFS));
-    match full_conntrack_table().filter(|_| is_silence) {
+    match full_table.filter(|_| is_silence) {
         Some(most) => Some(format!("the conntrack table is full with {most} entries")),
         None => error.is_shortage().then(|| error.sentence()),
     }
@@ -33,4 +38,43 @@ fn full_conntrack_table() -> Option<u64> {
     };
     let (count, most) = (read("count")?, read("max")?);
     (most > 0 && count >= most - most / 50).then_some(most)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::os::unix::process::ExitStatusExt as _;
+    use std::process::ExitStatus;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_full_conntrack_table_excuses_a_timeout() {
+        let no_answer = crate::pbx::probes::limited(Duration::ZERO, "connecting", std::future::pending()).await;
+        let slow_command = Error::CommandSlow {
+            command: "probe".to_owned(),
+            after: Duration::from_secs(1),
+        };
+        for error in [no_answer.unwrap_err(), slow_command] {
+            let excuse = shortage_with(&error, Some(4096));
+            assert_eq!(excuse.as_deref(), Some("the conntrack table is full with 4096 entries"));
+            assert_eq!(shortage_with(&error, None), None);
+        }
+    }
+
+    #[test]
+    fn a_full_conntrack_table_does_not_excuse_a_bad_answer() {
+        let exit_code = Error::command_failed("probe".to_owned(), ExitStatus::from_raw(1 << 8), None);
+        let status_code = Error::Unhealthy {
+            what: "answered 500".to_owned(),
+        };
+        let refused = Error::Io {
+            doing: "connecting".to_owned(),
+            source: io::Error::from_raw_os_error(libc::ECONNREFUSED),
+        };
+        for error in [exit_code, status_code, refused] {
+            assert_eq!(shortage_with(&error, Some(4096)), None, "{error}");
+        }
+    }
 }

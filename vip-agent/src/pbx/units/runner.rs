@@ -577,7 +577,7 @@ impl Runner {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_config::Health;
+    use holdfast_config::{Health, SipTarget, SipTransport};
 
     use super::*;
 
@@ -686,5 +686,47 @@ mod tests {
     #[tokio::test]
     async fn only_the_probe_knows_where_the_control_can_not_tell() {
         assert_eq!(runner(&["/no/such/program"], Some(YES)).seen().await, Seen::Healthy);
+    }
+
+    /// Starts a SIP server that answers each request with 503, and returns its probe.
+    async fn busy_pbx() -> Health {
+        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let port = socket.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            let mut buffer = [0; 2048];
+            while let Ok((length, peer)) = socket.recv_from(&mut buffer).await {
+                let request = String::from_utf8_lossy(&buffer[..length]);
+                let (_, headers) = request.split_once("\r\n").unwrap();
+                let answer = format!("SIP/2.0 503 Service Unavailable\r\n{headers}");
+                socket.send_to(answer.as_bytes(), peer).await.unwrap();
+            }
+        });
+        Health::Sip(SipTarget {
+            transport: SipTransport::Udp,
+            host: "127.0.0.1".to_owned(),
+            port,
+            sends_cancel: false,
+        })
+    }
+
+    /// Checks a busy unit whose `calls_command` is this shell script, and returns true if it counts as having calls.
+    async fn has_calls(runner: &Runner, script: &str, health_timeout: Duration) -> bool {
+        runner.reconfigure(&Unit {
+            health: Some(busy_pbx().await),
+            health_timeout,
+            calls_command: vec!["/bin/sh".to_owned(), "-c".to_owned(), script.to_owned()],
+            ..Unit::clone(&runner.settings.get())
+        });
+        runner.check().await.has_calls
+    }
+
+    #[tokio::test]
+    async fn the_last_count_stands_while_a_busy_pbx_is_too_slow_to_count_its_calls() {
+        const LONG: Duration = Duration::from_secs(60);
+        let runner = runner(&[YES], None);
+        assert!(has_calls(&runner, "echo 7", LONG).await);
+        assert!(has_calls(&runner, "exec sleep 60", Duration::from_millis(700)).await);
+        assert!(!has_calls(&runner, "echo 0", LONG).await);
+        assert!(!has_calls(&runner, "exec sleep 60", Duration::from_millis(100)).await);
     }
 }

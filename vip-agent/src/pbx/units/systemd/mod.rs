@@ -364,7 +364,11 @@ impl Systemd {
         if !is_booted() {
             return Ok(false);
         }
-        let answer = self.text("LoadState").await;
+        self.hear_load_state(self.text("LoadState").await)
+    }
+
+    /// Returns true if this answer, or else the last one, shows a rejection.
+    fn hear_load_state(&self, answer: Result<String>) -> Result<bool> {
         let mut known = lock(&self.known_rejection);
         match answer {
             Ok(state) => Ok(*known.insert(matches!(state.as_str(), "bad-setting" | "error"))),
@@ -471,4 +475,26 @@ impl Systemd {
 /// systemd, or the bus in its place, has said no.
 fn is_an_answer(error: &zbus::Error) -> bool {
     matches!(error, zbus::Error::MethodError(..) | zbus::Error::FDO(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn no_answer() -> Result<String> {
+        Err(Error::SystemdSlow {
+            doing: "Get for pbx.service".to_owned(),
+            after: ANSWER_WITHIN,
+        })
+    }
+
+    #[test]
+    fn a_failed_query_keeps_the_last_answer_about_a_rejected_service() {
+        let systemd = Systemd::new("pbx.service");
+        assert!(systemd.hear_load_state(no_answer()).is_err());
+        for (state, is_rejected) in [("bad-setting", true), ("loaded", false), ("error", true)] {
+            assert_eq!(systemd.hear_load_state(Ok(state.to_owned())).unwrap(), is_rejected);
+            assert_eq!(systemd.hear_load_state(no_answer()).unwrap(), is_rejected);
+        }
+    }
 }
