@@ -25,9 +25,13 @@ fn is_copied(directory: &Path) -> bool {
 /// Describes a lack of room for the local copy, which is made when the migration can no longer be undone.
 pub(crate) fn lacks_room(directory: &Path) -> Option<String> {
     let volume = rustix::fs::statvfs(directory.parent().filter(|_| is_copied(directory))?).ok()?;
+    describe_lack_of_room(directory, volume.f_bfree * volume.f_frsize)
+}
+
+fn describe_lack_of_room(directory: &Path, free_bytes: u64) -> Option<String> {
     let size = |file: SharedFile| file.contents.try_into().map_or(0, u64::from_be_bytes);
     let needed: u64 = list(&[directory.join(".")]).into_iter().map(size).sum();
-    (needed > volume.f_bfree * volume.f_frsize).then(|| {
+    (needed > free_bytes).then(|| {
         let (name, needed) = (escape::path(directory), words::bytes(needed));
         format!("there is no room for a local copy of {name}. Free {needed} on the volume of its parent directory")
     })
@@ -188,5 +192,26 @@ mod tests {
         create(&directory, &mount).unwrap();
         assert!(directory.symlink_metadata().unwrap().is_dir());
         assert_eq!(fs::read_dir(top.path()).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn only_the_directories_of_packages_are_copied_during_the_outage() {
+        for directory in ["/etc/asterisk", "/usr/share/asterisk"] {
+            assert!(is_copied(Path::new(directory)), "{directory}");
+        }
+        for directory in ["/usr/local/freeswitch/recordings", "/var/spool/asterisk"] {
+            assert!(!is_copied(Path::new(directory)), "{directory}");
+        }
+    }
+
+    #[test]
+    fn a_local_copy_needs_room_for_all_files_below_the_directory() {
+        let top = tempfile::tempdir().unwrap();
+        fs::create_dir(top.path().join("sounds")).unwrap();
+        fs::write(top.path().join("settings"), [0; 100]).unwrap();
+        fs::write(top.path().join("sounds/prompt.wav"), [0; 200]).unwrap();
+        assert_eq!(describe_lack_of_room(top.path(), 300), None);
+        let refusal = describe_lack_of_room(top.path(), 299).unwrap();
+        assert!(refusal.contains("Free 300 B"), "{refusal}");
     }
 }

@@ -308,3 +308,30 @@ impl Repository {
         Ok(listed)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the `RESTIC_CACHE_DIR` that restic gets from these settings. A shell stands in for restic.
+    fn cache_directory(settings: &[(&str, &str)]) -> String {
+        let programs = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/bin/sh", programs.path().join("restic")).unwrap();
+        let mut environment = HashMap::new();
+        environment.insert(OsString::from("PATH"), OsString::from(programs.path()));
+        for (name, value) in settings {
+            environment.insert(name.into(), value.into());
+        }
+        let mut restic = Repository { environment }.restic(&["-c", r#"printf %s "$RESTIC_CACHE_DIR""#]);
+        restic.output_to(ANSWER).output().unwrap()
+    }
+
+    #[test]
+    fn restic_gets_a_cache_directory_only_if_it_has_no_place_for_one() {
+        assert_eq!(cache_directory(&[]), Repository::CACHE);
+        assert_eq!(cache_directory(&[("HOME", "")]), Repository::CACHE);
+        assert_eq!(cache_directory(&[("RESTIC_CACHE_DIR", "/own")]), "/own");
+        assert_eq!(cache_directory(&[("HOME", "/root")]), "");
+        assert_eq!(cache_directory(&[("XDG_CACHE_HOME", "/cache")]), "");
+    }
+}

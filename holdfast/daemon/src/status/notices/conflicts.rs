@@ -2,7 +2,7 @@
 
 use holdfast_proto::internal::relation::Summary;
 use holdfast_replicator::NodeId;
-use holdfast_replicator::internal::{Conflict, Period};
+use holdfast_replicator::internal::{Conflict, Period, Relation};
 
 use super::Notices;
 use crate::clock::Clock;
@@ -19,12 +19,9 @@ impl Notices<'_> {
             self.raise(Kind::NodeReplaced, what);
         }
         let conflicts = local.for_exchange(self.view).conflicts(self.now_ms, answers);
-        // A recovered side that has replaced both nodes of the winner has no peer with which to compare its log.
         let lineage = local.handle.lineage();
-        if matches!(conflicts[..], [Conflict::Obsolete(_)])
-            && (1..=3).all(|peer| !lineage.relation(peer).is_conflict())
-            && let Some(period) = lineage.introduction().summary.and_then(service_since_recovery)
-        {
+        let relations = [1, 2, 3].map(|peer| lineage.relation(peer));
+        if let Some(period) = stranded_without_peer(&conflicts, &relations, || lineage.introduction().summary) {
             self.stranded(own.clone(), "the other side", period);
         }
         for conflict in conflicts {
@@ -81,8 +78,17 @@ impl Notices<'_> {
     }
 }
 
-/// Returns the period in which a recovered history has served.
-fn service_since_recovery(summary: Summary) -> Option<Period> {
+/// A recovered side that has replaced both nodes of the winner has no peer with which to compare its log. Returns the
+/// period in which such a side has served.
+fn stranded_without_peer(
+    conflicts: &[Conflict],
+    relations: &[Relation],
+    summary: impl FnOnce() -> Option<Summary>,
+) -> Option<Period> {
+    if !matches!(conflicts, [Conflict::Obsolete(_)]) || relations.iter().any(|relation| relation.is_conflict()) {
+        return None;
+    }
+    let summary = summary()?;
     let periods = summary.service.filter(|_| summary.recovered)?.periods;
     Some(Period {
         from_ms: periods.first()?.from_ms,
@@ -97,5 +103,47 @@ fn when(period: Period, clock: &Clock) -> String {
         (Some(from), None) => format!(" since {from}"),
         (None, Some(until)) => format!(" until {until}"),
         (None, None) => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::internal::relation;
+
+    use super::*;
+
+    fn summary(recovered: bool, periods: &[(u64, u64)]) -> Option<Summary> {
+        let mut service = relation::Service::default();
+        for &(from_ms, until_ms) in periods {
+            service.periods.push(relation::Period { from_ms, until_ms });
+        }
+        Some(Summary {
+            recovered,
+            service: Some(service),
+            ..Summary::default()
+        })
+    }
+
+    #[test]
+    fn a_recovered_side_that_has_lost_without_a_peer_reports_its_whole_service_as_stranded() {
+        const SERVED: &[(u64, u64)] = &[(10, 20), (30, 40)];
+        let lost = [Conflict::Obsolete("n2".to_owned())];
+        let unknown = [Relation::default(); 3];
+        assert_eq!(
+            stranded_without_peer(&lost, &unknown, || summary(true, SERVED)),
+            Some(Period {
+                from_ms: 10,
+                until_ms: 40
+            })
+        );
+
+        // The side has not lost, was not recovered, has never served, or can compare its log with a peer's.
+        assert_eq!(stranded_without_peer(&[], &unknown, || summary(true, SERVED)), None);
+        assert_eq!(stranded_without_peer(&lost, &unknown, || summary(false, SERVED)), None);
+        assert_eq!(stranded_without_peer(&lost, &unknown, || summary(true, &[])), None);
+        assert_eq!(
+            stranded_without_peer(&lost, &[Relation::Forked], || summary(true, SERVED)),
+            None
+        );
     }
 }
