@@ -4,7 +4,7 @@ use crate::fixture::{Fixture, errno, eventually};
 use holdfast_fuse_mount::{ClassRule, Options};
 use holdfast_replicator::write::request::{Failure, Wait};
 use holdfast_storage::meta::class::Class;
-use rustix::fs::{XattrFlags, lgetxattr, listxattr, lremovexattr, lsetxattr};
+use rustix::fs::{XattrFlags, fgetxattr, lgetxattr, listxattr, lremovexattr, lsetxattr};
 use rustix::mm::{MapFlags, MsyncFlags, ProtFlags, mmap, msync, munmap};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -312,13 +312,36 @@ fn a_recording_whose_writer_forks_is_not_sealed_before_its_end() {
     assert_sealed(&path, b"onetwo");
 }
 
+/// Returns true if the open file has a seal. This also works for a file that has no name.
+fn has_seal(file: &File) -> bool {
+    match fgetxattr(file, "holdfast.seal", &mut [0; 100]) {
+        Ok(_) => true,
+        Err(error) => {
+            assert_eq!(error.raw_os_error(), libc::ENODATA);
+            false
+        }
+    }
+}
+
 #[test]
 fn an_unlinked_recording_is_closed_without_a_seal() {
     let fs = recordings();
-    let path = fs.path("pbx/recordings/a");
-    let mut file = File::create(&path).unwrap();
-    file.write_all(b"x").unwrap();
+    let path = fs.path("pbx/recordings/unlinked");
+    let mut writer = File::create(&path).unwrap();
+    writer.write_all(b"x").unwrap();
+    // A reader keeps the inode alive after its last writer has closed it.
+    let unlinked = File::open(&path).unwrap();
     fs::remove_file(&path).unwrap();
-    drop(file);
+    drop(writer);
     assert!(!path.exists());
+
+    // The control differs only in that it keeps its name. Small files are normally sealed in the order in which they
+    // are closed, so the unlinked file would have its seal by the time the control has one.
+    let path = fs.path("pbx/recordings/control");
+    let mut writer = File::create(&path).unwrap();
+    writer.write_all(b"x").unwrap();
+    let control = File::open(&path).unwrap();
+    drop(writer);
+    eventually("the seal of the control", || has_seal(&control));
+    assert!(!has_seal(&unlinked));
 }
