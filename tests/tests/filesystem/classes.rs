@@ -13,8 +13,8 @@ use crate::common::disks::Disks;
 use crate::common::{
     Held, PATIENCE, Pending, assert_same, content, lab, ready, start, wait_other, wait_problem, write,
 };
-use holdfast_tests::clock::pause;
-use holdfast_tests::lab::{LabOptions, Node};
+use holdfast_tests::clock::{pause, wait_for};
+use holdfast_tests::lab::{LabOptions, Node, cluster_status};
 use rustix::fs::lgetxattr;
 
 const MIB: usize = 1 << 20;
@@ -38,7 +38,7 @@ fn seal(path: &Path) -> Option<String> {
 /// Waits until the file has the seal of `bytes`. The seal is added shortly after the last `close`.
 fn assert_sealed(path: &Path, bytes: &[u8]) {
     let expected = blake3::hash(bytes).to_hex().to_string();
-    let sealed = holdfast_tests::clock::wait_for("a seal", PATIENCE, || {
+    let sealed = wait_for("a seal", PATIENCE, || {
         Ok((seal(path).as_ref() == Some(&expected)).then_some(()))
     });
     sealed.unwrap_or_else(|error| panic!("{error:#}: {:?}, not {expected}", seal(path)));
@@ -205,6 +205,16 @@ fn write_behind_on_one_node_is_reported_until_it_is_applied() {
     );
     let waited = active.exec_within(&["holdfast", "wait"], PATIENCE).unwrap();
     assert!(waited.status.success(), "{waited:?}");
+    for node in lab.nodes() {
+        let ended = wait_for("the end of config-differs", PATIENCE, || {
+            let view = cluster_status::of_node(node)?;
+            let problems = view["problems"].as_array().unwrap();
+            let is_gone = problems.iter().all(|problem| problem["id"] != "config-differs");
+            anyhow::ensure!(is_gone, "{} still reports {problems:?}", node.name());
+            Ok(Some(()))
+        });
+        ended.unwrap();
+    }
 }
 
 /// The disks of both standbys are frozen. Calls that wait for a second disk must block, and all others must return.
