@@ -77,6 +77,12 @@ impl Scene {
         problems.filter(|it| it.needs_action).map(|it| it.id).collect()
     }
 
+    /// Returns the number of problems that have this id.
+    fn count(&self, id: &str) -> usize {
+        let problems = assess(&self.0).problems;
+        problems.iter().filter(|problem| problem.id == id).count()
+    }
+
     fn peer(&mut self, name: &str) -> &mut PeerView {
         &mut self.0.nodes[NAMES.iter().position(|it| *it == name).unwrap()]
     }
@@ -300,18 +306,20 @@ fn a_standby_that_is_not_ready_is_never_ok() {
     scene.gives(Health::Degraded, &[NODE_NOT_READY]);
 }
 
+/// Asserts that this role of n2 gives only the problem `id`, on n2.
+#[track_caller]
+fn assert_role_gives(role: Role, id: &str) {
+    let mut scene = Scene::asked_on("n1");
+    scene.node("n2").set_role(role);
+    assert_eq!(scene.gives(Health::Degraded, &[id]).node.as_deref(), Some("n2"));
+}
+
 #[test]
 fn a_node_that_is_no_standby_is_reported_by_its_role() {
-    for (role, id) in [
-        (Role::Starting, NODE_STARTING),
-        (Role::Candidate, NO_LEADER),
-        (Role::Lost, ROLE_LOST),
-        (Role::Halted, NODE_HALTED),
-    ] {
-        let mut scene = Scene::asked_on("n1");
-        scene.node("n2").set_role(role);
-        assert_eq!(scene.gives(Health::Degraded, &[id]).node.as_deref(), Some("n2"));
-    }
+    assert_role_gives(Role::Starting, NODE_STARTING);
+    assert_role_gives(Role::Candidate, NO_LEADER);
+    assert_role_gives(Role::Lost, ROLE_LOST);
+    assert_role_gives(Role::Halted, NODE_HALTED);
 }
 
 #[test]
@@ -379,61 +387,63 @@ fn a_unit_that_is_not_critical_only_degrades() {
     scene.gives(Health::Degraded, &[UNIT_FAILED]);
 }
 
+/// Asserts that the fault gives only the problem `id` and is critical, although it has also stopped the PBX.
+#[track_caller]
+fn assert_outage(id: &str, fault: fn(&mut Scene)) {
+    let mut scene = Scene::asked_on("n2");
+    fault(&mut scene);
+    if let Some(agent) = scene.node("n1").agent.as_mut().filter(|agent| !agent.gives_up) {
+        agent.units[1].state = "stopped".into();
+    }
+    scene.gives(Health::Critical, &[id]);
+}
+
 #[test]
 fn whatever_stops_the_service_is_critical_and_reported_once() {
-    type Fault = fn(&mut Scene);
-    let cases: [(Fault, &str); 8] = [
-        (|it| it.node("n1").writable = false, MOUNT_FAILED),
-        (|it| it.node("n1").agent = None, AGENT_DISCONNECTED),
-        (|it| it.agent("n1").vip_held = false, VIP_NOT_HELD),
-        (
-            |it| it.agent("n1").notices = vec![alarm(VIP_LINK_DOWN, "")],
-            VIP_LINK_DOWN,
-        ),
-        (|it| it.agent("n1").gives_up = true, NODE_NOT_READY),
-        (|it| it.agent("n1").units[0].state = "unhealthy".into(), UNIT_UNHEALTHY),
-        (|it| it.node("n1").set_role(Role::Handover), SWITCHOVER_IN_PROGRESS),
-        (|it| it.node("n1").set_role(Role::Suspended), LEASE_EXPIRED),
-    ];
-    for (fault, id) in cases {
-        let mut scene = Scene::asked_on("n2");
-        fault(&mut scene);
-        if let Some(agent) = scene.node("n1").agent.as_mut().filter(|agent| !agent.gives_up) {
-            agent.units[1].state = "stopped".into();
+    assert_outage(MOUNT_FAILED, |scene| scene.node("n1").writable = false);
+    assert_outage(AGENT_DISCONNECTED, |scene| scene.node("n1").agent = None);
+    assert_outage(VIP_NOT_HELD, |scene| scene.agent("n1").vip_held = false);
+    assert_outage(VIP_LINK_DOWN, |scene| {
+        scene.agent("n1").notices = vec![alarm(VIP_LINK_DOWN, "")];
+    });
+    assert_outage(NODE_NOT_READY, |scene| scene.agent("n1").gives_up = true);
+    assert_outage(UNIT_UNHEALTHY, |scene| {
+        scene.agent("n1").units[0].state = "unhealthy".into();
+    });
+    assert_outage(SWITCHOVER_IN_PROGRESS, |scene| {
+        scene.node("n1").set_role(Role::Handover);
+    });
+    assert_outage(LEASE_EXPIRED, |scene| scene.node("n1").set_role(Role::Suspended));
+}
+
+/// Asserts that the order with this key gives only the problem `id`, which needs no action.
+#[track_caller]
+fn assert_order_gives(key: &str, health: Health, id: &str) {
+    let mut scene = Scene::asked_on("n1");
+    let order = Order {
+        value: String::new(),
+        revision: 1,
+        on: true,
+        ..Order::default()
+    };
+    scene.node("n3").orders = Some(Orders {
+        by_key: [(key.to_owned(), order)].into_iter().collect(),
+        ..Default::default()
+    });
+    scene.node("n2").could_take_over = id != NODE_DRAINED;
+    if id == PBX_STOPPED {
+        for unit in &mut scene.agent("n1").units {
+            unit.state = "stopped".into();
         }
-        scene.gives(Health::Critical, &[id]);
     }
+    assert!(!scene.gives(health, &[id]).needs_action);
 }
 
 #[test]
 fn what_an_operator_has_set_counts_and_needs_no_action() {
-    let cases = [
-        ("stop", Health::Critical, PBX_STOPPED),
-        ("maintenance", Health::Degraded, MAINTENANCE_ON),
-        ("drain/n2", Health::Degraded, NODE_DRAINED),
-    ];
-    for (key, health, id) in cases {
-        let mut scene = Scene::asked_on("n1");
-        let order = Order {
-            value: String::new(),
-            revision: 1,
-            on: true,
-            ..Order::default()
-        };
-        scene.node("n3").orders = Some(Orders {
-            by_key: [(key.to_owned(), order)].into_iter().collect(),
-            ..Default::default()
-        });
-        scene.node("n2").could_take_over = id != NODE_DRAINED;
-        if id == PBX_STOPPED {
-            scene
-                .agent("n1")
-                .units
-                .iter_mut()
-                .for_each(|unit| unit.state = "stopped".into());
-        }
-        assert!(!scene.gives(health, &[id]).needs_action);
-    }
+    assert_order_gives("stop", Health::Critical, PBX_STOPPED);
+    assert_order_gives("maintenance", Health::Degraded, MAINTENANCE_ON);
+    assert_order_gives("drain/n2", Health::Degraded, NODE_DRAINED);
 }
 
 #[test]
@@ -483,11 +493,10 @@ fn only_current_answers_show_two_active_nodes() {
     let mut scene = Scene::asked_on("n1");
     scene.node("n2").set_role(Role::Active);
     scene.agent("n2").vip_held = true;
-    for (age_ms, expected) in [(1000, 2), (2000, 0)] {
+    for (age_ms, expected) in [(1000, 1), (2000, 0)] {
         scene.peer("n2").last_heard_unix_ms = NOW - age_ms;
-        let problems = assess(&scene.0).problems.into_iter();
-        let conflicts = problems.filter(|it| [MULTIPLE_ACTIVE, VIP_DUPLICATE].contains(&it.id.as_str()));
-        assert_eq!(conflicts.count(), expected);
+        assert_eq!(scene.count(MULTIPLE_ACTIVE), expected);
+        assert_eq!(scene.count(VIP_DUPLICATE), expected);
     }
 }
 

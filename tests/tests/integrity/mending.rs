@@ -8,7 +8,7 @@ use std::process::Output;
 
 use crate::common::{
     Appender, PATIENCE, SLACK, assert_records, assert_same, content, lab, ready, seconds, start, stop, wait_logged,
-    wait_other, write,
+    wait_other, wait_problem, write,
 };
 use bytes::Bytes;
 use holdfast_storage::data::{self, sums};
@@ -455,6 +455,7 @@ fn differences_put_in_by_hand_are_named_and_mended() {
         "{said}"
     );
     wait_notice(&active, &format!("the replica of {} differs", odd.name()), true);
+    wait_problem(&active, "replicas-differ", &[odd.name()]);
 
     let (output, said) = holdfast(&active, &["check", "--full"]);
     assert_eq!(output.status.code(), Some(1), "{said}");

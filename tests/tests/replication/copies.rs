@@ -375,6 +375,7 @@ fn nobody_serves_without_the_only_disk_that_has_all() {
     let elected = lab.wait_active(seconds(15));
     assert!(elected.is_err(), "{elected:?} lacks what was acknowledged");
     wait_logged(&behind, "holdfast", &["unclean-shutdown"]);
+    wait_problem(&behind, "unclean-shutdown", &[behind.name()]);
     wait_problem(&behind, "store-changed", &[active.name()]);
     last.start().unwrap();
     let next = lab.wait_ready(PATIENCE).unwrap();

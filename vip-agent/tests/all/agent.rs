@@ -470,10 +470,13 @@ fn a_watchdog_that_is_not_there_is_said() {
         let (folder, mut config) = stage_folder();
         config.watchdog = Some(holdfast_config::Watchdog::new("/dev/no-such-watchdog"));
         let stage = Stage::set_with(folder, &config).await;
-        let said = |report: &AgentReport| {
-            alarm(report, "watchdog-unavailable").is_some_and(|what| what.contains("/dev/no-such-watchdog failed"))
-        };
-        stage.until("a notice", 3000, said).await;
+        let report = stage
+            .until("an alarm", 3000, |report| {
+                alarm(report, "watchdog-unavailable").is_some()
+            })
+            .await;
+        let what = alarm(&report, "watchdog-unavailable").unwrap();
+        assert!(what.contains("/dev/no-such-watchdog failed"), "{what}");
     });
 }
 
