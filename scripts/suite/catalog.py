@@ -65,7 +65,7 @@ def build_tests(list_file: Path, pattern: str = "") -> Job:
 
 def one_test(program: Program, test: str, name: str, pool: Pool, limit_minutes: int) -> Job:
     command = (program.path, "--exact", test)
-    return Job(name, command, limit_minutes * MINUTE, pool, program.directory, must_find_tests=True)
+    return Job(name, command, limit_minutes * MINUTE, pool, program.directory, is_test_program=True)
 
 
 def clean_up(programs: list[Program]) -> Job | None:
@@ -139,6 +139,7 @@ class Catalog:
                 UNIT,
                 simulation.directory,
                 sources=dependencies.SIMULATION,
+                is_test_program=True,
             ),
             Job("the test runner's own tests", runner_tests, 5 * MINUTE, UNIT, Path("scripts/suite")),
         ]
@@ -148,7 +149,7 @@ class Catalog:
         return jobs
 
     def unit_tests(self, program: Program) -> list[Job]:
-        whole = Job(program.title, (program.path,), 20 * MINUTE, UNIT, program.directory)
+        whole = Job(program.title, (program.path,), 20 * MINUTE, UNIT, program.directory, is_test_program=True)
         sample = SAMPLES.get(program.title)
         if sample is None:
             return [whole]
@@ -163,7 +164,7 @@ class Catalog:
     def slow_tests(self, program: Program) -> Job:
         command = (program.path, *SAMPLES[program.title].filters)
         name = f"{program.title}, its slow tests"
-        return Job(name, command, 20 * MINUTE, UNIT, program.directory, must_find_tests=True)
+        return Job(name, command, 20 * MINUTE, UNIT, program.directory, is_test_program=True)
 
     def longer_tests(self) -> list[Job]:
         simulation = self.programs[SIMULATION_PROGRAM]
@@ -177,7 +178,7 @@ class Catalog:
                 30 * MINUTE,
                 directory=simulation.directory,
                 sources=dependencies.SIMULATION,
-                must_find_tests=True,
+                is_test_program=True,
             ),
             Job(
                 "the unit tests of holdfast-compare",
@@ -185,7 +186,7 @@ class Catalog:
                 30 * MINUTE,
                 needs=(BUILD_BENCHMARKS,),
                 sources=dependencies.CODE,
-                must_find_tests=True,
+                is_test_program=True,
             ),
         ]
 

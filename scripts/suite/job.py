@@ -41,8 +41,9 @@ class Job:
     sources: Sources = field(default_factory=Sources)
     #: Jobs with the same group are in the same shard, so that only one shard needs their build.
     shard_group: str | None = None
-    #: True if the command selects tests by name. A test program succeeds if it has no such test, but the job must not.
-    must_find_tests: bool = False
+    #: True for a Rust test program. It succeeds if it lacks the test that is named, or if a test exits early. The job
+    #: must not.
+    is_test_program: bool = False
     #: True if the output is shown while the job runs. Otherwise it is shown only after a failure.
     shows_output: bool = False
     #: Why the job cannot run on this machine, if that is known beforehand.
@@ -84,7 +85,11 @@ def judge(job: Job, exit_code: int, output: str, seconds: float) -> Result:
         # A program that crashes, and a script, name no failed test.
         output += f"\nThe job ended with exit code {exit_code}.\n"
         return Result(max(passed - len(skips), 0), max(failed, 1), skips, seconds, output)
-    if job.must_find_tests and passed == 0:
+    if job.is_test_program and not counts:
+        output += "\nThe program has exited before its tests ended.\n"
+        return Result(0, 1, skips, seconds, output)
+    # A program without any test is run without arguments.
+    if job.is_test_program and passed == 0 and len(job.command) > 1:
         output += "\nThe program has no such test. Correct the list that names it.\n"
         return Result(0, 1, skips, seconds, output)
     if not counts:

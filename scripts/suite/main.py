@@ -14,7 +14,6 @@ import sys
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
-from functools import partial
 from pathlib import Path
 
 import catalog
@@ -33,11 +32,14 @@ from verdicts import Verdicts
 CLUSTER_JOBS = 3
 #: The variables with these prefixes change what tests do.
 TEST_VARIABLES = ("HOLDFAST_", "PROPTEST_", "FREESWITCH", "RUSTFLAGS", "SEEDS")
+#: These variables make fuzz.sh and mutations.sh do something else. Other tools export the same names, so the full
+#: suite ignores them.
+SCRIPT_VARIABLES = ("BUILD", "INPUT", "KEEP", "SIMULATOR", "TARGET", "TESTS_OF", "TIMEOUT")
 
 
 def describe(job: Job, environment: Mapping[str, str], target: Path) -> str:
     """Returns what decides a job's verdict besides its sources, in a form that is the same in every checkout."""
-    inherited = {name: value for name, value in environment.items() if name.startswith(TEST_VARIABLES)}
+    inherited = {name: value for name, value in environment.items() if name.startswith(TEST_VARIABLES) or name == "CI"}
     variables = sorted({**inherited, **job.environment}.items())
     words = [*job.command, *(f"{name}={value}" for name, value in variables)]
     return "\n".join(words).replace(str(target), "TARGET")
@@ -91,11 +93,14 @@ def run_all(runner: Runner, chosen: Options, target: Path, directory: Path) -> S
         snapshot = Snapshot(Path())
     except subprocess.CalledProcessError as error:
         raise UsageError("the full suite needs a checkout that Git can read; see Git's message above") from error
-    verdicts = Verdicts(directory, snapshot, partial(describe, environment=runner.environment, target=target))
+    compiler = subprocess.run(["rustc", "--version"], stdout=subprocess.PIPE, text=True, check=False).stdout
     try:
+        verdicts = Verdicts(directory, snapshot, lambda job: compiler + describe(job, runner.environment, target))
         verdicts.load()
     except BlockingIOError as error:
         raise UsageError(f"another `make test-all` is using {directory}; wait for it or interrupt it") from error
+    except OSError as error:
+        raise UsageError(f"the verdicts cannot be saved ({error}); set VERDICTS to another directory") from error
     programs = build_programs(runner)
     if programs is None:
         return not_built()
@@ -118,9 +123,13 @@ def run_soak(runner: Runner) -> Summary:
 
 def main(scope: str, target: Path, verdict_directory: Path) -> int:
     began = time.monotonic()
-    environment = {name: value for name, value in os.environ.items() if name not in options.NAMES}
+    ignored = (*options.NAMES, *SCRIPT_VARIABLES) if scope == "all" else options.NAMES
+    environment = {name: value for name, value in os.environ.items() if name not in ignored}
     runner = Runner(environment)
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP):
+        # Under `nohup`, the suite goes on after a logout.
+        if number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN:
+            continue
         signal.signal(number, lambda _number, _frame: runner.interrupt())
 
     chosen = options.read_options(os.environ)

@@ -70,12 +70,15 @@ class Summary:
             lines += [f"skipped: {name}: {reason}" for reason in result.skips]
         if self.is_strict and self.count_skipped():
             lines.append("STRICT=1 counts each skip as a failure.")
-        lines += [f"unstable: {name}; its failure is in {self.logs[name]}" for name in self.unstable]
+        lines += [f"unstable: {self.with_log(name)}" for name in self.unstable]
         for name, result in self.results.items():
             if result.verdict == Verdict.FAILED:
-                lines.append(f"failed: {name}; see {self.logs[name]}" if name in self.logs else f"failed: {name}")
+                lines.append(f"failed: {self.with_log(name)}")
                 lines += [f"  {line}" for line in cause_of_failure(result.output)]
         return [*lines, self.totals()]
+
+    def with_log(self, name: str) -> str:
+        return f"{name}; its failure is in {self.logs[name]}" if name in self.logs else name
 
     def totals(self) -> str:
         passed = sum(result.passed for result in self.results.values())

@@ -54,7 +54,8 @@ def summarise(runner: Runner, jobs: Sequence[Job], verdicts: Verdicts) -> Summar
             # A failure stays one until the job has passed.
             summary.results[job.name] = Result(passed=record.passed, failed=int(record.verdict == Verdict.FAILED))
             summary.earlier += 1
-        summary.logs[job.name] = verdicts.log(job)
+        if verdicts.log(job).exists():
+            summary.logs[job.name] = verdicts.log(job)
         if verdicts.is_unstable(job):
             summary.unstable.append(job.name)
     return summary

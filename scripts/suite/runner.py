@@ -28,7 +28,7 @@ class Runner:
         self.clean_up: Job | None = None
         #: Decides whether a job may start.
         self.may_start: Callable[[Job], bool] = lambda _job: True
-        #: Gets each result, and decides whether it counts.
+        #: Gets each result, and decides whether a pass or a skip counts.
         self.accept: Callable[[Job, Result], bool] = lambda _job, _result: True
         #: The results of the listed jobs, and of the builds and checks that they needed, by name.
         self.results: dict[str, Result] = {}
@@ -120,7 +120,8 @@ class Runner:
             self.finish(process.job, result)
 
     def finish(self, job: Job, result: Result) -> None:
-        if self.accept(job, result):
+        # A failure is always reported, because there may be no later call that would repeat it.
+        if self.accept(job, result) or result.verdict == Verdict.FAILED:
             self.results[job.name] = result
             print_result(job, result)
 

@@ -10,6 +10,9 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
+#: A property test that fails writes its seed into such a directory, and tries that seed first in later runs.
+REGRESSIONS = "regressions/"
+
 
 @dataclass(frozen=True)
 class Sources:
@@ -22,6 +25,10 @@ class Sources:
     but_with: tuple[str, ...] = ()
 
     def has(self, path: str) -> bool:
+        if REGRESSIONS in path:
+            # A failure must not void the verdicts of all other jobs. Only the unit tests read these files, and they
+            # depend on everything.
+            return not self.without
         return not path.startswith(self.without) or path.startswith(self.but_with)
 
     def including(self, *prefixes: str) -> "Sources":
@@ -45,11 +52,24 @@ def list_files(root: Path) -> dict[str, tuple[int, int, int]]:
     return files
 
 
+def touch_backdated_files(root: Path) -> None:
+    """Makes cargo notice the files that `mv`, `cp -p` or `tar` have replaced.
+
+    Such a file keeps an old time of modification, which is all that cargo compares. The verdict of the old program
+    would then be saved under the key of the new sources.
+    """
+    for path in list_files(root):
+        status = (root / path).stat()
+        if status.st_ctime - status.st_mtime > 1:
+            os.utime(root / path)
+
+
 class Snapshot:
     """The working tree as it was when a call began."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
+        touch_backdated_files(root)
         self.files = list_files(root)
         self.digests = {path: hashlib.sha256((root / path).read_bytes()).digest() for path in self.files}
         self.keys: dict[Sources, str] = {}
@@ -67,4 +87,5 @@ class Snapshot:
     def changed_file(self, sources: Sources) -> str | None:
         """Returns one of these sources that has been added, removed or written since, even if the edit was undone."""
         differences = self.files.items() ^ list_files(self.root).items()
-        return min((path for path, _ in differences if sources.has(path)), default=None)
+        changed = (path for path, _ in differences if sources.has(path) and REGRESSIONS not in path)
+        return min(changed, default=None)

@@ -67,9 +67,9 @@ class Verdicts:
         return last is not None and last.verdict == Verdict.PASSED
 
     def is_unstable(self, job: Job) -> bool:
-        """True if the job has passed after a failure with the same sources."""
-        has_failed = any(record.verdict == Verdict.FAILED for record in self.with_same_sources(job))
-        return has_failed and self.has_passed(job)
+        """True if the job has failed with the same sources, but not in its last run, which may have had a skip."""
+        failures = [record.verdict == Verdict.FAILED for record in self.with_same_sources(job)]
+        return any(failures) and not failures[-1]
 
     def last_run(self, job: Job) -> float:
         """Returns when the job last ended with any sources, or 0 if it never has."""

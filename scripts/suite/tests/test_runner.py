@@ -88,6 +88,27 @@ class Suite(unittest.TestCase):
         (self.root / "code").write_text("fixed")
         self.assertEqual(self.call(jobs).unstable, [])
 
+    def test_a_job_that_always_has_a_skip_can_be_unstable(self):
+        jobs = [self.job("flaky", "echo 'skipped: why'; test -e marker || ! touch marker")]
+        self.call(jobs)
+        self.assertEqual(self.call(jobs).unstable, ["flaky"])
+
+    def test_a_property_test_that_writes_its_seed_fails_and_voids_no_other_verdict(self):
+        write_seed = "mkdir -p checkout/proptest-regressions; echo seed >>checkout/proptest-regressions/lib.txt; false"
+        jobs = [self.job("first"), self.job("property", write_seed, sources=Sources()), self.job("last")]
+        self.assertEqual(self.call(jobs).totals(), "2 passed, 1 failed, 0 skipped")
+        self.call(jobs)
+        self.assertEqual(self.started, ["property"])
+
+    def test_a_failure_is_reported_although_the_sources_have_changed(self):
+        self.assertEqual(self.call([self.job("edits", "touch checkout/core; false")]).exit_code(), 1)
+
+    def test_a_file_that_was_replaced_by_an_older_one_looks_new_to_cargo(self):
+        began = time.time()
+        os.utime(self.root / "code", (1, 1))
+        self.call([self.job("test")])
+        self.assertGreater((self.root / "code").stat().st_mtime, began - 1)
+
     def test_an_interruption_keeps_the_verdicts_and_gives_the_running_job_none(self):
         slow = "test -e marker || { touch marker; trap 'exit 0' TERM; sleep 60 & wait; }"
         jobs = [self.job("first"), self.job("slow", slow), self.job("last")]
@@ -148,15 +169,16 @@ class Suite(unittest.TestCase):
         self.assertEqual(self.call(jobs).totals(), "4 passed, 0 failed, 0 skipped")
 
     def test_a_skip_is_no_pass_and_fails_a_strict_call(self):
-        summary = self.call([self.job("skips", f"echo 'skipped: why'; {ONE_PASSED}", must_find_tests=True)])
+        summary = self.call([self.job("skips", f"echo 'skipped: why'; {ONE_PASSED}", is_test_program=True)])
         self.assertEqual((summary.totals(), summary.exit_code()), ("0 passed, 0 failed, 1 skipped", 0))
         summary.is_strict = True
         self.assertEqual((summary.totals(), summary.exit_code()), ("0 passed, 1 failed, 0 skipped", 1))
 
-    def test_a_missing_test_and_a_crash_are_failures(self):
-        missing = self.job("missing", "echo 'test result: ok. 0 passed; 0 failed;'", must_find_tests=True)
-        summary = self.call([missing, self.job("crashes", f"{ONE_PASSED}; kill -KILL $$")])
-        self.assertEqual(summary.count_failed(), 2)
+    def test_a_missing_test_a_crash_and_an_early_exit_are_failures(self):
+        missing = self.job("missing", "echo 'test result: ok. 0 passed; 0 failed;'", is_test_program=True)
+        exits = self.job("exits", is_test_program=True)
+        summary = self.call([missing, self.job("crashes", f"{ONE_PASSED}; kill -KILL $$"), exits])
+        self.assertEqual(summary.count_failed(), 3)
 
     def test_a_torn_line_costs_only_its_own_verdict(self):
         jobs = [self.job("a"), self.job("b")]

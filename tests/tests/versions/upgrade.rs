@@ -34,6 +34,8 @@ fn old_lab_with(binaries: &Path, units: &str) -> Lab {
     let unit_file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&unit_file, units).unwrap();
     let mut command = Command::new(binaries.join("holdfast-lab"));
+    // This variable would make the lab start the new programs.
+    command.env_remove("HOLDFAST_BINARIES");
     command.args(["up", "--dir"]).arg(&dir);
     let started = run_ok(command.arg("--unit-file").arg(unit_file.path()), 2 * PATIENCE);
     // A lab that has started only partly must be removed too.
