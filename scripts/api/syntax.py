@@ -16,6 +16,8 @@ PUBLIC_MODULES = {
     "tokio::runtime": "tokio::runtime",
     "tokio::net": "tokio::net",
     "raft_proto": "raft::eraftpb",
+    "netlink_packet_route::link": "rtnetlink::packet_route::link",
+    "netlink_packet_route::address": "rtnetlink::packet_route::address",
     "clap_builder": "clap",
     "serde_core": "serde",
     "rustls_pki_types": "rustls::pki_types",

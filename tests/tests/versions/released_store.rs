@@ -13,16 +13,22 @@ use crate::recordings::{listed, run};
 
 #[test]
 fn stores_of_format_3_open_with_their_kept_versions_and_archive_records() {
-    assert_opens_whole("fixtures/stores-3-af2807b.tar.xz");
+    assert_opens_whole("fixtures/stores-3-af2807b.tar.xz", None);
 }
 
 /// These stores also have an ancestry, so a node that misread it would report a conflict or be resynced.
 #[test]
 fn stores_of_release_0_3_0_open_with_their_ancestry() {
-    assert_opens_whole("fixtures/stores-3-d0b53d7.tar.xz");
+    assert_opens_whole("fixtures/stores-3-d0b53d7.tar.xz", None);
 }
 
-fn assert_opens_whole(fixture: &str) {
+#[test]
+fn stores_of_release_0_4_0_open_with_their_legal_hold() {
+    assert_opens_whole("fixtures/stores-3-8ca0bc72.tar.xz", Some("case 7"));
+}
+
+/// `hold` is the reason for which the recording `large` is under a legal hold, if it is.
+fn assert_opens_whole(fixture: &str, hold: Option<&str>) {
     let directory = folder();
     let root = directory.path().to_str().unwrap();
     command(&["tar", "-xf", fixture, "-C", root]);
@@ -70,6 +76,8 @@ fn assert_opens_whole(fixture: &str) {
             "{name}"
         );
     }
+    let large = listed(&active, &calls.join("large"), "recordings");
+    assert_eq!(large[0]["hold"]["reason"].as_str(), hold);
     let archived = calls.join("archived");
     assert!(!archived.exists());
     run(&active, &["restore"], &archived);

@@ -8,3 +8,6 @@ mod release_5a04c3b;
 #[rustfmt::skip]
 #[path = "d0b53d7.rs"]
 mod release_d0b53d7;
+#[rustfmt::skip]
+#[path = "8ca0bc7.rs"]
+mod release_8ca0bc7;
