@@ -43,7 +43,7 @@ fn publish(root: &Path, image: PathBuf) -> Result<PathBuf> {
 }
 
 /// Returns the codename of the host's distribution, unless `HOLDFAST_SUITE` names another.
-fn suite() -> Result<String> {
+pub fn suite() -> Result<String> {
     if let Some(suite) = std::env::var("HOLDFAST_SUITE").ok().filter(|it| !it.is_empty()) {
         return Ok(suite);
     }

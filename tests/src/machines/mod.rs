@@ -19,6 +19,8 @@ use serde_json::Value;
 pub use distance::Distance;
 #[doc(hidden)]
 pub use image::extend as extend_image;
+#[doc(hidden)]
+pub use image::suite;
 pub use machine::Machine;
 
 use crate::clock::wait_for;

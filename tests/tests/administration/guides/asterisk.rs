@@ -56,6 +56,9 @@ fn wav(machine: &Machine) -> (usize, Vec<u8>) {
 
 #[test]
 fn registrations_voicemail_call_records_and_recordings_survive_a_cut() {
+    if skips_without_asterisk() {
+        return;
+    }
     let machines = Machines::boot_with_asterisk(ADDRESSES, VIP).unwrap();
     let [n1, n2, n3] = install(&machines);
     for server in [n1, n2] {

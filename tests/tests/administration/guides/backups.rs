@@ -22,6 +22,9 @@ fn mount_share(machine: &Machine) -> anyhow::Result<()> {
 
 #[test]
 fn the_timer_reports_a_damaged_repository_and_its_advice_leads_to_a_restore() {
+    if skips_without_asterisk() {
+        return;
+    }
     let machines = Machines::boot_equipped(ADDRESSES, VIP, mount_share).unwrap();
     let [n1, ..] = install(&machines);
     set_up(&machines, QUICK_SETUP, "");

@@ -6,6 +6,9 @@ pub(super) const PAGE: &str = r"bash -c 'exec 3<>/dev/tcp/10.0.0.130/80; printf 
 
 #[test]
 fn freepbx_moves_with_its_password_and_its_web_server() {
+    if skips_without_asterisk() {
+        return;
+    }
     let machines = Machines::boot_with_asterisk(ADDRESSES, VIP).unwrap();
     let [n1, n2, n3] = install(&machines);
     for server in [n1, n2] {

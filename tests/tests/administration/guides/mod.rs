@@ -40,6 +40,15 @@ ExecStart=/bin/sh -ec 'cd /var/lib/pbx; hostname >>starts; exec 3>>calls; \
 WantedBy=multi-user.target
 ";
 
+/// Reports a skip and returns true if the machines' distribution has no Asterisk.
+fn skips_without_asterisk() -> bool {
+    let is_missing = holdfast_tests::machines::suite().unwrap() == "trixie";
+    if is_missing {
+        crate::common::skip::skip("Debian 13 has no Asterisk; run this test on Debian 12 or Ubuntu 24.04");
+    }
+    is_missing
+}
+
 /// Returns the shell code blocks of a section of the manual. Panics unless there are exactly `N`.
 #[track_caller]
 fn blocks<const N: usize>(page: &str, heading: &str) -> [String; N] {

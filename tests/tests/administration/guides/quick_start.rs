@@ -63,6 +63,9 @@ fn transcript() -> Vec<Step> {
 
 #[test]
 fn the_quick_start_prints_what_it_shows() {
+    if skips_without_asterisk() {
+        return;
+    }
     let machines = Machines::boot_with_asterisk(ADDRESSES, VIP).unwrap();
     let [n1, n2, _] = install(&machines);
     for server in [n1, n2] {

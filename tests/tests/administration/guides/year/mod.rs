@@ -20,6 +20,10 @@ fn setting(name: &str) -> Option<String> {
 
 #[test]
 fn ordinary_operation_keeps_the_promises() {
+    // `make year` sets a seed, and must fail instead of skipping.
+    if setting("SEED").is_none() && super::skips_without_asterisk() {
+        return;
+    }
     let seed = setting("SEED").map_or(1, |it| it.parse().expect("SEED must be a number"));
     let count = setting("EVENTS").map_or(6, |it| it.parse().expect("EVENTS must be a number"));
     let table = plan::table();
