@@ -63,6 +63,9 @@ class Syntax:
         if not summary or summary["path"][0] in self.crates.files:
             raise Unnameable
         parts: list[str] = summary["path"]
+        if parts[0] == "serde_core" and parts[-1] == "DeserializeOwned":
+            # Unlike serde's other traits, this one is not exported from the root of the crate.
+            return "serde::de::DeserializeOwned"
         for private, public in PUBLIC_MODULES.items():
             if "::".join(parts).startswith(private + "::"):
                 return f"{public}::{parts[-1]}"

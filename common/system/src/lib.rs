@@ -1,5 +1,5 @@
 //! The one way in which both programs reach the server: other programs, systemd, Docker, mounts, accounts and network
-//! interfaces. Nothing here knows Holdfast's configuration, and none of it is part of the released interface.
+//! interfaces. Nothing here knows Holdfast's configuration.
 
 #![doc(hidden)]
 

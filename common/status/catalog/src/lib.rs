@@ -5,7 +5,7 @@
 //! [`Mark`] or a [`Rule`] instead.
 //!
 //! This is a crate of its own because `holdfast-placement` and `holdfast-status` both need it. They re-export its public
-//! items, and the compatibility promise covers only those paths.
+//! items.
 
 mod declare;
 mod fault;

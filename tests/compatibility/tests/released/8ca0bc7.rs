@@ -488,7 +488,7 @@ const _: () = { fn f(it: holdfast_status::backups::Share) { if let holdfast_stat
 const _: () = { fn f() where holdfast_status::backups::Share: serde::Serialize + std::clone::Clone + std::cmp::Eq + std::cmp::PartialEq + std::default::Default + std::fmt::Debug + std::marker::Copy + std::marker::Send + std::marker::Sync {} };
 use holdfast_daemon::report::backups::State as _;
 use holdfast_status::backups::State as _;
-const _: () = { struct Outer<Inner>(Inner); impl<Inner: holdfast_status::backups::State + 'static> holdfast_status::backups::State for Outer<Inner> where Self: std::default::Default + serde::Serialize + serde::DeserializeOwned { const NAME: &'static str = <Inner as holdfast_status::backups::State>::NAME; } };
+const _: () = { struct Outer<Inner>(Inner); impl<Inner: holdfast_status::backups::State + 'static> holdfast_status::backups::State for Outer<Inner> where Self: std::default::Default + serde::Serialize + serde::de::DeserializeOwned { const NAME: &'static str = <Inner as holdfast_status::backups::State>::NAME; } };
 const _: () = { fn f<This: holdfast_status::backups::State>(a0: &holdfast_proto::control::Orders) -> This { <This as holdfast_status::backups::State>::of(a0) } };
 use holdfast_daemon::report::backups::notices as _;
 use holdfast_status::backups::notices as _;
