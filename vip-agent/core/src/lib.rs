@@ -25,6 +25,7 @@ mod interventions;
 mod lease;
 mod mandate;
 mod notices;
+mod observation;
 mod orders;
 mod pbx;
 mod probes;
@@ -98,9 +99,10 @@ use reach::Reach;
 pub mod internal {
     pub use crate::commands::COMMAND_PAUSE;
     pub use crate::mandate::Mandate;
+    pub use crate::observation::{Calls, Observation, ProbeFailure, Reported};
     pub use crate::report::role_report_with;
     pub use crate::start_limit::longest_start;
-    pub use crate::starts::Starts;
+    pub use crate::starts::{Requester, Starts};
     pub use crate::unit::ProbeCause;
 
     /// The inputs and jobs of the network checks.

@@ -315,6 +315,7 @@ impl Track {
             self.hear_job(now, outcome);
         } else if self.episode.probe.take_if(|running| running.id == job).is_some() {
             let check = match outcome {
+                Outcome::Observed(observation) => observation.verdict(&self.policy),
                 Outcome::Checked(check) => check,
                 Outcome::Seen(seen) => seen.into(),
                 Outcome::Services { seen, services } => Check {

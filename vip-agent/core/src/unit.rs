@@ -5,6 +5,7 @@ use std::time::Duration;
 use holdfast_config::{Unit, UnitControl};
 
 use crate::clock::UnixMs;
+use crate::observation::Observation;
 
 /// The part of a unit's configuration that decisions depend on. `holdfast_config::Unit` describes the fields.
 #[derive(Debug, Clone)]
@@ -124,6 +125,9 @@ pub enum Outcome {
     Freezer(Result<(), String>),
     Seen(Seen),
     Checked(Check),
+    /// The agent's answer to `Look` and `Check`, which the core turns into `Checked`.
+    #[doc(hidden)]
+    Observed(Box<Observation>),
     /// The same as `Checked` without probes.
     #[doc(hidden)]
     Services {

@@ -46,6 +46,8 @@ pub(super) fn unknown(why: &str) -> Calls {
 }
 
 async fn sum(units: Vec<Arc<Runner>>) -> Result<u64, String> {
-    let counts = futures::future::try_join_all(units.iter().map(|unit| unit.count_calls())).await?;
+    let counts = futures::future::try_join_all(units.iter().map(|unit| unit.count_calls()))
+        .await
+        .map_err(|failure| failure.why)?;
     Ok(counts.into_iter().map(u64::from).sum())
 }

@@ -7,21 +7,31 @@
 //! * `kill` reaches what is not in the cgroup, such as containers. It runs after the cgroup has been killed.
 //! * `revive` is run like `start`, while a part of the unit still runs.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Environment;
+use async_trait::async_trait;
+use holdfast_config::{Unit, UnitControl};
+use holdfast_status::internal::Fault;
+use tracing::info;
+use vip_agent_core::internal::{Observation, Reported};
+
+use super::kind::{self, Shared, UnitKind};
 use super::sandbox::Sandbox;
 use super::setting::Setting;
+use crate::core::{Seen, Verb};
 use crate::error::{Error, Result, program_of};
 use crate::pbx::probes::run;
 
 pub(super) const KILL_WITHIN: Duration = Duration::from_secs(5);
+const STATUS_WITHIN: Duration = Duration::from_secs(5);
 /// As scripts of /etc/init.d have it; and the shell's words for a program that it can't run, or doesn't find.
 const SAYS_NOTHING: [i32; 3] = [4, 126, 127];
 
-/// The commands that a reload can change while the unit runs.
+/// A reload can change all of these except `start` while the unit runs.
 struct Commands {
+    start: Vec<String>,
     stop: Vec<String>,
     status: Vec<String>,
     kill: Vec<String>,
@@ -29,9 +39,19 @@ struct Commands {
 }
 
 impl Commands {
-    fn new(commands: [&Vec<String>; 4]) -> Self {
-        let [stop, status, kill, revive] = commands.map(Clone::clone);
+    fn of(unit: &Unit) -> Self {
+        let UnitControl::Command {
+            start,
+            stop,
+            status,
+            kill,
+            revive,
+        } = unit.control.clone()
+        else {
+            unreachable!("a reload replaces a unit whose kind has changed");
+        };
         Self {
+            start,
             stop,
             status,
             kill,
@@ -41,35 +61,59 @@ impl Commands {
 }
 
 pub(super) struct Command {
-    start: Vec<String>,
     commands: Setting<Commands>,
-    environment: Environment,
+    unit: Arc<Shared>,
     sandbox: Arc<Sandbox>,
 }
 
 impl Command {
-    /// `others` are the `stop`, `status`, `kill` and `revive` commands.
-    pub(super) fn new(
-        start: &[String],
-        others: [&Vec<String>; 4],
-        environment: Environment,
-        sandbox: Arc<Sandbox>,
-    ) -> Self {
+    pub(super) fn new(config: &Unit, unit: Arc<Shared>, sandbox: Arc<Sandbox>) -> Self {
         Self {
-            start: start.to_vec(),
-            commands: Setting::new(Commands::new(others)),
-            environment,
+            commands: Setting::new(Commands::of(config)),
+            unit,
             sandbox,
         }
     }
 
-    pub(super) fn reconfigure(&self, others: [&Vec<String>; 4]) {
-        self.commands.set(Commands::new(others));
+    fn has_kill_command(&self) -> bool {
+        !self.commands.get().kill.is_empty()
     }
 
-    /// Returns when the command has ended, which may be never.
-    pub(super) async fn start(&self) -> Result<()> {
-        let ended = self.sandbox.run_inside(&self.start, &self.environment).await;
+    fn has_nothing_to_stop(&self) -> bool {
+        self.unit.ownership.has_started_nothing() && !self.has_kill_command()
+    }
+
+    /// Runs `stop` where it can signal no other process. A start may have failed over a pid file that names one.
+    async fn clean_up(&self, within: Duration) -> Result<()> {
+        let stop = &self.commands.get().stop;
+        if stop.is_empty() {
+            return Ok(());
+        }
+        let mut words = ["unshare", "--pid", "--fork", "--mount-proc", "--"]
+            .map(String::from)
+            .to_vec();
+        words.extend_from_slice(stop);
+        self.sandbox.run_outside(&words, &self.unit.environment, within).await
+    }
+
+    async fn says_up(&self, status: &[String]) -> Result<bool> {
+        match run(status, &self.unit.environment, STATUS_WITHIN).await {
+            Ok(()) => Ok(true),
+            Err(Error::CommandFailed { code: Some(code), .. }) if !SAYS_NOTHING.contains(&code) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+#[async_trait]
+impl UnitKind for Command {
+    fn reconfigure(&self, unit: &Unit) {
+        self.commands.set(Commands::of(unit));
+    }
+
+    async fn start(&self) -> Result<()> {
+        let start = self.commands.get().start.clone();
+        let ended = self.sandbox.run_inside(&start, &self.unit.environment).await;
         if !self.commands.get().status.is_empty() {
             return ended;
         }
@@ -78,100 +122,96 @@ impl Command {
         match ended {
             Ok(()) if self.sandbox.cgroup.populated() => Ok(()),
             Ok(()) => Err(Error::Unhealthy {
-                what: format!("`{}` exited and left no process running", program_of(&self.start)),
+                what: format!("`{}` exited and left no process running", program_of(&start)),
             }),
             Err(error) => self.sandbox.cgroup.kill().and(Err(error)),
         }
     }
 
-    /// Returns when the command has ended, which may be never.
-    pub(super) async fn revive(&self) -> Result<()> {
+    /// Returns when the `revive` command has ended, which may be never.
+    async fn restart_part(&self, verb: Verb) -> Result<()> {
+        if verb != Verb::Revive {
+            return Err(kind::only_as_a_whole());
+        }
+        info!(unit = self.unit.name, "running its `revive` command");
         self.sandbox
-            .run_inside(&self.commands.get().revive, &self.environment)
+            .run_inside(&self.commands.get().revive, &self.unit.environment)
             .await
     }
 
-    pub(super) async fn stop(&self, within: Duration) -> Result<()> {
+    async fn stop(&self, within: Duration) -> Result<()> {
+        if self.has_nothing_to_stop() {
+            return self.clean_up(within).await;
+        }
         match self.commands.get().stop.as_slice() {
             [] => self.sandbox.cgroup.terminate(),
-            stop => self.sandbox.run_outside(stop, &self.environment, within).await,
+            stop => self.sandbox.run_outside(stop, &self.unit.environment, within).await,
         }
-    }
-
-    /// Runs `stop` where it can signal no other process. A start may have failed over a pid file that names one.
-    pub(super) async fn clean_up(&self, within: Duration) -> Result<()> {
-        let stop = self.commands.get().stop.clone();
-        if stop.is_empty() {
-            return Ok(());
-        }
-        let words = Vec::from_iter(
-            ["unshare", "--pid", "--fork", "--mount-proc", "--"]
-                .map(String::from)
-                .into_iter()
-                .chain(stop),
-        );
-        self.sandbox.run_outside(&words, &self.environment, within).await
-    }
-
-    pub(super) fn has_kill_command(&self) -> bool {
-        !self.commands.get().kill.is_empty()
     }
 
     /// Kills the cgroup first, because that needs neither a new process nor a disk.
-    pub(super) async fn kill(&self) -> Result<()> {
-        let (killed, commands) = (self.sandbox.cgroup.kill(), self.commands.get());
-        if !commands.kill.is_empty() {
-            run(&commands.kill, &self.environment, KILL_WITHIN).await?;
+    async fn kill(&self) -> Result<()> {
+        let killed = self.sandbox.cgroup.kill();
+        if self.has_kill_command() {
+            run(&self.commands.get().kill, &self.unit.environment, KILL_WITHIN).await?;
         }
         killed
     }
 
-    /// Returns the cgroup that has the whole unit. A `kill` command shows that a part of it runs elsewhere.
-    pub(super) fn cgroup(&self) -> Option<std::path::PathBuf> {
-        self.sandbox
-            .cgroup
-            .occupied()
-            .filter(|_| self.commands.get().kill.is_empty())
+    /// The `stop` command is the only way to end a unit that has left its cgroup and has no `kill` command.
+    async fn stop_escaped_processes(&self) -> Result<()> {
+        if self.unit.ownership.runs_outside() && !self.has_kill_command() && !self.has_nothing_to_stop() {
+            return self.stop(KILL_WITHIN).await;
+        }
+        Ok(())
     }
 
-    /// Whether anything of it is still there.
-    pub(super) async fn runs(&self, within: Duration) -> Result<bool> {
-        let (is_populated, commands) = (self.sandbox.cgroup.populated(), self.commands.get());
+    async fn runs(&self) -> Result<bool> {
+        let is_populated = self.sandbox.cgroup.populated();
+        let commands = self.commands.get();
         if is_populated || commands.status.is_empty() {
             return Ok(is_populated);
         }
-        match self.says_up(&commands.status, within).await {
+        match self.says_up(&commands.status).await {
             // `pg_ctl status` and its like cannot tell on a standby, where the mount shows no files. The empty cgroup then
             // decides, unless a `kill` command shows that the unit runs elsewhere and `status` does not need the mount.
-            Err(_) if commands.kill.is_empty() || self.environment.mount_is_named_in(&commands.status) => Ok(false),
+            Err(_) if commands.kill.is_empty() || self.unit.environment.mount_is_named_in(&commands.status) => {
+                Ok(false)
+            }
             answer => answer,
         }
     }
 
-    /// Whether the unit has no `status` command and no process left.
-    pub(super) fn has_exited(&self) -> bool {
-        self.commands.get().status.is_empty() && !self.sandbox.cgroup.populated()
-    }
-
-    /// Whether it says that it is up.
-    pub(super) async fn up(&self, within: Duration) -> Result<()> {
-        let (is_up, otherwise) = match self.commands.get().status.as_slice() {
-            [] => (self.sandbox.cgroup.populated(), "it has no running process"),
-            status => (
-                self.says_up(status, within).await?,
-                "its `status` command reports that it is not running",
-            ),
-        };
-        is_up.then_some(()).ok_or_else(|| Error::Unhealthy {
-            what: otherwise.to_owned(),
-        })
-    }
-
-    async fn says_up(&self, status: &[String], within: Duration) -> Result<bool> {
-        match run(status, &self.environment, within).await {
-            Ok(()) => Ok(true),
-            Err(Error::CommandFailed { code: Some(code), .. }) if !SAYS_NOTHING.contains(&code) => Ok(false),
-            Err(error) => Err(error),
+    async fn observe(&self) -> Observation {
+        let status = &self.commands.get().status;
+        if status.is_empty() {
+            return match self.sandbox.cgroup.populated() {
+                true => Seen::Healthy.into(),
+                false => Seen::NotRunning.into(),
+            };
         }
+        let why = "its `status` command reports that it is not running".to_owned();
+        match self.says_up(status).await {
+            Ok(true) => Seen::Healthy.into(),
+            // `runs` looks at the cgroup and asks again, so that one wrong answer is not taken for the unit's death.
+            Ok(false) if matches!(self.runs().await, Ok(false)) => Reported::StoppedByStatus(why).into(),
+            Ok(false) => Seen::Unhealthy(why).into(),
+            Err(error) => self.without_answer(&error),
+        }
+    }
+
+    /// A `kill` command shows that a part of the unit runs outside its cgroup.
+    async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>> {
+        if self.has_kill_command() {
+            return Ok(None);
+        }
+        Ok(self.sandbox.cgroup.occupied().map(|cgroup| vec![cgroup]))
+    }
+
+    fn problems(&self) -> Vec<Fault> {
+        if self.has_kill_command() {
+            return Vec::new();
+        }
+        self.unit.ownership.problem(&self.unit.name).into_iter().collect()
     }
 }

@@ -9,8 +9,8 @@ mod cluster_view;
 mod command;
 mod compose;
 mod environment;
-mod freepbx;
 mod freezer;
+mod kind;
 mod ocf;
 mod output;
 mod ownership;
@@ -49,6 +49,7 @@ pub use systemd::before_start;
 pub(crate) use systemd::{DropIns, Systemd};
 
 use crate::core::{Event, Verb};
+use kind::Reporter;
 use sandbox::Sandbox;
 
 /// No holder of a lock in this module can leave the value half changed.
@@ -138,20 +139,13 @@ impl Units {
     /// Adds the units that are new.
     pub(crate) fn extend(&mut self, units: &UnitSet) {
         for member in &units.members {
-            let (unit, runner, events) = (member.id, member.runner.clone(), self.events.clone());
-            let skips = events.clone();
-            let report_skip = move || drop(skips.send(Event::StartSkipped { unit }));
-            let report = move |service, intervention| {
-                drop(events.send(Event::Intervened {
-                    unit,
-                    service,
-                    intervention,
-                }));
+            let runner = member.runner.clone();
+            let reporter = Reporter {
+                unit: member.id,
+                events: self.events.clone(),
             };
             self.slots.entry(member.id).or_insert_with(|| Slot {
-                watcher: self.runtime.spawn(async move {
-                    tokio::join!(runner.watch_interventions(report), runner.watch_starts(report_skip));
-                }),
+                watcher: self.runtime.spawn(async move { runner.watch(reporter).await }),
                 runner: member.runner.clone(),
                 job: None,
                 side_jobs: Vec::new(),

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use holdfast_config::Unit;
 use tokio::sync::Mutex;
+use vip_agent_core::internal::Observation;
 
+use super::kind::UnitKind;
 use super::sandbox::Sandbox;
 use super::setting::Setting;
 use super::{Environment, UnitContext};
@@ -30,7 +33,7 @@ pub(crate) struct Ocf {
     /// The resource was started or seen running, and no `stop` action has run to its end since.
     may_run: AtomicBool,
     /// The complaint of the last `monitor`, if it exited with OCF_ERR_INSTALLED.
-    pub(super) not_installed: Setting<Option<String>>,
+    not_installed: Setting<Option<String>>,
 }
 
 /// What the exit code of `monitor` says.
@@ -72,56 +75,8 @@ impl Ocf {
         }
     }
 
-    pub(crate) fn reconfigure(&self, unit: &Unit) {
-        self.settings.set(unit.clone());
-    }
-
-    /// The core enforces the start timeout, by killing the unit.
-    pub(crate) async fn start(&self) -> Result<()> {
-        let _starting = self.starting.lock().await;
-        self.may_run.store(true, Ordering::Relaxed);
-        let (words, environment) = self.action("start", self.settings.get().start_timeout, Duration::ZERO);
-        self.sandbox.run_inside(&words, &environment).await
-    }
-
-    pub(crate) async fn stop(&self, within: Duration) -> Result<()> {
-        let (words, environment) = self.action("stop", within, Duration::ZERO);
-        let stopped = run(&words, &environment, within).await;
-        if !matches!(stopped, Err(Error::CommandSlow { .. })) {
-            self.may_run.store(false, Ordering::Relaxed);
-        }
-        // The resource has stopped, so whatever is left in the cgroup is a leftover, such as an interrupted `start`.
-        stopped.and_then(|()| self.sandbox.cgroup.kill())
-    }
-
-    /// Kills the cgroup, which needs no file system. The `stop` action then ends what runs elsewhere, such as containers.
-    pub(crate) async fn kill(&self) -> Result<()> {
-        let killed = self.sandbox.cgroup.kill();
-        self.stop(KILL_WITHIN).await.and(killed)
-    }
-
-    pub(super) fn cgroup(&self) -> Option<PathBuf> {
-        self.sandbox.cgroup.occupied()
-    }
-
-    pub(crate) async fn runs(&self) -> Result<bool> {
-        if self.sandbox.cgroup.populated() {
-            return Ok(true);
-        }
-        // An interval of zero tells the agent that this is a probe, for which the resource may well be stopped.
-        match self.monitor(Duration::ZERO).await {
-            Monitor::Running => {
-                self.may_run.store(true, Ordering::Relaxed);
-                Ok(true)
-            }
-            Monitor::NotRunning => Ok(false),
-            Monitor::Failed(_) => Ok(self.may_run.load(Ordering::Relaxed)),
-            Monitor::TimedOut(error) => Err(error),
-        }
-    }
-
     /// The state of the resource. The unit's probes are not considered.
-    pub(crate) async fn check(&self) -> Seen {
+    async fn check(&self) -> Seen {
         if self.starting.try_lock().is_err() {
             return Seen::Unhealthy("its `start` action has not finished yet".to_owned());
         }
@@ -164,6 +119,69 @@ impl Ocf {
             .with("OCF_RESKEY_CRM_meta_timeout", timeout.as_millis())
             .with("OCF_RESKEY_CRM_meta_interval", interval.as_millis());
         (words, environment)
+    }
+}
+
+#[async_trait]
+impl UnitKind for Ocf {
+    fn reconfigure(&self, unit: &Unit) {
+        self.settings.set(unit.clone());
+    }
+
+    /// The core enforces the start timeout, by killing the unit.
+    async fn start(&self) -> Result<()> {
+        let _starting = self.starting.lock().await;
+        self.may_run.store(true, Ordering::Relaxed);
+        let (words, environment) = self.action("start", self.settings.get().start_timeout, Duration::ZERO);
+        self.sandbox.run_inside(&words, &environment).await
+    }
+
+    async fn stop(&self, within: Duration) -> Result<()> {
+        let (words, environment) = self.action("stop", within, Duration::ZERO);
+        let stopped = run(&words, &environment, within).await;
+        if !matches!(stopped, Err(Error::CommandSlow { .. })) {
+            self.may_run.store(false, Ordering::Relaxed);
+        }
+        // The resource has stopped, so whatever is left in the cgroup is a leftover, such as an interrupted `start`.
+        stopped.and_then(|()| self.sandbox.cgroup.kill())
+    }
+
+    /// Kills the cgroup, which needs no file system. The `stop` action then ends what runs elsewhere, such as containers.
+    async fn kill(&self) -> Result<()> {
+        let killed = self.sandbox.cgroup.kill();
+        self.stop(KILL_WITHIN).await.and(killed)
+    }
+
+    async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>> {
+        Ok(self.sandbox.cgroup.occupied().map(|cgroup| vec![cgroup]))
+    }
+
+    async fn runs(&self) -> Result<bool> {
+        if self.sandbox.cgroup.populated() {
+            return Ok(true);
+        }
+        // An interval of zero tells the agent that this is a probe, for which the resource may well be stopped.
+        match self.monitor(Duration::ZERO).await {
+            Monitor::Running => {
+                self.may_run.store(true, Ordering::Relaxed);
+                Ok(true)
+            }
+            Monitor::NotRunning => Ok(false),
+            Monitor::Failed(_) => Ok(self.may_run.load(Ordering::Relaxed)),
+            Monitor::TimedOut(error) => Err(error),
+        }
+    }
+
+    async fn observe(&self) -> Observation {
+        self.check().await.into()
+    }
+
+    async fn why_unavailable(&self) -> Option<String> {
+        let why = Option::clone(&self.not_installed.get())?;
+        let name = &self.settings.get().name;
+        Some(format!(
+            "the resource agent of unit {name} answers that it is not installed here: {why}"
+        ))
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) struct Ownership {
     reclaimer: Arc<Mutex<Reclaimer>>,
     /// The unit has reported in this role that it runs, although its cgroup is empty.
     runs_outside: AtomicBool,
+    /// The last start has failed, and the unit has not passed a check since.
+    has_start_failed: AtomicBool,
 }
 
 impl Ownership {
@@ -37,11 +39,21 @@ impl Ownership {
                 context.run.join(format!("{unit}.processes")),
             ))),
             runs_outside: AtomicBool::new(false),
+            has_start_failed: AtomicBool::new(false),
         }
     }
 
     pub(super) fn is_cgroup_empty(&self) -> bool {
         self.sandbox.as_ref().is_some_and(|it| !it.cgroup.populated())
+    }
+
+    pub(super) fn set_start_failed(&self, has_failed: bool) {
+        self.has_start_failed.store(has_failed, Ordering::Relaxed);
+    }
+
+    /// Returns true if the last start has failed and left no process. Whatever `stop` finds then is not the unit's.
+    pub(super) fn has_started_nothing(&self) -> bool {
+        self.has_start_failed.load(Ordering::Relaxed) && self.is_cgroup_empty()
     }
 
     pub(super) fn runs_outside(&self) -> bool {

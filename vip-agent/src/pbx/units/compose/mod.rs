@@ -11,6 +11,7 @@ mod conversion;
 mod driver;
 mod engine;
 mod host;
+mod kind;
 mod owner;
 mod pins;
 mod process;

@@ -22,7 +22,7 @@ impl Runner {
         let (mut ticks_left, mut has_failed) = (0, false);
         loop {
             tokio::time::sleep(TICK).await;
-            if !self.cluster.mandate().has_role {
+            if !self.unit.cluster.mandate().has_role {
                 report(Vec::new());
             }
             if !self.is_healthy.load(Ordering::Relaxed) {
@@ -30,7 +30,12 @@ impl Runner {
             } else if ticks_left > 0 {
                 ticks_left -= 1;
             } else {
-                let output = probes::output_of(&self.settings.get().check_command, &self.environment, TIME_LIMIT).await;
+                let output = probes::output_of(
+                    &self.unit.settings.get().check_command,
+                    &self.unit.environment,
+                    TIME_LIMIT,
+                )
+                .await;
                 ticks_left = TICKS_WHILE_BAD;
                 match (std::mem::replace(&mut has_failed, output.is_err()), output) {
                     (_, Ok(output)) if output.trim().is_empty() => {
@@ -59,8 +64,8 @@ impl Runner {
         );
         Fault::alarm(
             Kind::UnitCheckFailed,
-            format!("unit {}: {}", self.name, escape::printable(&text)),
+            format!("unit {}: {}", self.unit.name, escape::printable(&text)),
         )
-        .about(&self.name)
+        .about(&self.unit.name)
     }
 }

@@ -1,10 +1,13 @@
 //! A unit of systemd, by D-Bus.
 
 mod drop_ins;
+mod freepbx;
 mod jobs;
 mod permit;
 mod requester;
+mod service;
 mod signals;
+mod starts;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +19,7 @@ use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
 
 pub(crate) use self::drop_ins::{Conditions, DropIns};
 pub use self::permit::before_start;
-pub(super) use self::requester::Requester;
+pub(super) use self::service::Service;
 use self::signals::Listener;
 use super::{cgroup, lock, packages};
 use crate::core::Intervention;

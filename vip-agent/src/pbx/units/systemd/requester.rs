@@ -1,5 +1,7 @@
 //! Finds out who has asked for the start that waits for its permit. systemd itself does not tell.
 
+use vip_agent_core::internal::Requester;
+
 use super::{OWN_JOBS, Systemd, signals, system_state};
 use crate::pbx::units::packages::{self, Systemctl};
 
@@ -13,17 +15,6 @@ const VERBS: [&str; 8] = [
     "force-reload",
     "--now",
 ];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Requester {
-    Agent,
-    /// An operator or a script has named the service.
-    ByName,
-    /// A service that needs this one is being started.
-    Dependent,
-    /// A boot, a target, a package or the service's own `Restart=`.
-    Automatic,
-}
 
 #[derive(Default)]
 struct Evidence {

@@ -2,19 +2,18 @@
 //!
 //! The service's `ExecStopPost=` ends it in an orderly stop. A kill cannot rely on that, because it may hit that command too.
 
-use holdfast_config::{Unit, UnitControl};
-
-use super::Environment;
-use super::command::KILL_WITHIN;
 use crate::error::{Error, Result};
 use crate::pbx::probes;
+use crate::pbx::units::Environment;
+use crate::pbx::units::command::KILL_WITHIN;
 
+const SERVICE: &str = "freepbx.service";
 const KILL: &str = "/usr/bin/pkill -KILL --ns 1 --nslist pid --exact safe_asterisk|asterisk";
 const NOTHING_MATCHED: i32 = 1;
 
-/// Does nothing for any other unit.
-pub(super) async fn kill_asterisk(unit: &Unit, environment: &Environment) -> Result<()> {
-    if !matches!(&unit.control, UnitControl::Systemd { unit } if unit == "freepbx.service") {
+/// Does nothing for any other service.
+pub(super) async fn kill_asterisk(service: &str, environment: &Environment) -> Result<()> {
+    if service != SERVICE {
         return Ok(());
     }
     let words = Vec::from_iter(KILL.split(' ').map(String::from));

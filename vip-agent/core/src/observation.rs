@@ -1,0 +1,226 @@
+//! Turns what the agent has observed about a unit into the verdict of a check.
+//!
+//! 1. Probes that pass do not make a stopped unit healthy, because another process may be answering them.
+//! 2. If the unit's state cannot be determined, the probes decide, unless they cannot tell either.
+//! 3. A `status` command may fail for reasons of its own. While all probes pass, that is one failed check and no death.
+//! 4. A PBX that answers 503 may be too slow to count its calls, so its last count stands.
+//! 5. A start that somebody else has requested is left alone for the start timeout, and for at least 90 seconds.
+
+use std::time::Duration;
+
+use crate::unit::{Check, Intervention, ProbeCause, Seen, ServiceSeen, UnitPolicy};
+
+/// systemd's default limit for a start. Holdfast's drop-in raises it, so the core must end a start that hangs.
+const REQUESTED_START_MIN: Duration = Duration::from_secs(90);
+
+/// What a unit's own kind says about its state, apart from the probes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reported {
+    Seen(Seen),
+    /// systemd is starting or stopping the service.
+    InTransition(String),
+    /// The unit has no known process, and its `status` command reports that it is stopped.
+    StoppedByStatus(String),
+}
+
+impl Reported {
+    /// Returns false if the probes must not run. A probe would start a service that has a socket unit.
+    pub fn allows_probes(&self) -> bool {
+        !matches!(self, Self::Seen(Seen::NotRunning) | Self::InTransition(_))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProbeFailure {
+    pub why: String,
+    pub cause: ProbeCause,
+    /// The probe's command has exited with the code for an unknown state.
+    pub is_inconclusive: bool,
+}
+
+/// The answer of the unit's `calls_command`, which is asked only if a probe fails or is slow.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Calls {
+    /// The command was not asked, is missing or has failed.
+    #[default]
+    Unknown,
+    Counted(u32),
+    /// The command has not ended in time. `last` is its previous answer since the unit's start.
+    TooSlow {
+        last: Option<u32>,
+    },
+}
+
+/// Everything that the agent has found out for `Verb::Look` or `Verb::Check`. It holds facts and no decision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Observation {
+    pub reported: Reported,
+    pub services: Vec<ServiceSeen>,
+    /// Why Docker or systemd does not answer. The rest then comes from the kernel.
+    pub engine_error: Option<String>,
+    /// The result of each probe, in the order of `UnitPolicy::probes`. It is empty if they were not run.
+    pub probes: Vec<Result<(), ProbeFailure>>,
+    pub calls: Calls,
+    /// The unit's process has ended, and systemd is about to start it again.
+    pub has_crashed: bool,
+    pub intervention: Option<Intervention>,
+    /// How long the start has taken that somebody else has requested.
+    pub starting_for: Option<Duration>,
+}
+
+impl From<Reported> for Observation {
+    fn from(reported: Reported) -> Self {
+        Self {
+            reported,
+            services: Vec::new(),
+            engine_error: None,
+            probes: Vec::new(),
+            calls: Calls::Unknown,
+            has_crashed: false,
+            intervention: None,
+            starting_for: None,
+        }
+    }
+}
+
+impl From<Seen> for Observation {
+    fn from(seen: Seen) -> Self {
+        Reported::Seen(seen).into()
+    }
+}
+
+impl Observation {
+    /// Returns true if the unit's own kind reports that it is up.
+    pub fn is_up(&self) -> bool {
+        self.reported == Reported::Seen(Seen::Healthy)
+    }
+
+    /// Returns true if the verdict is that the unit's state cannot be determined.
+    pub fn is_unclear(&self) -> bool {
+        matches!(self.state(), Seen::Unclear(_))
+    }
+
+    /// Returns true if the verdict is that the unit is healthy and that no probe fails.
+    pub fn passes(&self) -> bool {
+        self.state() == Seen::Healthy && self.failures().next().is_none()
+    }
+
+    fn failures(&self) -> impl Iterator<Item = &ProbeFailure> {
+        self.probes.iter().filter_map(|result| result.as_ref().err())
+    }
+
+    /// Applies rules 1 to 3. The track later adds the failures of the probes that it believes.
+    fn state(&self) -> Seen {
+        let do_all_probes_pass = !self.probes.is_empty() && self.failures().next().is_none();
+        let does_a_probe_tell = do_all_probes_pass || self.failures().any(|failure| !failure.is_inconclusive);
+        match &self.reported {
+            Reported::Seen(Seen::Unclear(_)) if does_a_probe_tell => Seen::Healthy,
+            Reported::Seen(seen) => seen.clone(),
+            Reported::InTransition(why) => Seen::Unhealthy(why.clone()),
+            Reported::StoppedByStatus(why) if do_all_probes_pass => Seen::Unhealthy(why.clone()),
+            Reported::StoppedByStatus(_) => Seen::NotRunning,
+        }
+    }
+
+    /// Applies rule 4.
+    fn call_count(&self) -> Option<u32> {
+        let is_busy = self.failures().any(|failure| failure.cause == ProbeCause::Busy);
+        match self.calls {
+            Calls::Counted(count) => Some(count),
+            Calls::TooSlow { last } if is_busy => last,
+            Calls::TooSlow { .. } | Calls::Unknown => None,
+        }
+    }
+
+    pub fn verdict(self, policy: &UnitPolicy) -> Check {
+        let mut check = Check::from(self.state());
+        check.has_calls = self.call_count().is_some_and(|count| count > 0);
+        let limit = policy.start_timeout.max(REQUESTED_START_MIN);
+        if self.starting_for.is_none_or(|lasted| lasted <= limit) {
+            check.intervention = self.intervention;
+        }
+        check.has_crashed = self.has_crashed;
+        check.services = self.services;
+        check.engine_error = self.engine_error;
+        for result in self.probes {
+            let failure = result.err();
+            check.probes.push(failure.as_ref().map(|failure| failure.why.clone()));
+            check
+                .causes
+                .push(failure.map(|failure| failure.cause).unwrap_or_default());
+        }
+        check
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failure(cause: ProbeCause, is_inconclusive: bool) -> Result<(), ProbeFailure> {
+        Err(ProbeFailure {
+            why: "no answer".to_owned(),
+            cause,
+            is_inconclusive,
+        })
+    }
+
+    fn verdict(observation: Observation) -> Check {
+        observation.verdict(&UnitPolicy::named("pbx"))
+    }
+
+    #[test]
+    fn the_probes_decide_only_where_the_kind_is_unsure() {
+        let unclear = Seen::Unclear("no answer".to_owned());
+        let unsure = Reported::Seen(unclear.clone());
+        let by_status = Reported::StoppedByStatus("stopped".to_owned());
+        let fails = failure(ProbeCause::Unit, false);
+        let cannot_tell = failure(ProbeCause::Unit, true);
+        for (reported, probes, expected) in [
+            (&unsure, vec![], unclear.clone()),
+            (&unsure, vec![cannot_tell.clone()], unclear.clone()),
+            (&unsure, vec![Ok(())], Seen::Healthy),
+            (&unsure, vec![fails.clone()], Seen::Healthy),
+            (&by_status, vec![], Seen::NotRunning),
+            (&by_status, vec![cannot_tell], Seen::NotRunning),
+            (&by_status, vec![Ok(()), fails], Seen::NotRunning),
+            (&by_status, vec![Ok(())], Seen::Unhealthy("stopped".to_owned())),
+        ] {
+            let observation = Observation {
+                probes,
+                ..reported.clone().into()
+            };
+            assert_eq!(verdict(observation.clone()).seen, expected, "{observation:?}");
+        }
+    }
+
+    #[test]
+    fn the_last_count_of_calls_stands_only_for_a_busy_pbx() {
+        for (cause, calls, expected) in [
+            (ProbeCause::Unit, Calls::Counted(7), true),
+            (ProbeCause::Unit, Calls::TooSlow { last: Some(7) }, false),
+            (ProbeCause::Busy, Calls::TooSlow { last: Some(7) }, true),
+            (ProbeCause::Busy, Calls::TooSlow { last: Some(0) }, false),
+            (ProbeCause::Busy, Calls::Counted(0), false),
+        ] {
+            let observation = Observation {
+                probes: vec![failure(cause, false)],
+                calls,
+                ..Seen::Healthy.into()
+            };
+            assert_eq!(verdict(observation).has_calls, expected, "{calls:?}");
+        }
+    }
+
+    #[test]
+    fn a_requested_start_that_hangs_is_no_longer_left_alone() {
+        for (lasted_s, expected) in [(89, Some(Intervention::Restart)), (91, None)] {
+            let observation = Observation {
+                intervention: Some(Intervention::Restart),
+                starting_for: Some(Duration::from_secs(lasted_s)),
+                ..Reported::InTransition("activating".to_owned()).into()
+            };
+            assert_eq!(verdict(observation).intervention, expected);
+        }
+    }
+}

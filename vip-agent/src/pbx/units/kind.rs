@@ -1,0 +1,171 @@
+//! The one interface to every kind of unit: commands, systemd services, Compose projects and OCF resources.
+//!
+//! A kind observes and acts. What an observation means, and which action is due, is decided in the core.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use holdfast_config::{Unit, UnitControl};
+use holdfast_status::internal::Fault;
+use vip_agent_core::internal::Observation;
+
+use super::command::Command;
+use super::compose::Compose;
+use super::freezer::Freezer;
+use super::ocf::Ocf;
+use super::ownership::Ownership;
+use super::setting::Setting;
+use super::systemd::Service;
+use super::version::Version;
+use super::{Binds, ClusterView, Environment, UnitContext};
+use crate::core::{Event, Intervention, Seen, Verb};
+use crate::error::{Error, Result};
+
+#[async_trait]
+pub(super) trait UnitKind: Send + Sync {
+    /// Applies the settings that can change while the unit runs. What the unit starts is the same.
+    fn reconfigure(&self, _unit: &Unit) {}
+
+    /// Starts the unit. For a command that stays in the foreground, this returns only when that has ended.
+    async fn start(&self) -> Result<()>;
+
+    /// Runs the `revive` command, or restarts one service.
+    async fn restart_part(&self, _verb: Verb) -> Result<()> {
+        Err(only_as_a_whole())
+    }
+
+    /// Stops the unit gracefully.
+    async fn stop(&self, within: Duration) -> Result<()>;
+
+    /// Kills the unit without using the mount.
+    async fn kill(&self) -> Result<()>;
+
+    /// Completes a kill that must fence the unit, by ending what has escaped it.
+    async fn stop_escaped_processes(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Freezes every process of the unit.
+    async fn freeze(&self, freezer: &Freezer) -> Result<()> {
+        freeze_all(freezer, self.cgroups().await?)
+    }
+
+    /// Returns true if anything of the unit runs.
+    async fn runs(&self) -> Result<bool>;
+
+    /// Returns the unit's state, without the probes.
+    async fn observe(&self) -> Observation;
+
+    /// Returns what is still known when `runs` has failed with this error.
+    fn without_answer(&self, error: &Error) -> Observation {
+        Seen::Unclear(error.sentence()).into()
+    }
+
+    /// Adds what has happened to the unit. This is called last, so that it explains whatever else was observed.
+    async fn add_history(&self, _observation: &mut Observation) {}
+
+    /// Notes that the unit is up and passes its probes.
+    fn note_healthy(&self) {}
+
+    /// Returns the cgroups that contain all processes of the unit, or `None` if some may run elsewhere.
+    async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>>;
+
+    /// Reports what others ask of the unit, for as long as the unit exists.
+    async fn watch(&self, _reporter: Reporter) {}
+
+    /// Returns why the unit cannot start on this node.
+    async fn why_unavailable(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns the faults of the unit's set-up. This may block.
+    fn problems(&self) -> Vec<Fault> {
+        Vec::new()
+    }
+
+    fn as_compose(&self) -> Option<&Compose> {
+        None
+    }
+}
+
+/// Returns the implementation for this unit. Must be called inside a runtime.
+pub(super) fn of(unit: &Unit, shared: &Arc<Shared>, context: &UnitContext) -> Box<dyn UnitKind> {
+    let environment = shared.environment.clone();
+    match &unit.control {
+        UnitControl::Systemd { unit: service } => Box::new(Service::new(service, shared.clone())),
+        UnitControl::Command { .. } => Box::new(Command::new(unit, shared.clone(), context.sandbox(&unit.name))),
+        UnitControl::Compose(compose) => Box::new(Compose::new(unit, compose, environment, context)),
+        UnitControl::Ocf(ocf) => Box::new(Ocf::new(unit, ocf, environment, context)),
+    }
+}
+
+/// What the runner of a unit shares with the unit's kind.
+pub(super) struct Shared {
+    pub(super) name: String,
+    pub(super) settings: Setting<Unit>,
+    pub(super) environment: Environment,
+    pub(super) ownership: Ownership,
+    pub(super) binds: Arc<Binds>,
+    pub(super) cluster: Arc<ClusterView>,
+    pub(super) version: Version,
+}
+
+impl Shared {
+    pub(super) fn new(unit: &Unit, environment: &Environment, context: &UnitContext) -> Self {
+        let has_sandbox = matches!(unit.control, UnitControl::Command { .. } | UnitControl::Ocf(_));
+        Self {
+            name: unit.name.clone(),
+            settings: Setting::new(unit.clone()),
+            environment: environment.clone().with("HOLDFAST_UNIT", &unit.name),
+            ownership: Ownership::new(&unit.name, has_sandbox, environment.mount(), context),
+            binds: context.binds.clone(),
+            cluster: context.cluster.clone(),
+            version: Version::new(context.cluster.clone()),
+        }
+    }
+}
+
+/// Sends the core the events of one unit that answer no verb.
+pub(super) struct Reporter {
+    pub(super) unit: usize,
+    pub(super) events: tokio::sync::mpsc::UnboundedSender<Event>,
+}
+
+impl Reporter {
+    /// Reports a stop that somebody else has requested, or with `Intervention::Restart` a start.
+    pub(super) fn intervened(&self, service: Option<String>, intervention: Intervention) {
+        self.send(Event::Intervened {
+            unit: self.unit,
+            service,
+            intervention,
+        });
+    }
+
+    /// Reports that systemd has skipped a start which somebody had requested by name.
+    pub(super) fn start_skipped(&self) {
+        self.send(Event::StartSkipped { unit: self.unit });
+    }
+
+    fn send(&self, event: Event) {
+        // Sending fails only when the agent ends.
+        let _ = self.events.send(event);
+    }
+}
+
+/// Freezes the result of `UnitKind::cgroups`.
+pub(super) fn freeze_all(freezer: &Freezer, cgroups: Option<Vec<PathBuf>>) -> Result<()> {
+    match cgroups {
+        Some(cgroups) => freezer.freeze(cgroups),
+        None => Err(Error::Unhealthy {
+            what: "its processes are not all in a known cgroup (v2)".to_owned(),
+        }),
+    }
+}
+
+pub(super) fn only_as_a_whole() -> Error {
+    Error::Unhealthy {
+        what: "this kind of unit can only be restarted as a whole".to_owned(),
+    }
+}

@@ -1,0 +1,173 @@
+use holdfast_config::{Health, SipTarget, SipTransport, UnitControl};
+
+use super::*;
+use crate::core::{Check, UnitPolicy};
+
+const YES: &str = "/bin/true";
+const NO: &str = "/bin/false";
+
+impl Runner {
+    /// Returns the core's verdict on the answer to this verb.
+    async fn verdict(&self, verb: Verb) -> Check {
+        let Outcome::Observed(observation) = self.perform(verb).await else {
+            panic!("{verb:?} is no question");
+        };
+        observation.verdict(&UnitPolicy::named("pbx"))
+    }
+
+    async fn seen(&self) -> Seen {
+        let check = self.verdict(Verb::Check).await;
+        match check.probes.into_iter().flatten().next() {
+            Some(why) if check.seen == Seen::Healthy => Seen::Unhealthy(why),
+            _ => check.seen,
+        }
+    }
+}
+
+fn runner(status: &[&str], health: Option<&str>) -> Runner {
+    runner_with(status, &[YES], health)
+}
+
+fn runner_with(status: &[&str], kill: &[&str], health: Option<&str>) -> Runner {
+    let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+    let control = UnitControl::Command {
+        start: words(&[YES]),
+        stop: Vec::new(),
+        status: words(status),
+        kill: words(kill),
+        revive: Vec::new(),
+    };
+    let unit = Unit {
+        health: health.map(|program| Health::Command(words(&[program]))),
+        ..Unit::new("pbx", control)
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let environment = Environment::default().with("HOLDFAST_MOUNT", "/srv/pbx");
+    Runner::new(
+        &unit,
+        &environment,
+        &UnitContext::beside(&folder.path().join("holdfast.sock")),
+    )
+}
+
+#[tokio::test]
+async fn a_status_that_needs_the_mount_leaves_the_answer_to_the_cgroup() {
+    let unsure = ["/bin/sh", "-c", "exit 4"];
+    assert_eq!(
+        runner_with(&unsure, &[], None).verdict(Verb::Look).await.seen,
+        Seen::NotRunning
+    );
+    let on_mount = ["/bin/sh", "-c", "exit 4", "-D", "/srv/pbx/postgresql"];
+    assert_eq!(
+        runner_with(&on_mount, &[YES], None).verdict(Verb::Look).await.seen,
+        Seen::NotRunning
+    );
+    assert!(matches!(
+        runner_with(&unsure, &[YES], None).verdict(Verb::Look).await.seen,
+        Seen::Unclear(_)
+    ));
+}
+
+#[tokio::test]
+async fn a_start_that_leaves_no_process_has_failed_if_there_is_no_status() {
+    assert!(matches!(
+        runner(&[], None).perform(Verb::Start).await,
+        Outcome::StartFailed(_)
+    ));
+    assert_eq!(runner(&[YES], None).perform(Verb::Start).await, Outcome::Started);
+}
+
+#[tokio::test]
+async fn a_probe_that_passes_does_not_make_a_stopped_unit_well() {
+    let odd = runner(&[NO], Some(YES));
+    assert!(matches!(odd.seen().await, Seen::Unhealthy(_)));
+    assert_eq!(odd.verdict(Verb::Look).await.seen, Seen::NotRunning);
+    assert_eq!(runner(&[YES], Some(YES)).seen().await, Seen::Healthy);
+    assert_eq!(runner(&[NO], None).seen().await, Seen::NotRunning);
+    assert_eq!(runner(&[NO], Some(NO)).seen().await, Seen::NotRunning);
+}
+
+#[tokio::test]
+async fn a_control_that_can_not_tell_says_nothing_about_the_unit() {
+    let folder = tempfile::tempdir().unwrap();
+    let script = folder.path().join("status");
+    std::fs::write(&script, "#!/bin/sh\nexit 4\n").unwrap();
+    std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let status = [script.to_str().unwrap()];
+    assert!(matches!(runner(&status, None).seen().await, Seen::Unclear(_)));
+    assert!(matches!(
+        runner(&status, None).verdict(Verb::Look).await.seen,
+        Seen::Unclear(_)
+    ));
+    assert_eq!(runner(&status, Some(YES)).seen().await, Seen::Healthy);
+    assert!(matches!(runner(&status, Some(NO)).seen().await, Seen::Unhealthy(_)));
+}
+
+#[tokio::test]
+async fn a_probe_and_a_control_that_can_not_tell_say_nothing_about_the_unit() {
+    let folder = tempfile::tempdir().unwrap();
+    let script = folder.path().join("unsure");
+    std::fs::write(&script, "#!/bin/sh\nexit 4\n").unwrap();
+    std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let unsure = script.to_str().unwrap();
+    assert!(matches!(runner(&[unsure], Some(unsure)).seen().await, Seen::Unclear(_)));
+    assert!(matches!(runner(&[YES], Some(unsure)).seen().await, Seen::Unhealthy(_)));
+    assert_eq!(runner(&[NO], Some(unsure)).seen().await, Seen::NotRunning);
+}
+
+#[tokio::test]
+async fn a_running_unit_whose_probe_fails_is_unwell() {
+    assert!(matches!(runner(&[YES], Some(NO)).seen().await, Seen::Unhealthy(_)));
+}
+
+#[tokio::test]
+async fn a_foreground_process_that_is_gone_is_dead_whatever_its_probe_says() {
+    assert_eq!(runner(&[], Some(YES)).seen().await, Seen::NotRunning);
+}
+
+#[tokio::test]
+async fn only_the_probe_knows_where_the_control_can_not_tell() {
+    assert_eq!(runner(&["/no/such/program"], Some(YES)).seen().await, Seen::Healthy);
+}
+
+/// Starts a SIP server that answers each request with 503, and returns its probe.
+async fn busy_pbx() -> Health {
+    let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let port = socket.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        let mut buffer = [0; 2048];
+        while let Ok((length, peer)) = socket.recv_from(&mut buffer).await {
+            let request = String::from_utf8_lossy(&buffer[..length]);
+            let (_, headers) = request.split_once("\r\n").unwrap();
+            let answer = format!("SIP/2.0 503 Service Unavailable\r\n{headers}");
+            socket.send_to(answer.as_bytes(), peer).await.unwrap();
+        }
+    });
+    Health::Sip(SipTarget {
+        transport: SipTransport::Udp,
+        host: "127.0.0.1".to_owned(),
+        port,
+        sends_cancel: false,
+    })
+}
+
+/// Checks a busy unit whose `calls_command` is this shell script, and returns true if it counts as having calls.
+async fn has_calls(runner: &Runner, script: &str, health_timeout: Duration) -> bool {
+    runner.reconfigure(&Unit {
+        health: Some(busy_pbx().await),
+        health_timeout,
+        calls_command: vec!["/bin/sh".to_owned(), "-c".to_owned(), script.to_owned()],
+        ..Unit::clone(&runner.unit.settings.get())
+    });
+    runner.verdict(Verb::Check).await.has_calls
+}
+
+#[tokio::test]
+async fn the_last_count_stands_while_a_busy_pbx_is_too_slow_to_count_its_calls() {
+    const LONG: Duration = Duration::from_secs(60);
+    let runner = runner(&[YES], None);
+    assert!(has_calls(&runner, "echo 7", LONG).await);
+    assert!(has_calls(&runner, "exec sleep 60", Duration::from_millis(700)).await);
+    assert!(!has_calls(&runner, "echo 0", LONG).await);
+    assert!(!has_calls(&runner, "exec sleep 60", Duration::from_millis(100)).await);
+}

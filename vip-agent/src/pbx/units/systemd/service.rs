@@ -1,0 +1,146 @@
+//! Presents a systemd service as a kind of unit.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tracing::warn;
+use vip_agent_core::internal::{Observation, Reported};
+
+use super::{Systemd, freepbx};
+use crate::core::{Intervention, Seen};
+use crate::error::{Error, Result};
+use crate::pbx::units::kind::{Reporter, Shared, UnitKind};
+use crate::pbx::units::version::Phase;
+
+pub(in crate::pbx::units) struct Service {
+    pub(super) systemd: Systemd,
+    pub(super) unit: Arc<Shared>,
+}
+
+impl Service {
+    pub(in crate::pbx::units) fn new(service: &str, unit: Arc<Shared>) -> Self {
+        Self {
+            systemd: Systemd::new(service),
+            unit,
+        }
+    }
+
+    /// Reports each stop that others ask for, and as `Intervention::Restart` each start.
+    async fn watch_requests(&self, reporter: &Reporter) {
+        let unit = &self.unit;
+        let mut requests = self.systemd.watch_requests();
+        loop {
+            let request = requests.next().await;
+            reporter.intervened(None, request);
+            let phase = match request {
+                Intervention::Restart => Phase::Starting,
+                _ => Phase::Down,
+            };
+            if unit.version.hear(&unit.settings.get(), &unit.environment, phase).await {
+                continue;
+            }
+            warn!(
+                unit = unit.name,
+                "refusing its start, because the data may be newer than the software"
+            );
+            // The alarm about the version stays, whether or not the stop works.
+            if let Err(error) = self.systemd.request_stop().await {
+                warn!(unit = unit.name, "stopping failed: {}", error.sentence());
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl UnitKind for Service {
+    async fn start(&self) -> Result<()> {
+        self.grant_permit()?;
+        self.systemd.start().await
+    }
+
+    /// systemd applies the service's own `TimeoutStopSec=`, and the core kills the service after the unit's timeout.
+    async fn stop(&self, _within: Duration) -> Result<()> {
+        self.systemd.stop().await
+    }
+
+    async fn kill(&self) -> Result<()> {
+        let (inside, outside) = tokio::join!(
+            self.systemd.kill(),
+            freepbx::kill_asterisk(&self.systemd.unit, &self.unit.environment)
+        );
+        inside.and(outside)
+    }
+
+    async fn runs(&self) -> Result<bool> {
+        self.systemd.runs().await
+    }
+
+    async fn observe(&self) -> Observation {
+        match self.systemd.up().await {
+            Ok(()) => Seen::Healthy.into(),
+            Err(Error::Unhealthy { .. }) if matches!(self.runs().await, Ok(false)) => Seen::NotRunning.into(),
+            Err(Error::Unhealthy { what }) => Observation {
+                has_crashed: self.systemd.awaits_restart().await,
+                ..Reported::InTransition(what).into()
+            },
+            Err(error) => self.without_answer(&error),
+        }
+    }
+
+    /// The kernel may still show that a service has ended while systemd does not answer.
+    fn without_answer(&self, error: &Error) -> Observation {
+        if !self.systemd.has_exited() {
+            return Seen::Unclear(error.sentence()).into();
+        }
+        Observation {
+            engine_error: Some(error.sentence()),
+            ..Seen::NotRunning.into()
+        }
+    }
+
+    async fn add_history(&self, observation: &mut Observation) {
+        // Each further question would wait for its own timeout.
+        let is_unanswered = observation.engine_error.is_some() || observation.is_unclear();
+        if is_unanswered {
+            return;
+        }
+        observation.intervention = self.systemd.intervention().await;
+        if observation.intervention == Some(Intervention::Restart) {
+            observation.starting_for = self.systemd.starting_for().await;
+        }
+    }
+
+    /// A restart that ignores dependencies asks for no permit, so a service that runs must have one.
+    fn note_healthy(&self) {
+        if let Err(error) = self.grant_permit() {
+            warn!(
+                unit = self.unit.name,
+                "granting its permit failed: {}",
+                error.sentence()
+            );
+        }
+    }
+
+    async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>> {
+        Ok(self.systemd.cgroup().await?.map(|cgroup| vec![cgroup]))
+    }
+
+    async fn watch(&self, reporter: Reporter) {
+        tokio::join!(self.watch_requests(&reporter), self.watch_starts(&reporter));
+    }
+
+    async fn why_unavailable(&self) -> Option<String> {
+        let name = &self.unit.name;
+        match self.systemd.is_rejected().await {
+            Ok(false) => None,
+            Ok(true) => Some(format!(
+                "systemd rejects the service of unit {name} or a drop-in of it; `systemctl status` names the setting"
+            )),
+            Err(_) => Some(format!(
+                "systemd does not answer on D-Bus about the service of unit {name}"
+            )),
+        }
+    }
+}

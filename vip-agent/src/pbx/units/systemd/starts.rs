@@ -1,0 +1,99 @@
+//! Answers the request for a permit that precedes each start of a service, whoever has asked for that start.
+
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt as _;
+use tracing::{info, warn};
+use vip_agent_core::internal::{Requester, Starts};
+
+use super::Service;
+use crate::error::{Error, Result};
+use crate::pbx::units::kind::Reporter;
+
+/// A new agent has learned its role by then.
+const ROLE_KNOWN_WITHIN: Duration = Duration::from_secs(5);
+const LISTEN_AGAIN: Duration = Duration::from_secs(5);
+
+impl Service {
+    /// Keeps the service's permit up to date, and reports each skipped start that somebody has requested by name.
+    pub(super) async fn watch_starts(&self, reporter: &Reporter) {
+        if super::is_booted() {
+            tokio::join!(self.withdraw_permits(), self.keep_answering(reporter));
+        }
+    }
+
+    async fn withdraw_permits(&self) {
+        let permit = &self.systemd.permit;
+        let mut mandates = self.unit.cluster.mandates();
+        mandates.mark_changed();
+        while mandates.changed().await.is_ok() {
+            if let Err(error) = permit.set(|| self.may_have_permit() && permit.file().exists()) {
+                warn!(unit = self.unit.name, %error, "cannot withdraw its permit");
+            }
+        }
+    }
+
+    async fn keep_answering(&self, reporter: &Reporter) {
+        while let Err(error) = self.answer_helpers(reporter).await {
+            warn!(unit = self.unit.name, %error, "cannot hear of its starts");
+            tokio::time::sleep(LISTEN_AGAIN).await;
+        }
+    }
+
+    async fn answer_helpers(&self, reporter: &Reporter) -> std::io::Result<()> {
+        let listener = self.systemd.permit.listen()?;
+        loop {
+            let (mut helper, _) = listener.accept().await?;
+            let mut answer = "may start".to_owned();
+            if let Some(requester) = self.systemd.requester().await
+                && let Err(error) = self.prepare_start(requester).await
+            {
+                answer = format!("is skipped, because {}", error.sentence());
+                info!(unit = self.unit.name, ?requester, "a start {answer}");
+                self.systemd.permit.set(|| false)?;
+                self.systemd.note_skip().await;
+                if requester == Requester::ByName {
+                    reporter.start_skipped();
+                }
+            }
+            // The helper may have been stopped meanwhile.
+            let _ = helper.write_all(answer.as_bytes()).await;
+        }
+    }
+
+    /// Grants the permit, or returns why the start must be skipped.
+    async fn prepare_start(&self, requester: Requester) -> Result<()> {
+        let unit = &self.unit;
+        if requester == Requester::Agent && self.systemd.permit.file().exists() {
+            return Ok(());
+        }
+        let mut mandates = unit.cluster.mandates();
+        let role_known = mandates.wait_for(|mandate| mandate.starts != Starts::Unknown);
+        drop(tokio::time::timeout(ROLE_KNOWN_WITHIN, role_known).await);
+        if let Some(why) = unit.cluster.mandate().refuses_start(&unit.name, requester) {
+            return Err(Error::Unhealthy { what: why.to_owned() });
+        }
+        unit.binds.prepare(&unit.name).await?;
+        let may_upgrade = requester == Requester::ByName;
+        unit.version
+            .check_request(&unit.settings.get(), &unit.environment, may_upgrade)
+            .await?;
+        self.grant_permit()
+    }
+
+    /// Lets the service start, unless the role or an order has forbidden that meanwhile.
+    pub(super) fn grant_permit(&self) -> Result<()> {
+        if !super::is_booted() {
+            return Ok(());
+        }
+        let permit = &self.systemd.permit;
+        permit.set(|| self.may_have_permit()).map_err(|source| Error::Io {
+            doing: format!("creating {}", permit.file().display()),
+            source,
+        })
+    }
+
+    fn may_have_permit(&self) -> bool {
+        self.unit.cluster.mandate().starts != Starts::Forbidden
+    }
+}
