@@ -38,6 +38,7 @@ mod services;
 mod start_limit;
 mod starts;
 mod step;
+mod systemd;
 mod track;
 mod unit;
 mod vips;
@@ -104,6 +105,11 @@ pub mod internal {
     pub use crate::start_limit::longest_start;
     pub use crate::starts::{Requester, Starts};
     pub use crate::unit::ProbeCause;
+
+    /// The meaning of systemd's answers and signals.
+    pub mod systemd {
+        pub use crate::systemd::{Asker, History, Reading};
+    }
 
     /// The inputs and jobs of the network checks.
     pub mod reach {

@@ -2,7 +2,6 @@
 
 mod drop_ins;
 mod freepbx;
-mod jobs;
 mod permit;
 mod requester;
 mod service;
@@ -14,6 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+use vip_agent_core::internal::systemd::{History, Reading};
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
 
@@ -41,6 +41,21 @@ const OWN_JOBS_MAX: usize = 1024;
 /// A job's id and path, its unit's name and path, and its type.
 type Job = (u32, OwnedObjectPath, String, OwnedObjectPath, String);
 
+/// One row of `ListUnitsByNames`: the unit's name, description, load state, active state, sub-state, the unit that it
+/// follows and its path, and then its job's id, type and path.
+type UnitRow = (
+    String,
+    String,
+    String,
+    String,
+    String,
+    String,
+    OwnedObjectPath,
+    u32,
+    String,
+    OwnedObjectPath,
+);
+
 async fn bus() -> zbus::Result<(Connection, Listener)> {
     let mut kept = BUS.lock().await;
     if let Some(bus) = &*kept {
@@ -67,8 +82,8 @@ pub(super) async fn is_shutting_down() -> bool {
     match system_state().await.as_str() {
         "stopping" | "maintenance" => true,
         "running" | "degraded" => {
-            let target = Systemd::new(drop_ins::TARGET);
-            matches!((target.runs().await, target.has_job().await), (Ok(false), Ok(false)))
+            let target = Systemd::new(drop_ins::TARGET).read().await;
+            target.is_ok_and(|target| target.stays_down())
         }
         _ => false,
     }
@@ -143,20 +158,21 @@ impl Systemd {
         self.request("start").await?;
         loop {
             tokio::time::sleep(POLL).await;
-            match self.state().await?.as_str() {
-                "active" => return Ok(()),
-                "activating" | "reloading" | "refreshing" | "deactivating" => {}
-                // It waits for what it requires; failed is what it was killed as.
-                "inactive" | "failed" if self.has_job().await? => {}
-                // Somebody has stopped it meanwhile, which the next check reports.
-                _ if self.intervention().await.is_some() => return Ok(()),
-                state => {
-                    return Err(Error::SystemdNotActive {
-                        unit: self.unit.clone(),
-                        state: state.to_owned(),
-                    });
-                }
+            let reading = self.read().await?;
+            if reading.is_up() {
+                return Ok(());
             }
+            if !reading.stays_down() {
+                continue;
+            }
+            // Somebody has stopped it meanwhile, which the next check reports.
+            if self.intervention().await.is_some() {
+                return Ok(());
+            }
+            return Err(Error::SystemdNotActive {
+                unit: self.unit.clone(),
+                state: reading.state,
+            });
         }
     }
 
@@ -165,26 +181,29 @@ impl Systemd {
     /// systemd signals a service only once, and a program that is starting can miss that, as Asterisk does. It would then
     /// take calls until it is killed.
     pub(crate) async fn stop(&self) -> Result<()> {
-        let is_starting = matches!(self.text("SubState").await?.as_str(), "start" | "start-post");
+        let is_starting = matches!(self.read().await?.detail.as_str(), "start" | "start-post");
         self.request_stop().await?;
         if !is_starting {
             return Ok(());
         }
-        let (mut signalled, mut answered) = (Instant::now(), Instant::now());
+        let mut signalled = Instant::now();
+        let mut answered = Instant::now();
         loop {
-            match self.has_job().await {
-                Ok(false) => return Ok(()),
-                Ok(true) => answered = Instant::now(),
+            match self.read().await {
+                Ok(reading) if reading.job.is_none() => return Ok(()),
+                Ok(reading) => {
+                    answered = Instant::now();
+                    if reading.detail == "stop-sigterm" && signalled.elapsed() >= SIGNAL_AGAIN {
+                        signalled = Instant::now();
+                        // This fails if the main process has exited.
+                        let _ = self.signal_main_process().await;
+                    }
+                }
                 // Another call would no longer see that the service was starting.
                 Err(_) if answered.elapsed() < 3 * ANSWER_WITHIN => {}
                 Err(error) => return Err(error),
             }
             tokio::time::sleep(POLL).await;
-            if signalled.elapsed() >= SIGNAL_AGAIN && self.text("SubState").await.is_ok_and(|it| it == "stop-sigterm") {
-                signalled = Instant::now();
-                // This fails if the main process has exited.
-                let _ = self.signal_main_process().await;
-            }
         }
     }
 
@@ -228,9 +247,10 @@ impl Systemd {
         let path = self.path().await?.to_string();
         lock(&self.known_path).clone_from(&path);
         if signals::begin_history(&path) {
-            let (state, job) = (self.state().await?, self.job().await?);
-            let detail = self.text("SubState").await?;
-            signals::with_history(&path, |history| history.adopt(&state, &detail, job));
+            let reading = self.read().await?;
+            signals::with_history(&path, |history| {
+                history.adopt(&reading.state, &reading.detail, reading.job);
+            });
         }
         Ok(path)
     }
@@ -251,11 +271,11 @@ impl Systemd {
 
     /// Notes that the present job is a start that will be skipped. It would otherwise look like a stop.
     pub(super) async fn note_skip(&self) {
-        self.with_history(jobs::History::hear_skip).await;
+        self.with_history(History::hear_skip).await;
     }
 
     /// Calls `work` when all signals that have arrived have been heard.
-    async fn with_history<T>(&self, work: impl FnOnce(&mut jobs::History) -> T) -> Option<T> {
+    async fn with_history<T>(&self, work: impl FnOnce(&mut History) -> T) -> Option<T> {
         let (path, listener) = (self.watch().await.ok()?, BUS.lock().await.clone()?.1);
         listener.catch_up().await;
         signals::with_history(&path, work)
@@ -272,7 +292,7 @@ impl Systemd {
     /// systemd stops a service when one that it has in `BindsTo=` has crashed.
     async fn has_lost_companion(&self) -> bool {
         for name in self.list("BindsTo").await {
-            if !Self::new(&name).state().await.is_ok_and(|state| state == "active") {
+            if !Self::new(&name).read().await.is_ok_and(|reading| reading.is_up()) {
                 return true;
             }
         }
@@ -292,7 +312,7 @@ impl Systemd {
     }
 
     pub(crate) async fn runs(&self) -> Result<bool> {
-        Ok(!matches!(self.state().await?.as_str(), "inactive" | "failed"))
+        Ok(!self.read().await?.is_down())
     }
 
     /// Returns true if the service has run, and was stopped instead of having failed. It asks nothing while it runs.
@@ -302,23 +322,17 @@ impl Systemd {
         }
         let asked = async {
             self.watch().await?;
-            let has_run =
-                u64::try_from(self.property("Unit", "ActiveExitTimestampMonotonic").await?).is_ok_and(|it| it > 0);
-            Result::Ok(has_run && matches!(self.state().await?.as_str(), "inactive" | "deactivating"))
+            // The state comes first. The time of the last stop is only ever set, so it cannot contradict that reading.
+            let is_stopped = matches!(self.read().await?.state.as_str(), "inactive" | "deactivating");
+            let stopped_at = self.property("Unit", "ActiveExitTimestampMonotonic").await?;
+            Result::Ok(is_stopped && u64::try_from(stopped_at).is_ok_and(|time| time > 0))
         };
         matches!(tokio::time::timeout(Duration::from_secs(1), asked).await, Ok(Ok(true)))
     }
 
-    /// Returns true if the service has ended, and counts as activating only because of its `Restart=`.
-    pub(super) async fn awaits_restart(&self) -> bool {
-        self.text("SubState")
-            .await
-            .is_ok_and(|it| it.starts_with("auto-restart"))
-    }
-
     /// Returns how long the present start has taken, or `None` if the service is not starting.
     pub(super) async fn starting_for(&self) -> Option<Duration> {
-        self.state().await.ok().filter(|it| it == "activating")?;
+        self.read().await.ok().filter(|reading| reading.state == "activating")?;
         let began_us = self
             .property("Unit", "InactiveExitTimestampMonotonic")
             .await
@@ -336,18 +350,11 @@ impl Systemd {
             .is_some_and(|it| cgroup::members_below(it).is_empty())
     }
 
-    pub(crate) async fn up(&self) -> Result<()> {
-        match self.state().await?.as_str() {
-            "active" | "reloading" | "refreshing" => {
-                if lock(&self.known_cgroup).is_none() {
-                    let found = self.cgroup().await.unwrap_or_default();
-                    *lock(&self.known_cgroup) = found;
-                }
-                Ok(())
-            }
-            state => Err(Error::Unhealthy {
-                what: format!("systemd reports that {} is {state}", self.unit),
-            }),
+    /// Notes the cgroup of a service that is up, unless it is known.
+    pub(super) async fn remember_cgroup(&self) {
+        if lock(&self.known_cgroup).is_none() {
+            let found = self.cgroup().await.unwrap_or_default();
+            *lock(&self.known_cgroup) = found;
         }
     }
 
@@ -379,8 +386,22 @@ impl Systemd {
         }
     }
 
-    async fn state(&self) -> Result<String> {
-        self.text("ActiveState").await
+    /// Reads the state and the job in one call. It costs systemd much less than all properties of the unit.
+    pub(super) async fn read(&self) -> Result<Reading> {
+        const METHOD: &str = "ListUnitsByNames";
+        let reply = self.manager(METHOD, &(vec![self.unit.as_str()],)).await?;
+        let rows = reply.body().deserialize::<Vec<UnitRow>>();
+        let Some(row) = rows.map_err(|source| self.error(METHOD, source))?.pop() else {
+            return Err(Error::Unhealthy {
+                what: format!("systemd does not accept {:?} as the name of a unit", self.unit),
+            });
+        };
+        let (_, _, _, state, detail, _, _, job, ..) = row;
+        Ok(Reading {
+            state,
+            detail,
+            job: (job != 0).then_some(job),
+        })
     }
 
     async fn text(&self, name: &str) -> Result<String> {
@@ -395,13 +416,7 @@ impl Systemd {
 
     /// Whether a start or a stop is queued or under way.
     pub(crate) async fn has_job(&self) -> Result<bool> {
-        Ok(self.job().await?.is_some())
-    }
-
-    async fn job(&self) -> Result<Option<u32>> {
-        let value = self.property("Unit", "Job").await?;
-        let (id, _path) = <(u32, OwnedObjectPath)>::try_from(value).map_err(|source| self.error("Job", source))?;
-        Ok((id != 0).then_some(id))
+        Ok(self.read().await?.job.is_some())
     }
 
     async fn path(&self) -> Result<OwnedObjectPath> {

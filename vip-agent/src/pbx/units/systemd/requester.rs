@@ -45,13 +45,13 @@ impl Evidence {
 impl Systemd {
     /// Returns `None` if no start waits, because the service runs already or the job was cancelled.
     pub(crate) async fn requester(&self) -> Option<Requester> {
-        let Ok(job) = self.job().await else {
+        let Ok(reading) = self.read().await else {
             return Some(Requester::Automatic);
         };
-        if OWN_JOBS.lock().await.contains(&job?) {
+        if OWN_JOBS.lock().await.contains(&reading.job?) {
             return Some(Requester::Agent);
         }
-        if self.up().await.is_ok() {
+        if reading.is_up() {
             return None;
         }
         let (names, mut commands) = (self.list("Names").await, packages::systemctl_commands().await);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tracing::warn;
-use vip_agent_core::internal::{Observation, Reported};
+use vip_agent_core::internal::Observation;
 
 use super::{Systemd, freepbx};
 use crate::core::{Intervention, Seen};
@@ -78,14 +78,16 @@ impl UnitKind for Service {
     }
 
     async fn observe(&self) -> Observation {
-        match self.systemd.up().await {
-            Ok(()) => Seen::Healthy.into(),
-            Err(Error::Unhealthy { .. }) if matches!(self.runs().await, Ok(false)) => Seen::NotRunning.into(),
-            Err(Error::Unhealthy { what }) => Observation {
-                has_crashed: self.systemd.awaits_restart().await,
-                ..Reported::InTransition(what).into()
-            },
-            Err(error) => self.without_answer(&error),
+        let reading = match self.systemd.read().await {
+            Ok(reading) => reading,
+            Err(error) => return self.without_answer(&error),
+        };
+        if reading.is_up() {
+            self.systemd.remember_cgroup().await;
+        }
+        Observation {
+            has_crashed: reading.detail.starts_with("auto-restart"),
+            ..reading.report(&self.systemd.unit).into()
         }
     }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
+use vip_agent_core::internal::systemd::{Asker, History};
 use zbus::message::Type;
 use zbus::{Connection, MatchRule, Message, MessageStream, OwnedObjectPath, OwnedVariant};
 
-use super::jobs::{Asker, History};
 use super::{MANAGER, SYSTEMD};
 use crate::clock::{self, BootMs};
 use crate::pbx::units::{lock, packages};

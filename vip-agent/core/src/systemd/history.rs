@@ -4,11 +4,11 @@
 //! 2. A job that is under way, or has brought the service up, is a restart.
 //! 3. The jobs of this agent and those of `Restart=` are neither, and nor is a reload or a start that was skipped.
 
-use crate::core::Intervention;
+use crate::unit::Intervention;
 
 /// Who has asked for a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Asker {
+pub enum Asker {
     #[default]
     Anybody,
     /// An update is running, and nothing shows that somebody else has asked.
@@ -27,7 +27,7 @@ struct Job {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub struct History {
     /// `None` until the state is known.
     state: Option<State>,
     /// The service has crashed, and systemd is starting it again.
@@ -38,9 +38,9 @@ pub(super) struct History {
     /// The last job that counts as an intervention.
     outcome: Option<(u32, Intervention)>,
     /// How often the service has begun to start.
-    pub(super) starts: u64,
+    pub starts: u64,
     /// The last job that found the service down and left it so, until it is taken.
-    pub(super) idle_job: Option<u32>,
+    pub idle_job: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,33 +52,33 @@ enum State {
 
 impl History {
     /// Takes over what was read before any signal came.
-    pub(super) fn adopt(&mut self, state: &str, detail: &str, job: Option<u32>) {
+    pub fn adopt(&mut self, state: &str, detail: &str, job: Option<u32>) {
         if self.state.is_none() {
             self.hear_state(state, detail);
             job.into_iter().for_each(|id| self.hear_job(id, Asker::Anybody));
         }
     }
 
-    pub(super) fn is_up(&self) -> bool {
+    pub fn is_up(&self) -> bool {
         self.state == Some(State::Up)
     }
 
-    pub(super) fn is_known(&self) -> bool {
+    pub fn is_known(&self) -> bool {
         self.state.is_some()
     }
 
     /// Signals may have been missed.
-    pub(super) fn interrupt(&mut self) {
+    pub fn interrupt(&mut self) {
         (self.state, self.job) = (None, None);
     }
 
-    pub(super) fn hear_state(&mut self, state: &str, detail: &str) {
+    pub fn hear_state(&mut self, state: &str, detail: &str) {
         if let Some(job) = &mut self.job {
             job.is_reload |= state == "reloading";
         }
         let state = match state {
-            "inactive" | "failed" => State::Down,
-            "active" | "reloading" | "refreshing" => State::Up,
+            _ if super::is_down(state) => State::Down,
+            _ if super::is_up(state) => State::Up,
             _ => State::Changing,
         };
         self.is_recovering |= detail.starts_with("auto-restart");
@@ -92,7 +92,7 @@ impl History {
         self.state = Some(state);
     }
 
-    pub(super) fn hear_job(&mut self, id: u32, asker: Asker) {
+    pub fn hear_job(&mut self, id: u32, asker: Asker) {
         self.was_interrupted = self.state != Some(State::Up);
         let found_it_down = self.state == Some(State::Down);
         self.job = Some(Job {
@@ -104,17 +104,17 @@ impl History {
         });
     }
 
-    pub(super) fn hear_skip(&mut self) {
+    pub fn hear_skip(&mut self) {
         if let Some(job) = &mut self.job {
             job.is_skipped = true;
         }
     }
 
-    pub(super) fn is_recovering(&self) -> bool {
+    pub fn is_recovering(&self) -> bool {
         self.is_recovering
     }
 
-    pub(super) fn hear_end(&mut self, id: u32, result: &str) {
+    pub fn hear_end(&mut self, id: u32, result: &str) {
         let Some(job) = self.job.take_if(|job| job.id == id) else {
             return;
         };
@@ -135,18 +135,18 @@ impl History {
         self.outcome = Some((id, outcome));
     }
 
-    pub(super) fn job(&self) -> Option<u32> {
+    pub fn job(&self) -> Option<u32> {
         self.job.map(|job| job.id)
     }
 
     /// Returns the job that has stopped the service, whoever has asked for it.
-    pub(super) fn stopped_by(&self) -> Option<u32> {
+    pub fn stopped_by(&self) -> Option<u32> {
         let (id, outcome) = self.outcome.filter(|_| self.job.is_none())?;
         matches!(outcome, Intervention::Stop(_)).then_some(id)
     }
 
     /// A restart that has ended is reported once.
-    pub(super) fn report(&mut self, is_own: impl Fn(u32) -> bool) -> Option<Intervention> {
+    pub fn report(&mut self, is_own: impl Fn(u32) -> bool) -> Option<Intervention> {
         let restarted = self.outcome.take_if(|(_, outcome)| *outcome == Intervention::Restart);
         let under_way = self.job().filter(|_| self.was_interrupted && !self.is_recovering);
         let latest = under_way
