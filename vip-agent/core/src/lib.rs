@@ -24,6 +24,7 @@ mod findings;
 mod interventions;
 mod lease;
 mod mandate;
+mod mutation;
 mod notices;
 mod observation;
 mod orders;
@@ -66,6 +67,8 @@ mod restored_calls_tests;
 #[cfg(test)]
 mod service_tests;
 #[cfg(test)]
+mod supervision_model;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod vips_tests;
@@ -104,11 +107,11 @@ pub mod internal {
     pub use crate::report::role_report_with;
     pub use crate::start_limit::longest_start;
     pub use crate::starts::{Requester, Starts};
-    pub use crate::unit::ProbeCause;
+    pub use crate::unit::{Ends, ProbeCause};
 
     /// The meaning of systemd's answers and signals.
     pub mod systemd {
-        pub use crate::systemd::{Asker, History, Reading};
+        pub use crate::systemd::{Asker, End, History, Reading, ServiceResult};
     }
 
     /// The inputs and jobs of the network checks.

@@ -4,11 +4,12 @@
 //! 2. If the unit's state cannot be determined, the probes decide, unless they cannot tell either.
 //! 3. A `status` command may fail for reasons of its own. While all probes pass, that is one failed check and no death.
 //! 4. A PBX that answers 503 may be too slow to count its calls, so its last count stands.
-//! 5. A start that somebody else has requested is left alone for the start timeout, and for at least 90 seconds.
+//! 5. A `status` command may lag behind a start, so it proves a death only if it has reported the unit up since.
+//! 6. A start that somebody else has requested is left alone for the start timeout, and for at least 90 seconds.
 
 use std::time::Duration;
 
-use crate::unit::{Check, Intervention, ProbeCause, Seen, ServiceSeen, UnitPolicy};
+use crate::unit::{Check, Ends, Intervention, ProbeCause, Seen, ServiceSeen, UnitPolicy};
 
 /// systemd's default limit for a start. Holdfast's drop-in raises it, so the core must end a start that hangs.
 const REQUESTED_START_MIN: Duration = Duration::from_secs(90);
@@ -17,6 +18,8 @@ const REQUESTED_START_MIN: Duration = Duration::from_secs(90);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reported {
     Seen(Seen),
+    /// The unit is not running, for this reason, and nothing is about to start it.
+    Dead(String),
     /// systemd is starting or stopping the service.
     InTransition(String),
     /// The unit has no known process, and its `status` command reports that it is stopped.
@@ -26,7 +29,10 @@ pub enum Reported {
 impl Reported {
     /// Returns false if the probes must not run. A probe would start a service that has a socket unit.
     pub fn allows_probes(&self) -> bool {
-        !matches!(self, Self::Seen(Seen::NotRunning) | Self::InTransition(_))
+        !matches!(
+            self,
+            Self::Seen(Seen::NotRunning) | Self::Dead(_) | Self::InTransition(_)
+        )
     }
 }
 
@@ -61,8 +67,7 @@ pub struct Observation {
     /// The result of each probe, in the order of `UnitPolicy::probes`. It is empty if they were not run.
     pub probes: Vec<Result<(), ProbeFailure>>,
     pub calls: Calls,
-    /// The unit's process has ended, and systemd is about to start it again.
-    pub has_crashed: bool,
+    pub ends: Ends,
     pub intervention: Option<Intervention>,
     /// How long the start has taken that somebody else has requested.
     pub starting_for: Option<Duration>,
@@ -76,7 +81,7 @@ impl From<Reported> for Observation {
             engine_error: None,
             probes: Vec::new(),
             calls: Calls::Unknown,
-            has_crashed: false,
+            ends: Ends::default(),
             intervention: None,
             starting_for: None,
         }
@@ -118,7 +123,7 @@ impl Observation {
             Reported::Seen(seen) => seen.clone(),
             Reported::InTransition(why) => Seen::Unhealthy(why.clone()),
             Reported::StoppedByStatus(why) if do_all_probes_pass => Seen::Unhealthy(why.clone()),
-            Reported::StoppedByStatus(_) => Seen::NotRunning,
+            Reported::StoppedByStatus(_) | Reported::Dead(_) => Seen::NotRunning,
         }
     }
 
@@ -132,14 +137,21 @@ impl Observation {
         }
     }
 
-    pub fn verdict(self, policy: &UnitPolicy) -> Check {
+    /// `was_up` tells whether an earlier observation since the unit's start has found it up.
+    pub fn verdict(self, policy: &UnitPolicy, was_up: bool) -> Check {
         let mut check = Check::from(self.state());
+        check.death = match &self.reported {
+            Reported::Dead(why) => Some(why.clone()),
+            Reported::StoppedByStatus(why) if was_up && check.seen == Seen::NotRunning => Some(why.clone()),
+            _ => None,
+        };
+        check.are_calls_unknown = self.call_count().is_none();
         check.has_calls = self.call_count().is_some_and(|count| count > 0);
         let limit = policy.start_timeout.max(REQUESTED_START_MIN);
         if self.starting_for.is_none_or(|lasted| lasted <= limit) {
             check.intervention = self.intervention;
         }
-        check.has_crashed = self.has_crashed;
+        check.ends = self.ends;
         check.services = self.services;
         check.engine_error = self.engine_error;
         for result in self.probes {
@@ -166,7 +178,7 @@ mod tests {
     }
 
     fn verdict(observation: Observation) -> Check {
-        observation.verdict(&UnitPolicy::named("pbx"))
+        observation.verdict(&UnitPolicy::named("pbx"), false)
     }
 
     #[test]
@@ -191,6 +203,15 @@ mod tests {
                 ..reported.clone().into()
             };
             assert_eq!(verdict(observation.clone()).seen, expected, "{observation:?}");
+        }
+    }
+
+    #[test]
+    fn a_status_command_proves_a_death_only_after_it_has_reported_the_unit_up() {
+        for was_up in [false, true] {
+            let observation = Observation::from(Reported::StoppedByStatus("stopped".to_owned()));
+            let check = observation.verdict(&UnitPolicy::named("pbx"), was_up);
+            assert_eq!(check.death.is_some(), was_up);
         }
     }
 

@@ -115,12 +115,9 @@ fn a_unit_that_is_down_is_retried_once_when_a_full_disk_has_space_again() {
     let restart = [(0, Verb::Abort), (0, Verb::Start)];
     assert_eq!(fill_and_free(&mut World::new(1).activated()), []);
 
-    for has_crashed in [false, true] {
-        let mut world = hung_start(false);
-        world.has_crashed = has_crashed;
-        assert_eq!(fill_and_free(&mut world), restart);
-        assert_eq!(fill_and_free(&mut world), []);
-    }
+    let mut world = hung_start(false);
+    assert_eq!(fill_and_free(&mut world), restart);
+    assert_eq!(fill_and_free(&mut world), []);
 
     let mut world = hung_start(false);
     while !world.reports("unit-failed") {
@@ -158,6 +155,74 @@ fn a_busy_pbx_and_a_refused_probe_are_only_alarms() {
             assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
         }
     }
+}
+
+/// A world whose unit, or else its one service, has a SIP probe and no way to count its calls.
+fn without_call_count(is_service: bool) -> World {
+    let mut world = World::of(vec![UnitPolicy {
+        probes: vec![ProbePolicy {
+            service: is_service.then(|| "sip".to_owned()),
+            ..ProbePolicy::default()
+        }],
+        ..unit("u0")
+    }]);
+    if is_service {
+        let seen = ServiceSeen {
+            name: "sip".into(),
+            critical: true,
+            ..ServiceSeen::default()
+        };
+        world.services.push(Service {
+            seen,
+            ..Service::default()
+        });
+    }
+    world.are_calls_unknown = true;
+    world.cause = ProbeCause::Busy;
+    world.activated()
+}
+
+#[test]
+fn a_pbx_that_answers_503_and_cannot_count_its_calls_gets_ten_minutes() {
+    for is_service in [false, true] {
+        let mut world = without_call_count(is_service);
+        // Each burst has its own ten minutes.
+        for _ in 0..2 {
+            world.sick[0] = false;
+            world.pass_long(Role::Active, 7, 2000);
+            assert!(!world.reports("unit-overloaded"));
+            world.sick[0] = true;
+            world.pass_long(Role::Active, 7, 595_000);
+            assert_eq!(world.verbs(), []);
+            assert!(world.has_alarm("ten minutes"));
+        }
+        world.pass_long(Role::Active, 7, 8000);
+        assert!(!world.verbs().is_empty());
+        // A start that only ever answers 503 has just its timeout.
+        world.pass_long(Role::Active, 7, 4000);
+        assert!(world.reports("unit-failed") && !world.reports("unit-overloaded"));
+    }
+}
+
+#[test]
+fn a_pbx_that_falls_silent_after_503_is_restarted_without_waiting() {
+    let mut world = without_call_count(false);
+    world.sick[0] = true;
+    world.pass_long(Role::Active, 7, 20_000);
+    world.cause = ProbeCause::Unit;
+    world.pass_long(Role::Active, 7, 2400);
+    assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
+}
+
+#[test]
+fn the_crash_of_a_service_during_maintenance_is_only_an_event() {
+    let mut world = without_call_count(true);
+    world.orders.maintenance = true;
+    world.pass_long(Role::Active, 7, 2000);
+    assert!(!world.reports("unit-restarted"));
+    world.services[0].seen.fault = Some("it has exited".to_owned());
+    world.pass_long(Role::Active, 7, 10_000);
+    assert!(world.reports("unit-restarted") && world.verbs().is_empty());
 }
 
 #[test]

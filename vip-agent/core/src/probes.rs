@@ -151,6 +151,12 @@ impl Probes {
         })
     }
 
+    /// Returns what each failure that counts is about.
+    pub(super) fn counted_subjects(&self) -> impl Iterator<Item = Subject> {
+        self.failing()
+            .filter_map(|(history, of, _)| (history.remedy() != Remedy::Nothing).then_some(of))
+    }
+
     /// Returns the failures of the probes that are probably wrong.
     pub(super) fn suspects(&self) -> impl Iterator<Item = (Subject, &str)> {
         self.failing()

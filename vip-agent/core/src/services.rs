@@ -47,6 +47,8 @@ struct Service {
     is_restart_ordered: bool,
     /// It was down when its supervision began, so its next start is no restart.
     is_start_due: bool,
+    /// Its container has ended since the last step, and nobody had asked for that.
+    has_crashed: bool,
     /// It has not been healthy since it was restarted for a failed probe.
     is_restart_unconfirmed: bool,
     /// The restart that is under way.
@@ -72,6 +74,7 @@ impl Service {
             retry_at: None,
             is_restart_ordered: false,
             is_start_due: true,
+            has_crashed: false,
             is_restart_unconfirmed: false,
             job: None,
             checks_from: 0,
@@ -102,7 +105,10 @@ impl Service {
         (self.seen, self.probe_error) = (seen, probe_error.map(str::to_owned));
         self.is_start_due &= self.seen.fault.is_some();
         match self.up_since {
-            Some(_) if !self.runs() => self.allow_start_time(now),
+            Some(_) if !self.runs() => {
+                self.has_crashed = self.seen.fault.is_some() && self.seen.intervention.is_none();
+                self.allow_start_time(now);
+            }
             _ if self.trouble().is_none() => {
                 self.up_since.get_or_insert(now);
                 self.start_limit = StartLimit::default();
@@ -206,7 +212,11 @@ impl Service {
 }
 
 #[derive(Default)]
-pub(super) struct Services(BTreeMap<u16, Service>);
+pub(super) struct Services {
+    by_id: BTreeMap<u16, Service>,
+    /// False while a unit that this one comes after is down. A service that begins to fail then is not counted.
+    pub(super) may_begin_count: bool,
+}
 
 impl Services {
     /// Takes in the result of the check with this job id.
@@ -218,23 +228,46 @@ impl Services {
         probes: &Probes,
         now: BootMs,
     ) {
-        self.0.retain(|id, _| seen.iter().any(|service| service.id == *id));
+        self.by_id.retain(|id, _| seen.iter().any(|service| service.id == *id));
         for seen in seen {
             let hung = (seen.is_slow && probes.counted_failure().is_some())
                 .then_some("its container's health check does not end");
             let (service, probe_error) = (
-                self.0.entry(seen.id).or_insert_with(|| Service::new(policy, now)),
+                self.by_id.entry(seen.id).or_insert_with(|| Service::new(policy, now)),
                 probes.failure(Some(seen.id)).or(hung),
             );
             service.restarts.set_limit(policy.restarts, policy.restart_window);
             if service.job.is_none() && check >= service.checks_from {
+                let was_failing = service.failures > 0;
                 service.observe(policy, seen, probe_error, now);
+                if !was_failing && !self.may_begin_count {
+                    service.failures = 0;
+                }
             }
         }
     }
 
-    pub(super) fn supervise(&mut self, policy: &UnitPolicy, probes: &mut Probes, step: &mut Step<'_>) -> Vec<Action> {
-        let surroundings = Vec::from_iter(self.0.values().map(|service| {
+    /// Outside maintenance, the restart or the alarm that follows a crash reports it.
+    pub(super) fn report_crashes(&mut self, maintenance: bool, policy: &UnitPolicy, step: &mut Step<'_>) {
+        for service in self.by_id.values_mut() {
+            let has_crashed = std::mem::take(&mut service.has_crashed);
+            if let Some(why) = service.seen.fault.as_ref().filter(|_| has_crashed && maintenance) {
+                let path = service.path(policy);
+                let what = format!("the service {path} has failed during maintenance, and is not restarted: {why}");
+                step.inform((Kind::UnitRestarted, &path), what);
+            }
+        }
+    }
+
+    /// Without `may_blame_probes`, a unit that this one comes after may have caused the latest failures of the probes.
+    pub(super) fn supervise(
+        &mut self,
+        policy: &UnitPolicy,
+        probes: &mut Probes,
+        may_blame_probes: bool,
+        step: &mut Step<'_>,
+    ) -> Vec<Action> {
+        let surroundings = Vec::from_iter(self.by_id.values().map(|service| {
             let may_be_the_cause = |other: &Service| other.probe_error.is_some() && other.exhausted.is_none();
             (
                 self.dependencies(service).any(|other| !other.runs()),
@@ -242,10 +275,10 @@ impl Services {
             )
         }));
         let mut actions = Vec::new();
-        for (service, (is_dependency_down, is_dependency_suspect)) in self.0.values_mut().zip(surroundings) {
+        for (service, (is_dependency_down, is_dependency_suspect)) in self.by_id.values_mut().zip(surroundings) {
             if is_dependency_down || service.is_excused {
                 service.allow_start_time(step.now.boot);
-            } else if !(is_dependency_suspect && service.runs()) {
+            } else if !service.runs() || (may_blame_probes && !is_dependency_suspect) {
                 actions.extend(service.supervise(policy, probes, step));
             }
         }
@@ -253,7 +286,7 @@ impl Services {
     }
 
     pub(super) fn order_restart(&mut self, name: &str) {
-        for service in self.0.values_mut().filter(|service| service.seen.name == name) {
+        for service in self.by_id.values_mut().filter(|service| service.seen.name == name) {
             service.reset_budget();
             service.is_restart_ordered = true;
         }
@@ -262,7 +295,7 @@ impl Services {
     /// Starts a service whose stop has ended, during maintenance too.
     pub(super) fn order_start(&mut self, name: &str) {
         if self
-            .0
+            .by_id
             .values()
             .any(|it| it.seen.name == name && it.seen.fault.is_some())
         {
@@ -271,17 +304,17 @@ impl Services {
     }
 
     pub(super) fn leave_alone(&mut self, is_concerned: impl Fn(&str) -> bool, now: BootMs) {
-        for service in self.0.values_mut() {
+        for service in self.by_id.values_mut() {
             service.is_left_alone = is_concerned(&service.seen.name);
         }
         // Docker reports no stop for a container that is down already.
-        let is_all_stopped = self.is_critical_left_alone() && !self.0.values().any(Service::runs);
+        let is_all_stopped = self.is_critical_left_alone() && !self.by_id.values().any(Service::runs);
         let is_excused = |service: &Service| {
             (is_all_stopped && service.exhausted.is_some())
                 || self.dependencies(service).chain([service]).any(|it| it.is_left_alone)
         };
-        let excused = Vec::from_iter(self.0.values().map(is_excused));
-        for (service, is_excused) in self.0.values_mut().zip(excused) {
+        let excused = Vec::from_iter(self.by_id.values().map(is_excused));
+        for (service, is_excused) in self.by_id.values_mut().zip(excused) {
             if std::mem::replace(&mut service.is_excused, is_excused) || is_excused {
                 service.is_start_due = service.seen.fault.is_some();
                 service.allow_start_time(now);
@@ -290,64 +323,87 @@ impl Services {
     }
 
     pub(super) fn is_critical_left_alone(&self) -> bool {
-        self.0.values().any(|it| it.is_left_alone && it.seen.critical)
+        self.by_id.values().any(|it| it.is_left_alone && it.seen.critical)
     }
 
     /// Returns true if no service is down for any other reason than an intervention.
     pub(super) fn are_down_on_purpose(&self) -> bool {
-        self.0.values().all(|it| it.is_excused || it.seen.fault.is_none())
+        self.by_id.values().all(|it| it.is_excused || it.seen.fault.is_none())
     }
 
     pub(super) fn is_restarting(&self) -> bool {
-        self.0
+        self.by_id
             .values()
             .any(|service| service.is_restart_ordered || service.job.is_some())
     }
 
     pub(super) fn take_ordered(&mut self, now: BootMs) -> Vec<Action> {
-        let mut ordered = Vec::from_iter(self.0.values_mut().filter(|service| service.is_restart_ordered));
+        let mut ordered = Vec::from_iter(self.by_id.values_mut().filter(|service| service.is_restart_ordered));
         ordered.sort_by_key(|service| service.seen.depends_on.len());
         let restart = |service: &mut Service| service.restart(Verb::RestartServiceGracefully(service.seen.id), now);
         ordered.into_iter().map(restart).collect()
     }
 
     pub(super) fn restarting(&mut self, id: u16, job: u64) {
-        self.0.entry(id).and_modify(|service| service.job = Some(job));
+        self.by_id.entry(id).and_modify(|service| service.job = Some(job));
     }
 
     /// Notes the end of a job, if it was the restart of a service. `next_job` is the id that the next job will get.
     pub(super) fn restarted(&mut self, job: u64, next_job: u64) {
-        for service in self.0.values_mut().filter(|service| service.job == Some(job)) {
+        for service in self.by_id.values_mut().filter(|service| service.job == Some(job)) {
             (service.job, service.checks_from) = (None, next_job);
         }
     }
 
     /// Forgets what was seen, because the whole unit is stopped, started, frozen or thawed. The budgets stay.
     pub(super) fn expect_start(&mut self, now: BootMs) {
-        self.0.values_mut().for_each(|service| service.expect_start(now));
+        self.by_id.values_mut().for_each(|service| service.expect_start(now));
     }
 
     /// Gives each service a new grace period.
     pub(super) fn excuse(&mut self, now: BootMs) {
-        for service in self.0.values_mut() {
+        for service in self.by_id.values_mut() {
             (service.judged_from, service.failures) = (now, 0);
         }
     }
 
+    /// Gives a new grace period to each service that has not begun to fail its checks.
+    pub(super) fn excuse_unless_failing(&mut self, now: BootMs) {
+        for service in self.by_id.values_mut().filter(|service| service.failures == 0) {
+            service.judged_from = now;
+        }
+    }
+
+    /// Gives each service that is starting its whole timeout again.
+    pub(super) fn excuse_starts(&mut self, now: BootMs) {
+        for service in self.by_id.values_mut().filter(|service| service.up_since.is_none()) {
+            service.judged_from = now;
+        }
+    }
+
+    pub(super) fn is_any_failing(&self) -> bool {
+        self.by_id.values().any(|service| service.failures > 0)
+    }
+
+    /// Returns true if the service has passed its probes since its last start.
+    pub(super) fn has_come_up(&self, id: u16) -> bool {
+        self.by_id.get(&id).is_some_and(|service| service.up_since.is_some())
+    }
+
     pub(super) fn hear_progress(&mut self, now: BootMs, lasted: std::time::Duration) {
-        for service in self.0.values_mut().filter(|it| it.up_since.is_none()) {
+        for service in self.by_id.values_mut().filter(|it| it.up_since.is_none()) {
             service.start_limit.hear_progress(&mut service.judged_from, now, lasted);
         }
     }
 
     pub(super) fn has_slow_start(&self, now: BootMs) -> bool {
-        self.0
+        self.by_id
             .values()
             .any(|it| it.has_live_start() && it.start_limit.is_slow(it.judged_from, now))
     }
 
     pub(super) fn wait_for_dns(&mut self, policy: &UnitPolicy, now: BootMs) {
-        for service in self.0.values_mut().filter(|it| it.has_live_start()) {
+        for service in self.by_id.values_mut().filter(|it| it.has_live_start()) {
             service
                 .start_limit
                 .wait_for_dns(&mut service.judged_from, now, policy.start_timeout);
@@ -355,17 +411,17 @@ impl Services {
     }
 
     pub(super) fn reset_budgets(&mut self) {
-        self.0.values_mut().for_each(Service::reset_budget);
+        self.by_id.values_mut().for_each(Service::reset_budget);
     }
 
     fn dependencies<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Service> {
-        service.seen.depends_on.iter().filter_map(|id| self.0.get(id))
+        service.seen.depends_on.iter().filter_map(|id| self.by_id.get(id))
     }
 
     /// Describes a critical service for which `why` has a reason. It prefers one that others depend on.
     fn find<'a, T: AsRef<str>>(&'a self, why: impl Fn(&'a Service) -> Option<T>) -> Option<String> {
         let found = self
-            .0
+            .by_id
             .values()
             .filter(|service| service.seen.critical && !service.is_excused)
             .filter_map(|service| Some((service, why(service)?)));
@@ -374,7 +430,7 @@ impl Services {
     }
 
     pub(super) fn is_critical(&self, id: u16) -> bool {
-        self.0.get(&id).is_some_and(|service| service.seen.critical)
+        self.by_id.get(&id).is_some_and(|service| service.seen.critical)
     }
 
     /// Describes a critical service that is not healthy.
@@ -414,14 +470,14 @@ impl Services {
 
     /// The unit's own alarm covers the critical services.
     pub(super) fn update_alarms(&self, policy: &UnitPolicy, step: &mut Step<'_>) {
-        for service in self.0.values() {
+        for service in self.by_id.values() {
             let path = service.path(policy);
             let what = format!("the health check of {path} takes more than {:?}", policy.health_timeout);
             let is_slow = service.seen.is_slow && service.runs();
             step.notices
                 .set_alarm(step.now, (Kind::UnitCheckSlow, &path), is_slow.then_some(what));
         }
-        for service in self.0.values().filter(|service| !service.seen.critical) {
+        for service in self.by_id.values().filter(|service| !service.seen.critical) {
             let path = service.path(policy);
             let what = service
                 .exhausted
@@ -453,6 +509,6 @@ impl Services {
             critical: service.seen.critical,
             services: Vec::new(),
         };
-        self.0.values().map(report).collect()
+        self.by_id.values().map(report).collect()
     }
 }

@@ -2,6 +2,8 @@
 //! What happens when it fails is decided in `recovery`.
 
 mod alarms;
+mod crashes;
+mod dependencies;
 mod hold;
 mod interventions;
 mod overload;
@@ -21,6 +23,8 @@ use super::step::Step;
 use super::unit::{AfterStop, Check, Outcome, Seen, State, UnitPolicy, UnitReport, Verb};
 use super::{Duty, Goal};
 use crate::clock::{BootMs, Now};
+use crashes::Crashes;
+use dependencies::Dependencies;
 use hold::Freezer;
 use holdfast_status::Kind;
 use holdfast_status::internal::{Fault, UnitState};
@@ -59,22 +63,36 @@ struct Job {
 struct Episode {
     probe: Option<Job>,
     probed: Option<BootMs>,
+    /// The dependencies were healthy when that question was asked.
+    is_probe_fair: bool,
+    /// They were so for the latest answer, and have been since it came.
+    was_probed_fairly: bool,
     /// The latest answer that said something about the unit.
     seen: Option<Seen>,
+    /// Why the unit is not running, if that answer was certain of it.
+    death: Option<String>,
+    /// The unit's own kind has reported it up.
+    was_up: bool,
+    /// How its program has last ended, with its last output.
+    last_error: Option<String>,
     /// Consecutive failed checks.
     failures: u32,
     /// Since when the probes have failed although the unit has calls.
     overloaded_since: Option<BootMs>,
     /// The unit answers 503 and has calls.
     is_busy: bool,
+    /// Since when the unit has not passed its probes, if it has answered 503 while its calls could not be counted.
+    refusing_since: Option<BootMs>,
     /// When and why the start failed.
     start_error: Option<(BootMs, String)>,
     /// When a failed unit is retried, or a stop or kill repeated.
     again_at: Option<BootMs>,
     /// The stop interrupted a start.
     start_interrupted: bool,
-    /// systemd has started the unit again, so it fails instead of being slow.
-    has_crashed: bool,
+    /// This start follows a crash that has used a restart of the budget.
+    is_restart_counted: bool,
+    /// Until then, a unit that has crashed without a budget stays failed even if it is back.
+    fails_until: Option<BootMs>,
     /// Writes have failed for lack of space during this start, and work again.
     has_lacked_space: bool,
 }
@@ -97,6 +115,8 @@ pub(super) struct Track {
     start_limit: StartLimit,
     restarts: Restarts,
     revivals: Restarts,
+    crashes: Crashes,
+    dependencies: Dependencies,
     /// Why the unit used up its restarts. It stays set through the retries, until the unit is healthy.
     exhausted: Option<String>,
     /// The agent stopped the unit, or an operator asked for a start, so it starts even during maintenance.
@@ -129,6 +149,8 @@ impl Track {
             start_limit: StartLimit::default(),
             restarts: Restarts::new(policy.restarts, policy.restart_window),
             revivals: Restarts::new(recovery::REVIVALS, policy.restart_window),
+            crashes: Crashes::default(),
+            dependencies: Dependencies::default(),
             exhausted: None,
             start_due: false,
             is_restart_ordered: false,
@@ -311,30 +333,50 @@ impl Track {
     pub(super) fn hear(&mut self, now: Now, job: u64, outcome: Outcome, notices: &mut Notices) {
         if let Outcome::Freezer(outcome) = outcome {
             self.hear_freezer(now, job, outcome);
-        } else if self.job.take_if(|running| running.id == job).is_some() {
-            self.hear_job(now, outcome);
+        } else if let Some(ended) = self.job.take_if(|running| running.id == job) {
+            self.hear_job(now, ended.verb, outcome);
         } else if self.episode.probe.take_if(|running| running.id == job).is_some() {
-            let check = match outcome {
-                Outcome::Observed(observation) => observation.verdict(&self.policy),
-                Outcome::Checked(check) => check,
-                Outcome::Seen(seen) => seen.into(),
-                Outcome::Services { seen, services } => Check {
-                    services,
-                    ..seen.into()
-                },
-                _ => return,
-            };
-            self.observe_interventions(&check, now);
-            self.observe_freezer(&check);
-            self.episode.has_crashed |= check.has_crashed;
-            let (has_calls, seen) = (check.has_calls, self.combine(now.boot, job, check));
-            if !self.discount(now, &seen) {
-                self.hear_seen(now, seen, notices);
-                self.spare_calls(now, has_calls);
+            if let Some(check) = self.verdict(outcome) {
+                self.hear_answer(now, job, check, notices);
             }
         } else {
             self.services.restarted(job, self.next_job);
         }
+    }
+
+    /// Returns `None` for an outcome that answers no question.
+    fn verdict(&mut self, outcome: Outcome) -> Option<Check> {
+        match outcome {
+            Outcome::Observed(observation) => {
+                self.episode.was_up |= observation.is_up();
+                Some(observation.verdict(&self.policy, self.episode.was_up))
+            }
+            Outcome::Checked(check) => Some(check),
+            Outcome::Seen(seen) => Some(seen.into()),
+            Outcome::Services { seen, services } => Some(Check {
+                services,
+                ..seen.into()
+            }),
+            _ => None,
+        }
+    }
+
+    fn hear_answer(&mut self, now: Now, job: u64, mut check: Check, notices: &mut Notices) {
+        self.observe_interventions(&check, now);
+        self.observe_freezer(&check);
+        if self.hear_ends(now, &check.ends, notices) {
+            return;
+        }
+        let is_fair = self.episode.is_probe_fair;
+        let has_calls = check.has_calls;
+        let are_calls_unknown = check.are_calls_unknown;
+        self.episode.death = check.death.take();
+        let seen = self.combine(now.boot, job, check);
+        if !self.discount(now, &seen) {
+            self.hear_seen(now, seen, notices);
+            self.spare_calls(now, has_calls, are_calls_unknown);
+        }
+        self.episode.was_probed_fairly = is_fair;
     }
 
     /// Passes the parts of a check on, and returns the state of the unit as a whole.
@@ -344,6 +386,7 @@ impl Track {
         self.engine_down = check.engine_error.map(|why| (since, why));
         // While a job prepares the containers, they look dead.
         if self.job.is_none() && !check.services.is_empty() {
+            self.services.may_begin_count = self.may_begin_count();
             self.services
                 .observe(&self.policy, job, check.services, &self.probes, now);
         }
@@ -357,7 +400,7 @@ impl Track {
         }
     }
 
-    fn hear_job(&mut self, now: Now, outcome: Outcome) {
+    fn hear_job(&mut self, now: Now, verb: Verb, outcome: Outcome) {
         self.services.excuse(now.boot);
         if self.state == State::Stopping {
             let again = match outcome {
@@ -369,6 +412,10 @@ impl Track {
         match outcome {
             Outcome::StartFailed(why) if self.state == State::Starting => {
                 self.episode.start_error = Some((now.boot, why));
+            }
+            // A start command that ran in the foreground has ended.
+            Outcome::StartFailed(why) if verb == Verb::Start && self.state == State::Healthy => {
+                self.episode.last_error = Some(why);
             }
             Outcome::Stopped(Err(why)) | Outcome::Killed(Err(why)) => self.detail = why,
             _ => {}
@@ -424,14 +471,21 @@ impl Track {
                 self.services.reset_budgets();
             }
         }
-        if self.state != state {
-            self.since = now;
-            self.judged_from = now.boot;
-            self.episode = Episode::default();
-            self.start_limit.begin();
+        if state == State::Stopped {
+            self.crashes.forget_uncounted();
         }
-        self.state = state;
+        if self.state != state {
+            self.begin_episode(now, state);
+        }
         self.detail = detail.into();
+    }
+
+    fn begin_episode(&mut self, now: Now, state: State) {
+        self.state = state;
+        self.since = now;
+        self.judged_from = now.boot;
+        self.episode = Episode::default();
+        self.start_limit.begin();
     }
 
     fn begin_planned_stop(&mut self, after: AfterStop, detail: &str, step: &mut Step<'_>) {
@@ -474,6 +528,7 @@ impl Track {
         if !is_waiting && !is_early {
             self.episode.probe = Some(issue(self.id, &mut self.next_job, verb, step));
             self.episode.probed = Some(now);
+            self.episode.is_probe_fair = self.dependencies == Dependencies::Healthy;
         }
     }
 

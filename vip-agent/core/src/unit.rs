@@ -146,15 +146,44 @@ pub struct Check {
     /// What has caused each of these failures, in the same order. The unit is the cause of one without an entry.
     #[doc(hidden)]
     pub causes: Vec<ProbeCause>,
-    /// The unit's process has ended, and systemd is about to start it again.
+    /// Why the unit is not running, if it is certain that nothing is about to start it.
     #[doc(hidden)]
-    pub has_crashed: bool,
+    pub death: Option<String>,
+    #[doc(hidden)]
+    pub ends: Ends,
     pub services: Vec<ServiceSeen>,
     /// Why Docker or systemd does not answer. The rest then comes from the kernel.
     pub engine_error: Option<String>,
     /// The unit has reported calls. It is asked only if a probe fails or is slow.
     pub has_calls: bool,
+    /// The unit has no `calls_command`, or that has given no count.
+    #[doc(hidden)]
+    pub are_calls_unknown: bool,
     pub intervention: Option<Intervention>,
+}
+
+/// How often a unit's program has ended although nobody had asked systemd or the agent for that.
+///
+/// These are totals since the agent has known the unit, so a check that is lost or out of date loses no crash.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Ends {
+    /// The ends by a signal or with an error.
+    pub crashes: u64,
+    /// The orderly ends.
+    pub exits: u64,
+    /// Describes the last end.
+    pub why: String,
+}
+
+impl Ends {
+    pub fn record(&mut self, is_crash: bool, why: String) {
+        if is_crash {
+            self.crashes += 1;
+        } else {
+            self.exits += 1;
+        }
+        self.why = why;
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -187,10 +216,12 @@ impl From<Seen> for Check {
             seen,
             probes: Vec::new(),
             causes: Vec::new(),
-            has_crashed: false,
+            death: None,
+            ends: Ends::default(),
             services: Vec::new(),
             engine_error: None,
             has_calls: false,
+            are_calls_unknown: false,
             intervention: None,
         }
     }

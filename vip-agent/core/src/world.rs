@@ -52,8 +52,7 @@ pub(super) struct World {
     pub(super) began_empty: bool,
     pub(super) mount_is_scanned: bool,
     pub(super) is_full: bool,
-    /// systemd has restarted each unit automatically.
-    pub(super) has_crashed: bool,
+    pub(super) are_calls_unknown: bool,
     pub(super) is_engine_down: bool,
     /// What systemd reports about each unit.
     pub(super) interventions: Vec<Option<Intervention>>,
@@ -141,7 +140,7 @@ impl World {
             began_empty: false,
             mount_is_scanned: false,
             is_full: false,
-            has_crashed: false,
+            are_calls_unknown: false,
             is_engine_down: false,
             interventions: vec![None; units],
             frozen: vec![false; units],
@@ -453,7 +452,6 @@ impl World {
                     .any(|it| it.is_hung && probe.service.as_ref() == Some(&it.seen.name))
         };
         Check {
-            seen: Seen::Healthy,
             probes: self
                 .probes
                 .iter()
@@ -461,10 +459,10 @@ impl World {
                 .collect(),
             services: self.services.iter().map(|it| it.seen.clone()).collect(),
             engine_error: self.is_engine_down.then(|| "no answer".to_owned()),
-            intervention: None,
             has_calls: self.has_calls,
             causes: vec![self.cause.clone(); self.probes.len()],
-            has_crashed: self.has_crashed,
+            are_calls_unknown: self.are_calls_unknown,
+            ..Seen::Healthy.into()
         }
     }
 

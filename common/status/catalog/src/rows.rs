@@ -574,7 +574,7 @@ catalog! {
         marks: [Takeover],
     }
     UnitRestarted, UNIT_RESTARTED = "unit-restarted", Pbx, Info {
-        text: "The unit was restarted in place.",
+        text: "The unit has crashed, or was restarted in place.",
         advice: "Read its log for the cause.",
     }
     UnitStateUnknown, UNIT_STATE_UNKNOWN = "unit-state-unknown", Pbx, Alarm {
@@ -696,7 +696,7 @@ catalog! {
         }
     }
     UnitOverloaded, UNIT_OVERLOADED = "unit-overloaded", Pbx, Alarm {
-        text: "A unit fails a probe but still has calls. It is restarted when they end, or after `health_overload_ms` unless it answers 503.",
+        text: "A unit answers 503, or fails a probe while it has calls. Its [restart waits](pressure.md#a-busy-pbx), because that would end the calls.",
         advice: "Look for the cause of the load. `holdfast pbx restart` restarts the PBX now, and ends its calls.",
         marks: [ExplainsUnit],
     }
@@ -714,9 +714,9 @@ catalog! {
         advice: "Nothing is restarted while the unit's probes pass. Check the server's load and the container's log.",
     }
     UnitCheckFailed, UNIT_CHECK_FAILED = "unit-check-failed", Pbx, Alarm {
-        text: "The unit's `check_command` has found something that a failover needs, such as a \
+        text: "The unit's `check_command` has found a problem, such as a database without a free connection or a wrong \
             [setting of FreeSWITCH](freeswitch.md#settings). The PBX is not restarted or moved for it.",
-        advice: "Make that change on the active node.",
+        advice: "Correct that on the active node.",
         marks: [NoObjection],
     }
     UnitLocalData, UNIT_LOCAL_DATA = "unit-local-data", Pbx, Alarm {

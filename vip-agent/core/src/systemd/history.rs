@@ -3,8 +3,13 @@
 //! 1. A job that takes a running service down is a stop, or an update's if a package's script has asked for it.
 //! 2. A job that is under way, or has brought the service up, is a restart.
 //! 3. The jobs of this agent and those of `Restart=` are neither, and nor is a reload or a start that was skipped.
+//! 4. A service that goes down without such a job, or in the start that a job has made, has ended by itself. That is a
+//!    crash if systemd's result is a failure, unless this agent has killed it.
 
 use crate::unit::Intervention;
+
+/// Nobody takes the ends of a service that is no unit, such as Docker's.
+const ENDS_MAX: usize = 1000;
 
 /// Who has asked for a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -17,11 +22,43 @@ pub enum Asker {
     Operator,
 }
 
+/// The properties of a service that tell how its last run has ended.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceResult {
+    /// The property `Result`, such as `success`, `exit-code` or `signal`.
+    pub result: String,
+    /// The exit code or the signal of the main process. It is 0 if another command of the service has failed.
+    pub status: i32,
+}
+
+impl ServiceResult {
+    fn describe(&self) -> String {
+        match (self.result.as_str(), self.status) {
+            ("success", _) => "has exited".to_owned(),
+            ("exit-code", code @ 1..) => format!("has exited with code {code}"),
+            ("signal" | "core-dump", signal @ 1..) => format!("was ended by signal {signal}"),
+            (result, _) => format!("has failed with the result `{result}`"),
+        }
+    }
+}
+
+/// An end of the service that nobody has requested.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct End {
+    pub is_crash: bool,
+    /// Continues a sentence that begins with the service's name.
+    pub what: String,
+    /// The `InvocationID` of the run that has ended, in hexadecimal.
+    pub invocation: String,
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Job {
     id: u32,
     asker: Asker,
     found_it_down: bool,
+    /// The service has had no process at some time during this job, so the job can only be starting it now.
+    has_seen_it_dead: bool,
     is_reload: bool,
     is_skipped: bool,
 }
@@ -41,6 +78,18 @@ pub struct History {
     pub starts: u64,
     /// The last job that found the service down and left it so, until it is taken.
     pub idle_job: Option<u32>,
+    /// The service is neither down nor waiting for its `RestartSec=`.
+    is_alive: bool,
+    /// This agent has killed the present run.
+    is_killed: bool,
+    result: ServiceResult,
+    invocation: String,
+    /// The property `NRestarts`.
+    restart_count: u32,
+    /// The service was alive when the signals were interrupted, and its count of restarts has not been heard since.
+    may_have_missed_end: bool,
+    /// The ends that have not been taken yet.
+    ends: Vec<End>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,13 +118,71 @@ impl History {
 
     /// Signals may have been missed.
     pub fn interrupt(&mut self) {
-        (self.state, self.job) = (None, None);
+        self.state = None;
+        self.job = None;
+        self.may_have_missed_end |= std::mem::take(&mut self.is_alive);
+    }
+
+    /// systemd announces this before the state that it explains.
+    pub fn hear_result(&mut self, result: ServiceResult) {
+        self.result = result;
+    }
+
+    pub fn hear_invocation(&mut self, invocation: String) {
+        self.invocation = invocation;
+    }
+
+    /// The count is the only trace of a crash whose signals were missed.
+    pub fn hear_restart_count(&mut self, count: u32) {
+        if std::mem::take(&mut self.may_have_missed_end) {
+            for _ in self.restart_count..count {
+                self.ends.push(End {
+                    is_crash: true,
+                    what: "was restarted by systemd".to_owned(),
+                    invocation: self.invocation.clone(),
+                });
+            }
+        }
+        self.restart_count = count;
+    }
+
+    /// Call this before the agent kills the service, which systemd cannot tell from a crash.
+    pub fn expect_kill(&mut self) {
+        self.is_killed = true;
+    }
+
+    pub fn take_ends(&mut self) -> Vec<End> {
+        std::mem::take(&mut self.ends)
+    }
+
+    /// Applies rule 4.
+    fn follow_life(&mut self, state: &str, detail: &str) {
+        // With `RestartMode=direct`, a crashed service goes straight to `auto-restart`.
+        let is_alive = !super::is_down(state) && !detail.starts_with("auto-restart");
+        let was_alive = std::mem::replace(&mut self.is_alive, is_alive);
+        if is_alive {
+            self.is_killed &= was_alive;
+            return;
+        }
+        let is_requested = self.job.is_some_and(|job| !job.has_seen_it_dead && !job.is_reload);
+        if let Some(job) = &mut self.job {
+            job.has_seen_it_dead = true;
+        }
+        let is_skipped = self.result.result == "exec-condition";
+        if was_alive && !is_requested && !is_skipped && !self.is_killed && self.ends.len() < ENDS_MAX {
+            self.ends.push(End {
+                is_crash: self.result.result != "success",
+                what: self.result.describe(),
+                invocation: self.invocation.clone(),
+            });
+        }
     }
 
     pub fn hear_state(&mut self, state: &str, detail: &str) {
         if let Some(job) = &mut self.job {
             job.is_reload |= state == "reloading";
         }
+        self.follow_life(state, detail);
         let state = match state {
             _ if super::is_down(state) => State::Down,
             _ if super::is_up(state) => State::Up,
@@ -99,6 +206,7 @@ impl History {
             id,
             asker,
             found_it_down,
+            has_seen_it_dead: !self.is_alive,
             is_reload: false,
             is_skipped: false,
         });
@@ -163,22 +271,70 @@ mod tests {
     use Intervention::{Restart, Stop, Update};
 
     /// Plays signals on a running service, and returns what each `?` reports. Job 9 is the agent's own.
-    fn play(signals: &str) -> Vec<Option<Intervention>> {
-        let (mut history, mut reports) = (History::default(), Vec::new());
+    fn play_on(history: &mut History, signals: &str) -> Vec<Option<Intervention>> {
+        let mut reports = Vec::new();
         history.adopt("active", "running", None);
         for word in signals.split(' ') {
             match word.split_once(':').map(|(kind, id)| (kind, id.parse().unwrap())) {
                 Some(("job", id)) => history.hear_job(id, Asker::Anybody),
                 Some(("package", id)) => history.hear_job(id, Asker::Package),
                 Some(("operator", id)) => history.hear_job(id, Asker::Operator),
+                Some(("restarts", count)) => history.hear_restart_count(count),
                 Some((result, id)) => history.hear_end(id, result),
                 None if word == "?" => reports.push(history.report(|id| id == 9)),
                 None if word == "skip" => history.hear_skip(),
+                None if word == "kill" => history.expect_kill(),
+                None if word == "gap" => history.interrupt(),
                 None if word == "auto-restart" => history.hear_state("activating", word),
+                None if word.starts_with('=') => history.hear_result(ServiceResult {
+                    result: word[1..].to_owned(),
+                    status: 0,
+                }),
                 None => history.hear_state(word, ""),
             }
         }
         reports
+    }
+
+    fn play(signals: &str) -> Vec<Option<Intervention>> {
+        play_on(&mut History::default(), signals)
+    }
+
+    #[test]
+    fn only_an_end_that_nobody_has_requested_is_recorded() {
+        const CRASH: bool = true;
+        const EXIT: bool = false;
+        for (signals, expected) in [
+            (
+                "=signal failed auto-restart job:1 inactive activating active done:1",
+                &[CRASH][..],
+            ),
+            ("=signal auto-restart job:1 activating active done:1", &[CRASH]),
+            ("=success inactive auto-restart", &[EXIT]),
+            (
+                "=signal failed auto-restart job:1 activating failed failed:1",
+                &[CRASH, CRASH],
+            ),
+            ("job:1 reloading =core-dump failed failed:1", &[CRASH]),
+            // A stop that fails is still requested, but the failure of the start that follows is not.
+            ("job:1 deactivating =timeout failed done:1", &[]),
+            (
+                "job:1 deactivating =timeout failed activating =exit-code failed failed:1",
+                &[CRASH],
+            ),
+            (
+                "job:1 deactivating inactive activating =exec-condition inactive done:1",
+                &[],
+            ),
+            ("kill =signal failed job:9 activating active done:9 failed", &[CRASH]),
+            ("restarts:2 gap active restarts:2 restarts:3", &[]),
+            ("restarts:2 gap active restarts:3", &[CRASH]),
+        ] {
+            let mut history = History::default();
+            play_on(&mut history, signals);
+            let ends: Vec<bool> = history.take_ends().iter().map(|end| end.is_crash).collect();
+            assert_eq!(ends, expected, "{signals}");
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 mod history;
 
-pub use history::{Asker, History};
+pub use history::{Asker, End, History, ServiceResult};
 
 use crate::observation::Reported;
 use crate::unit::Seen;
@@ -39,6 +39,11 @@ impl Reading {
     pub fn report(&self, service: &str) -> Reported {
         if self.is_up() {
             Reported::Seen(Seen::Healthy)
+        } else if self.stays_down() {
+            Reported::Dead(format!(
+                "systemd reports that {service} is {}; see `systemctl status {service}`",
+                self.state
+            ))
         } else if self.is_down() {
             Reported::Seen(Seen::NotRunning)
         } else {

@@ -2,7 +2,10 @@
 //!
 //! 1. while the unit answers 503 and reports calls;
 //! 2. while the kernel refuses them, if the unit has come up or reports calls;
-//! 3. for up to `health_overload` while the unit reports calls, whatever the failure is.
+//! 3. for up to `health_overload` while the unit reports calls, whatever the failure is;
+//! 4. for up to `REFUSAL_PATIENCE` while it answers 503, if it has come up and its calls cannot be counted.
+
+use std::time::Duration;
 
 use holdfast_status::Kind;
 
@@ -11,9 +14,11 @@ use crate::Goal;
 use crate::clock::Now;
 use crate::unit::{ProbeCause, State};
 
+const REFUSAL_PATIENCE: Duration = Duration::from_secs(10 * 60);
+
 impl Track {
     /// Takes back the failure that a check has just counted.
-    pub(super) fn spare_calls(&mut self, now: Now, has_calls: bool) {
+    pub(super) fn spare_calls(&mut self, now: Now, has_calls: bool, are_calls_unknown: bool) {
         let is_explained = self.probes.counted_causes().all(|cause| match cause {
             ProbeCause::Busy => has_calls,
             ProbeCause::Kernel(_) => has_calls || self.state == State::Healthy,
@@ -29,7 +34,10 @@ impl Track {
         self.episode.is_busy = is_explained && self.probes.counted_causes().any(|it| *it == ProbeCause::Busy);
         let is_spared = if is_explained {
             self.episode.overloaded_since = None;
+            self.episode.refusing_since = None;
             self.probes.counted_failure().is_some()
+        } else if are_calls_unknown && self.is_refusing() {
+            now.since(*self.episode.refusing_since.get_or_insert(now)) < REFUSAL_PATIENCE
         } else {
             let limit = self.policy.health_overload.filter(|_| has_calls);
             limit.is_some_and(|limit| now.since(*self.episode.overloaded_since.get_or_insert(now)) < limit)
@@ -40,6 +48,15 @@ impl Track {
         }
     }
 
+    /// Returns true if everything that fails a probe has come up, and still answers.
+    fn is_refusing(&self) -> bool {
+        let have_come_up = self.probes.counted_subjects().all(|subject| match subject {
+            Some(service) => self.services.has_come_up(service),
+            None => self.state == State::Healthy,
+        });
+        have_come_up && self.probes.counted_causes().all(|cause| *cause != ProbeCause::Unit)
+    }
+
     pub(super) fn alarm_overload(&self, step: &mut Step<'_>) {
         let name = &self.policy.name;
         let limit = self.episode.overloaded_since.and(self.policy.health_overload);
@@ -47,6 +64,9 @@ impl Track {
         let what = why.and_then(|why| match limit {
             Some(limit) => Some(format!(
                 "unit {name} has calls but fails a probe, so its restart waits for up to {limit:?}: {why}"
+            )),
+            None if self.episode.refusing_since.is_some() && self.is_refusing() => Some(format!(
+                "unit {name} refuses requests and may have calls, so its restart waits for up to ten minutes: {why}"
             )),
             None => self
                 .episode

@@ -1,8 +1,9 @@
 //! The restart policy for a unit that should run. docs/units.md has the same rules as a table.
 //!
-//! A unit has a fault when it is dead, fails `health_failures` checks in a row, or does not become healthy within its
-//! start timeout. It is then restarted at once, up to `restarts` times within the restart window. After that it has
-//! failed: it is retried with a growing delay, and if it is critical, `Pbx` asks for the role to be moved.
+//! A unit has a fault when it is dead, even during its start, fails `health_failures` checks in a row, or does not become
+//! healthy within its start timeout. It is then restarted at once, up to `restarts` times within the restart window. After
+//! that it has failed: it is retried with a growing delay, and if it is critical, `Pbx` asks for the role to be moved.
+//! `crashes` and `dependencies` add their own rules.
 
 use holdfast_status::Kind;
 
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use super::{PATROL_ACTIVE, POLL, Step, Track, UNKILLABLE_AFTER, issue};
 use crate::clock::{BootMs, Now};
+use crate::mutation::Mutation;
 use crate::probes::Remedy;
 use crate::services::Action;
 use crate::start_limit::StartLimit;
@@ -43,6 +45,7 @@ pub(crate) struct Context {
 impl Track {
     pub(crate) fn run(&mut self, context: Context, step: &mut Step<'_>) {
         self.follow_interventions(step.now);
+        self.follow_dependencies(context);
         let may_start = context.may_start && (self.start_due || !context.maintenance) && !self.is_kept_down();
         let is_restart_ordered = std::mem::take(&mut self.is_restart_ordered);
         match self.state {
@@ -84,15 +87,26 @@ impl Track {
             let ordered = self.services.take_ordered(now);
             self.carry_out(ordered, step);
         }
+        self.resume_after_crash(step.now);
+        self.services.report_crashes(context.maintenance, &self.policy, step);
         if context.maintenance {
+            self.crashes.forget_uncounted();
             if self.has_ended() && (self.state == State::Failed || self.fault(now).is_some()) {
+                if let (State::Healthy, Some(why)) = (self.state, &self.episode.last_error) {
+                    self.report_crash(step.now, 1, why, step.notices);
+                }
                 self.start_due = false;
                 return self.enter(step.now, State::Stopped, "");
             }
-        } else if !context.dependencies_up || is_upgrading {
-            // Restarting it would not help. It gets a new grace period once the others are back.
-            (self.judged_from, self.episode.failures) = (now, 0);
+        } else if is_upgrading {
+            // Restarting it would not help. It gets a new grace period when the upgrade has ended.
+            self.judged_from = now;
+            self.episode.failures = 0;
             self.services.excuse(now);
+            self.crashes.forget_uncounted();
+        } else if !context.dependencies_up {
+            self.wait_for_dependencies(now);
+            self.crashes.count_as_one();
         } else if self.engine_down.is_none() {
             self.repair(context, step);
         }
@@ -110,12 +124,20 @@ impl Track {
     /// Restarts as little as the faults allow: single services first, and then the whole unit.
     fn repair(&mut self, context: Context, step: &mut Step<'_>) {
         let now = step.now.boot;
+        if context.dependency_suspect || self.is_down_on_purpose() {
+            self.crashes.count_as_one();
+        } else {
+            self.count_crashes(step);
+        }
         let is_down = self.episode.start_error.is_some() || (self.state != State::Starting && self.has_ended());
         if self.job.is_none() && !is_down {
             if context.dependency_suspect {
-                self.services.excuse(now);
+                self.services.excuse_starts(now);
             }
-            let actions = self.services.supervise(&self.policy, &mut self.probes, step);
+            let may_blame_probes = self.may_blame_probes();
+            let actions = self
+                .services
+                .supervise(&self.policy, &mut self.probes, may_blame_probes, step);
             self.carry_out(actions, step);
             if self.services.awaited().is_some() {
                 // The unit's own probes may be testing that service, which has its own timeout.
@@ -126,15 +148,19 @@ impl Track {
             self.restart("the disk was full during its start", step);
             self.restarts.reset();
         } else if self.state == State::Failed {
-            if self.episode.again_at.is_none_or(|at| now >= at) && self.remedy() == Remedy::Restart {
+            let is_due = self.episode.again_at.is_none_or(|at| now >= at) && self.episode.fails_until.is_none();
+            if is_due && self.remedy() == Remedy::Restart {
                 self.restart(&self.detail.clone(), step);
             }
-        } else if let Some(why) = self
-            .fault(now)
-            .filter(|_| self.has_ended() || !context.dependency_suspect)
-        {
+        } else if let Some(why) = self.fault(now).filter(|_| self.is_own_fault(context)) {
             self.recover(&why, step);
         }
+    }
+
+    /// Returns false if a dependency may have caused the unit's fault.
+    fn is_own_fault(&self, context: Context) -> bool {
+        let rests_on_probes = self.state == State::Healthy && !self.is_broken();
+        self.has_ended() || (!context.dependency_suspect && (!rests_on_probes || self.may_blame_probes()))
     }
 
     fn carry_out(&mut self, actions: Vec<Action>, step: &mut Step<'_>) {
@@ -167,6 +193,7 @@ impl Track {
             (State::Starting, Some((at, why))) => {
                 (!self.can_revive(now) || now.since(*at) >= REVIVE_AFTER_START).then(|| why.clone())
             }
+            (State::Starting, None) if self.has_died_in_start() => Some(self.detail.clone()),
             (State::Starting, None) if now.since(self.judged_from) >= timeout => {
                 Some(format!("not healthy within {timeout:?} of its start: {}", self.detail))
             }
@@ -181,7 +208,10 @@ impl Track {
     fn recover(&mut self, why: &str, step: &mut Step<'_>) {
         let remedy = self.remedy();
         let (now, name) = (step.now.boot, &self.policy.name);
-        if remedy == Remedy::Nothing {
+        if self.episode.is_restart_counted && (self.has_ended() || self.episode.start_error.is_some()) {
+            // Nothing else has restarted the unit after its crash.
+            self.begin_restart(why, step);
+        } else if remedy == Remedy::Nothing {
             (self.judged_from, self.episode.failures) = (now, 0);
         } else if remedy == Remedy::Restart && self.can_revive(now) {
             let what = format!("unit {name} was unhealthy, and its `revive` command was run: {why}");
@@ -209,16 +239,30 @@ impl Track {
             if self.has_live_start() {
                 self.start_limit.double();
             }
-            let (seen, start_error) = (self.episode.seen.take(), self.episode.start_error.take());
-            self.exhausted = Some(why.to_owned());
-            self.enter(step.now, State::Failed, why);
-            (self.episode.seen, self.episode.start_error) = (seen, start_error);
-            self.episode.again_at = Some(self.restarts.back_off(now));
+            self.fail(why, step.now);
         }
+    }
+
+    /// Gives the unit up until its next retry.
+    pub(super) fn fail(&mut self, why: &str, now: Now) {
+        let seen = self.episode.seen.take();
+        let start_error = self.episode.start_error.take();
+        let last_error = self.episode.last_error.take();
+        self.exhausted = Some(why.to_owned());
+        self.enter(now, State::Failed, why);
+        // A failed start stays the reason, whatever later checks say about the stopped unit.
+        self.episode.last_error = last_error.or_else(|| Some(start_error.as_ref()?.1.clone()));
+        self.episode.seen = seen;
+        self.episode.start_error = start_error;
+        self.episode.again_at = Some(self.restarts.back_off(now.boot));
     }
 
     fn restart(&mut self, why: &str, step: &mut Step<'_>) {
         self.restarts.record(step.now.boot);
+        self.begin_restart(why, step);
+    }
+
+    fn begin_restart(&mut self, why: &str, step: &mut Step<'_>) {
         // A restart that has begun is completed, even if maintenance begins meanwhile.
         self.start_due = true;
         self.begin_stop(Verb::Abort, &format!("being restarted: {why}"), step);
@@ -228,18 +272,28 @@ impl Track {
     pub(super) fn hear_check(&mut self, now: Now, seen: Seen) {
         match &seen {
             Seen::Running | Seen::Frozen | Seen::Unclear(_) => return,
+            // The role has yet to move for its crash.
+            Seen::Healthy | Seen::Unhealthy(_) if self.episode.fails_until.is_some() => {}
             Seen::Healthy => {
                 self.enter(now, State::Healthy, "");
                 (self.episode.failures, self.exhausted) = (0, None);
+                self.episode.last_error = None;
                 self.start_limit = StartLimit::default();
                 self.was_retried_for_space = false;
             }
-            Seen::NotRunning if self.state == State::Starting => self.detail = "not running yet".to_owned(),
-            Seen::NotRunning => self.detail = "it is not running".to_owned(),
+            Seen::NotRunning => {
+                let otherwise = match self.state {
+                    State::Starting => "not running yet",
+                    _ => "it is not running",
+                };
+                let known = self.episode.last_error.as_deref().or(self.episode.death.as_deref());
+                known.unwrap_or(otherwise).clone_into(&mut self.detail);
+            }
             Seen::Broken(why) => self.detail.clone_from(why),
             Seen::Unhealthy(why) => {
                 self.detail.clone_from(why);
-                if self.state == State::Healthy && now.boot.since(self.judged_from) >= self.policy.health_grace {
+                let is_judged = now.boot.since(self.judged_from) >= self.policy.health_grace;
+                if self.state == State::Healthy && is_judged && (self.episode.failures > 0 || self.may_begin_count()) {
                     self.episode.failures += 1;
                 }
             }
@@ -249,12 +303,17 @@ impl Track {
 
     /// Returns true for a start that may need nothing but time: its process or its start command still runs.
     pub(super) fn has_live_start(&self) -> bool {
-        let has_failed = self.episode.start_error.is_some() || self.episode.has_crashed || self.is_broken();
+        let has_failed = self.episode.start_error.is_some() || self.is_broken();
         self.state == State::Starting && !has_failed && (self.job.is_some() || !self.has_ended())
     }
 
     fn has_ended(&self) -> bool {
         self.episode.seen == Some(Seen::NotRunning)
+    }
+
+    /// While the start's job is under way, the unit may not have been launched yet.
+    fn has_died_in_start(&self) -> bool {
+        self.job.is_none() && self.has_ended() && self.episode.death.is_some() && !Mutation::DeadStartIsAwaited.is_on()
     }
 
     fn is_broken(&self) -> bool {
@@ -308,6 +367,7 @@ impl Track {
         self.restarts.reset();
         self.revivals.reset();
         self.services.reset_budgets();
+        self.crashes.forget_uncounted();
         self.exhausted = None;
     }
 

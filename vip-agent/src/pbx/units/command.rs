@@ -18,6 +18,7 @@ use tracing::info;
 use vip_agent_core::internal::{Observation, Reported};
 
 use super::kind::{self, Shared, UnitKind};
+use super::safe_asterisk::Scope;
 use super::sandbox::Sandbox;
 use super::setting::Setting;
 use crate::core::{Seen, Verb};
@@ -94,6 +95,13 @@ impl Command {
             .to_vec();
         words.extend_from_slice(stop);
         self.sandbox.run_outside(&words, &self.unit.environment, within).await
+    }
+
+    fn describe_death(&self) -> String {
+        match self.sandbox.output.last_line() {
+            Some(line) => format!("it is not running; last output: {line}"),
+            None => "it is not running".to_owned(),
+        }
     }
 
     async fn says_up(&self, status: &[String]) -> Result<bool> {
@@ -187,7 +195,7 @@ impl UnitKind for Command {
         if status.is_empty() {
             return match self.sandbox.cgroup.populated() {
                 true => Seen::Healthy.into(),
-                false => Seen::NotRunning.into(),
+                false => Reported::Dead(self.describe_death()).into(),
             };
         }
         let why = "its `status` command reports that it is not running".to_owned();
@@ -198,6 +206,10 @@ impl UnitKind for Command {
             Ok(false) => Seen::Unhealthy(why).into(),
             Err(error) => self.without_answer(&error),
         }
+    }
+
+    fn safe_asterisk_scope(&self) -> Option<Scope> {
+        self.sandbox.cgroup.directory().map(Scope::Cgroup)
     }
 
     /// A `kill` command shows that a part of the unit runs outside its cgroup.

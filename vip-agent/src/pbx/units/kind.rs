@@ -9,13 +9,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
 use holdfast_status::internal::Fault;
-use vip_agent_core::internal::Observation;
+use vip_agent_core::internal::{Ends, Observation};
 
 use super::command::Command;
 use super::compose::Compose;
 use super::freezer::Freezer;
 use super::ocf::Ocf;
 use super::ownership::Ownership;
+use super::safe_asterisk::Scope;
 use super::setting::Setting;
 use super::systemd::Service;
 use super::version::Version;
@@ -66,6 +67,11 @@ pub(super) trait UnitKind: Send + Sync {
     /// Adds what has happened to the unit. This is called last, so that it explains whatever else was observed.
     async fn add_history(&self, _observation: &mut Observation) {}
 
+    /// Returns where a `safe_asterisk` of this unit would run. This asks neither systemd nor Docker.
+    fn safe_asterisk_scope(&self) -> Option<Scope> {
+        None
+    }
+
     /// Notes that the unit is up and passes its probes.
     fn note_healthy(&self) {}
 
@@ -110,6 +116,8 @@ pub(super) struct Shared {
     pub(super) binds: Arc<Binds>,
     pub(super) cluster: Arc<ClusterView>,
     pub(super) version: Version,
+    /// Whoever looks for new ends holds the lock meanwhile, so that a check never misses one that another has found.
+    pub(super) ends: tokio::sync::Mutex<Ends>,
 }
 
 impl Shared {
@@ -123,6 +131,7 @@ impl Shared {
             binds: context.binds.clone(),
             cluster: context.cluster.clone(),
             version: Version::new(context.cluster.clone()),
+            ends: tokio::sync::Mutex::default(),
         }
     }
 }

@@ -20,6 +20,7 @@ mod reaper;
 mod reclaim;
 mod records;
 mod runner;
+mod safe_asterisk;
 mod sandbox;
 mod set;
 mod setting;

@@ -8,9 +8,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use holdfast_config::Unit;
 use tokio::sync::Mutex;
-use vip_agent_core::internal::Observation;
+use vip_agent_core::internal::{Observation, Reported};
 
 use super::kind::UnitKind;
+use super::safe_asterisk::Scope;
 use super::sandbox::Sandbox;
 use super::setting::Setting;
 use super::{Environment, UnitContext};
@@ -173,7 +174,15 @@ impl UnitKind for Ocf {
     }
 
     async fn observe(&self) -> Observation {
-        self.check().await.into()
+        match self.check().await {
+            // A `start` action returns only when the resource runs, so this is no start that lags.
+            Seen::NotRunning => Reported::Dead("it is not running".to_owned()).into(),
+            seen => seen.into(),
+        }
+    }
+
+    fn safe_asterisk_scope(&self) -> Option<Scope> {
+        self.sandbox.cgroup.directory().map(Scope::Cgroup)
     }
 
     async fn why_unavailable(&self) -> Option<String> {

@@ -14,6 +14,7 @@ use vip_agent_core::internal::{Calls, Observation, ProbeFailure};
 use super::compose::Compose;
 use super::freezer::Freezer;
 use super::kind::{self, Reporter, Shared, UnitKind};
+use super::safe_asterisk::{self, SafeAsterisk};
 use super::version::Phase;
 use super::{Environment, UnitContext, cgroup, lock, pid_files};
 use crate::core::{Outcome, Seen, Verb};
@@ -28,6 +29,7 @@ pub(crate) struct Runner {
     unit: Arc<Shared>,
     kind: Box<dyn UnitKind>,
     freezer: Freezer,
+    safe_asterisk: SafeAsterisk,
     /// True once it is known whether an earlier agent has left the unit frozen.
     is_adopted: AtomicBool,
     /// The answer of the last `calls_command` that has ended in time since the start.
@@ -49,6 +51,7 @@ impl Runner {
             kind: kind::of(unit, &shared, context),
             unit: shared,
             freezer: Freezer::default(),
+            safe_asterisk: SafeAsterisk::default(),
             is_adopted: AtomicBool::new(false),
             last_call_count: Mutex::default(),
             is_healthy: AtomicBool::new(false),
@@ -174,6 +177,7 @@ impl Runner {
 
     async fn observed(&self, mut observation: Observation) -> Outcome {
         self.kind.add_history(&mut observation).await;
+        observation.ends = self.unit.ends.lock().await.clone();
         Outcome::Observed(Box::new(observation))
     }
 
@@ -217,6 +221,12 @@ impl Runner {
         let mut observation = unit.ownership.ask(|| self.kind.observe(), Observation::is_up).await;
         if observation.reported.allows_probes() {
             self.probe(&mut observation).await;
+        }
+        if let Some(scope) = self.kind.safe_asterisk_scope() {
+            let mut ends = unit.ends.lock().await;
+            if self.safe_asterisk.has_crashed(scope).await {
+                ends.record(true, safe_asterisk::CRASH.to_owned());
+            }
         }
         if observation.is_up() && observation.passes() {
             unit.ownership.set_start_failed(false);

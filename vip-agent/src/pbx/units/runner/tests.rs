@@ -12,7 +12,7 @@ impl Runner {
         let Outcome::Observed(observation) = self.perform(verb).await else {
             panic!("{verb:?} is no question");
         };
-        observation.verdict(&UnitPolicy::named("pbx"))
+        observation.verdict(&UnitPolicy::named("pbx"), false)
     }
 
     async fn seen(&self) -> Seen {

@@ -7,7 +7,7 @@ use crate::pbx::probes;
 use crate::pbx::units::Environment;
 use crate::pbx::units::command::KILL_WITHIN;
 
-const SERVICE: &str = "freepbx.service";
+pub(super) const SERVICE: &str = "freepbx.service";
 const KILL: &str = "/usr/bin/pkill -KILL --ns 1 --nslist pid --exact safe_asterisk|asterisk";
 const NOTHING_MATCHED: i32 = 1;
 

@@ -2,6 +2,7 @@
 
 mod drop_ins;
 mod freepbx;
+mod journal;
 mod permit;
 mod requester;
 mod service;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use vip_agent_core::internal::systemd::{History, Reading};
+use vip_agent_core::internal::systemd::{End, History, Reading};
 use zbus::zvariant::DynamicType;
 use zbus::{Connection, Message, OwnedObjectPath, OwnedVariant};
 
@@ -247,8 +248,13 @@ impl Systemd {
         let path = self.path().await?.to_string();
         lock(&self.known_path).clone_from(&path);
         if signals::begin_history(&path) {
+            // A unit that is no service lacks this property.
+            let restart_count = self.property("Service", "NRestarts").await.ok();
             let reading = self.read().await?;
             signals::with_history(&path, |history| {
+                if let Some(count) = restart_count.and_then(|count| u32::try_from(count).ok()) {
+                    history.hear_restart_count(count);
+                }
                 history.adopt(&reading.state, &reading.detail, reading.job);
             });
         }
@@ -267,6 +273,11 @@ impl Systemd {
             _ => !self.has_lost_companion().await,
         };
         (is_requested && !is_shutting_down().await).then_some(found)
+    }
+
+    /// Returns the ends that nobody has requested, as far as their signals have been heard.
+    pub(super) fn take_ends(&self) -> Vec<End> {
+        signals::with_history(&lock(&self.known_path), History::take_ends).unwrap_or_default()
     }
 
     /// Notes that the present job is a start that will be skipped. It would otherwise look like a stop.
@@ -301,6 +312,7 @@ impl Systemd {
 
     /// All processes of the unit's cgroup by SIGKILL, then the word that it is to stay down, whatever its Restart= says.
     pub(crate) async fn kill(&self) -> Result<()> {
+        signals::with_history(&lock(&self.known_path), History::expect_kill);
         lock(&self.known_cgroup).iter().for_each(|it| cgroup::kill_all(it));
         let killed = self.manager("KillUnit", &(&self.unit, "all", libc::SIGKILL)).await;
         self.request("stop").await?;

@@ -13,6 +13,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, thread};
 
+use holdfast_system::systemctl;
 use tokio::net::UnixListener;
 
 use crate::pbx::units::lock;
@@ -87,7 +88,10 @@ fn remove(file: &Path) -> io::Result<()> {
     })
 }
 
-/// Does the helper's work, and returns a line for the journal. No service starts without an agent that could fence it.
+/// Does the helper's work, and returns a line for the journal.
+///
+/// No service starts without an agent that could fence it. Only a service that has crashed keeps its permit for its own
+/// `Restart=`, because that leaves no more running than there was before.
 pub fn before_start(service: &str) -> io::Result<String> {
     let permit = Permit::of(service);
     for _ in 0..CONNECT_ATTEMPTS {
@@ -97,6 +101,15 @@ pub fn before_start(service: &str) -> io::Result<String> {
             Err(_) => thread::sleep(CONNECT_EVERY),
         }
     }
+    if permit.file().exists() && is_restart_after_crash(service) {
+        return Ok(format!("{service} may start again after its crash"));
+    }
     permit.set(|| false)?;
     Ok(format!("{service} is skipped, because vip-agent does not answer"))
+}
+
+/// systemd counts a restart when it queues it, and keeps the result of the last run until the next one begins.
+fn is_restart_after_crash(service: &str) -> bool {
+    let has_restarted = systemctl::properties(service, "NRestarts").is_ok_and(|count| count != ["0"]);
+    has_restarted && systemctl::properties(service, "Result").is_ok_and(|result| result != ["success"])
 }

@@ -8,10 +8,12 @@ use async_trait::async_trait;
 use tracing::warn;
 use vip_agent_core::internal::Observation;
 
-use super::{Systemd, freepbx};
+use super::{Systemd, freepbx, journal};
 use crate::core::{Intervention, Seen};
 use crate::error::{Error, Result};
 use crate::pbx::units::kind::{Reporter, Shared, UnitKind};
+use crate::pbx::units::lock;
+use crate::pbx::units::safe_asterisk::Scope;
 use crate::pbx::units::version::Phase;
 
 pub(in crate::pbx::units) struct Service {
@@ -24,6 +26,21 @@ impl Service {
         Self {
             systemd: Systemd::new(service),
             unit,
+        }
+    }
+
+    /// Adds the ends that systemd has signalled to the unit's totals. The caller has just caught up with the signals.
+    async fn record_ends(&self) {
+        let service = &self.systemd.unit;
+        let mut totals = self.unit.ends.lock().await;
+        let ends = self.systemd.take_ends();
+        for end in &ends {
+            totals.record(end.is_crash, format!("{service} {}", end.what));
+        }
+        if let Some(last) = ends.last()
+            && let Some(output) = journal::last_output(service, &last.invocation).await
+        {
+            totals.why = format!("{}; last output: {output}", totals.why);
         }
     }
 
@@ -57,7 +74,21 @@ impl Service {
 impl UnitKind for Service {
     async fn start(&self) -> Result<()> {
         self.grant_permit()?;
-        self.systemd.start().await
+        let ends_before = {
+            let ends = self.unit.ends.lock().await;
+            ends.crashes + ends.exits
+        };
+        let result = self.systemd.start().await;
+        if !matches!(result, Err(Error::SystemdNotActive { .. })) {
+            return result;
+        }
+        // The program's own error says more than the service's state.
+        self.record_ends().await;
+        let ends = self.unit.ends.lock().await;
+        if ends.crashes + ends.exits == ends_before {
+            return result;
+        }
+        Err(Error::Unhealthy { what: ends.why.clone() })
     }
 
     /// systemd applies the service's own `TimeoutStopSec=`, and the core kills the service after the unit's timeout.
@@ -85,10 +116,7 @@ impl UnitKind for Service {
         if reading.is_up() {
             self.systemd.remember_cgroup().await;
         }
-        Observation {
-            has_crashed: reading.detail.starts_with("auto-restart"),
-            ..reading.report(&self.systemd.unit).into()
-        }
+        reading.report(&self.systemd.unit).into()
     }
 
     /// The kernel may still show that a service has ended while systemd does not answer.
@@ -112,6 +140,14 @@ impl UnitKind for Service {
         if observation.intervention == Some(Intervention::Restart) {
             observation.starting_for = self.systemd.starting_for().await;
         }
+        self.record_ends().await;
+    }
+
+    fn safe_asterisk_scope(&self) -> Option<Scope> {
+        if self.systemd.unit == freepbx::SERVICE {
+            return Some(Scope::Machine);
+        }
+        lock(&self.systemd.known_cgroup).clone().map(Scope::Cgroup)
     }
 
     /// A restart that ignores dependencies asks for no permit, so a service that runs must have one.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
-use vip_agent_core::internal::systemd::{Asker, History};
+use vip_agent_core::internal::systemd::{Asker, History, ServiceResult};
 use zbus::message::Type;
 use zbus::{Connection, MatchRule, Message, MessageStream, OwnedObjectPath, OwnedVariant};
 
@@ -94,10 +94,8 @@ async fn hear(signal: &Message) -> Option<()> {
         "PropertiesChanged" => {
             let path = header.path()?.as_str();
             with_history(path, |_| ())?;
-            let (_, mut changed, _): (String, HashMap<String, OwnedVariant>, Vec<String>) = body.deserialize().ok()?;
-            let mut text = |name| String::try_from(changed.remove(name)?).ok();
-            let (state, detail) = (text("ActiveState")?, text("SubState")?);
-            with_history(path, |history| history.hear_state(&state, &detail))
+            let (_, changed, _): (String, HashMap<String, OwnedVariant>, Vec<String>) = body.deserialize().ok()?;
+            with_history(path, |history| hear_properties(history, changed))
         }
         "JobNew" => {
             let (id, _, unit): (u32, OwnedObjectPath, String) = body.deserialize().ok()?;
@@ -118,6 +116,31 @@ async fn hear(signal: &Message) -> Option<()> {
         }
         _ => None,
     }
+}
+
+/// Each change of a service causes two signals: first one with the properties of the service, then one with the unit's.
+fn hear_properties(history: &mut History, mut changed: HashMap<String, OwnedVariant>) {
+    if let Some(result) = take(&mut changed, "Result") {
+        let status = take(&mut changed, "ExecMainStatus").unwrap_or(0);
+        history.hear_result(ServiceResult { result, status });
+    }
+    if let Some(count) = take(&mut changed, "NRestarts") {
+        history.hear_restart_count(count);
+    }
+    if let Some(id) = take::<Vec<u8>>(&mut changed, "InvocationID")
+        && let Ok(id) = <[u8; 16]>::try_from(id)
+    {
+        history.hear_invocation(format!("{:032x}", u128::from_be_bytes(id)));
+    }
+    if let Some(state) = take::<String>(&mut changed, "ActiveState")
+        && let Some(detail) = take::<String>(&mut changed, "SubState")
+    {
+        history.hear_state(&state, &detail);
+    }
+}
+
+fn take<T: TryFrom<OwnedVariant>>(properties: &mut HashMap<String, OwnedVariant>, name: &str) -> Option<T> {
+    properties.remove(name)?.try_into().ok()
 }
 
 /// Returns the path of a unit's object, as systemd derives it from the unit's name.

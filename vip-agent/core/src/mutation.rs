@@ -1,0 +1,30 @@
+//! Deliberate bugs that the model of supervision must find. They can be switched on only in this crate's tests.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mutation {
+    /// A crash does not count against the budget if systemd restarts the service.
+    CrashesAreFree,
+    /// The start that follows a crash is judged like a running unit.
+    NoGraceAfterCrash,
+    /// A service that has died in its start holds the node until the start timeout.
+    DeadStartIsAwaited,
+    /// A failing unit gets a new grace period and a new count when its dependency is back.
+    HangsAddUp,
+    /// A failing unit is restarted as soon as its dependency is back, without another probe.
+    NoProbeAfterDependency,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static ACTIVE: std::cell::Cell<Option<Mutation>> = const { std::cell::Cell::new(None) };
+}
+
+impl Mutation {
+    pub(crate) fn is_on(self) -> bool {
+        #[cfg(test)]
+        let active = ACTIVE.get();
+        #[cfg(not(test))]
+        let active = None;
+        active == Some(self)
+    }
+}

@@ -1,0 +1,120 @@
+//! Counts the crashes of a unit that systemd or `safe_asterisk` may restart before any check sees it down.
+//!
+//! 1. Every crash is an event. An orderly exit is none, unless it ends a start.
+//! 2. The start that follows a crash or an orderly exit has the time and the grace period of any other start.
+//! 3. Each crash uses one restart of the budget, except during maintenance. If nothing restarts the unit, the agent does,
+//!    and that is the same restart. All crashes while a dependency is down count as one.
+//! 4. A crash without a budget makes the unit fail for `FAILOVER_WITHIN`, however quickly it is back. Its start goes on.
+//! 5. A unit without a budget that dies in its start is stopped until its next retry.
+
+use std::time::Duration;
+
+use holdfast_status::Kind;
+
+use super::{Step, Track};
+use crate::Goal;
+use crate::clock::Now;
+use crate::mutation::Mutation;
+use crate::notices::Notices;
+use crate::unit::{Ends, State, Verb};
+
+/// The daemon has begun a failover by then, if a standby is better.
+const FAILOVER_WITHIN: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Crashes {
+    /// The totals in the latest check.
+    heard: Ends,
+    /// The crashes that have not been set against the budget yet.
+    uncounted: u64,
+    /// One of those has ended a start.
+    has_ended_a_start: bool,
+}
+
+impl Crashes {
+    pub(super) fn forget_uncounted(&mut self) {
+        self.uncounted = 0;
+        self.has_ended_a_start = false;
+    }
+
+    /// A crash may have been caused by something else that is down, and is then repeated until that is back.
+    pub(super) fn count_as_one(&mut self) {
+        self.uncounted = self.uncounted.min(1);
+        self.has_ended_a_start = false;
+    }
+}
+
+impl Track {
+    /// Returns true if the unit's program has ended since the last check. This check may then describe the old process.
+    pub(super) fn hear_ends(&mut self, now: Now, ends: &Ends, notices: &mut Notices) -> bool {
+        let crashes = ends.crashes.saturating_sub(self.crashes.heard.crashes);
+        let exits = ends.exits.saturating_sub(self.crashes.heard.exits);
+        if crashes + exits == 0 {
+            return false;
+        }
+        self.crashes.heard = ends.clone();
+        if self.goal == Goal::Kill || matches!(self.state, State::Unknown | State::Stopping | State::Killing) {
+            return false;
+        }
+        let was_starting = self.state == State::Starting || self.episode.fails_until.is_some();
+        let faults = if was_starting { crashes + exits } else { crashes };
+        if faults > 0 {
+            self.report_crash(now, faults, &ends.why, notices);
+        }
+        if self.state == State::Stopped {
+            return false;
+        }
+        if !Mutation::NoGraceAfterCrash.is_on() {
+            self.probes.forget();
+            self.begin_episode(now, State::Starting);
+        }
+        self.detail.clone_from(&ends.why);
+        self.episode.last_error = Some(ends.why.clone());
+        self.crashes.uncounted += faults;
+        self.crashes.has_ended_a_start |= faults > 1 || (faults > 0 && was_starting);
+        true
+    }
+
+    pub(super) fn report_crash(&self, now: Now, times: u64, why: &str, notices: &mut Notices) {
+        let name = &self.policy.name;
+        let what = match times {
+            1 => format!("unit {name} has crashed: {why}"),
+            _ => format!("unit {name} has crashed {times} times: {why}"),
+        };
+        notices.inform(now, (Kind::UnitRestarted, name), what);
+    }
+
+    /// Applies rules 3 to 5.
+    pub(super) fn count_crashes(&mut self, step: &mut Step<'_>) {
+        let now = step.now.boot;
+        let uncounted = self.crashes.uncounted;
+        let has_ended_a_start = self.crashes.has_ended_a_start;
+        self.crashes.forget_uncounted();
+        if uncounted == 0 || Mutation::CrashesAreFree.is_on() {
+            return;
+        }
+        let mut has_budget = self.exhausted.is_none();
+        for _ in 0..uncounted {
+            has_budget &= self.restarts.has_budget(now);
+            self.restarts.record(now);
+        }
+        if has_budget {
+            self.episode.is_restart_counted = true;
+            return;
+        }
+        self.fail(&self.crashes.heard.why.clone(), step.now);
+        if has_ended_a_start {
+            self.begin(Verb::Abort, step);
+        } else {
+            self.episode.fails_until = Some(now.plus(FAILOVER_WITHIN));
+        }
+    }
+
+    /// Ends the time of rule 4. A unit that nothing has restarted goes on waiting for its retry.
+    pub(super) fn resume_after_crash(&mut self, now: Now) {
+        let is_over = self.episode.fails_until.take_if(|until| now.boot >= *until).is_some();
+        if is_over && self.episode.death.is_none() {
+            self.enter(now, State::Starting, self.detail.clone());
+        }
+    }
+}

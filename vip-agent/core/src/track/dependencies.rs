@@ -1,0 +1,59 @@
+//! A unit may fail its probes only because a unit that it comes after does.
+//!
+//! 1. It is not restarted while such a dependency is down or fails a check.
+//! 2. If it passed its checks until the dependency went down, it gets a new grace period when that is back.
+//! 3. If it was failing already, it keeps its count, so that two hangs do not add up. It is restarted only after one whole
+//!    probe has failed with its dependencies healthy.
+
+use super::{Context, Track};
+use crate::clock::BootMs;
+use crate::mutation::Mutation;
+
+/// The state of the units that one unit comes after, taken together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Dependencies {
+    #[default]
+    Healthy,
+    /// The latest check of one has failed.
+    Suspect,
+    Down,
+}
+
+impl Track {
+    pub(super) fn follow_dependencies(&mut self, context: Context) {
+        let was_down = self.dependencies == Dependencies::Down;
+        self.dependencies = if !context.dependencies_up {
+            Dependencies::Down
+        } else if context.dependency_suspect {
+            Dependencies::Suspect
+        } else {
+            Dependencies::Healthy
+        };
+        if self.dependencies != Dependencies::Healthy {
+            self.episode.was_probed_fairly = false;
+        } else if was_down && (self.episode.failures > 0 || self.services.is_any_failing()) {
+            // The check that is under way cannot count, so the next one need not wait for it.
+            self.episode.probe = None;
+            self.episode.probed = None;
+        }
+    }
+
+    /// Applies rule 2 in each step while a dependency is down.
+    pub(super) fn wait_for_dependencies(&mut self, now: BootMs) {
+        if self.episode.failures == 0 || Mutation::HangsAddUp.is_on() {
+            self.judged_from = now;
+            self.episode.failures = 0;
+        }
+        self.services.excuse_unless_failing(now);
+    }
+
+    /// Returns false while a failed check must not begin a count, because rule 2 applies.
+    pub(super) fn may_begin_count(&self) -> bool {
+        self.dependencies != Dependencies::Down
+    }
+
+    /// Returns true if the latest failure of the probes cannot be blamed on a dependency.
+    pub(super) fn may_blame_probes(&self) -> bool {
+        self.episode.was_probed_fairly || Mutation::NoProbeAfterDependency.is_on()
+    }
+}

@@ -1,0 +1,39 @@
+//! Reads what a service has written before it ended.
+
+use std::time::Duration;
+
+use holdfast_logging::escape::escape;
+use holdfast_system::{Limit, Program};
+
+/// A check waits for this, and the cause of the end is known without it.
+const READ_WITHIN: Duration = Duration::from_secs(2);
+/// A program often names its error first and then says that it gives up.
+const LINES: usize = 3;
+const LINE_BYTES_MAX: usize = 200;
+
+/// Returns the last lines of the run that had this `InvocationID`, as one line.
+pub(super) async fn last_output(service: &str, invocation: &str) -> Option<String> {
+    if let Some(output) = read(&[format!("_SYSTEMD_INVOCATION_ID={invocation}")]).await {
+        return Some(output);
+    }
+    // journald cannot find out the invocation of a program that has exited before its output is read.
+    read(&["--since=-5s".to_owned(), format!("_SYSTEMD_UNIT={service}")]).await
+}
+
+async fn read(selection: &[String]) -> Option<String> {
+    let mut program = Program::new("journalctl", Limit::Total(READ_WITHIN));
+    program
+        .args(["--quiet", "--no-pager", "--all", "--output=cat"])
+        .arg(format!("--lines={LINES}"))
+        .args(selection);
+    let output = program.capture_async().await.ok()?.output;
+    let lines: Vec<String> = output
+        .split(|byte| *byte == b'\n')
+        .map(<[u8]>::trim_ascii)
+        .filter(|line| !line.is_empty())
+        .map(|line| escape(&line[..line.len().min(LINE_BYTES_MAX)]))
+        .collect();
+    // One entry of the journal may have many lines.
+    let last = &lines[lines.len().saturating_sub(LINES)..];
+    (!last.is_empty()).then(|| last.join(" | "))
+}
