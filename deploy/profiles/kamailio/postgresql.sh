@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs, probes or upgrades PostgreSQL, in which Kamailio keeps subscribers, registrations and dialogs.
-# Usage: postgresql.sh start|probe|version|upgrade
+# Usage: postgresql.sh start|probe|check|version|upgrade
 set -eu
 # shellcheck source=/dev/null
 . "${0%/*}/settings.sh"
@@ -69,6 +69,17 @@ start() {
         -c recovery_init_sync_method=syncfs
 }
 
+# Prints a line if Kamailio could not connect. PostgreSQL keeps a few connections for its superuser, who counts the others.
+check() {
+    as_postgres "$bin/psql" --no-psqlrc --no-password --tuples-only --no-align --dbname=postgres <<'END'
+\set ON_ERROR_STOP on
+SELECT 'PostgreSQL has no free connection. Find their users in pg_stat_activity, or raise max_connections.'
+FROM pg_stat_activity WHERE backend_type = 'client backend'
+HAVING count(*) > current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+    - coalesce(current_setting('reserved_connections', true)::int, 0)
+END
+}
+
 # Prints the installed version that would run, and then the data's. A standby cannot read the data.
 version() {
     stored=$(as_postgres cat "$data/PG_VERSION" 2>/dev/null || true)
@@ -134,10 +145,11 @@ upgrade() {
 case ${1:-} in
 start) start ;;
 probe) as_postgres "$bin/pg_isready" --timeout=0 --dbname=postgres ;;
+check) check ;;
 version) version ;;
 upgrade) upgrade ;;
 *)
-    echo "usage: $0 start|probe|version|upgrade" >&2
+    echo "usage: $0 start|probe|check|version|upgrade" >&2
     exit 2
     ;;
 esac
