@@ -33,6 +33,7 @@ mod probes;
 mod reach;
 mod reacquire;
 mod record;
+mod refusals;
 mod report;
 mod restarts;
 mod services;
@@ -60,6 +61,8 @@ mod pressure_tests;
 mod properties;
 #[cfg(test)]
 mod reachability_tests;
+#[cfg(test)]
+mod refusal_tests;
 #[cfg(test)]
 mod reload_tests;
 #[cfg(test)]
@@ -262,6 +265,7 @@ pub struct Core {
     reach: Reach,
     is_gated: bool,
     gate_closes_at: Option<BootMs>,
+    refusals: refusals::Refusals,
     pbx: Pbx,
     orders: OrderTracker,
     starts: starts::Starts,
@@ -311,6 +315,7 @@ impl Core {
             reach: Reach::default(),
             is_gated: false,
             gate_closes_at: None,
+            refusals: refusals::Refusals::Adopting,
             pbx: Pbx::new(policy.units, now),
             orders: OrderTracker::default(),
             starts: starts::Starts::Unknown,
@@ -381,6 +386,7 @@ impl Core {
             self.pbx.wait_for_dns(now.boot);
         }
         self.pbx.duties(now, goal, &mut self.notices, &mut duties);
+        self.update_refusals(now.boot, standing);
         if goal == Goal::Run {
             self.ran_term = self.role_term;
         }

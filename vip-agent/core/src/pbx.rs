@@ -207,6 +207,15 @@ impl Pbx {
         self.units.iter().any(Track::is_left_alone)
     }
 
+    pub(super) fn critical_states(&self) -> impl Iterator<Item = State> {
+        self.critical().map(|unit| unit.state)
+    }
+
+    /// Returns true if a critical unit has failed. Unlike `has_given_up`, this also holds while the role must not move.
+    pub(super) fn has_failed_unit(&self, now: BootMs) -> bool {
+        self.critical().any(|unit| unit.failure(now).is_some())
+    }
+
     pub(super) fn goal(&self) -> Goal {
         self.goal
     }
