@@ -349,6 +349,9 @@ impl Agent {
         if let Some((vips, lease_end)) = self.vips.as_ref().zip(self.core.gate_closes_at()) {
             vips.close_gate_at(lease_end);
         }
+        if let Some(vips) = &self.vips {
+            vips.drop_refusals_until(self.core.drops_refusals_until());
+        }
         first.chain(self.core.take_additional_duties()).collect()
     }
 

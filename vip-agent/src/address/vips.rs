@@ -72,6 +72,12 @@ impl Vips {
         }
     }
 
+    pub(crate) fn drop_refusals_until(&self, deadline: BootMs) {
+        if let Ok(gate) = &self.gate {
+            gate.drop_refusals_until(deadline);
+        }
+    }
+
     /// Repairs the gate if necessary, and returns the event that tells the core whether it covers the VIPs.
     pub(crate) async fn check_gate(&mut self) -> Event {
         let problem = self.cover().await.err();

@@ -3,12 +3,10 @@
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr::NonNull;
-use std::sync::atomic::{AtomicU32, AtomicU64};
 
-use holdfast_config::VIPS_MAX;
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 
-use super::program::Direction;
+use super::program::{Direction, Shared};
 
 /// The name of the programs and the map, as `bpftool` shows it. It is how an agent recognises its predecessor's gate.
 const NAME: &[u8; 16] = b"holdfast_vip\0\0\0\0";
@@ -82,14 +80,6 @@ impl Fields {
         // SAFETY: the caller vouches for the pointers, and nothing else owns the new descriptor.
         unsafe { Ok(OwnedFd::from_raw_fd(self.run(command)?)) }
     }
-}
-
-/// The value that the agent shares with the programs.
-#[repr(C)]
-pub(super) struct Shared {
-    /// CLOCK_BOOTTIME in milliseconds.
-    pub(super) lease_end: AtomicU64,
-    pub(super) interfaces: [AtomicU32; VIPS_MAX],
 }
 
 /// A map with one value. It is mapped into memory, so an update is atomic and needs no system call.

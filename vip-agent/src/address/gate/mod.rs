@@ -2,6 +2,9 @@
 //!
 //! The filter compares the clock with the end of the lease for each packet. It closes without any action of this
 //! process, and stays in place if the process is stopped or killed. Nothing here decides about leases.
+//!
+//! Until a second deadline, the filter drops the kernel's refusals of TCP connections to the VIPs, so that callers wait
+//! for a PBX that is starting.
 
 mod bpf;
 mod program;
@@ -71,6 +74,11 @@ impl Gate {
     /// Zero means that there is nothing to silence.
     pub(crate) fn close_at(&self, lease_end: BootMs) {
         self.map.shared().lease_end.store(lease_end.0, Ordering::SeqCst);
+    }
+
+    /// Makes TCP callers wait until `deadline` for a port of the VIPs to listen. Zero lets the kernel refuse them.
+    pub(crate) fn drop_refusals_until(&self, deadline: BootMs) {
+        self.map.shared().refusals_deadline.store(deadline.0, Ordering::SeqCst);
     }
 
     fn set_interface(&self, position: usize, interface: Option<u32>) {

@@ -1,11 +1,15 @@
 //! The gate's BPF programs. They are assembled here, because the addresses are part of the code.
 //!
-//! Both programs read one shared value: the end of the lease, followed by the index of each VIP's interface. They let
-//! everything pass before the end of the lease, and drop the traffic of the VIPs from then on.
+//! Both programs read the value `Shared`, and drop the traffic of the VIPs from the end of the lease. Before that they
+//! let everything pass, except that the egress program drops refusals of TCP connections until their deadline.
 
+use std::mem::offset_of;
 use std::net::IpAddr;
 use std::os::fd::RawFd;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
+
+use holdfast_config::VIPS_MAX;
 
 use crate::address::frames::{ADVERTISEMENT, ARP, ICMPV6, IPV4, IPV6};
 
@@ -23,6 +27,23 @@ pub(super) enum Direction {
     Egress,
 }
 
+/// The value that the agent shares with the programs. Its times are CLOCK_BOOTTIME in milliseconds.
+#[repr(C)]
+pub(super) struct Shared {
+    /// This must stay first, because the agents of all releases read it from their predecessor's gate.
+    pub(super) lease_end: AtomicU64,
+    pub(super) refusals_deadline: AtomicU64,
+    /// The index of each VIP's interface.
+    pub(super) interfaces: [AtomicU32; VIPS_MAX],
+}
+
+/// The loopback interface has this index in every network namespace.
+pub(super) const LOOPBACK: u32 = 1;
+const TCP: u8 = libc::IPPROTO_TCP as u8;
+/// The first byte of an IPv4 header without options.
+const IPV4_WITHOUT_OPTIONS: u8 = 0x45;
+const RST_AND_ACK: u8 = 0x14;
+
 // The operation codes of linux/bpf.h.
 const LOAD_WIDE: u8 = 0x18;
 const LOAD_U8: u8 = 0x71;
@@ -39,6 +60,7 @@ const IF_EQUAL_REGISTER: u8 = 0x1d;
 const IF_NOT_EQUAL_U32: u8 = 0x56;
 const IF_NOT_EQUAL_REGISTER: u8 = 0x5d;
 const IF_AT_LEAST: u8 = 0x35;
+const IF_AT_LEAST_REGISTER: u8 = 0x3d;
 const IF_LESS_REGISTER: u8 = 0xad;
 const CALL: u8 = 0x85;
 const EXIT: u8 = 0x95;
@@ -59,6 +81,7 @@ const INTERFACE: i16 = 40;
 const PACKET: u8 = 6;
 const SHARED: u8 = 7;
 const LEASE_END: u8 = 8;
+const REFUSALS_DEADLINE: u8 = 9;
 const STACK: u8 = 10;
 
 /// The packets of one protocol that have these bytes at these offsets from the network header.
@@ -84,6 +107,34 @@ fn patterns(direction: Direction, address: IpAddr) -> Vec<Pattern> {
                 vec![(6, vec![ICMPV6]), (40, vec![ADVERTISEMENT]), (48, vip.octets().into())],
             ),
         ],
+    }
+}
+
+/// Matches the reset with which a closed port of the VIP answers a SYN (RFC 9293, section 3.10.7.1).
+///
+/// It has the flag ACK and the sequence number 0. The reset that answers a segment of an old connection lacks that flag,
+/// the one that aborts a connection has that connection's sequence number, and a tickle ACK is no reset.
+fn refusal(address: IpAddr) -> Pattern {
+    match address {
+        IpAddr::V4(vip) => Pattern {
+            protocol: IPV4,
+            fields: vec![
+                (0, vec![IPV4_WITHOUT_OPTIONS]),
+                (9, vec![TCP]),
+                (12, vip.octets().into()),
+                (20 + 13, vec![RST_AND_ACK]),
+                (20 + 4, vec![0; 4]),
+            ],
+        },
+        IpAddr::V6(vip) => Pattern {
+            protocol: IPV6,
+            fields: vec![
+                (6, vec![TCP]),
+                (8, vip.octets().into()),
+                (40 + 13, vec![RST_AND_ACK]),
+                (40 + 4, vec![0; 4]),
+            ],
+        },
     }
 }
 
@@ -130,15 +181,43 @@ impl Assembler {
         self.emit(EXIT, 0, 0, 0, 0);
     }
 
-    /// Lets the packet pass unless the lease has ended. An end of zero means that there is nothing to silence.
-    fn pass_while_open(&mut self, map: RawFd) {
+    /// Fills the registers `PACKET` and `SHARED`.
+    fn begin(&mut self, map: RawFd) {
         self.emit(COPY, PACKET, 1, 0, 0);
         self.emit(LOAD_WIDE, SHARED, PSEUDO_MAP_VALUE, 0, map);
         self.emit(0, 0, 0, 0, 0);
-        self.emit(LOAD_U64, LEASE_END, SHARED, 0, 0);
-        self.jump(IF_EQUAL, LEASE_END, 0, 0);
+    }
+
+    /// Puts CLOCK_BOOTTIME in milliseconds into register 0.
+    fn read_clock(&mut self) {
         self.call(KTIME_GET_BOOT_NS);
         self.emit(DIVIDE, 0, 0, 0, 1_000_000);
+    }
+
+    /// Drops the packet if it refuses a connection to a VIP before the deadline. Otherwise the program continues.
+    fn drop_refusals(&mut self, addresses: &[IpAddr]) {
+        let deadline_at = offset_of!(Shared, refusals_deadline) as i16;
+        self.emit(LOAD_U64, REFUSALS_DEADLINE, SHARED, deadline_at, 0);
+        self.jump(IF_EQUAL, REFUSALS_DEADLINE, 0, 0);
+        self.read_clock();
+        self.jump(IF_AT_LEAST_REGISTER, 0, REFUSALS_DEADLINE, 0);
+        // The node's own probes must fail at once. They pass the loopback interface, which has a gate if it has a VIP.
+        self.emit(LOAD_U32, 1, PACKET, INTERFACE, 0);
+        self.jump(IF_EQUAL, 1, 0, LOOPBACK as i32);
+        // Each pattern lands its own jumps, but these must skip all patterns.
+        let past_patterns = std::mem::take(&mut self.jumps);
+        for (position, address) in addresses.iter().enumerate() {
+            self.drop_matching(Direction::Egress, position, &refusal(*address));
+        }
+        self.jumps = past_patterns;
+        self.land();
+    }
+
+    /// Lets the packet pass unless the lease has ended. An end of zero means that there is nothing to silence.
+    fn pass_while_open(&mut self) {
+        self.emit(LOAD_U64, LEASE_END, SHARED, offset_of!(Shared, lease_end) as i16, 0);
+        self.jump(IF_EQUAL, LEASE_END, 0, 0);
+        self.read_clock();
         self.jump(IF_LESS_REGISTER, 0, LEASE_END, 0);
         self.emit(SUBTRACT_REGISTER, 0, LEASE_END, 0, 0);
         self.jump(IF_AT_LEAST, 0, 0, CLOSED_FOR.as_millis() as i32);
@@ -157,9 +236,22 @@ impl Assembler {
         }
     }
 
+    /// Drops the packet if it matches a pattern of the VIP at this position. Otherwise the program continues.
+    fn drop_matching(&mut self, direction: Direction, position: usize, pattern: &Pattern) {
+        self.jump_if_forwarded(direction, position);
+        self.emit(LOAD_U32, 1, PACKET, PROTOCOL, 0);
+        self.jump(IF_NOT_EQUAL_U32, 1, 0, pattern.protocol.to_be().into());
+        for (offset, bytes) in &pattern.fields {
+            self.compare(*offset, bytes);
+        }
+        self.exit(DROP);
+        self.land();
+    }
+
     /// Jumps if the packet is another holder's, which this node forwards for a client such as a container.
     fn jump_if_forwarded(&mut self, direction: Direction, position: usize) {
-        self.emit(LOAD_U32, 1, SHARED, (8 + 4 * position) as i16, 0);
+        let interface_at = offset_of!(Shared, interfaces) + size_of::<AtomicU32>() * position;
+        self.emit(LOAD_U32, 1, SHARED, interface_at as i16, 0);
         self.emit(LOAD_U32, 2, PACKET, INTERFACE, 0);
         match direction {
             Direction::Ingress => self.jump(IF_NOT_EQUAL_REGISTER, 1, 2, 0),
@@ -195,20 +287,17 @@ impl Assembler {
 
 pub(super) fn assemble(direction: Direction, addresses: &[IpAddr], map: RawFd) -> Vec<[u8; 8]> {
     let mut program = Assembler::default();
-    program.pass_while_open(map);
+    program.begin(map);
+    if direction == Direction::Egress {
+        program.drop_refusals(addresses);
+    }
+    program.pass_while_open();
     if direction == Direction::Ingress {
         program.pull_headers();
     }
     for (position, address) in addresses.iter().enumerate() {
         for pattern in patterns(direction, *address) {
-            program.jump_if_forwarded(direction, position);
-            program.emit(LOAD_U32, 1, PACKET, PROTOCOL, 0);
-            program.jump(IF_NOT_EQUAL_U32, 1, 0, pattern.protocol.to_be().into());
-            for (offset, bytes) in &pattern.fields {
-                program.compare(*offset, bytes);
-            }
-            program.exit(DROP);
-            program.land();
+            program.drop_matching(direction, position, &pattern);
         }
     }
     program.exit(PASS);

@@ -1,12 +1,14 @@
 //! The programs run in the real kernel. They are attached only inside a network namespace of the test's own thread.
 
+mod refusals;
+
 use std::net::{Ipv6Addr, UdpSocket};
 use std::process::Command;
 
+use super::program::LOOPBACK;
 use super::*;
 use crate::address::frames::{ADVERTISEMENT, SOLICITATION};
 
-const LOOPBACK: u32 = 1;
 const MAC: frames::Mac = [2, 0, 0, 0, 0, 7];
 const VIP: [u8; 4] = [127, 0, 0, 9];
 const OTHER: [u8; 4] = [127, 0, 0, 8];
