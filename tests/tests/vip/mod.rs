@@ -1,5 +1,6 @@
 //! The VIP expires automatically when its agent cannot renew it, and the node's own routes stay intact.
 
+mod callers;
 mod neighbours;
 mod reachability;
 mod vip_failover;
