@@ -196,11 +196,22 @@ fn callers_are_refused_once_the_pbx_has_failed_and_through_its_retries() {
 }
 
 #[test]
-fn callers_are_refused_while_the_pbx_stops_for_a_switchover_or_a_shutdown() {
-    let mut world = starting(slow_units());
-    world.hear(Role::Handover, 7, 1500);
-    assert!(!drops_refusals(&world));
+fn callers_wait_on_the_old_node_of_a_switchover_unless_the_pbx_stays_stopped() {
+    for is_stopped in [false, true] {
+        let mut world = World::of(slow_units()).activated();
+        world.orders.stopped = is_stopped;
+        world.hear(Role::Handover, 7, 1500);
+        while world.address_until.is_some() {
+            assert_eq!(drops_refusals(&world), !is_stopped);
+            world.pass(20);
+        }
+        world.hear(Role::Standby, 8, 0);
+        assert!(!drops_refusals(&world));
+    }
+}
 
+#[test]
+fn callers_are_refused_during_a_shutdown_without_a_successor() {
     let mut world = starting(slow_units());
     world.step(Event::Shutdown);
     assert!(!drops_refusals(&world));

@@ -10,6 +10,8 @@
 //! 3. Nothing starts after `holdfast pbx stop`, or when a critical unit has failed or is left alone. During maintenance,
 //!    only a start that is under way counts.
 //! 4. A unit that a new agent adopts is not starting, although it is reported so until its first check has passed.
+//! 5. A switchover is a restart whose start takes place on another node, so the old node drops refusals too. Its clients
+//!    reconnect as soon as the stopping PBX closes their connections, and their repeated SYNs reach the new node.
 
 use std::time::Duration;
 
@@ -47,7 +49,8 @@ impl Core {
     pub(super) fn update_refusals(&mut self, now: BootMs, standing: Standing) {
         let is_starting = match standing {
             Standing::Holding => self.is_pbx_starting(now),
-            Standing::Idle | Standing::Lost | Standing::Handover => false,
+            Standing::Handover => !self.orders.current().intent().forbids_starts() && !self.pbx.is_left_alone(),
+            Standing::Idle | Standing::Lost => false,
             // Nothing is judged meanwhile. A start that was under way may continue afterwards.
             Standing::Waiting | Standing::Suspended | Standing::Held => {
                 matches!(self.refusals, Refusals::AwaitingVip | Refusals::DroppedUntil(_))
