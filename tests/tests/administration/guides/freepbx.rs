@@ -29,6 +29,8 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
         "echo installed >/var/www/html/module; holdfast wait; fwconsole restart; sleep 5; holdfast wait",
     );
     assert!(!sh(n1, "holdfast events").contains("unit-restarted"));
+    a_crash_under_safe_asterisk_is_an_event(n1);
+    a_database_without_a_free_connection_is_only_an_alarm(n1);
 
     let job = "SHELL=/bin/bash\n* * * * * echo ran in $BASH >/var/tmp/job";
     sh(
@@ -65,6 +67,7 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     // Neither a standby that was silenced by hand nor a deleted copy costs the cluster its jobs.
     sh(n1, "crontab -u asterisk -r");
     sh(n2, "holdfast wait --node n1; holdfast switchover n1");
+    sh(n2, "tail --lines 1 /root/fwconsole | grep 'stop -q --immediate'");
     wait_output(n1, "crontab -u asterisk -l", "/var/tmp/job");
     sh(n1, "sleep 2; rm /var/lib/asterisk/holdfast.crontab");
     wait_output(n1, "cat /var/lib/asterisk/holdfast.crontab", "/var/tmp/job");
@@ -76,4 +79,26 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
     assert_eq!(sh(n3, PAGE), "installed");
     [n2, n3].into_iter().for_each(wait_left);
     assert_eq!(password(), own);
+}
+
+fn a_crash_under_safe_asterisk_is_an_event(node: &Machine) {
+    let script = sh(node, "pgrep --exact safe_asterisk");
+    sh(node, "pkill -KILL --exact asterisk");
+    wait_output(node, "holdfast events", "unit asterisk has crashed");
+    sh(node, "holdfast wait; holdfast clear");
+    assert_eq!(sh(node, "pgrep --exact safe_asterisk"), script, "its start was killed");
+}
+
+fn a_database_without_a_free_connection_is_only_an_alarm(node: &Machine) {
+    let server = node.main_process("mariadb").unwrap();
+    let client = "mysql -u freepbxuser -pof-n1 -e 'SELECT sleep(600)'";
+    sh(node, "mysql -e 'SET GLOBAL max_connections = 10'");
+    sh(
+        node,
+        &format!("for _ in $(seq 12); do systemd-run --quiet {client}; done"),
+    );
+    wait_output(node, "holdfast status || true", "MariaDB has no free connection");
+    sh(node, "pkill --exact mysql; mysql -e 'SET GLOBAL max_connections = 100'");
+    super::ordinary::wait_ok(node);
+    assert_eq!(node.main_process("mariadb").unwrap(), server);
 }

@@ -18,16 +18,28 @@ cat >/var/lib/asterisk/bin/fwconsole <<'END'
 test -e /var/www/html/admin/bootstrap.php
 mysql -u freepbxuser "-p$(grep -o 'of-n.' /etc/freepbx.conf)" -e 'DO 1'
 echo "$*" >>/root/fwconsole
-if [ "$1" != start ]; then
-    while pkill -x asterisk; do sleep 1; done
+if [ "$1" != start ] && pidof asterisk; then
+    case $* in
+    *--immediate*)
+        # Like the real command, this does not wait.
+        pkill -x safe_asterisk || true
+        asterisk -rx 'core stop now' >/dev/null 2>&1 &
+        ;;
+    *)
+        asterisk -rx 'core stop gracefully' || true
+        while pidof asterisk; do sleep 0.2; done
+        ;;
+    esac
 fi
 if [ "$1" != stop ] && ! pidof asterisk; then
     install -d -o asterisk /run/asterisk
-    asterisk -U asterisk -G asterisk >/dev/null 2>&1
+    safe_asterisk -U asterisk -G asterisk >/dev/null 2>&1
     until asterisk -rx 'core waitfullybooted'; do sleep 1; done
 fi
 END
 chmod +x /var/lib/asterisk/bin/fwconsole
+# These machines have no virtual terminal.
+sed --in-place 's/^TTY=9/TTY=/' /usr/sbin/safe_asterisk
 ln -s /var/lib/asterisk/bin/fwconsole /usr/sbin
 cat >/lib/systemd/system/freepbx.service <<'END'
 [Unit]

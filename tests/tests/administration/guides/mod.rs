@@ -3,6 +3,7 @@
 mod asterisk;
 mod backups;
 mod course;
+mod crashes;
 mod freepbx;
 mod freeswitch;
 mod leaving;
