@@ -72,7 +72,7 @@ impl Docker {
         }
     }
 
-    /// Sends the stop signal, and kills a container that is frozen for the whole grace period.
+    /// Sends the stop signal, and kills a container that is frozen or ignores it for the whole grace period.
     pub async fn stop(&self, name: &str, grace_ms: u64) -> Result<(), Refusal> {
         let (id, deadline) = (
             self.state().signal(name, 15).map_err(|it| {
@@ -86,7 +86,7 @@ impl Docker {
         );
         let takes_ms = self.state().random.random_range(0..800);
         self.sleep(takes_ms).await;
-        while self.state().container(&id)?.is_frozen && *self.clock.borrow() < deadline {
+        while self.state().container(&id)?.outlasts_stop_signal() && *self.clock.borrow() < deadline {
             self.sleep(1).await;
         }
         self.ready().await?;

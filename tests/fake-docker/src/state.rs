@@ -41,8 +41,16 @@ pub struct Container {
     pub is_running: bool,
     pub has_processes: bool,
     pub is_frozen: bool,
+    pub ignores_stop_signal: bool,
     pub exit_code: Option<u8>,
     pub started_ms: Option<u64>,
+}
+
+impl Container {
+    /// Returns true if the stop signal would not end its processes at present.
+    pub(crate) fn outlasts_stop_signal(&self) -> bool {
+        self.is_frozen || (self.ignores_stop_signal && self.has_processes)
+    }
 }
 
 pub struct State {
@@ -157,6 +165,7 @@ impl State {
             is_running: false,
             has_processes: false,
             is_frozen: false,
+            ignores_stop_signal: false,
             exit_code: None,
             started_ms: None,
         });

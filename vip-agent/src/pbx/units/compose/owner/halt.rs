@@ -13,6 +13,8 @@ const KILL_WITHIN: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(50);
 /// The non-critical services get this long to stop while calls still work. After that, nothing waits for them.
 const NON_CRITICAL_HEAD_START: Duration = Duration::from_secs(1);
+/// Docker's default for a service without `stop_grace_period`.
+const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Scope {
@@ -153,7 +155,9 @@ impl Owner {
 
     /// Stops each critical service before those that it depends on, and kills what remains.
     pub(super) fn poll_stop(&mut self, step: &mut Step<'_>, stop: &mut Stop) -> Poll {
-        let within = step.settings.unit.stop_timeout;
+        // A tenth of the stop timeout is kept for killing what remains.
+        let timeout = step.settings.unit.stop_timeout;
+        let time_left = (timeout - timeout / 10).saturating_sub(step.now.boot.since(stop.began));
         loop {
             stop.phase = match &mut stop.phase {
                 StopPhase::Settling => {
@@ -174,7 +178,7 @@ impl Owner {
                     let (non_critical, levels) = self.order_of_stop(step, running);
                     let requests = non_critical
                         .iter()
-                        .map(|it| self.stop_request(step, it, within))
+                        .map(|container| self.stop_request(step, container, time_left))
                         .collect();
                     StopPhase::Stopping(requests, self.fresh(step), Some(NON_CRITICAL_HEAD_START), levels)
                 }
@@ -186,8 +190,10 @@ impl Owner {
                     wait_until(answers.is_ok() || limit.is_some_and(|limit| step.has_passed(since.at, limit)))?;
                     match levels.pop() {
                         Some(level) => {
-                            let grace = grace(within, step.now.boot.since(stop.began), levels.len() + 1);
-                            let requests = level.iter().map(|it| self.stop_request(step, it, grace)).collect();
+                            let requests = level
+                                .iter()
+                                .map(|container| self.stop_request(step, container, time_left))
+                                .collect();
                             StopPhase::Stopping(requests, self.fresh(step), None, std::mem::take(levels))
                         }
                         None => StopPhase::Killing(Kill::new(step, Scope::All)),
@@ -214,33 +220,17 @@ impl Owner {
         (levels.remove(&None).unwrap_or_default(), levels.into_values().collect())
     }
 
-    /// Returns the request that stops a container, and notes that this stop is the agent's own.
-    pub(super) fn stop_request(&mut self, step: &Step<'_>, container: &Container, grace: Duration) -> Request {
+    /// Returns the request that stops a container, and notes that this stop is the agent's own. The container gets the
+    /// time that Docker would give it, but no more than `limit`.
+    pub(super) fn stop_request(&mut self, step: &Step<'_>, container: &Container, limit: Duration) -> Request {
         if container.state.is_frozen() {
             return Request::Kill(container.id.clone());
         }
         self.events.requests.expect_stop(&container.id);
-        let own = self.last_details(step, &container.id).and_then(|it| it.stop_within);
-        Request::Stop(container.id.clone(), own.map_or(grace, |own| own.min(grace)))
-    }
-}
-
-/// How long the next level may take to stop. A tenth of the stop timeout is kept for killing what remains.
-fn grace(stop_timeout: Duration, elapsed: Duration, levels_left: usize) -> Duration {
-    let left = (stop_timeout - stop_timeout / 10).saturating_sub(elapsed);
-    left / u32::try_from(levels_left).unwrap_or(u32::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_levels_share_the_stop_timeout_and_pass_on_what_they_do_not_use() {
-        let seconds = Duration::from_secs;
-        assert_eq!(grace(seconds(30), seconds(0), 3), seconds(9));
-        assert_eq!(grace(seconds(30), seconds(1), 2), seconds(13));
-        assert_eq!(grace(seconds(30), seconds(18), 1), seconds(9));
-        assert_eq!(grace(seconds(30), seconds(40), 1), seconds(0));
+        let details = self.last_details(step, &container.id);
+        let grace = details
+            .and_then(|details| details.stop_within)
+            .unwrap_or(DEFAULT_STOP_GRACE);
+        Request::Stop(container.id.clone(), grace.min(limit))
     }
 }

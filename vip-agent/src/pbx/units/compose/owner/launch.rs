@@ -23,8 +23,6 @@ const POLL: Duration = Duration::from_millis(200);
 const CRITICAL_FIRST_FOR: Duration = Duration::from_secs(5);
 /// The programs in the critical containers get this long to load.
 const CRITICAL_HEAD_START: Duration = Duration::from_millis(500);
-/// Docker's default for a service without `stop_grace_period`.
-const SERVICE_STOPS_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -259,11 +257,9 @@ impl Owner {
 
     fn stop_service(&mut self, step: &mut Step<'_>, name: &str, since: Since) -> Poll {
         for container in of_service(&self.listed(step, since)?, name).filter(|it| it.state.runs()) {
-            let grace = self
-                .details(step, &container.id, since)?
-                .stop_within
-                .unwrap_or(SERVICE_STOPS_WITHIN);
-            let request = self.stop_request(step, container, grace);
+            // The inspection tells its `stop_grace_period`, which the unit's stop timeout does not limit here.
+            self.details(step, &container.id, since)?;
+            let request = self.stop_request(step, container, Duration::MAX);
             self.docker::<()>(step, request, since)?;
         }
         Ok(())

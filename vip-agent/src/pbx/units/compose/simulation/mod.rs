@@ -282,3 +282,24 @@ async fn a_stop_outlasts_a_slow_engine_and_a_standby_runs_nothing() {
     world.pass(15_000).await;
     assert!(world.recorded("stopped/pbx/calls").is_some() && !world.has_seen_fault);
 }
+
+#[tokio::test]
+async fn a_container_that_ignores_its_stop_signal_gets_its_grace_period_within_the_stop_timeout() {
+    // The unit's stop timeout is 30 s. The database stops last, so it could take all the time that is left.
+    for (stop_grace_period_s, killed_after_s) in [(None, 10), (Some(3), 3), (Some(20), 20), (Some(3600), 25)] {
+        let mut world = World::serving(0).await;
+        let docker = world.nodes[0].machine.docker.clone();
+        {
+            let mut state = docker.state();
+            let database = state.container("database").unwrap();
+            database.ignores_stop_signal = true;
+            database.config["StopTimeout"] = serde_json::json!(stop_grace_period_s);
+            state.emit("database", "update", &[]);
+        }
+        world.stop_pbx();
+        world.pass(killed_after_s * 1000).await;
+        assert!(world.runs("database"), "{stop_grace_period_s:?}");
+        world.pass(2500).await;
+        assert!(!world.runs("database"), "{stop_grace_period_s:?}");
+    }
+}

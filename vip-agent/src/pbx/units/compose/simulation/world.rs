@@ -49,6 +49,8 @@ pub(super) struct World {
     pub has_seen_fault: bool,
     /// The revision of the last `holdfast pbx start` and `holdfast clear`.
     pub revision: u64,
+    /// An operator has run `holdfast pbx stop`.
+    is_pbx_stopped: bool,
     clock: watch::Sender<u64>,
     _sockets: tempfile::TempDir,
 }
@@ -89,6 +91,7 @@ impl World {
             register: BTreeMap::new(),
             has_seen_fault: false,
             revision: 0,
+            is_pbx_stopped: false,
             clock,
             _sockets: sockets,
         }
@@ -126,6 +129,11 @@ impl World {
         self.set_role(Role::Active, None);
     }
 
+    pub(super) fn stop_pbx(&mut self) {
+        self.is_pbx_stopped = true;
+        self.revision += 1;
+    }
+
     pub(super) fn record(&mut self, records: HashMap<String, String>) {
         for (key, value) in BTreeMap::from_iter(records) {
             let now = self.now();
@@ -151,6 +159,12 @@ impl World {
                 it.has_processes && !it.is_frozen && ["db", &data.version].contains(&&*it.image.version)
             })
         })
+    }
+
+    /// Returns true if this service has processes on the active node.
+    pub(super) fn runs(&self, service: &str) -> bool {
+        let mut state = self.nodes[self.active].machine.docker.state();
+        state.container(service).is_ok_and(|container| container.has_processes)
     }
 
     pub(super) async fn pass(&mut self, ms: u64) {
@@ -206,6 +220,7 @@ impl World {
             grace_until_ms: node.deadline.as_ref().map_or(0, |it| it.0),
             hold_ms: 60_000,
             writable: is_active,
+            pbx_stopped: self.is_pbx_stopped,
             stop_revision: self.revision,
             clear_revision: self.revision,
             records: self
