@@ -54,7 +54,9 @@ SAMPLES = {
         "PROPTEST_CASES",
         "8",
     ),
-    "vip-agent: lib vip_agent": Sample(("the_vendors_scripts_survive",), "HOLDFAST_COMPOSE_SEEDS", "0..15"),
+    "vip-agent: lib vip_agent": Sample(
+        ("the_vendors_scripts_survive", "a_slow_engine_only_delays"), "HOLDFAST_COMPOSE_SEEDS", "0..15"
+    ),
 }
 
 

@@ -72,8 +72,32 @@ impl Docker {
         }
     }
 
+    /// Does the same for a request that needs containerd.
+    pub async fn containerd_ready(&self) -> Result<(), Refusal> {
+        while self.state().is_containerd_paused() {
+            self.sleep(1).await;
+        }
+        self.ready().await
+    }
+
+    /// Plays the worst moment for a pause of containerd: it has delivered the stop signal, but has yet to confirm that.
+    async fn signal_during_pause(&self, name: &str) -> Result<(), Refusal> {
+        {
+            let mut state = self.state();
+            let container = state.container(name)?;
+            container.has_processes &= container.outlasts_stop_signal();
+            container.is_being_signalled = true;
+        }
+        let ready = self.containerd_ready().await;
+        self.state().container(name)?.is_being_signalled = false;
+        ready
+    }
+
     /// Sends the stop signal, and kills a container that is frozen or ignores it for the whole grace period.
     pub async fn stop(&self, name: &str, grace_ms: u64) -> Result<(), Refusal> {
+        if self.state().is_containerd_paused() {
+            self.signal_during_pause(name).await?;
+        }
         let (id, deadline) = (
             self.state().signal(name, 15).map_err(|it| {
                 if it == Refusal::Conflict {
@@ -89,7 +113,9 @@ impl Docker {
         while self.state().container(&id)?.outlasts_stop_signal() && *self.clock.borrow() < deadline {
             self.sleep(1).await;
         }
-        self.ready().await?;
+        // The processes end even if the engine is too slow to notice.
+        self.state().container(&id)?.has_processes = false;
+        self.containerd_ready().await?;
         let mut state = self.state();
         // Docker reports these two in either order.
         if state.random.random() {
@@ -104,14 +130,14 @@ impl Docker {
     /// twenty times in each second of its clock.
     pub fn tick(&self) {
         let (mut state, now) = (self.state(), *self.clock.borrow());
-        if state.is_paused() || state.is_down() {
+        if state.is_paused() || state.is_containerd_paused() || state.is_down() {
             return;
         }
         for container in state
             .containers
             .clone()
             .iter()
-            .filter(|it| it.is_running && !it.has_processes)
+            .filter(|container| container.is_running && !container.has_processes && !container.is_being_signalled)
         {
             state.exit(&container.id, 137);
         }

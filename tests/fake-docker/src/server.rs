@@ -52,6 +52,16 @@ impl Docker {
         Ok(ready.map_err(|_| "the engine is down")?)
     }
 
+    /// A stop is left out, because it waits for containerd only after it has sent its signal.
+    fn waits_for_containerd(&self, call: &Call<'_>) -> bool {
+        match call.path[..] {
+            ["containers", "json" | "create"] | ["images", ..] => self.state().has_containerd_store,
+            ["version"] | ["exec", _, "start"] | ["containers", _, "start" | "kill"] => true,
+            ["containers", _] => call.method == "DELETE",
+            _ => false,
+        }
+    }
+
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, AnyError> {
         let ((head, body), arrived_ms) = (request.into_parts(), self.state().now());
         let call = Call {
@@ -68,6 +78,9 @@ impl Docker {
             arrived_ms,
         };
         self.delay().await?;
+        if self.waits_for_containerd(&call) {
+            self.containerd_ready().await.map_err(|_| "the engine is down")?;
+        }
         let fails = self.state().draws(Faults::Failures, 30);
         let outcome = match call.path[..] {
             _ if fails => Err(Refusal::Failed),
@@ -78,6 +91,10 @@ impl Docker {
                 .map(|()| (204, Value::Null)),
             _ => self.state().perform(&call),
         };
+        if call.path == ["containers", "json"] {
+            let takes_ms = self.state().list_takes_ms;
+            self.sleep(takes_ms).await;
+        }
         self.delay().await?;
         let (status, body) = outcome.unwrap_or_else(|it| (it as u16, json!({"message": format!("{it:?}")})));
         let body = if body.is_null() || status == 304 {

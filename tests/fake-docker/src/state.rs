@@ -44,6 +44,8 @@ pub struct Container {
     pub ignores_stop_signal: bool,
     pub exit_code: Option<u8>,
     pub started_ms: Option<u64>,
+    /// A request waits for containerd to confirm a signal. The engine notices no exit meanwhile.
+    pub(crate) is_being_signalled: bool,
 }
 
 impl Container {
@@ -60,6 +62,12 @@ pub struct State {
     /// The options of each volume, by its name.
     pub volumes: BTreeMap<String, Value>,
     pub paused_until: u64,
+    /// Until then, only the requests that need no containerd are answered.
+    pub containerd_paused_until: u64,
+    /// With the containerd store, lists of containers and requests about images need containerd too.
+    pub has_containerd_store: bool,
+    /// A list of containers is answered this much later than it was made.
+    pub list_takes_ms: u64,
     /// The containers that a request has started, each with the time at which that request arrived.
     pub requested_starts: Vec<(u64, Container)>,
     /// Grows whenever something passes through the socket.
@@ -81,6 +89,9 @@ impl State {
             images: Vec::new(),
             volumes: BTreeMap::new(),
             paused_until: 0,
+            containerd_paused_until: 0,
+            has_containerd_store: false,
+            list_takes_ms: 0,
             requested_starts: Vec::new(),
             traffic: 0,
             random,
@@ -98,6 +109,10 @@ impl State {
 
     pub fn is_paused(&self) -> bool {
         self.now() < self.paused_until
+    }
+
+    pub fn is_containerd_paused(&self) -> bool {
+        self.now() < self.containerd_paused_until
     }
 
     pub fn is_down(&self) -> bool {
@@ -168,6 +183,7 @@ impl State {
             ignores_stop_signal: false,
             exit_code: None,
             started_ms: None,
+            is_being_signalled: false,
         });
         self.emit(&id, "create", &[]);
         Ok(id)

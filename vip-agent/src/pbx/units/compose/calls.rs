@@ -10,7 +10,9 @@ use holdfast_config::compose::Remarks;
 use super::container::Container;
 use super::project::Project;
 
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// Docker counts as slow until a request has taken this long, and as hung after that. Even a list of containers can take
+/// many seconds on a busy machine, because with the containerd store Docker reads the image of each container for it.
+pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 /// Docker may have to unpack or delete a whole image.
 const IMAGE_WORK_WITHIN: Duration = Duration::from_secs(300);
 
@@ -132,6 +134,7 @@ pub(super) struct Failure {
 pub(super) enum Cause {
     /// Docker has answered with an error.
     Refused,
+    /// Docker has not answered within the request's limit.
     Slow,
     Other,
 }

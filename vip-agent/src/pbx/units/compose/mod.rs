@@ -83,6 +83,7 @@ impl Compose {
         self.send(Message::Subscribe(Box::new(report)));
     }
 
+    /// Returns why Docker is dead or hung. One that is merely slow is no error, and only delays the replies.
     pub(crate) fn engine_error(&self) -> Option<String> {
         self.published.borrow().outage.clone()
     }
@@ -144,7 +145,7 @@ impl Compose {
         }
     }
 
-    /// Returns none while Docker does not answer.
+    /// Returns none while Docker is down.
     pub(crate) async fn published_ports(&self) -> Vec<Listener> {
         match self.ask(Command::Ports).await {
             Ok(Reply::Ports(ports)) => ports,

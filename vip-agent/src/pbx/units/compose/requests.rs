@@ -9,11 +9,10 @@ use std::time::Duration;
 use crate::clock::BootMs;
 use crate::core::Intervention;
 
-/// A container that still runs this long after its stop signal has ignored it.
+/// A stop that is not complete after this long never will be: the container has ignored its signal, or the engine hangs.
 const STOPS_WITHIN: Duration = Duration::from_secs(600);
 /// After `die`, the event `stop` comes within this time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(5);
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
 /// Compose starts a container that it has created once its dependencies are ready.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -40,7 +39,7 @@ enum Request {
     Stopping {
         until: BootMs,
     },
-    /// The engine has reported `stop`. This holds even while the engine is too slow to count as up.
+    /// The engine has reported `stop`, but has not answered a new connection since.
     Unconfirmed {
         until: BootMs,
     },
@@ -96,7 +95,7 @@ impl Requests {
             // Each request causes its own `stop`, so that of somebody else's request still counts.
             Action::Stop if self.own_stops.remove(id) => None,
             Action::Stop => is_stopping.then_some(Request::Unconfirmed {
-                until: now.plus(CONFIRMED_WITHIN),
+                until: now.plus(STOPS_WITHIN),
             }),
             Action::EngineEnds => is_stopping.then_some(Request::Stopping { until: now }),
             Action::Destroy => {
@@ -135,12 +134,12 @@ impl Requests {
         self.by_service.clear();
     }
 
-    /// A start is reported once.
-    pub(super) fn report(&mut self, service: &str, is_engine_up: bool, now: BootMs) -> Option<Intervention> {
+    /// A start is reported once. An engine that hangs counts as alive, because it completes its requests if it recovers.
+    pub(super) fn report(&mut self, service: &str, is_engine_alive: bool, now: BootMs) -> Option<Intervention> {
         match *self.by_service.get(service)? {
             Request::Stopped(number) => Some(Intervention::Stop(number)),
             Request::Starting { until } | Request::Stopping { until } => {
-                (now < until && is_engine_up).then_some(Intervention::Restart)
+                (now < until && is_engine_alive).then_some(Intervention::Restart)
             }
             Request::Unconfirmed { until } => (now < until).then_some(Intervention::Restart),
             Request::Started => self.by_service.remove(service).map(|_| Intervention::Restart),
@@ -175,6 +174,20 @@ mod tests {
             (&[Create, StopSignal, Die, ConfirmedStop, Start], [restart, None]),
         ] {
             assert_eq!(after(&mut Requests::default(), actions), expected, "{actions:?}");
+        }
+    }
+
+    #[test]
+    fn a_stop_under_way_outlasts_a_hang_of_the_engine_but_not_for_ever() {
+        let given_up = BootMs(0).plus(STOPS_WITHIN);
+        for actions in [&[StopSignal][..], &[StopSignal, Die, Stop]] {
+            let mut requests = Requests::default();
+            after(&mut requests, actions);
+            assert_eq!(
+                requests.report("a", true, BootMs(given_up.0 - 1)),
+                Some(Intervention::Restart)
+            );
+            assert_eq!(requests.report("a", true, given_up), None);
         }
     }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::launch::Stage;
-use super::{Owner, Poll, Since, Step, wait_until};
+use super::{Owner, Poll, Since, Step, ended, wait_until};
 use crate::clock::BootMs;
 use crate::core::{Check, Goal, Seen, ServiceSeen};
+use crate::pbx::units::compose::calls::Request;
 use crate::pbx::units::compose::container::{self, Container, State, of_service};
 use crate::pbx::units::compose::project::Project;
 
@@ -15,19 +16,26 @@ const EXIT_HEARD_WITHIN: Duration = Duration::from_millis(500);
 
 pub(super) struct Checking {
     since: Since,
-    /// When it first had the containers.
-    listed: Option<BootMs>,
+    /// When it found that a container has ended without an event.
+    exit_found: Option<Since>,
+    /// When Docker answered a request that was made after that.
+    engine_answered: Option<BootMs>,
 }
 
 impl Checking {
     pub(super) fn new(since: Since) -> Self {
-        Self { since, listed: None }
+        Self {
+            since,
+            exit_found: None,
+            engine_answered: None,
+        }
     }
 }
 
 impl Owner {
     pub(super) fn poll_runs(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
-        let runs = self.containers(step, since)?.iter().any(|it| it.state.runs());
+        let containers = self.containers_urgently(step, since)?;
+        let runs = containers.iter().any(|container| container.state.runs());
         if !runs {
             self.await_missed_events(step, since)?;
         }
@@ -40,7 +48,7 @@ impl Owner {
         }
         let containers = self.containers(step, checking.since)?;
         self.await_missed_events(step, checking.since)?;
-        self.await_exits(step, &containers, *checking.listed.get_or_insert(step.now.boot))?;
+        self.await_exits(step, &containers, checking)?;
         self.follow_file(&containers);
         self.images.due.get_or_insert(checking.since);
 
@@ -110,7 +118,7 @@ impl Owner {
     }
 
     /// Waits for the events about the containers that have ended, because only they tell a stop from a crash.
-    fn await_exits(&mut self, step: &mut Step<'_>, containers: &[Container], listed: BootMs) -> Poll {
+    fn await_exits(&mut self, step: &mut Step<'_>, containers: &[Container], checking: &mut Checking) -> Poll {
         let running = containers.iter().filter(|it| it.state.runs() && it.service.is_some());
         let running = BTreeSet::from_iter(running.map(|it| it.id.clone()));
         let has_ended = |id: &String| {
@@ -122,7 +130,12 @@ impl Owner {
                     .is_none_or(|it| *it <= self.view.list_number())
         };
         if self.events.is_following() && self.outage().is_none() && self.events.requests.running.iter().any(has_ended) {
-            wait_until(step.has_passed(listed, EXIT_HEARD_WITHIN))?;
+            // Docker reports even the stop signal only when containerd has confirmed it, which may be long after the
+            // container has ended. The request for the version waits for containerd too.
+            let found = *checking.exit_found.get_or_insert(self.fresh(step));
+            let _ = ended(self.ledger.ask::<Option<bool>>(step, Request::Version, found.number))?;
+            let answered = *checking.engine_answered.get_or_insert(step.now.boot);
+            wait_until(step.has_passed(answered, EXIT_HEARD_WITHIN))?;
         }
         self.events.requests.running = running;
         Ok(())

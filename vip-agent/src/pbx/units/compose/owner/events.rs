@@ -197,6 +197,10 @@ impl Owner {
             .is_none_or(|name| requests.hear(name, &id, action, step.now.boot));
         match (action, &container.service) {
             (Action::Die, _) => drop(self.health.remove(&id)),
+            // A slow list that is under way still shows the service as down.
+            (Action::Start, Some(service)) if is_foreign => {
+                self.launches.shown_from.insert(service.clone(), self.ledger.next);
+            }
             (Action::Stop, Some(service)) if is_foreign => {
                 self.events.unconfirmed.insert(id, (service.clone(), self.fresh(step)));
             }
@@ -213,8 +217,9 @@ impl Owner {
     }
 
     pub(super) fn interventions(&mut self, step: &Step<'_>) -> BTreeMap<String, Intervention> {
-        let (is_engine_up, requests) = (self.outage().is_none(), &mut self.events.requests);
-        let report = |name: &String| Some((name.clone(), requests.report(name, is_engine_up, step.now.boot)?));
+        let is_engine_alive = !self.view.is_engine_dead();
+        let requests = &mut self.events.requests;
+        let report = |name: &String| Some((name.clone(), requests.report(name, is_engine_alive, step.now.boot)?));
         self.service_ids.iter().filter_map(report).collect()
     }
 

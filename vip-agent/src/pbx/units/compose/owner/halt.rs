@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use super::{Effect, Owner, Poll, Since, Step, Unready, all, ended, wait_until};
 use crate::clock::BootMs;
-use crate::pbx::units::compose::calls::{ANSWER_WITHIN, Call, Request};
+use crate::pbx::units::compose::calls::{Call, Request};
 use crate::pbx::units::compose::container::{Container, State};
 
 /// Shorter than the time after which the core repeats a kill.
 const KILL_WITHIN: Duration = Duration::from_secs(5);
+/// A stop, a kill or a hold waits this long for a container that Docker is starting.
+const START_AWAITED_FOR: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(50);
 /// The non-critical services get this long to stop while calls still work. After that, nothing waits for them.
 const NON_CRITICAL_HEAD_START: Duration = Duration::from_secs(1);
@@ -99,7 +101,7 @@ impl Owner {
             .under_way
             .iter()
             .filter(|(call, _)| matches!(call, Call::Docker(Request::Start(_))));
-        starts.any(|(_, (_, made))| !step.has_passed(*made, ANSWER_WITHIN))
+        starts.any(|(_, (_, made))| !step.has_passed(*made, START_AWAITED_FOR))
     }
 
     /// Ends when none of the containers runs any more.
@@ -112,7 +114,14 @@ impl Owner {
                 ));
                 (self.fresh(step), kill.scope == Scope::All && self.is_starting(step))
             });
-            let containers = self.containers(step, since)?;
+            // The rounds share the wait for a slow Docker, or two of them could use up the time of the kill.
+            let containers = self.containers_urgently(
+                step,
+                Since {
+                    at: kill.began,
+                    ..since
+                },
+            )?;
             let running = Vec::from_iter(containers.iter().filter(|it| kill.scope.has(it) && it.state.runs()));
             if running.is_empty() && !was_starting {
                 return Ok(());
@@ -142,7 +151,8 @@ impl Owner {
                     .iter()
                     .filter(|it| it.state == State::Vanished && release.scope.has(it)),
             );
-            if vanished.is_empty() || step.has_passed(release.began, KILL_WITHIN) {
+            // A list that was slow to arrive shows only what Docker had noticed when it was asked.
+            if vanished.is_empty() || release.round.at.since(release.began) >= KILL_WITHIN {
                 return all(vanished
                     .iter()
                     .map(|it| self.docker::<()>(step, Request::Remove(it.id.clone()), release.round)))
@@ -164,7 +174,7 @@ impl Owner {
                     wait_until(!self.is_starting(step)).map(|()| StopPhase::Listing(self.fresh(step)))?
                 }
                 StopPhase::Listing(since) => {
-                    let containers = ended(self.listed(step, *since))?
+                    let containers = ended(self.containers_urgently(step, *since))?
                         .ok()
                         .filter(|_| self.outage().is_none());
                     let running = Vec::from_iter(
@@ -186,7 +196,7 @@ impl Owner {
                     // A container that Docker fails to stop is killed below, and an error is reported from there.
                     let answers = all(requests
                         .iter()
-                        .map(|it| ended(self.ledger.ask::<()>(step, it.clone(), since.number))));
+                        .map(|request| ended(self.docker::<()>(step, request.clone(), *since))));
                     wait_until(answers.is_ok() || limit.is_some_and(|limit| step.has_passed(since.at, limit)))?;
                     match levels.pop() {
                         Some(level) => {

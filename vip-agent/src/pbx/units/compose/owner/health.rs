@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Owner, Poll, Since, Step, ended, wait_until};
 use crate::clock::BootMs;
-use crate::pbx::units::compose::calls::Request;
+use crate::pbx::units::compose::calls::{Cause, Request};
 use crate::pbx::units::compose::container::{Container, State};
 
 /// The pause between two runs for a starting container is a sixth of the wait so far, within these bounds.
@@ -125,6 +125,8 @@ impl Owner {
         check.verdict = match ended(self.poll_command(step, id, check))? {
             Ok(true) if is_slow => Verdict::Slow,
             Ok(true) => Verdict::Passes,
+            // A Docker that does not answer tells nothing about the container.
+            Err(failure) if failure.cause == Cause::Slow => Verdict::Slow,
             _ => Verdict::Fails,
         };
         check.paused = Some(step.now.boot);

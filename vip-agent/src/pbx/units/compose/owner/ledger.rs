@@ -91,14 +91,12 @@ impl Owner {
     pub(super) fn hear_answer(&mut self, step: &Step<'_>, number: u64, answer: Result<Answer, Failure>) {
         let mut under_way = self.ledger.under_way.iter();
         // A call that was cancelled may still be answered.
-        let Some((call, made)) = under_way
-            .find(|(_, it)| it.0 == number)
-            .map(|(call, it)| (call.clone(), it.1))
-        else {
+        let Some((call, _)) = under_way.find(|(_, (made_as, _))| *made_as == number) else {
             return;
         };
+        let call = call.clone();
         self.ledger.under_way.remove(&call);
-        self.update_view(step, &call, (number, made), &answer);
+        self.update_view(step, &call, number, &answer);
         self.ledger.answered.insert(
             call,
             Answered {

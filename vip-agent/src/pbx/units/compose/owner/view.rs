@@ -1,27 +1,32 @@
-//! The project's containers: Docker's list, corrected by the kernel, which also stands in while Docker does not answer.
+//! The project's containers: Docker's list, corrected by the kernel, which also stands in while Docker is down.
+//!
+//! Docker is *down* when a list fails or gets no answer within `ANSWER_WITHIN`, or when containerd does not answer. Until
+//! then it is only slow. Starts and checks wait for a slow Docker, so the core sees no fault. Stops and kills do not wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Owner, Poll, Since, Step, ended, wait_until};
+use super::{Owner, Poll, Since, Step, Unready, ended, wait_until};
 use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Answer, Call, Cause, Details, Failure, FromAnswer, Processes, Request};
 use crate::pbx::units::compose::container::{Container, State};
 
-/// Docker lists its containers from memory, so it counts as down if that takes longer.
-const LIST_WITHIN: Duration = Duration::from_secs(3);
+/// A job that cannot wait for a slow Docker asks the kernel after this long.
+const URGENT_LIST_WITHIN: Duration = Duration::from_secs(3);
 /// A list is awaited only this long while Docker is down, so that a hung Docker delays no failover.
 const LIST_WHILE_DOWN_WITHIN: Duration = Duration::from_millis(100);
 /// The list is read again after this long even without an event, because a hung Docker sends none.
 const LIST_KEPT_FOR: Duration = Duration::from_secs(2);
+/// Docker must report this often in a row that containerd is gone, because it may be restarting it.
+const CONTAINERD_MISSES_MAX: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct View {
     /// The containers of all projects in the last list.
     pub all: Arc<[Container]>,
-    /// The number of that call, and when it was made.
+    /// The number of that call, and when it was answered.
     listed: Option<(u64, BootMs)>,
     /// A list with a lower number misses an event, or a change of this agent's.
     pub changed: u64,
@@ -32,10 +37,12 @@ pub(super) struct View {
     /// Docker has listed running containers, and none of them had a cgroup that this agent can see.
     is_blind: bool,
     /// Why the latest attempt to list the containers failed.
-    outage: Option<String>,
+    outage: Option<Failure>,
     has_containerd: bool,
-    /// How often in a row containerd has not answered.
+    /// How often in a row Docker has reported that containerd is gone.
     containerd_misses: u32,
+    /// Docker still lists its containers, but has left a request unanswered that needs containerd.
+    is_containerd_hung: bool,
     /// The containers that an event or a list has shown, each with the least number of an inspection that is current.
     pub inspected: BTreeMap<String, u64>,
 }
@@ -45,15 +52,60 @@ impl View {
         self.listed.map_or(0, |(number, _)| number)
     }
 
-    fn set_outage(&mut self, why: Option<String>) {
-        (self.outage, self.corrected) = (why, None);
+    fn set_outage(&mut self, failure: Option<Failure>) {
+        self.outage = failure;
+        self.corrected = None;
+    }
+
+    fn is_containerd_dead(&self) -> bool {
+        self.containerd_misses >= CONTAINERD_MISSES_MAX
+    }
+
+    /// Returns true if Docker is down for another reason than a hang, so it will not complete what it has begun.
+    pub(super) fn is_engine_dead(&self) -> bool {
+        let has_failed = self.outage.as_ref().is_some_and(|failure| failure.cause != Cause::Slow);
+        has_failed || self.is_containerd_dead()
+    }
+
+    /// Docker may still list its containers without containerd, but it can no longer tell containerd's version.
+    fn hear_version(&mut self, answer: &Result<Answer, Failure>) {
+        let is_unanswered = answer.as_ref().is_err_and(|failure| failure.cause == Cause::Slow);
+        self.is_containerd_hung = is_unanswered && self.has_containerd && self.outage.is_none();
+        self.has_containerd |= matches!(answer, Ok(Answer::Flag(Some(_))));
+        self.containerd_misses = match answer {
+            Ok(Answer::Flag(Some(false))) => self.containerd_misses.saturating_add(1),
+            _ => 0,
+        };
     }
 }
 
+/// Applies what the kernel has found to Docker's list. If the list `is_outdated`, the kernel alone decides what runs.
+fn corrected(listed: &[Container], found: &BTreeMap<String, Processes>, is_outdated: bool) -> Arc<[Container]> {
+    let mut containers = listed.to_vec();
+    for container in &mut containers {
+        container.state = match (found.get(&container.id), container.state) {
+            (Some(Processes::Suspended), state) if state != State::Paused => State::Suspended,
+            (Some(Processes::Alive), _) if is_outdated => State::Running,
+            (Some(Processes::Ended), state) if should_have_processes(state) => State::Vanished,
+            (None | Some(Processes::Ended), state) if is_outdated && state.runs() => State::Vanished,
+            (_, state) => state,
+        };
+    }
+    containers.into()
+}
+
+fn should_have_processes(state: State) -> bool {
+    state.runs() && state != State::Restarting
+}
+
 impl Owner {
+    /// Returns why Docker is down.
     pub(in crate::pbx::units::compose) fn outage(&self) -> Option<String> {
-        let lacks_runtime = self.view.containerd_misses >= 2;
-        (self.view.outage.clone()).or_else(|| lacks_runtime.then(|| "Docker gets no answer from containerd".to_owned()))
+        if let Some(failure) = &self.view.outage {
+            return Some(failure.why.clone());
+        }
+        let lacks_containerd = self.view.is_containerd_hung || self.view.is_containerd_dead();
+        lacks_containerd.then(|| "Docker gets no answer from containerd".to_owned())
     }
 
     /// Returns every container that fencing must reach, running or not.
@@ -89,31 +141,27 @@ impl Owner {
     /// Asks Docker, and fails at once while Docker is down.
     pub(super) fn docker<T: FromAnswer>(&mut self, step: &mut Step<'_>, request: Request, since: Since) -> Poll<T> {
         match &self.view.outage {
-            Some(why) => Err(why.clone().into()),
+            Some(failure) => Err(Unready::Failed(failure.clone())),
             None => self.ledger.ask(step, request, since.number),
         }
     }
 
-    /// Returns the containers, and fails if Docker does not answer.
+    /// Returns the containers, and fails if Docker is down.
     pub(super) fn listed(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Arc<[Container]>> {
         let containers = self.containers(step, since)?;
-        self.view.outage.clone().map_or(Ok(containers), |why| Err(why.into()))
+        match &self.view.outage {
+            Some(failure) => Err(Unready::Failed(failure.clone())),
+            None => Ok(containers),
+        }
     }
 
-    /// Returns the containers, and fails only if neither Docker nor the kernel can tell.
+    /// Returns the containers, and fails only if neither Docker nor the kernel can tell. It waits for a slow Docker.
     pub(super) fn containers(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Arc<[Container]>> {
         let listed = self
             .ledger
             .ask::<Arc<[Container]>>(step, Request::List, since.list.max(self.view.created));
         if ended(listed).is_err() {
-            if self.view.outage.is_none() {
-                let (_, made) = self.ledger.under_way[&Request::List.into()];
-                wait_until(step.has_passed(made, LIST_WITHIN))?;
-                self.view.set_outage(Some(format!(
-                    "Docker: listing containers: no answer within {LIST_WITHIN:?}"
-                )));
-            }
-            wait_until(step.has_passed(since.at, LIST_WHILE_DOWN_WITHIN))?;
+            wait_until(self.view.outage.is_some() && step.has_passed(since.at, LIST_WHILE_DOWN_WITHIN))?;
         }
         let is_down = self.view.outage.is_some();
         let listed = self
@@ -121,46 +169,64 @@ impl Owner {
             .containers
             .clone()
             .filter(|_| !(is_down && self.view.is_blind));
-        let listed = listed.ok_or_else(|| self.view.outage.clone().unwrap_or_default())?;
+        let listed = listed.ok_or_else(|| self.outage().unwrap_or_default())?;
         if let Some((_, containers)) = self.view.corrected.as_ref().filter(|it| it.0 >= since.number) {
             return Ok(containers.clone());
         }
-        let subjects = listed.iter().filter(|it| is_down || it.state.runs());
-        let subjects = subjects.map(|it| (it.id.clone(), self.last_details(step, &it.id).and_then(|it| it.process)));
-        let look = Call::Look(subjects.collect());
+        let look = self.look_at(
+            step,
+            listed.iter().filter(|container| is_down || container.state.runs()),
+        );
         // `update_view` takes the answer in, so this is always pending.
         self.ledger.ask(step, look, self.ledger.next)
     }
 
-    pub(super) fn update_view(
-        &mut self,
-        step: &Step<'_>,
-        call: &Call,
-        made: (u64, BootMs),
-        answer: &Result<Answer, Failure>,
-    ) {
+    /// Returns the containers for a job that must end them, or must know whether they have ended. If Docker is slow, the
+    /// kernel tells which containers of the last list run. Nothing may be started or judged by that.
+    pub(super) fn containers_urgently(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Arc<[Container]>> {
+        let containers = self.containers(step, since);
+        if !matches!(containers, Err(Unready::Pending)) || self.view.is_blind || !self.is_list_late(step, since) {
+            return containers;
+        }
+        let listed = self.handover.containers.clone().ok_or(Unready::Pending)?;
+        let look = self.look_at(step, listed.iter());
+        let found = self.ledger.ask(step, look, since.number)?;
+        Ok(corrected(&listed, &found, true))
+    }
+
+    fn is_list_late(&self, step: &mut Step<'_>, since: Since) -> bool {
+        let Some((_, made)) = self.ledger.under_way.get(&Request::List.into()) else {
+            return false;
+        };
+        // A job may have had to wait for the end of an earlier list, or may join one that is late already.
+        step.has_passed(since.at.min(*made), URGENT_LIST_WITHIN) && step.has_passed(since.at, LIST_WHILE_DOWN_WITHIN)
+    }
+
+    /// Returns the call that asks the kernel about these containers.
+    fn look_at<'a>(&mut self, step: &Step<'_>, containers: impl Iterator<Item = &'a Container>) -> Call {
+        let mut subjects = Vec::new();
+        for container in containers {
+            let process = self
+                .last_details(step, &container.id)
+                .and_then(|details| details.process);
+            subjects.push((container.id.clone(), process));
+        }
+        Call::Look(subjects)
+    }
+
+    /// Takes in the answer to the call with this number.
+    pub(super) fn update_view(&mut self, step: &Step<'_>, call: &Call, number: u64, answer: &Result<Answer, Failure>) {
         let (view, next) = (&mut self.view, self.ledger.next);
         match (call, answer) {
             (_, Ok(Answer::Containers(all))) => {
-                (view.all, view.listed) = (all.clone(), Some(made));
+                view.all = all.clone();
+                view.listed = Some((number, step.now.boot));
                 view.set_outage(None);
                 self.select_again(step);
             }
-            (Call::Docker(Request::List), Err(failure)) => view.set_outage(Some(failure.why.clone())),
-            (_, Ok(Answer::Processes(found))) => self.correct(made.0, found),
-            // Docker still lists its containers when containerd is dead, but can no longer tell containerd's version.
-            (Call::Docker(Request::Version), answer) => {
-                let is_missed = match answer {
-                    Ok(answer) => matches!(answer, Answer::Flag(Some(false))),
-                    Err(failure) => view.has_containerd && failure.cause == Cause::Slow && view.outage.is_none(),
-                };
-                view.has_containerd |= matches!(answer, Ok(Answer::Flag(Some(_))));
-                view.containerd_misses = if is_missed {
-                    view.containerd_misses.saturating_add(1)
-                } else {
-                    0
-                };
-            }
+            (Call::Docker(Request::List), Err(failure)) => view.set_outage(Some(failure.clone())),
+            (_, Ok(Answer::Processes(found))) => self.correct(number, found),
+            (Call::Docker(Request::Version), answer) => view.hear_version(answer),
             // The event about a change may come after the answer.
             (Call::Up(_), _) => (view.changed, view.created) = (next, next),
             (Call::Docker(Request::Start(_) | Request::Stop(..) | Request::Kill(_) | Request::Remove(_)), _) => {
@@ -212,23 +278,13 @@ impl Owner {
     }
 
     fn correct(&mut self, number: u64, found: &BTreeMap<String, Processes>) {
-        let mut containers = self.handover.containers.as_deref().unwrap_or_default().to_vec();
-        let (is_down, should_run) = (self.view.outage.is_some(), |it: State| {
-            it.runs() && it != State::Restarting
-        });
+        let listed = self.handover.containers.as_deref().unwrap_or_default();
+        let is_down = self.view.outage.is_some();
         if !is_down {
-            self.view.is_blind = found.is_empty() && containers.iter().any(|it| should_run(it.state));
+            self.view.is_blind =
+                found.is_empty() && listed.iter().any(|container| should_have_processes(container.state));
         }
-        for container in &mut containers {
-            container.state = match (found.get(&container.id), container.state) {
-                (Some(Processes::Suspended), state) if state != State::Paused => State::Suspended,
-                (Some(Processes::Alive), _) if is_down => State::Running,
-                (Some(Processes::Ended), state) if should_run(state) => State::Vanished,
-                (None | Some(Processes::Ended), state) if is_down && state.runs() => State::Vanished,
-                (_, state) => state,
-            };
-        }
-        self.view.corrected = Some((number, containers.into()));
+        self.view.corrected = Some((number, corrected(listed, found, is_down)));
     }
 
     /// Returns the last inspection of a container, which may be of an earlier run.

@@ -46,6 +46,12 @@ impl Machine {
             .for_each(change);
     }
 
+    /// Takes as long as a list of the containers.
+    pub(super) async fn list(&self) {
+        let takes_ms = self.docker.state().list_takes_ms;
+        self.docker.sleep(takes_ms).await;
+    }
+
     /// Replaces a service's container as Compose does. `overrides` is the agent's entry for that service, or null.
     pub(super) async fn create(&self, file: &str, service: &str, overrides: &Value) -> Result<(), Refusal> {
         let mut labels = overrides["labels"].clone();
@@ -65,7 +71,7 @@ impl Machine {
             "HostConfig": {"RestartPolicy": {"Name": overrides["restart"].as_str().unwrap_or("always")}},
         });
         self.docker.sleep(150).await;
-        self.docker.ready().await?;
+        self.docker.containerd_ready().await?;
         let _ = self.docker.stop(service, 10_000).await;
         let mut state = self.docker.state();
         // The old container stays if the new one cannot be created.
@@ -77,6 +83,7 @@ impl Machine {
 
     async fn up(&self, up: Up) -> Result<(), Refusal> {
         let overrides: Value = serde_json::from_str(&up.overrides).unwrap();
+        self.list().await;
         for service in &up.services {
             self.create(FILE, service, &overrides["services"][service]).await?;
         }

@@ -5,13 +5,18 @@
 //!    The agent starts none on data of another version.
 //! 2. A requested stop is no fault, and is not undone once a quorum has recorded it.
 //! 3. A standby that could take over can start the PBX.
+//! 4. A slow engine causes neither a restart nor a failover (`slow`).
 //!
 //! `HOLDFAST_COMPOSE_SEEDS=FIRST..END` chooses other seeds. A seed also selects the step, the mishap and the engines' faults.
 
 mod agent;
 mod machine;
+mod slow;
 mod vendor;
 mod world;
+
+use std::fmt::Debug;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use holdfast_fake_docker::Faults;
 use holdfast_proto::control::Role;
@@ -181,23 +186,31 @@ async fn play(seed: u64, (script, step, mishap, faults): Case) {
     );
 }
 
+/// Plays each case once, or the seeds that `HOLDFAST_COMPOSE_SEEDS` names.
+fn play_seeds<C: Copy + Debug>(cases: &[C], play: impl AsyncFn(u64, C)) {
+    let chosen = std::env::var("HOLDFAST_COMPOSE_SEEDS").unwrap_or_default();
+    let seeds = match chosen.split_once("..") {
+        Some((first, end)) => first.parse().unwrap()..end.parse().unwrap(),
+        None => 0..cases.len(),
+    };
+    let mut failed = Vec::new();
+    for seed in seeds {
+        let case = cases[seed % cases.len()];
+        println!("seed {seed}: {case:?}");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+        if catch_unwind(AssertUnwindSafe(|| runtime.block_on(play(seed as u64, case)))).is_err() {
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+}
+
 #[test]
 fn the_vendors_scripts_survive_a_mishap_at_every_step() {
-    let (cases, chosen) = (cases(), std::env::var("HOLDFAST_COMPOSE_SEEDS").unwrap_or_default());
-    let seeds = chosen.split_once("..").map_or(0..cases.len(), |(first, end)| {
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    let fails = |seed: &usize| {
-        let (case, runtime) = (cases[seed % cases.len()], || {
-            tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap()
-        });
-        println!("seed {seed}: {:?}, {:?}, {:?}", case.0[case.1], case.2, case.3);
-        std::panic::catch_unwind(|| runtime().block_on(play(*seed as u64, case))).is_err()
-    };
-    assert_eq!(Vec::from_iter(seeds.filter(fails)), [0; 0], "these seeds have failed");
+    play_seeds(&cases(), play);
 }
 
 #[tokio::test]

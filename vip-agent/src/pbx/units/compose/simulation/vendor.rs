@@ -28,6 +28,7 @@ pub(super) enum Step {
 
 pub(super) const STOP: &[Step] = &[Step::Stop, Step::Wait];
 pub(super) const RESTART: &[Step] = &[Step::Stop, Step::Start];
+pub(super) const RECREATE: &[Step] = &[Step::Down, Step::Up];
 pub(super) const UPGRADE: &[Step] = &[
     Step::Down,
     Step::Pull,
@@ -57,6 +58,8 @@ impl Vendor {
         let docker = &self.machine.docker;
         for step in steps {
             println!("{} vendor: {step:?}", *self.machine.clock.borrow());
+            // Each command of Compose begins with a list of the containers.
+            self.machine.list().await;
             match step {
                 Step::Stop | Step::Down => self.stop(&SERVICES, *step == Step::Down).await?,
                 Step::Wait => docker.sleep(8000).await,
@@ -110,7 +113,7 @@ impl Vendor {
     /// The others wait for the database's health check, which Docker runs after three seconds.
     async fn start(&self, services: &[&str]) -> Result<(), Refusal> {
         for name in services {
-            self.machine.docker.ready().await?;
+            self.machine.docker.containerd_ready().await?;
             if self
                 .machine
                 .docker
@@ -142,7 +145,7 @@ impl Vendor {
 
     async fn convert(&self) -> Result<(), Refusal> {
         let (docker, name) = (&self.machine.docker, INIT_SERVICES[1]);
-        docker.ready().await?;
+        docker.containerd_ready().await?;
         docker
             .state()
             .emit(name, "exec_start: convert", &[("execID", "vendor")]);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 
 use holdfast_fake_docker::Docker;
+use holdfast_placement::Finding;
 use holdfast_proto::control::{LeaseFacts, Role};
 use holdfast_status::Kind;
 use holdfast_system::docker::{COPY_REPOSITORY, ImageContent};
@@ -47,6 +48,8 @@ pub(super) struct World {
     pub register: BTreeMap<String, (u64, String)>,
     /// An agent has restarted something because of a fault.
     pub has_seen_fault: bool,
+    /// Why an agent has first asked for a failover. The daemons' model does not act on that.
+    pub failure: Option<String>,
     /// The revision of the last `holdfast pbx start` and `holdfast clear`.
     pub revision: u64,
     /// An operator has run `holdfast pbx stop`.
@@ -90,6 +93,7 @@ impl World {
             data,
             register: BTreeMap::new(),
             has_seen_fault: false,
+            failure: None,
             revision: 0,
             is_pbx_stopped: false,
             clock,
@@ -234,6 +238,10 @@ impl World {
         let mut report = role_report(&agent.core, node.machine.now());
         report.records.extend(agent.cluster.changed_records());
         self.has_seen_fault |= report.notices.iter().any(|it| it.id == Kind::UnitRestarted);
+        let mut faults = agent.core.faults(node.machine.now()).into_iter();
+        if let Some(fault) = faults.find(|fault| fault.finding == Some(Finding::PbxFailed)) {
+            self.failure.get_or_insert(fault.what);
+        }
         if is_active {
             self.record(report.records);
         }
