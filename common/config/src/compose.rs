@@ -168,8 +168,9 @@ fn differences(service: &Yaml, unit: &Unit) -> impl Iterator<Item = &'static str
             "has no image, so each node builds its own",
         ),
         (
-            exceeds(&service["stop_grace_period"], unit.stop_timeout / 3),
-            "has a stop_grace_period that its share of stop_timeout_ms may cut short",
+            // The agent keeps a tenth of the stop timeout for killing what remains.
+            exceeds(&service["stop_grace_period"], unit.stop_timeout * 9 / 10),
+            "has a stop_grace_period that stop_timeout_ms cuts short",
         ),
         (
             exceeds(&service["healthcheck"]["start_period"], unit.start_timeout),
@@ -243,5 +244,7 @@ services:
         assert!(matches!(found.differences.as_slice(), [one] if one.contains("stop_grace_period")));
         unit.local_data = found.local_data.into_iter().collect();
         assert!(review(&unit).local_data.is_empty());
+        unit.stop_timeout = std::time::Duration::from_secs(100);
+        assert!(review(&unit).differences.is_empty());
     }
 }
