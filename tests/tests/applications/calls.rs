@@ -13,7 +13,7 @@ use holdfast_tests::lab::{Lab, take_down::take_down, temporary_folder};
 use holdfast_tests::phones::{Account, Side};
 use holdfast_tests::process::{run, run_ok};
 
-use crate::common::{PATIENCE, lab, seconds};
+use crate::common::{PATIENCE, lab, seconds, wait_status};
 
 #[test]
 fn recorded_calls_survive_a_cut_of_the_active_node() {
@@ -76,6 +76,32 @@ fn response_to(lab: &Lab, method: &str, to_tag: &str) -> String {
             .to_owned())
     };
     lab.client_netns().run(ask).unwrap()
+}
+
+#[test]
+fn a_postgresql_without_a_free_connection_is_only_an_alarm() {
+    let lab = lab(site::lab_options());
+    let site = Site::new(&lab).unwrap();
+    let active = lab.node(&site.wait_healthy().unwrap());
+    // PostgreSQL allows 100 connections, of which Kamailio has some.
+    let clients = "for _ in $(seq 100); do \
+                   psql --host=@holdfast-kamailio kamailio -c 'SELECT pg_sleep(600)' >/dev/null 2>&1 & done";
+    let mut command = active.command("setpriv").unwrap();
+    command.args([
+        "--reuid=kamailio",
+        "--regid=kamailio",
+        "--clear-groups",
+        "sh",
+        "-c",
+        clients,
+    ]);
+    run_ok(command.current_dir("/"), PATIENCE).unwrap();
+
+    wait_status(&active, &["PostgreSQL has no free connection"]);
+
+    assert_eq!(site.wait_healthy().unwrap(), active.name());
+    let events = run_ok(active.command("holdfast").unwrap().arg("events"), PATIENCE).unwrap();
+    assert!(!events.contains("unit-restarted"), "{events}");
 }
 
 #[test]

@@ -408,10 +408,12 @@ impl Pbx {
         match goal {
             Goal::Hold => {}
             Goal::Run => {
+                let are_dependencies_checked = self.check_dependencies(index);
                 let dependencies = || self.dependencies[index].iter().map(|other| &self.units[*other]);
                 let context = Context {
                     dependencies_up: dependencies().all(|unit| unit.state == State::Healthy),
                     dependency_suspect: dependencies().any(Track::is_suspect),
+                    are_dependencies_checked,
                     maintenance: self.limits.maintenance,
                     may_start: !self.limits.stopped && !self.limits.orders_unconfirmed,
                 };
@@ -434,6 +436,18 @@ impl Pbx {
             }
             Goal::Kill => self.units[index].kill(step),
         }
+    }
+
+    /// Has the dependencies of a unit that has crashed checked at once. Returns true when they all have been.
+    fn check_dependencies(&mut self, index: usize) -> bool {
+        let Some(crashed_at) = self.units[index].uncounted_crash_at() else {
+            return true;
+        };
+        let mut are_all_checked = true;
+        for dependency in &self.dependencies[index] {
+            are_all_checked &= self.units[*dependency].check_since(crashed_at);
+        }
+        are_all_checked
     }
 
     fn note_health(&mut self, now: Now) {

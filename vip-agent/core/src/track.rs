@@ -63,7 +63,9 @@ struct Job {
 struct Episode {
     probe: Option<Job>,
     probed: Option<BootMs>,
-    /// The dependencies were healthy when that question was asked.
+    /// When the last question that has been answered was asked.
+    answered: Option<BootMs>,
+    /// The dependencies were healthy when the last question was asked.
     is_probe_fair: bool,
     /// They were so for the latest answer, and have been since it came.
     was_probed_fairly: bool,
@@ -335,9 +337,10 @@ impl Track {
             self.hear_freezer(now, job, outcome);
         } else if let Some(ended) = self.job.take_if(|running| running.id == job) {
             self.hear_job(now, ended.verb, outcome);
-        } else if self.episode.probe.take_if(|running| running.id == job).is_some() {
+        } else if let Some(question) = self.episode.probe.take_if(|running| running.id == job) {
             if let Some(check) = self.verdict(outcome) {
                 self.hear_answer(now, job, check, notices);
+                self.episode.answered = Some(question.began);
             }
         } else {
             self.services.restarted(job, self.next_job);

@@ -83,6 +83,9 @@ fn freepbx_moves_with_its_password_and_its_web_server() {
 
 fn a_crash_under_safe_asterisk_is_an_event(node: &Machine) {
     let script = sh(node, "pgrep --exact safe_asterisk");
+    // An orderly restart begins a new start, and leaves the budget for the crash.
+    sh(node, "rasterisk -rx 'core restart now' || true");
+    wait_output(node, "holdfast events", "unit asterisk was started again");
     sh(node, "pkill -KILL --exact asterisk");
     wait_output(node, "holdfast events", "unit asterisk has crashed");
     sh(node, "holdfast wait; holdfast clear");
@@ -99,6 +102,6 @@ fn a_database_without_a_free_connection_is_only_an_alarm(node: &Machine) {
     );
     wait_output(node, "holdfast status || true", "MariaDB has no free connection");
     sh(node, "pkill --exact mysql; mysql -e 'SET GLOBAL max_connections = 100'");
-    super::ordinary::wait_ok(node);
+    ordinary::wait_ok(node);
     assert_eq!(node.main_process("mariadb").unwrap(), server);
 }

@@ -38,6 +38,8 @@ pub(super) struct Node {
     pub(super) maintenance: bool,
     /// If set, the PBX hangs while its database does not serve, and for this long afterwards.
     pub(super) reconnect_ms: Option<u64>,
+    /// If set, the PBX crashes when it has run for this long while its database does not serve.
+    pub(super) crashes_without_database_ms: Option<u64>,
     /// The time of each event `unit-restarted`, by unit.
     pub(super) events: Vec<BTreeSet<u64>>,
     /// How long the node has asked for a failover.
@@ -57,6 +59,7 @@ impl Node {
         Self {
             maintenance: false,
             reconnect_ms: None,
+            crashes_without_database_ms: None,
             events: vec![BTreeSet::new(); services.len()],
             failed_ms: 0,
             pbx: Pbx::new(policies, at(0)),
@@ -116,6 +119,13 @@ impl Node {
         }
         if !self.services[DATABASE].listens() || self.services[DATABASE].is_frozen {
             self.database_down_at = self.now;
+        }
+        // A run that began before the database was back may end shortly afterwards.
+        if let Some(after) = self.crashes_without_database_ms
+            && self.services[PBX].is_running_since(self.database_down_at.min(self.now - after))
+            && self.now <= self.database_down_at + after
+        {
+            self.services[PBX].crash();
         }
         while let Some(position) = self.tasks.iter().position(|task| task.due <= self.now) {
             let task = self.tasks.remove(position);

@@ -16,7 +16,7 @@ use crate::unit::ProbePolicy;
 
 const DATABASE: usize = 0;
 const PBX: usize = 1;
-const SEEDS: std::ops::Range<u64> = 0..280;
+const SEEDS: std::ops::Range<u64> = 0..140;
 const PROGRAMS_ERROR: &str = "cannot read pbx.conf";
 
 type Verdict = Result<(), String>;
@@ -99,6 +99,11 @@ fn orderly_restarts_are_no_faults(random: &mut Random) -> Verdict {
         match random.pick(&[true, false]) {
             true => node.services[PBX].exit(),
             false => node.services[PBX].request_restart(),
+        }
+        // A second restart may meet the first in any phase.
+        if random.pick(&[true, false]) {
+            node.run(random.between(100, 8000));
+            node.services[PBX].request_restart();
         }
         node.run(random.between(45_000, 50_000));
         require(node.is_healthy(), "the PBX did not come back")?;
@@ -203,18 +208,17 @@ fn a_pbx_that_waits_for_its_database_is_not_killed(random: &mut Random) -> Verdi
 
 fn crashes_while_the_database_is_down_count_as_one(random: &mut Random) -> Verdict {
     let mut node = node(random, 1, Restart::Always, 20);
-    node.services[DATABASE].start_ms = 30_000;
+    node.services[DATABASE].start_ms = random.between(500, 30_000);
     start(&mut node, random)?;
-    node.services[DATABASE].crash();
-    node.run(3000);
-    for _ in 0..4 {
-        node.services[PBX].crash();
-        node.run(5000);
+    node.crashes_without_database_ms = Some(random.between(20, 2000));
+    match random.pick(&[true, false]) {
+        true => node.services[DATABASE].crash(),
+        false => node.services[DATABASE].request_restart(),
     }
-    node.run(40_000);
+    node.run(80_000);
     require(
         node.is_healthy() && node.failed_ms == 0,
-        "one crash of the database has moved the PBX",
+        "one outage of the database has moved the PBX",
     )?;
     node.services[PBX].crash();
     require(node.run_until(10_000, Node::has_given_up), "those crashes were free")

@@ -122,6 +122,10 @@ impl Service {
         self.phase == Phase::Running && self.is_ready()
     }
 
+    pub(super) fn is_running_since(&self, time: u64) -> bool {
+        self.has_process() && self.launched_at <= time
+    }
+
     pub(super) fn crash(&mut self) {
         self.end("signal");
     }
@@ -148,9 +152,13 @@ impl Service {
         self.own_jobs.push(id);
     }
 
-    /// A start joins a start that is queued, and any other job replaces it.
+    /// A stop replaces a start or restart, and the reverse. Any other request joins the job without a signal.
     fn queue(&mut self, kind: JobKind) -> u32 {
-        if let Some(job) = self.job.filter(|job| job.kind == kind) {
+        let is_stop = kind == JobKind::Stop;
+        if let Some(job) = self.job.as_mut().filter(|job| (job.kind == JobKind::Stop) == is_stop) {
+            if kind == JobKind::Restart {
+                job.kind = kind;
+            }
             return job.id;
         }
         self.finish_job("canceled");
@@ -180,7 +188,7 @@ impl Service {
     fn set_result(&mut self, result: &str) {
         self.history.hear_result(ServiceResult {
             result: result.to_owned(),
-            status: 0,
+            ..ServiceResult::default()
         });
     }
 

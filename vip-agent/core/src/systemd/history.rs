@@ -5,6 +5,8 @@
 //! 3. The jobs of this agent and those of `Restart=` are neither, and nor is a reload or a start that was skipped.
 //! 4. A service that goes down without such a job, or in the start that a job has made, has ended by itself. That is a
 //!    crash if systemd's result is a failure, unless this agent has killed it.
+//! 5. A restart joins a start that is under way without any signal. So an end during a start counts only when the job ends
+//!    with it, or `Restart=` acts on it.
 
 use crate::unit::Intervention;
 
@@ -29,14 +31,25 @@ pub struct ServiceResult {
     pub result: String,
     /// The exit code or the signal of the main process. It is 0 if another command of the service has failed.
     pub status: i32,
+    /// A signal has ended the main process.
+    pub is_signal: bool,
 }
 
 impl ServiceResult {
+    /// systemd also takes SIGHUP and SIGPIPE for a success, and any end of a command that begins with `-`.
+    fn is_crash(&self) -> bool {
+        const SIGINT: i32 = 2;
+        const SIGTERM: i32 = 15;
+        self.result != "success" || (self.is_signal && ![SIGINT, SIGTERM].contains(&self.status))
+    }
+
     fn describe(&self) -> String {
         match (self.result.as_str(), self.status) {
+            ("success" | "exit-code" | "signal" | "core-dump", signal) if self.is_signal => {
+                format!("was ended by signal {signal}")
+            }
             ("success", _) => "has exited".to_owned(),
             ("exit-code", code @ 1..) => format!("has exited with code {code}"),
-            ("signal" | "core-dump", signal @ 1..) => format!("was ended by signal {signal}"),
             (result, _) => format!("has failed with the result `{result}`"),
         }
     }
@@ -88,6 +101,8 @@ pub struct History {
     restart_count: u32,
     /// The service was alive when the signals were interrupted, and its count of restarts has not been heard since.
     may_have_missed_end: bool,
+    /// An end during a job that was starting the service.
+    unconfirmed_end: Option<End>,
     /// The ends that have not been taken yet.
     ends: Vec<End>,
 }
@@ -155,13 +170,15 @@ impl History {
         std::mem::take(&mut self.ends)
     }
 
-    /// Applies rule 4.
+    /// Applies rules 4 and 5.
     fn follow_life(&mut self, state: &str, detail: &str) {
         // With `RestartMode=direct`, a crashed service goes straight to `auto-restart`.
-        let is_alive = !super::is_down(state) && !detail.starts_with("auto-restart");
+        let awaits_restart = detail.starts_with("auto-restart");
+        let is_alive = !super::is_down(state) && !awaits_restart;
         let was_alive = std::mem::replace(&mut self.is_alive, is_alive);
         if is_alive {
             self.is_killed &= was_alive;
+            self.unconfirmed_end = None;
             return;
         }
         let is_requested = self.job.is_some_and(|job| !job.has_seen_it_dead && !job.is_reload);
@@ -169,12 +186,23 @@ impl History {
             job.has_seen_it_dead = true;
         }
         let is_skipped = self.result.result == "exec-condition";
-        if was_alive && !is_requested && !is_skipped && !self.is_killed && self.ends.len() < ENDS_MAX {
-            self.ends.push(End {
-                is_crash: self.result.result != "success",
+        if was_alive && !is_requested && !is_skipped && !self.is_killed {
+            self.unconfirmed_end = Some(End {
+                is_crash: self.result.is_crash(),
                 what: self.result.describe(),
                 invocation: self.invocation.clone(),
             });
+        }
+        if self.job.is_none() || awaits_restart {
+            self.confirm_end();
+        }
+    }
+
+    fn confirm_end(&mut self) {
+        if let Some(end) = self.unconfirmed_end.take()
+            && self.ends.len() < ENDS_MAX
+        {
+            self.ends.push(end);
         }
     }
 
@@ -226,6 +254,10 @@ impl History {
         let Some(job) = self.job.take_if(|job| job.id == id) else {
             return;
         };
+        if result == "canceled" || job.is_skipped {
+            self.unconfirmed_end = None;
+        }
+        self.confirm_end();
         let (is_done, is_recovery) = (result == "done", std::mem::take(&mut self.is_recovering));
         let outcome = match (self.state, job.asker) {
             (Some(State::Down), _) if job.is_skipped => return,
@@ -288,7 +320,7 @@ mod tests {
                 None if word == "auto-restart" => history.hear_state("activating", word),
                 None if word.starts_with('=') => history.hear_result(ServiceResult {
                     result: word[1..].to_owned(),
-                    status: 0,
+                    ..ServiceResult::default()
                 }),
                 None => history.hear_state(word, ""),
             }
@@ -329,11 +361,29 @@ mod tests {
             ("kill =signal failed job:9 activating active done:9 failed", &[CRASH]),
             ("restarts:2 gap active restarts:2 restarts:3", &[]),
             ("restarts:2 gap active restarts:3", &[CRASH]),
+            // A restart has joined the start that follows a crash.
+            (
+                "=signal failed auto-restart job:1 activating deactivating =success inactive activating active done:1",
+                &[CRASH],
+            ),
         ] {
             let mut history = History::default();
             play_on(&mut history, signals);
             let ends: Vec<bool> = history.take_ends().iter().map(|end| end.is_crash).collect();
             assert_eq!(ends, expected, "{signals}");
+        }
+    }
+
+    #[test]
+    fn a_signal_is_a_crash_even_if_systemd_reports_a_success_unless_it_asks_for_a_stop() {
+        for (result, signal, is_crash) in [("success", 13, true), ("exit-code", 9, true), ("success", 15, false)] {
+            let result = ServiceResult {
+                result: result.to_owned(),
+                status: signal,
+                is_signal: true,
+            };
+            assert_eq!(result.is_crash(), is_crash, "{result:?}");
+            assert_eq!(result.describe(), format!("was ended by signal {signal}"));
         }
     }
 

@@ -3,7 +3,8 @@
 //! 1. Every crash is an event. An orderly exit is none, unless it ends a start.
 //! 2. The start that follows a crash or an orderly exit has the time and the grace period of any other start.
 //! 3. Each crash uses one restart of the budget, except during maintenance. If nothing restarts the unit, the agent does,
-//!    and that is the same restart. All crashes while a dependency is down count as one.
+//!    and that is the same restart. All crashes while a dependency is down, and in the grace period after that, count as
+//!    one. A crash is therefore counted only when each dependency has been checked since.
 //! 4. A crash without a budget makes the unit fail for `FAILOVER_WITHIN`, however quickly it is back. Its start goes on.
 //! 5. A unit without a budget that dies in its start is stopped until its next retry.
 
@@ -11,9 +12,9 @@ use std::time::Duration;
 
 use holdfast_status::Kind;
 
-use super::{Step, Track};
+use super::{Context, Step, Track};
 use crate::Goal;
-use crate::clock::Now;
+use crate::clock::{BootMs, Now};
 use crate::mutation::Mutation;
 use crate::notices::Notices;
 use crate::unit::{Ends, State, Verb};
@@ -29,18 +30,24 @@ pub(super) struct Crashes {
     uncounted: u64,
     /// One of those has ended a start.
     has_ended_a_start: bool,
+    /// When the first of those was heard.
+    heard_at: Option<BootMs>,
+    /// Until then, a dependency's outage may explain further crashes.
+    explained_until: Option<BootMs>,
 }
 
 impl Crashes {
     pub(super) fn forget_uncounted(&mut self) {
         self.uncounted = 0;
         self.has_ended_a_start = false;
+        self.heard_at = None;
     }
 
     /// A crash may have been caused by something else that is down, and is then repeated until that is back.
-    pub(super) fn count_as_one(&mut self) {
+    pub(super) fn count_as_one(&mut self, until: BootMs) {
         self.uncounted = self.uncounted.min(1);
         self.has_ended_a_start = false;
+        self.explained_until = self.explained_until.max(Some(until));
     }
 }
 
@@ -70,7 +77,10 @@ impl Track {
         }
         self.detail.clone_from(&ends.why);
         self.episode.last_error = Some(ends.why.clone());
-        self.crashes.uncounted += faults;
+        if faults > 0 {
+            self.crashes.uncounted += faults;
+            self.crashes.heard_at.get_or_insert(now.boot);
+        }
         self.crashes.has_ended_a_start |= faults > 1 || (faults > 0 && was_starting);
         true
     }
@@ -84,9 +94,31 @@ impl Track {
         notices.inform(now, (Kind::UnitRestarted, name), what);
     }
 
-    /// Applies rules 3 to 5.
-    pub(super) fn count_crashes(&mut self, step: &mut Step<'_>) {
+    /// Returns the time of a crash that is not counted yet. The dependencies must be checked after that.
+    pub(crate) fn uncounted_crash_at(&self) -> Option<BootMs> {
+        self.crashes.heard_at
+    }
+
+    /// Counts the crashes unless something else may still explain them.
+    pub(super) fn settle_crashes(&mut self, context: Context, step: &mut Step<'_>) {
         let now = step.now.boot;
+        let is_explained = context.dependency_suspect
+            || self.is_down_on_purpose()
+            || self.crashes.explained_until.is_some_and(|until| now < until);
+        if is_explained {
+            self.crashes.count_as_one(now);
+        }
+        // Nothing restarts a unit that is dead, so it cannot crash again meanwhile.
+        let is_dead = self.episode.death.is_some() || self.episode.start_error.is_some();
+        if is_dead || (!is_explained && context.are_dependencies_checked) {
+            self.count_crashes(step);
+        }
+    }
+
+    /// Applies rules 3 to 5.
+    fn count_crashes(&mut self, step: &mut Step<'_>) {
+        let now = step.now.boot;
+        let is_starting = self.state == State::Starting;
         let uncounted = self.crashes.uncounted;
         let has_ended_a_start = self.crashes.has_ended_a_start;
         self.crashes.forget_uncounted();
@@ -99,11 +131,11 @@ impl Track {
             self.restarts.record(now);
         }
         if has_budget {
-            self.episode.is_restart_counted = true;
+            self.episode.is_restart_counted = is_starting;
             return;
         }
         self.fail(&self.crashes.heard.why.clone(), step.now);
-        if has_ended_a_start {
+        if has_ended_a_start && is_starting {
             self.begin(Verb::Abort, step);
         } else {
             self.episode.fails_until = Some(now.plus(FAILOVER_WITHIN));

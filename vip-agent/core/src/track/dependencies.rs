@@ -38,6 +38,13 @@ impl Track {
         }
     }
 
+    /// Returns true if a check of this unit that was asked at this time or later has been answered. If none has even been
+    /// asked, the next one is due at once.
+    pub(crate) fn check_since(&mut self, time: BootMs) -> bool {
+        self.episode.probed.take_if(|asked| *asked < time);
+        self.episode.answered.is_some_and(|asked| asked >= time)
+    }
+
     /// Applies rule 2 in each step while a dependency is down.
     pub(super) fn wait_for_dependencies(&mut self, now: BootMs) {
         if self.episode.failures == 0 || Mutation::HangsAddUp.is_on() {

@@ -37,6 +37,8 @@ pub(crate) struct Context {
     pub dependencies_up: bool,
     /// The latest check of one of those units failed, which may be why this unit's probes fail.
     pub dependency_suspect: bool,
+    /// Each of them has answered a check that was asked after this unit's uncounted crash.
+    pub are_dependencies_checked: bool,
     pub maintenance: bool,
     /// False after `holdfast pbx stop`.
     pub may_start: bool,
@@ -106,7 +108,7 @@ impl Track {
             self.crashes.forget_uncounted();
         } else if !context.dependencies_up {
             self.wait_for_dependencies(now);
-            self.crashes.count_as_one();
+            self.crashes.count_as_one(now.plus(self.policy.health_grace));
         } else if self.engine_down.is_none() {
             self.repair(context, step);
         }
@@ -124,11 +126,7 @@ impl Track {
     /// Restarts as little as the faults allow: single services first, and then the whole unit.
     fn repair(&mut self, context: Context, step: &mut Step<'_>) {
         let now = step.now.boot;
-        if context.dependency_suspect || self.is_down_on_purpose() {
-            self.crashes.count_as_one();
-        } else {
-            self.count_crashes(step);
-        }
+        self.settle_crashes(context, step);
         let is_down = self.episode.start_error.is_some() || (self.state != State::Starting && self.has_ended());
         if self.job.is_none() && !is_down {
             if context.dependency_suspect {

@@ -17,8 +17,8 @@ use holdfast_status::internal::Fault;
 use tracing::info;
 use vip_agent_core::internal::{Observation, Reported};
 
+use super::asterisk::Scope;
 use super::kind::{self, Shared, UnitKind};
-use super::safe_asterisk::Scope;
 use super::sandbox::Sandbox;
 use super::setting::Setting;
 use crate::core::{Seen, Verb};
@@ -208,7 +208,7 @@ impl UnitKind for Command {
         }
     }
 
-    fn safe_asterisk_scope(&self) -> Option<Scope> {
+    fn asterisk_scope(&self) -> Option<Scope> {
         self.sandbox.cgroup.directory().map(Scope::Cgroup)
     }
 

@@ -11,12 +11,12 @@ use holdfast_config::{Unit, UnitControl};
 use holdfast_status::internal::Fault;
 use vip_agent_core::internal::{Ends, Observation};
 
+use super::asterisk::Scope;
 use super::command::Command;
 use super::compose::Compose;
 use super::freezer::Freezer;
 use super::ocf::Ocf;
 use super::ownership::Ownership;
-use super::safe_asterisk::Scope;
 use super::setting::Setting;
 use super::systemd::Service;
 use super::version::Version;
@@ -67,8 +67,8 @@ pub(super) trait UnitKind: Send + Sync {
     /// Adds what has happened to the unit. This is called last, so that it explains whatever else was observed.
     async fn add_history(&self, _observation: &mut Observation) {}
 
-    /// Returns where a `safe_asterisk` of this unit would run. This asks neither systemd nor Docker.
-    fn safe_asterisk_scope(&self) -> Option<Scope> {
+    /// Returns where an Asterisk of this unit would run. This asks neither systemd nor Docker.
+    fn asterisk_scope(&self) -> Option<Scope> {
         None
     }
 

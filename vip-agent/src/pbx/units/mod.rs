@@ -2,6 +2,7 @@
 //!
 //! Everything here runs on the ordinary runtime, apart from the thread that renews the address.
 
+mod asterisk;
 mod binds;
 mod calls;
 mod cgroup;
@@ -20,7 +21,6 @@ mod reaper;
 mod reclaim;
 mod records;
 mod runner;
-mod safe_asterisk;
 mod sandbox;
 mod set;
 mod setting;

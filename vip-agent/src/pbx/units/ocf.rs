@@ -10,8 +10,8 @@ use holdfast_config::Unit;
 use tokio::sync::Mutex;
 use vip_agent_core::internal::{Observation, Reported};
 
+use super::asterisk::Scope;
 use super::kind::UnitKind;
-use super::safe_asterisk::Scope;
 use super::sandbox::Sandbox;
 use super::setting::Setting;
 use super::{Environment, UnitContext};
@@ -181,7 +181,7 @@ impl UnitKind for Ocf {
         }
     }
 
-    fn safe_asterisk_scope(&self) -> Option<Scope> {
+    fn asterisk_scope(&self) -> Option<Scope> {
         self.sandbox.cgroup.directory().map(Scope::Cgroup)
     }
 

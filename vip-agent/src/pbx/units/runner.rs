@@ -11,10 +11,10 @@ use holdfast_status::internal::Fault;
 use tracing::{info, warn};
 use vip_agent_core::internal::{Calls, Observation, ProbeFailure};
 
+use super::asterisk::AsteriskWatch;
 use super::compose::Compose;
 use super::freezer::Freezer;
 use super::kind::{self, Reporter, Shared, UnitKind};
-use super::safe_asterisk::{self, SafeAsterisk};
 use super::version::Phase;
 use super::{Environment, UnitContext, cgroup, lock, pid_files};
 use crate::core::{Outcome, Seen, Verb};
@@ -29,7 +29,7 @@ pub(crate) struct Runner {
     unit: Arc<Shared>,
     kind: Box<dyn UnitKind>,
     freezer: Freezer,
-    safe_asterisk: SafeAsterisk,
+    asterisk: AsteriskWatch,
     /// True once it is known whether an earlier agent has left the unit frozen.
     is_adopted: AtomicBool,
     /// The answer of the last `calls_command` that has ended in time since the start.
@@ -51,7 +51,7 @@ impl Runner {
             kind: kind::of(unit, &shared, context),
             unit: shared,
             freezer: Freezer::default(),
-            safe_asterisk: SafeAsterisk::default(),
+            asterisk: AsteriskWatch::default(),
             is_adopted: AtomicBool::new(false),
             last_call_count: Mutex::default(),
             is_healthy: AtomicBool::new(false),
@@ -222,11 +222,9 @@ impl Runner {
         if observation.reported.allows_probes() {
             self.probe(&mut observation).await;
         }
-        if let Some(scope) = self.kind.safe_asterisk_scope() {
+        if let Some(scope) = self.kind.asterisk_scope() {
             let mut ends = unit.ends.lock().await;
-            if self.safe_asterisk.has_crashed(scope).await {
-                ends.record(true, safe_asterisk::CRASH.to_owned());
-            }
+            self.asterisk.record_ends(scope, &mut ends).await;
         }
         if observation.is_up() && observation.passes() {
             unit.ownership.set_start_failed(false);

@@ -11,9 +11,9 @@ use vip_agent_core::internal::Observation;
 use super::{Systemd, freepbx, journal};
 use crate::core::{Intervention, Seen};
 use crate::error::{Error, Result};
+use crate::pbx::units::asterisk::Scope;
 use crate::pbx::units::kind::{Reporter, Shared, UnitKind};
 use crate::pbx::units::lock;
-use crate::pbx::units::safe_asterisk::Scope;
 use crate::pbx::units::version::Phase;
 
 pub(in crate::pbx::units) struct Service {
@@ -143,7 +143,7 @@ impl UnitKind for Service {
         self.record_ends().await;
     }
 
-    fn safe_asterisk_scope(&self) -> Option<Scope> {
+    fn asterisk_scope(&self) -> Option<Scope> {
         if self.systemd.unit == freepbx::SERVICE {
             return Some(Scope::Machine);
         }

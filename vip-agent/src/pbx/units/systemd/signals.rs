@@ -122,7 +122,12 @@ async fn hear(signal: &Message) -> Option<()> {
 fn hear_properties(history: &mut History, mut changed: HashMap<String, OwnedVariant>) {
     if let Some(result) = take(&mut changed, "Result") {
         let status = take(&mut changed, "ExecMainStatus").unwrap_or(0);
-        history.hear_result(ServiceResult { result, status });
+        let code = take(&mut changed, "ExecMainCode");
+        history.hear_result(ServiceResult {
+            result,
+            status,
+            is_signal: matches!(code, Some(libc::CLD_KILLED | libc::CLD_DUMPED)),
+        });
     }
     if let Some(count) = take(&mut changed, "NRestarts") {
         history.hear_restart_count(count);

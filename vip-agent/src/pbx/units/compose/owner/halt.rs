@@ -200,9 +200,10 @@ impl Owner {
                     wait_until(answers.is_ok() || limit.is_some_and(|limit| step.has_passed(since.at, limit)))?;
                     match levels.pop() {
                         Some(level) => {
+                            let limit = limit_of_level(time_left, levels.len());
                             let requests = level
                                 .iter()
-                                .map(|container| self.stop_request(step, container, time_left))
+                                .map(|container| self.stop_request(step, container, limit))
                                 .collect();
                             StopPhase::Stopping(requests, self.fresh(step), None, std::mem::take(levels))
                         }
@@ -242,5 +243,26 @@ impl Owner {
             .and_then(|details| details.stop_within)
             .unwrap_or(DEFAULT_STOP_GRACE);
         Request::Stop(container.id.clone(), grace.min(limit))
+    }
+}
+
+/// Returns how long one level may take to stop. The later levels have the databases, so each keeps Docker's default, or
+/// an equal share if the time is too short for that.
+fn limit_of_level(time_left: Duration, later_levels: usize) -> Duration {
+    let later_levels = u32::try_from(later_levels).unwrap_or(u32::MAX);
+    let kept_for_each = DEFAULT_STOP_GRACE.min(time_left / later_levels.saturating_add(1));
+    time_left - kept_for_each * later_levels
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_level_leaves_time_for_the_later_ones() {
+        for (left, later_levels, expected) in [(54, 1, 44), (27, 2, 9), (27, 0, 27), (0, 3, 0)] {
+            let limit = limit_of_level(Duration::from_secs(left), later_levels);
+            assert_eq!(limit, Duration::from_secs(expected));
+        }
     }
 }

@@ -1,0 +1,215 @@
+//! Finds the ends of Asterisk that systemd never sees.
+//!
+//! 1. The script `safe_asterisk` exits when Asterisk does so with 0. After any other end it runs `sleep`, and then Asterisk
+//!    again. So one script with a new child shows a crash, whereas `fwconsole restart` replaces the script too.
+//! 2. A second script may be left over, whose Asterisk exits each time because another one runs. The oldest Asterisk counts.
+//! 3. `core restart` executes the program again in the same process. That is an orderly end, which a start follows.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use holdfast_system::processes::Process;
+use tokio::task::spawn_blocking;
+use vip_agent_core::internal::Ends;
+
+use super::cgroup;
+
+/// Reading /proc may hang. The check then goes on, and a later one finds the end.
+const SEARCH_WITHIN: Duration = Duration::from_millis(500);
+
+/// Where a unit's Asterisk may run.
+pub(super) enum Scope {
+    Cgroup(PathBuf),
+    /// Anywhere in this machine's PID namespace.
+    Machine,
+}
+
+/// An Asterisk, or the `sleep` of a `safe_asterisk`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Found {
+    process: Process,
+    /// Its parent, if that is a `safe_asterisk`.
+    script: Option<Process>,
+    is_pause: bool,
+    /// In clock ticks since the boot.
+    started_at: u64,
+    /// The address of its stack, which the kernel chooses at random for each program that the process executes.
+    stack: u64,
+}
+
+#[derive(Default)]
+struct Watch {
+    /// The child of the script that is followed.
+    child: Option<Found>,
+    stacks: BTreeMap<Process, u64>,
+    /// These two hold until they are reported.
+    has_crashed: bool,
+    has_restarted: bool,
+}
+
+impl Watch {
+    fn hear(&mut self, found: &[Found]) {
+        let mut stacks = BTreeMap::new();
+        for asterisk in found.iter().filter(|found| !found.is_pause) {
+            let before = self.stacks.get(&asterisk.process);
+            self.has_restarted |= before.is_some_and(|stack| *stack != asterisk.stack);
+            stacks.insert(asterisk.process.clone(), asterisk.stack);
+        }
+        self.stacks = stacks;
+
+        let Some(child) = self.choose_child(found) else {
+            return;
+        };
+        if let Some(before) = &self.child
+            && before.script == child.script
+            && before.process != child.process
+        {
+            // The start after a pause belongs to the crash that was reported for that pause.
+            self.has_crashed |= child.is_pause || !before.is_pause;
+        }
+        self.child = Some(child.clone());
+    }
+
+    /// Stays with a script whose Asterisk has run. Otherwise it prefers the oldest Asterisk to any pause.
+    fn choose_child<'a>(&self, found: &'a [Found]) -> Option<&'a Found> {
+        let followed = self.child.as_ref();
+        let children = found.iter().filter(|found| found.script.is_some());
+        children.min_by_key(|child| {
+            let is_followed = followed.is_some_and(|before| before.script == child.script);
+            let is_kept = is_followed && followed.is_some_and(|before| !before.is_pause);
+            (
+                !is_kept,
+                child.is_pause,
+                child.is_pause && !is_followed,
+                child.started_at,
+            )
+        })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct AsteriskWatch(Arc<Mutex<Watch>>);
+
+impl AsteriskWatch {
+    /// Records an end since the last call.
+    pub(super) async fn record_ends(&self, scope: Scope, ends: &mut Ends) {
+        let watch = self.0.clone();
+        let search = spawn_blocking(move || {
+            // At most one thread waits for a process that is stuck.
+            if let Ok(mut watch) = watch.try_lock() {
+                watch.hear(&search(&scope));
+            }
+        });
+        let _ = tokio::time::timeout(SEARCH_WITHIN, search).await;
+        let Ok(mut watch) = self.0.try_lock() else {
+            return;
+        };
+        if std::mem::take(&mut watch.has_restarted) {
+            ends.record(false, "Asterisk is restarting itself".to_owned());
+        }
+        if std::mem::take(&mut watch.has_crashed) {
+            // The script discards Asterisk's output.
+            let why =
+                "Asterisk has ended by a signal or with an error under safe_asterisk; see its log in /var/log/asterisk";
+            ends.record(true, why.to_owned());
+        }
+    }
+}
+
+fn search(scope: &Scope) -> Vec<Found> {
+    match scope {
+        Scope::Cgroup(directory) => cgroup::members_below(directory)
+            .iter()
+            .filter_map(|pid| examine(Process::with_id(pid.as_raw_nonzero())))
+            .collect(),
+        Scope::Machine => Process::all().filter_map(examine).collect(),
+    }
+}
+
+fn examine(process: Process) -> Option<Found> {
+    let is_pause = match process.program().as_str() {
+        "asterisk" => false,
+        "sleep" => true,
+        _ => return None,
+    };
+    let stat = process.text("stat");
+    // The fields are numbered as in proc_pid_stat(5). The second is the program's name, which may contain spaces.
+    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    let parent = Process::with_id(fields.get(4 - 3)?);
+    let started_at = fields.get(22 - 3)?.parse().ok()?;
+    let stack = fields.get(28 - 3)?.parse().ok()?;
+    let script = match parent.program().as_str() {
+        "safe_asterisk" => Some(parent),
+        // Asterisk forks to run the commands of its dialplan.
+        "asterisk" => return None,
+        _ if is_pause => return None,
+        _ => None,
+    };
+    // A process has no stack while it exits, or in the middle of executing a program.
+    (stack != 0 && is_in_own_namespace(&process)).then_some(Found {
+        process,
+        script,
+        is_pause,
+        started_at,
+        stack,
+    })
+}
+
+/// A container on the same machine may run an Asterisk of its own.
+fn is_in_own_namespace(process: &Process) -> bool {
+    fs::read_link(process.0.join("ns/pid")).ok() == fs::read_link("/proc/self/ns/pid").ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parses a script's letter, its child's number, and then `z` for a pause or `x` for another stack.
+    fn found(word: &str) -> Found {
+        Found {
+            process: Process::with_id(&word[1..2]),
+            script: Some(Process::with_id(&word[..1])),
+            is_pause: word.ends_with('z'),
+            started_at: word[1..2].parse().unwrap(),
+            stack: if word.ends_with('x') { 2 } else { 1 },
+        }
+    }
+
+    /// Returns one character for each look: `C` for a crash, `R` for a restart, and otherwise a dot.
+    fn play(looks: &str) -> String {
+        let mut watch = Watch::default();
+        let mut ends = String::new();
+        for look in looks.split(' ') {
+            watch.hear(&look.split('+').map(found).collect::<Vec<_>>());
+            let has_crashed = std::mem::take(&mut watch.has_crashed);
+            ends.push(match (has_crashed, std::mem::take(&mut watch.has_restarted)) {
+                (true, _) => 'C',
+                (false, true) => 'R',
+                (false, false) => '.',
+            });
+        }
+        ends
+    }
+
+    #[test]
+    fn each_end_is_found_once_and_a_new_script_is_none() {
+        for (looks, expected) in [
+            ("A1 A1 B2 B2", "...."),
+            ("A1 A2z A2z A3 A3", ".C..."),
+            ("A1 A3", ".C"),
+            ("A1z A2z A3z", ".CC"),
+            ("A1 A1x A1x", ".R."),
+        ] {
+            assert_eq!(play(looks), expected, "{looks}");
+        }
+    }
+
+    #[test]
+    fn a_script_that_is_left_over_does_not_hide_or_invent_a_crash() {
+        assert_eq!(play("A1z A1z+B2 A3+B2 A4z+B2 A5z+B2 A5z+B6z"), ".....C");
+        assert_eq!(play("A3+B2 A4z+B2"), "..");
+    }
+}
