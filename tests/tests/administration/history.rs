@@ -7,7 +7,7 @@ use std::process::Command;
 
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{Lab, LabOptions, Node};
-use holdfast_tests::process::run_ok;
+use holdfast_tests::process::{run, run_ok};
 use rustix::process::Signal;
 
 use super::recover::{confirm_empty, put_aside, recover};
@@ -203,6 +203,27 @@ fn a_recovery_yields_to_a_quorum_that_never_stopped() {
     pause(seconds(3));
     record(&active, "later");
     assert!(pbx.alive() && !holds_vip(&lab, mistaken.name()));
+
+    // Removing the node ends its alarm, so the command repeats it.
+    lab.cut(mistaken.name()).unwrap();
+    let mut remove = active.command("holdfast").unwrap();
+    remove
+        .args(["node", "remove", mistaken.name(), "--config"])
+        .arg(active.files().config());
+    let warning = wait_for("the removal", PATIENCE, || {
+        let output = run(&mut remove, PATIENCE)?;
+        let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+        anyhow::ensure!(output.status.success(), "{errors}");
+        Ok(Some(errors))
+    })
+    .unwrap();
+    let expected = format!("WARNING: {} has acknowledged writes", mistaken.name());
+    assert!(warning.contains(&expected), "{warning}");
+
+    // The serving side names the writes again when the removed machine calls.
+    lab.heal().unwrap();
+    let stranded = format!("the former machine of {} has acknowledged writes", mistaken.name());
+    wait_problem(&active, "stranded-writes", &[&stranded]);
     assert_exports(mistaken, "alone");
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_tests::clock::wait_for;
+use holdfast_tests::clock::{now, wait_for};
 use holdfast_tests::machines::{Machine, Machines};
 
 /// The probe passes once the PBX has written anything, even if it no longer runs. The agent must therefore also ask
@@ -216,6 +216,57 @@ systemctl daemon-reload"#;
     .unwrap();
     active.try_run("systemd-run holdfast pbx stop").unwrap();
     wait_state(active, "pbx", "inactive");
+}
+
+/// Each service waits for its permit as an inactive unit with a job, and its start may complete at any moment.
+#[test]
+fn twelve_services_that_start_together_on_a_busy_machine_never_fail() {
+    const SERVICE: &str =
+        "[Service]\nExecStartPre=/bin/sh -c 'echo %n >>/root/starts'\nExecStart=/bin/sleep infinity\n";
+    const ROUNDS: usize = 20;
+    let names: Vec<String> = (1..=12).map(|number| format!("part{number}.service")).collect();
+    let mut configuration = String::new();
+    for (number, name) in names.iter().enumerate() {
+        configuration += &format!("[[unit]]\nname = \"part{number}\"\nsystemd = \"{name}\"\nafter = []\n");
+    }
+    let services: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), SERVICE)).collect();
+    let machines = Machines::boot(&configuration, &services).unwrap();
+    let active = machines.wait_active_other_than("nobody").unwrap();
+    active
+        .try_run("holdfast wait && rm /root/starts && systemd-run sh -c 'while :; do :; done'")
+        .unwrap();
+
+    for _ in 0..ROUNDS {
+        active.try_run("holdfast pbx restart").unwrap();
+    }
+
+    let starts = active.try_run("cat /root/starts").unwrap();
+    assert_eq!(starts.lines().count(), ROUNDS * names.len());
+    let log = active.try_run("journalctl --unit vip-agent").unwrap();
+    assert!(!log.contains("starting failed") && !log.contains("killing"), "{log}");
+}
+
+#[test]
+fn a_restart_by_hand_that_hangs_is_ended_after_ninety_seconds() {
+    const LEFT_ALONE_FOR: Duration = Duration::from_secs(90);
+    let configuration = format!("{CONFIGURATION}start_timeout_ms = 10000\n");
+    let hangs_once = format!("{PBX}ExecStartPre=/bin/sh -c 'if rm /run/hang; then exec sleep infinity; fi'\n");
+    let machines = Machines::boot(&configuration, &[("pbx.service", &hangs_once)]).unwrap();
+    let active = machines.wait_active_other_than("nobody").unwrap();
+    active.try_run("holdfast wait").unwrap();
+    let began = now();
+    active
+        .try_run("touch /run/hang; systemctl restart --no-block pbx")
+        .unwrap();
+
+    // Holdfast's drop-in has raised systemd's own limit to many minutes, so only the agent can end this start.
+    wait_for("another start", LEFT_ALONE_FOR + PATIENCE, || {
+        let serving = machines.wait_active_other_than("nobody")?;
+        let starts = serving.try_run("cat /var/lib/portsip/pbx.log")?;
+        Ok((starts.lines().count() > 1).then_some(()))
+    })
+    .unwrap();
+    assert!(now() - began >= LEFT_ALONE_FOR, "the start was ended too early");
 }
 
 #[test]

@@ -97,7 +97,7 @@ fn a_postgresql_without_a_free_connection_is_only_an_alarm() {
     ]);
     run_ok(command.current_dir("/"), PATIENCE).unwrap();
 
-    wait_status(&active, &["PostgreSQL has no free connection"]);
+    wait_status(active, &["PostgreSQL has no free connection"]);
 
     assert_eq!(site.wait_healthy().unwrap(), active.name());
     let events = run_ok(active.command("holdfast").unwrap().arg("events"), PATIENCE).unwrap();

@@ -5,7 +5,7 @@ use std::fs;
 use super::backup::{endpoint, script, settings};
 use super::{roles, sh, text, try_sh, without_agent};
 use crate::applications::postgres::{amcheck, sql, unit};
-use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, wait_other, wait_problem};
+use crate::common::{PATIENCE, assert_same, lab, lab_for, ready, seconds, start, status, wait_other, wait_problem};
 use holdfast_tests::clock::{pause, wait_for};
 use holdfast_tests::lab::{LabOptions, Node};
 
@@ -132,6 +132,60 @@ fn the_next_active_node_completes_a_restore_and_an_operators_stop_outlasts_it() 
     .unwrap();
     assert_eq!(lab.status().unwrap()["intended"]["pbx_stopped"], true);
     sh(&second, work, "holdfast pbx start");
+}
+
+#[test]
+fn a_node_that_is_elected_again_completes_its_restore_from_its_download() {
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    let work = work.path();
+    let restic = settings(work);
+    let lab = lab(without_agent());
+    let first = ready(&lab);
+    let others = lab.others(first.name());
+    let many = first.mnt().join("many");
+    sh(
+        &first,
+        &first.mnt(),
+        "mkdir many; for n in $(seq 500); do echo $n >many/$n; done",
+    );
+    sh(&first, work, &format!("{restic} restic init; {}", script()));
+    sh(&first, &first.mnt(), "rm -r many");
+
+    // This standby misses the restore's entries, so it cannot win the election against the first node.
+    let outdated = others[0];
+    outdated.kill().unwrap();
+    let node = first.clone();
+    let directory = work.to_owned();
+    let command = format!("{restic} holdfast backup restore --yes --work-dir .");
+    let interrupted = start(move || try_sh(&node, &directory, &command));
+    wait_for("the copy to begin", seconds(120), || {
+        Ok(fs::read_dir(&many)?.next().map(drop))
+    })
+    .unwrap();
+    first.kill().unwrap();
+    others[1].kill().unwrap();
+    let printed = text(&interrupted.within(PATIENCE).unwrap().stdout);
+    assert!(!printed.contains("The restore is complete"), "the kill came too late");
+
+    // The download is now the only source of the files.
+    fs::remove_dir_all(work.join("repository")).unwrap();
+    sh(&first, work, "ls holdfast-restore-*/*/");
+    first.start().unwrap();
+    outdated.start().unwrap();
+    assert_eq!(lab.wait_active(PATIENCE).unwrap(), first.name());
+    wait_for("the restore to end", seconds(120), || {
+        let has_download = try_sh(&first, work, "ls -d holdfast-restore-*").status.success();
+        Ok((!has_download && lab.status()?["procedures"] == serde_json::json!([])).then_some(()))
+    })
+    .unwrap();
+    for number in 1..=500 {
+        let restored = fs::read_to_string(many.join(number.to_string())).unwrap();
+        assert_eq!(restored, format!("{number}\n"));
+    }
+    wait_for("the alarm to end", PATIENCE, || {
+        Ok((!status(&first).contains("[restore-unfinished]")).then_some(()))
+    })
+    .unwrap();
 }
 
 #[test]
