@@ -116,6 +116,10 @@ fn asterisks_probe_fails_on_a_stuck_queue_and_without_its_console() {
     let probe = units["unit"][1]["health_command"][2].as_str().unwrap();
     let passes = |console: &str, queue: &str| {
         let script = probe
+            .replace(
+                "/usr/sbin/rasterisk -rx 'core waitfullybooted'",
+                "echo Asterisk has fully booted.",
+            )
             .replace("/usr/sbin/rasterisk -rx", &format!("printf '%s\\n' '{queue}'"))
             .replace("/usr/sbin/rasterisk", console);
         let output = std::process::Command::new("sh").args(["-c", &script]).output();
@@ -125,6 +129,24 @@ fn asterisks_probe_fails_on_a_stuck_queue_and_without_its_console() {
     assert!(passes("/bin/true", "pjsip/distributor-01 10 0 3 450 500"));
     assert!(!passes("/bin/true", "pjsip/distributor-01 10 3 3 450 500"));
     assert!(!passes("/absent", "pjsip/distributor-01 10 0 3 450 500"));
+}
+
+#[test]
+fn an_asterisk_that_is_booting_is_asked_nothing_else() {
+    let units: toml::Table = include_str!("../../../../deploy/profiles/asterisk/units.toml")
+        .parse()
+        .unwrap();
+    for key in ["health_command", "calls_command"] {
+        let script = units["unit"][1][key][2].as_str().unwrap();
+        let script = script
+            .replace("/usr/sbin/rasterisk -rx", "ask")
+            .replace("/usr/sbin/rasterisk", "/bin/true");
+        let console = "ask() { echo \"asked $1\" >&2; echo 'No such command'; }\n";
+        let mut shell = std::process::Command::new("sh");
+        let output = shell.args(["-c", &format!("{console}{script}")]).output().unwrap();
+        assert!(!output.status.success());
+        assert_eq!(output.stderr, b"asked core waitfullybooted\nAsterisk has not booted\n");
+    }
 }
 
 #[test]

@@ -47,6 +47,16 @@ fn crash_and_recover(node: &Machine) {
     assert_eq!(starts(node), before + 1);
 }
 
+/// The broken PBX visits each node, and the file can be removed only on the one that is active at the moment.
+fn repair(machines: &Machines) {
+    wait_for("the repair", PATIENCE, || {
+        let mut nodes = machines.all().iter();
+        Ok(nodes.find_map(|node| node.try_run("rm /var/lib/pbx/broken").ok()))
+    })
+    .unwrap();
+    sh(&machines.all()[0], "holdfast clear; holdfast wait");
+}
+
 #[test]
 fn crashes_count_whoever_restarts_the_service_and_its_error_is_shown() {
     let machines = Machines::boot_empty(ADDRESSES, VIP).unwrap();
@@ -61,22 +71,24 @@ fn crashes_count_whoever_restarts_the_service_and_its_error_is_shown() {
     let migrate = format!("holdfast migrate --units /root/units.toml --vip {VIP}/24 --yes");
     sh(n1, "sleep 1; touch /var/lib/pbx/broken");
     refused(n1, &migrate, "exited with code 3; last output: cannot read pbx.conf");
-    sh(n1, "rm /var/lib/pbx/broken; systemctl restart pbx");
-    sh(n1, &migrate);
-    wait_ok(n1);
+    repair(&machines);
+    // The daemon may have completed the procedure meanwhile.
+    sh(n1, "holdfast procedure continue || true");
+    let node = active(&machines);
+    wait_ok(node);
 
     // Neither a crash during maintenance nor a restart by hand uses the one restart of the budget.
-    sh(n1, "holdfast maintenance on");
-    crash_and_recover(n1);
-    wait_crash_events(n1, 1);
-    sh(n1, "holdfast maintenance off; systemctl restart pbx; holdfast wait");
-    crash_and_recover(n1);
-    wait_crash_events(n1, 2);
-    wait_ok(n1);
-    assert!(sh(n1, "holdfast status").contains("has crashed"));
-    sh(n1, CRASH);
-    let next = machines.wait_active_other_than("n1").unwrap();
-    wait_crash_events(n1, 3);
+    sh(node, "holdfast maintenance on");
+    crash_and_recover(node);
+    wait_crash_events(node, 1);
+    sh(node, "holdfast maintenance off; systemctl restart pbx; holdfast wait");
+    crash_and_recover(node);
+    wait_crash_events(node, 2);
+    wait_ok(node);
+    assert!(sh(node, "holdfast status").contains("has crashed"));
+    sh(node, CRASH);
+    let next = machines.wait_active_other_than(node.name()).unwrap();
+    wait_crash_events(node, 3);
 
     // The start timeout is longer than this test waits for anything.
     sh(
@@ -85,13 +97,7 @@ fn crashes_count_whoever_restarts_the_service_and_its_error_is_shown() {
     );
     refused(n3, "holdfast pbx start", "cannot read pbx.conf");
     wait_output(n3, "holdfast status || true", "cannot read pbx.conf");
-    // The broken PBX visits each node, and the file can be removed only on the one that is active at the moment.
-    wait_for("the repair", PATIENCE, || {
-        let mut nodes = machines.all().iter();
-        Ok(nodes.find_map(|node| node.try_run("rm /var/lib/pbx/broken").ok()))
-    })
-    .unwrap();
-    sh(n3, "holdfast clear; holdfast wait");
+    repair(&machines);
 
     let node = active(&machines);
     sh(node, "holdfast maintenance on; sleep 1; systemctl stop vip-agent");

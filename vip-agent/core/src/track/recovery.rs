@@ -270,8 +270,8 @@ impl Track {
     pub(super) fn hear_check(&mut self, now: Now, seen: Seen) {
         match &seen {
             Seen::Running | Seen::Frozen | Seen::Unclear(_) => return,
-            // The role has yet to move for its crash.
-            Seen::Healthy | Seen::Unhealthy(_) if self.episode.fails_until.is_some() => {}
+            // The role has yet to move for its crash, or it is being stopped until its retry.
+            Seen::Healthy | Seen::Unhealthy(_) if self.episode.fails_until.is_some() || self.is_being_aborted() => {}
             Seen::Healthy => {
                 self.enter(now, State::Healthy, "");
                 (self.episode.failures, self.exhausted) = (0, None);
@@ -312,6 +312,10 @@ impl Track {
     /// While the start's job is under way, the unit may not have been launched yet.
     fn has_died_in_start(&self) -> bool {
         self.job.is_none() && self.has_ended() && self.episode.death.is_some() && !Mutation::DeadStartIsAwaited.is_on()
+    }
+
+    fn is_being_aborted(&self) -> bool {
+        self.job.is_some_and(|job| job.verb == Verb::Abort)
     }
 
     fn is_broken(&self) -> bool {

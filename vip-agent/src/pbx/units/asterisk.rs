@@ -60,33 +60,23 @@ impl Watch {
         }
         self.stacks = stacks;
 
-        let Some(child) = self.choose_child(found) else {
-            return;
-        };
+        let script = self.child.as_ref().and_then(|child| child.script.clone());
+        let children = found.iter().filter(|found| found.script.is_some());
         if let Some(before) = &self.child
-            && before.script == child.script
-            && before.process != child.process
+            && let Some(child) = children.clone().find(|child| child.script == script)
+            && child.process != before.process
         {
             // The start after a pause belongs to the crash that was reported for that pause.
             self.has_crashed |= child.is_pause || !before.is_pause;
         }
-        self.child = Some(child.clone());
-    }
-
-    /// Stays with a script whose Asterisk has run. Otherwise it prefers the oldest Asterisk to any pause.
-    fn choose_child<'a>(&self, found: &'a [Found]) -> Option<&'a Found> {
-        let followed = self.child.as_ref();
-        let children = found.iter().filter(|found| found.script.is_some());
-        children.min_by_key(|child| {
-            let is_followed = followed.is_some_and(|before| before.script == child.script);
-            let is_kept = is_followed && followed.is_some_and(|before| !before.is_pause);
-            (
-                !is_kept,
-                child.is_pause,
-                child.is_pause && !is_followed,
-                child.started_at,
-            )
-        })
+        // The oldest Asterisk is followed from here on. While all scripts pause, the same one is.
+        let next = children.min_by_key(|child| {
+            let is_other_pause = child.is_pause && child.script != script;
+            (child.is_pause, is_other_pause, child.started_at)
+        });
+        if let Some(next) = next {
+            self.child = Some(next.clone());
+        }
     }
 }
 
@@ -140,6 +130,7 @@ fn examine(process: Process) -> Option<Found> {
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     let parent = Process::with_id(fields.get(4 - 3)?);
     let started_at = fields.get(22 - 3)?.parse().ok()?;
+    let has_program = *fields.get(26 - 3)? != "0";
     let stack = fields.get(28 - 3)?.parse().ok()?;
     let script = match parent.program().as_str() {
         "safe_asterisk" => Some(parent),
@@ -148,8 +139,8 @@ fn examine(process: Process) -> Option<Found> {
         _ if is_pause => return None,
         _ => None,
     };
-    // A process has no stack while it exits, or in the middle of executing a program.
-    (stack != 0 && is_in_own_namespace(&process)).then_some(Found {
+    // The stack's address is not final while a process exits, or is in the middle of executing a program.
+    (has_program && stack != 0 && is_in_own_namespace(&process)).then_some(Found {
         process,
         script,
         is_pause,
@@ -211,5 +202,7 @@ mod tests {
     fn a_script_that_is_left_over_does_not_hide_or_invent_a_crash() {
         assert_eq!(play("A1z A1z+B2 A3+B2 A4z+B2 A5z+B2 A5z+B6z"), ".....C");
         assert_eq!(play("A3+B2 A4z+B2"), "..");
+        // The other script has won the restart.
+        assert_eq!(play("A1z+B2 A3+B4 A3+B5z A3+B6z"), ".C..");
     }
 }

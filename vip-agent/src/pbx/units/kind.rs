@@ -67,6 +67,11 @@ pub(super) trait UnitKind: Send + Sync {
     /// Adds what has happened to the unit. This is called last, so that it explains whatever else was observed.
     async fn add_history(&self, _observation: &mut Observation) {}
 
+    /// Returns true if the unit is known to be down or starting at this moment. This asks neither systemd nor Docker.
+    fn is_known_down(&self) -> bool {
+        false
+    }
+
     /// Returns where an Asterisk of this unit would run. This asks neither systemd nor Docker.
     fn asterisk_scope(&self) -> Option<Scope> {
         None

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use holdfast_config::Unit;
 use holdfast_status::internal::Fault;
+use tokio::time::Instant;
 use tracing::{info, warn};
-use vip_agent_core::internal::{Calls, Observation, ProbeFailure};
+use vip_agent_core::internal::{Calls, Observation, ProbeCause, ProbeFailure};
 
 use super::asterisk::AsteriskWatch;
 use super::compose::Compose;
@@ -34,6 +35,8 @@ pub(crate) struct Runner {
     is_adopted: AtomicBool,
     /// The answer of the last `calls_command` that has ended in time since the start.
     last_call_count: Mutex<Option<u32>>,
+    /// When the program was started or has restarted, if it has not answered its probes since.
+    booting_since: Mutex<Option<Instant>>,
     /// The last verb was a check, and the unit has passed it.
     is_healthy: AtomicBool,
 }
@@ -54,6 +57,7 @@ impl Runner {
             asterisk: AsteriskWatch::default(),
             is_adopted: AtomicBool::new(false),
             last_call_count: Mutex::default(),
+            booting_since: Mutex::default(),
             is_healthy: AtomicBool::new(false),
         }
     }
@@ -124,6 +128,7 @@ impl Runner {
     async fn start(&self) -> Result<()> {
         info!(unit = self.unit.name, "starting");
         *lock(&self.last_call_count) = None;
+        *lock(&self.booting_since) = Some(Instant::now());
         let result = self.prepare_and_start().await;
         self.unit.ownership.set_start_failed(result.is_err());
         result
@@ -219,12 +224,13 @@ impl Runner {
         let unit = &self.unit;
         let was_in_doubt = unit.version.is_in_doubt(&unit.name);
         let mut observation = unit.ownership.ask(|| self.kind.observe(), Observation::is_up).await;
+        self.watch_asterisk().await;
         if observation.reported.allows_probes() {
             self.probe(&mut observation).await;
         }
-        if let Some(scope) = self.kind.asterisk_scope() {
-            let mut ends = unit.ends.lock().await;
-            self.asterisk.record_ends(scope, &mut ends).await;
+        // An end during the probes explains their failure.
+        if !observation.passes() {
+            self.watch_asterisk().await;
         }
         if observation.is_up() && observation.passes() {
             unit.ownership.set_start_failed(false);
@@ -238,6 +244,18 @@ impl Runner {
         observation
     }
 
+    async fn watch_asterisk(&self) {
+        let Some(scope) = self.kind.asterisk_scope() else {
+            return;
+        };
+        let mut ends = self.unit.ends.lock().await;
+        let before = ends.clone();
+        self.asterisk.record_ends(scope, &mut ends).await;
+        if *ends != before {
+            *lock(&self.booting_since) = Some(Instant::now());
+        }
+    }
+
     /// Adds the results of the probes, and the number of calls if a probe fails or is slow.
     async fn probe(&self, observation: &mut Observation) {
         let settings = self.unit.settings.get();
@@ -249,6 +267,14 @@ impl Runner {
             Err(_) => tokio::join!(probing, self.observe_calls()),
         };
         observation.calls = calls;
+        // A program that is busy has come up, and nothing can be learned about one whose probes the kernel refuses.
+        let mut causes = results
+            .iter()
+            .filter_map(|result| result.as_ref().err())
+            .map(probes::cause_of);
+        if !causes.any(|cause| cause == ProbeCause::Unit) {
+            *lock(&self.booting_since) = None;
+        }
         for result in results {
             observation.probes.push(result.map_err(|error| ProbeFailure {
                 why: error.sentence(),
@@ -271,11 +297,24 @@ impl Runner {
         }
     }
 
+    /// This ends with the start timeout, because a unit may serve although a wrong probe never passes.
+    fn is_booting(&self) -> bool {
+        let timeout = self.unit.settings.get().start_timeout;
+        lock(&self.booting_since).is_some_and(|since| since.elapsed() < timeout)
+    }
+
     pub(super) fn counts_calls(&self) -> bool {
         !self.unit.settings.get().calls_command.is_empty()
     }
 
     pub(super) async fn count_calls(&self) -> std::result::Result<u32, CountFailure> {
+        // Asterisk opens its console early in its start, and crashes if it is asked for its channels then.
+        if self.is_booting() || self.kind.is_known_down() {
+            return Err(CountFailure {
+                why: format!("unit {} is not up", self.unit.name),
+                is_too_slow: false,
+            });
+        }
         let settings = self.unit.settings.get();
         let output = probes::output_of(&settings.calls_command, &self.unit.environment, settings.health_timeout).await;
         let is_too_slow = matches!(output, Err(Error::CommandSlow { .. }));

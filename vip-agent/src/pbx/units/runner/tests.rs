@@ -171,3 +171,21 @@ async fn the_last_count_stands_while_a_busy_pbx_is_too_slow_to_count_its_calls()
     assert!(!has_calls(&runner, "echo 0", LONG).await);
     assert!(!has_calls(&runner, "exec sleep 60", Duration::from_millis(100)).await);
 }
+
+#[tokio::test]
+async fn calls_are_not_counted_between_a_start_and_the_first_answer_to_a_probe() {
+    let runner = runner(&[YES], Some(NO));
+    let mut unit = Unit::clone(&runner.unit.settings.get());
+    unit.calls_command = vec!["/bin/echo".to_owned(), "7".to_owned()];
+    runner.reconfigure(&unit);
+    assert!(runner.verdict(Verb::Check).await.has_calls);
+
+    assert_eq!(runner.perform(Verb::Start).await, Outcome::Started);
+    assert!(!runner.verdict(Verb::Check).await.has_calls);
+    assert!(runner.count_calls().await.is_err());
+
+    unit.health = Some(Health::Command(vec![YES.to_owned()]));
+    runner.reconfigure(&unit);
+    assert_eq!(runner.seen().await, Seen::Healthy);
+    assert!(matches!(runner.count_calls().await, Ok(7)));
+}

@@ -27,7 +27,11 @@ async fn read(selection: &[String]) -> Option<String> {
         .arg(format!("--lines={LINES}"))
         .args(selection);
     let output = program.capture_async().await.ok()?.output;
-    let lines: Vec<String> = output
+    summarise(&output)
+}
+
+fn summarise(output: &[u8]) -> Option<String> {
+    let lines: Vec<String> = without_colours(output)
         .split(|byte| *byte == b'\n')
         .map(<[u8]>::trim_ascii)
         .filter(|line| !line.is_empty())
@@ -36,4 +40,33 @@ async fn read(selection: &[String]) -> Option<String> {
     // One entry of the journal may have many lines.
     let last = &lines[lines.len().saturating_sub(LINES)..];
     (!last.is_empty()).then(|| last.join(" | "))
+}
+
+/// Asterisk colours its output even when it goes to the journal.
+fn without_colours(mut output: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::new();
+    while let Some((byte, rest)) = output.split_first() {
+        if let Some(sequence) = output.strip_prefix(b"\x1b[")
+            && let Some(end) = sequence.iter().position(|byte| !matches!(byte, b'0'..=b'9' | b';'))
+            && sequence[end] == b'm'
+        {
+            output = &sequence[end + 1..];
+        } else {
+            plain.push(*byte);
+            output = rest;
+        }
+    }
+    plain
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_lines_become_one_line_of_plain_text() {
+        let output = b"one\ntwo\n\x1b[1;31mERROR\x1b[0m: three\nfour\x1b[2J\n\x1b[0m\n";
+        assert_eq!(summarise(output).unwrap(), r"two | ERROR: three | four\x1b[2J");
+        assert_eq!(summarise(b"\x1b[0m\n"), None);
+    }
 }

@@ -275,6 +275,12 @@ impl Systemd {
         (is_requested && !is_shutting_down().await).then_some(found)
     }
 
+    /// Returns true if the last signal has shown the service in any other state than up.
+    pub(super) fn is_known_down(&self) -> bool {
+        let path = lock(&self.known_path);
+        signals::with_history(&path, |history| history.is_known() && !history.is_up()).unwrap_or(false)
+    }
+
     /// Returns the ends that nobody has requested, as far as their signals have been heard.
     pub(super) fn take_ends(&self) -> Vec<End> {
         signals::with_history(&lock(&self.known_path), History::take_ends).unwrap_or_default()

@@ -143,6 +143,10 @@ impl UnitKind for Service {
         self.record_ends().await;
     }
 
+    fn is_known_down(&self) -> bool {
+        self.systemd.is_known_down()
+    }
+
     fn asterisk_scope(&self) -> Option<Scope> {
         if self.systemd.unit == freepbx::SERVICE {
             return Some(Scope::Machine);
