@@ -35,8 +35,9 @@ fn starts(node: &Machine) -> usize {
 }
 
 fn wait_crash_events(node: &Machine, count: usize) {
-    let command = "echo \"<$(holdfast events | grep --count 'has crashed: pbx.service was ended by signal 9')>\"";
-    wait_output(node, command, &format!("<{count}>"));
+    let event = "unit-restarted  *on n., unit pbx has crashed: pbx.service was ended by signal 9";
+    let command = format!("echo \"<$(holdfast events | grep --count '{event}')>\"");
+    wait_output(node, &command, &format!("<{count}>"));
 }
 
 /// Kills the PBX, and waits until it is ready again after exactly one start.
