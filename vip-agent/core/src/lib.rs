@@ -26,7 +26,6 @@ mod lease;
 mod mandate;
 mod mutation;
 mod notices;
-mod observation;
 mod orders;
 mod pbx;
 mod probes;
@@ -106,10 +105,10 @@ use reach::Reach;
 pub mod internal {
     pub use crate::commands::COMMAND_PAUSE;
     pub use crate::mandate::Mandate;
-    pub use crate::observation::{Calls, Observation, ProbeFailure, Reported};
     pub use crate::report::role_report_with;
     pub use crate::start_limit::longest_start;
     pub use crate::starts::{Requester, Starts};
+    pub use crate::unit::observation::{Calls, Observation, ProbeFailure, Reported};
     pub use crate::unit::{Ends, ProbeCause};
 
     /// The meaning of systemd's answers and signals.

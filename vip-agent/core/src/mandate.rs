@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::starts::Starts;
+use super::starts::{Requester, Starts};
 use super::{Core, Goal};
 use crate::clock::Now;
 use crate::lease::{Facts, Role};
@@ -30,6 +30,18 @@ pub struct Mandate {
     pub epoch: u64,
     /// Absent without a role, and if the role is older than this agent.
     pub role_began: Option<Now>,
+}
+
+impl Mandate {
+    /// Returns why the role, an order or a stop through systemd forbids this start of the unit.
+    pub fn refuses_start(&self, unit: &str, requester: Requester) -> Option<&'static str> {
+        let is_stopped = self.starts == Starts::ByHand || self.stops.contains(unit);
+        match (self.starts, requester) {
+            (Starts::Unknown | Starts::Forbidden, _) => Some("this node is not active, or Holdfast keeps the PBX down"),
+            (_, Requester::Automatic) if is_stopped => Some("an operator has stopped it"),
+            _ => None,
+        }
+    }
 }
 
 /// The parts of a mandate that depend on earlier facts.

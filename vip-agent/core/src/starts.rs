@@ -9,7 +9,6 @@ use holdfast_status::Kind;
 
 use super::{Core, Goal};
 use crate::clock::Now;
-use crate::mandate::Mandate;
 
 /// Who may start the units on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,18 +32,6 @@ pub enum Requester {
     Dependent,
     /// A boot, a target, a package or the service's own `Restart=`.
     Automatic,
-}
-
-impl Mandate {
-    /// Returns why the role, an order or a stop through systemd forbids this start of the unit.
-    pub fn refuses_start(&self, unit: &str, requester: Requester) -> Option<&'static str> {
-        let is_stopped = self.starts == Starts::ByHand || self.stops.contains(unit);
-        match (self.starts, requester) {
-            (Starts::Unknown | Starts::Forbidden, _) => Some("this node is not active, or Holdfast keeps the PBX down"),
-            (_, Requester::Automatic) if is_stopped => Some("an operator has stopped it"),
-            _ => None,
-        }
-    }
 }
 
 impl Core {

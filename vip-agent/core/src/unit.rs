@@ -1,11 +1,13 @@
 //! What the core knows about a unit, what it can ask of one, and what comes back.
 
+pub(crate) mod observation;
+
 use std::time::Duration;
 
 use holdfast_config::{Unit, UnitControl};
 
 use crate::clock::UnixMs;
-use crate::observation::Observation;
+use observation::Observation;
 
 /// The part of a unit's configuration that decisions depend on. `holdfast_config::Unit` describes the fields.
 #[derive(Debug, Clone)]

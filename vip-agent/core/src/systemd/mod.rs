@@ -4,8 +4,8 @@ mod history;
 
 pub use history::{Asker, End, History, ServiceResult};
 
-use crate::observation::Reported;
 use crate::unit::Seen;
+use crate::unit::observation::Reported;
 
 /// The state and the job of a service at one moment.
 ///

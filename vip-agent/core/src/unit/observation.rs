@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::unit::{Check, Ends, Intervention, ProbeCause, Seen, ServiceSeen, UnitPolicy};
+use super::{Check, Ends, Intervention, ProbeCause, Seen, ServiceSeen, UnitPolicy};
 
 /// systemd's default limit for a start. Holdfast's drop-in raises it, so the core must end a start that hangs.
 const REQUESTED_START_MIN: Duration = Duration::from_secs(90);
