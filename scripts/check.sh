@@ -51,6 +51,9 @@ if grep --recursive --line-number --include='*.rs' --exclude-dir=target --fixed-
 fi
 
 echo "check: the patches in tests/ still apply"
+# In an archive that is unpacked inside another repository, Git would skip every patch and succeed.
+GIT_CEILING_DIRECTORIES=$(realpath ..)
+export GIT_CEILING_DIRECTORIES
 cat tests/mutations/*.patch | git apply --check
 for patch in tests/builds/*.patch; do
     git apply --check "$patch"
