@@ -7,7 +7,7 @@ from pathlib import Path
 
 import dependencies
 from job import ALONE, Job, Pool
-from programs import Program, read_list
+from programs import Program, by_title, read_list
 
 MINUTE = 60
 CLUSTER_PROGRAM = "tests: test clusters"
@@ -94,7 +94,7 @@ def matching(programs: list[Program], pattern: str, parallel: int) -> list[Job]:
 
 class Catalog:
     def __init__(self, programs: list[Program], target: Path, parallel: int) -> None:
-        self.programs = {program.title: program for program in programs}
+        self.programs = by_title(programs)
         self.target = target
         self.cluster_pool = Pool("cluster tests", parallel)
         self.cluster_tests = self.programs[CLUSTER_PROGRAM].tests_not_ignored()

@@ -8,6 +8,8 @@ from pathlib import Path
 
 from sources import Sources
 
+#: The first line of a Rust test program.
+TEST_START = re.compile(r"^running \d+ tests?$", re.MULTILINE)
 #: The last line of a Rust test program.
 TEST_RESULT = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed;", re.MULTILINE)
 #: A test or a script that cannot run on this machine prints such a line, and then succeeds. See tests/skip.rs.
@@ -85,7 +87,8 @@ def judge(job: Job, exit_code: int, output: str, seconds: float) -> Result:
         # A program that crashes, and a script, name no failed test.
         output += f"\nThe job ended with exit code {exit_code}.\n"
         return Result(max(passed - len(skips), 0), max(failed, 1), skips, seconds, output)
-    if job.is_test_program and not counts:
+    # A test may start a copy of its program, whose last line must not stand in for that of the program itself.
+    if job.is_test_program and len(counts) < max(len(TEST_START.findall(output)), 1):
         output += "\nThe program has exited before its tests ended.\n"
         return Result(0, 1, skips, seconds, output)
     # A program without any test is run without arguments.

@@ -20,7 +20,7 @@ import catalog
 import options
 from job import Job, Verdict
 from options import Options
-from programs import Program, UsageError, read_programs
+from programs import Program, UsageError, read_programs, require_built_in
 from report import Summary, print_result, say
 from resume import resume, shard_of
 from runner import Runner
@@ -31,10 +31,17 @@ from verdicts import Verdicts
 #: Cluster tests mostly wait, so more of them run at once than there are cores.
 CLUSTER_JOBS = 3
 #: The variables with these prefixes change what tests do.
-TEST_VARIABLES = ("HOLDFAST_", "PROPTEST_", "FREESWITCH", "RUSTFLAGS", "SEEDS")
+TEST_VARIABLES = ("CARGO_PROFILE_", "HOLDFAST_", "PROPTEST_", "FREESWITCH", "RUSTFLAGS", "SEEDS")
 #: These variables make fuzz.sh and mutations.sh do something else. Other tools export the same names, so the full
 #: suite ignores them.
 SCRIPT_VARIABLES = ("BUILD", "INPUT", "KEEP", "SIMULATOR", "TARGET", "TESTS_OF", "TIMEOUT")
+#: Make passes its options and variables on in these. After `make -i`, the package's build would ignore its errors.
+MAKE_VARIABLES = ("MAKEFLAGS", "MAKELEVEL", "MAKEOVERRIDES", "MFLAGS")
+
+
+def environment_of_jobs(variables: Mapping[str, str], scope: str) -> dict[str, str]:
+    ignored = (*options.NAMES, *MAKE_VARIABLES, *(SCRIPT_VARIABLES if scope == "all" else ()))
+    return {name: value for name, value in variables.items() if name not in ignored}
 
 
 def describe(job: Job, environment: Mapping[str, str], target: Path) -> str:
@@ -86,6 +93,9 @@ def run_gate_or_ci(runner: Runner, scope: str, chosen: Options, target: Path) ->
 
 
 def run_all(runner: Runner, chosen: Options, target: Path, directory: Path) -> Summary:
+    # Each saved verdict would be a change of the sources.
+    if directory.resolve().is_relative_to(Path.cwd()):
+        raise UsageError(f"VERDICTS must name a directory outside the checkout; got {directory}")
     if chosen.minutes is not None:
         runner.deadline = time.monotonic() + chosen.minutes * 60
     # The snapshot comes before the build, so that an edit during the build is noticed.
@@ -104,6 +114,7 @@ def run_all(runner: Runner, chosen: Options, target: Path, directory: Path) -> S
     programs = build_programs(runner)
     if programs is None:
         return not_built()
+    require_built_in(target, programs)
     jobs = catalog.Catalog(programs, target, chosen.jobs or CLUSTER_JOBS).everything("dev" if chosen.is_quick else "dist")
     jobs = [job for job in jobs if chosen.only in job.name and shard_of(job, chosen.shard.count) == chosen.shard.number]
     if not jobs:
@@ -123,9 +134,7 @@ def run_soak(runner: Runner) -> Summary:
 
 def main(scope: str, target: Path, verdict_directory: Path) -> int:
     began = time.monotonic()
-    ignored = (*options.NAMES, *SCRIPT_VARIABLES) if scope == "all" else options.NAMES
-    environment = {name: value for name, value in os.environ.items() if name not in ignored}
-    runner = Runner(environment)
+    runner = Runner(environment_of_jobs(os.environ, scope))
     for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP):
         # Under `nohup`, the suite goes on after a logout.
         if number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN:

@@ -32,6 +32,27 @@ def read_programs(file: Path) -> list[Program]:
     return [Program(title, Path(directory), path) for title, directory, path in rows]
 
 
+def by_title(programs: list[Program]) -> dict[str, Program]:
+    titles: dict[str, Program] = {}
+    for program in programs:
+        other = titles.setdefault(program.title, program)
+        if other != program:
+            raise UsageError(
+                f"{other.directory} and {program.directory} both have a program '{program.title}'; rename one of them"
+            )
+    return titles
+
+
+def require_built_in(target: Path, programs: list[Program]) -> None:
+    """The scripts take the product's programs from fixed directories, which would otherwise hold those of an older build."""
+    for program in programs:
+        if not Path(program.path).resolve().is_relative_to((target / "debug").resolve()):
+            raise UsageError(
+                f"cargo has built {program.path} outside {target}/debug; "
+                "remove build.target and build.build-dir from cargo's configuration and variables"
+            )
+
+
 def read_list(file: Path, known: list[str]) -> list[str]:
     """Returns the tests that a list names, in its order. An entry that ends in `::` stands for a whole module."""
     names = []

@@ -6,12 +6,14 @@ commit or the checkout's path, so a verdict outlasts a commit and is valid in an
 
 import hashlib
 import os
+import re
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-#: A property test that fails writes its seed into such a directory, and tries that seed first in later runs.
-REGRESSIONS = "regressions/"
+#: A property test that fails writes its seed into such a file, and tries that seed first in later runs. The second form
+#: is for a test that has no `lib.rs` or `main.rs` above it.
+SEED_FILE = re.compile(r"regressions/.*\.txt$|\.proptest-regressions$")
 
 
 @dataclass(frozen=True)
@@ -25,7 +27,7 @@ class Sources:
     but_with: tuple[str, ...] = ()
 
     def has(self, path: str) -> bool:
-        if REGRESSIONS in path:
+        if SEED_FILE.search(path):
             # A failure must not void the verdicts of all other jobs. Only the unit tests read these files, and they
             # depend on everything.
             return not self.without
@@ -38,7 +40,9 @@ class Sources:
 def list_files(root: Path) -> dict[str, tuple[int, int, int]]:
     """Returns each file that Git does not ignore, with its mode, size and time of modification."""
     command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    listing = subprocess.run(command, cwd=root, stdout=subprocess.PIPE, check=True).stdout
+    # A repository above an unpacked archive may ignore all of it. The key would then never change.
+    environment = {**os.environ, "GIT_CEILING_DIRECTORIES": str(root.resolve().parent)}
+    listing = subprocess.run(command, cwd=root, env=environment, stdout=subprocess.PIPE, check=True).stdout
     files = {}
     for path in sorted(os.fsdecode(listing).split("\0")[:-1]):
         try:
@@ -52,16 +56,26 @@ def list_files(root: Path) -> dict[str, tuple[int, int, int]]:
     return files
 
 
+def is_backdated(path: Path) -> bool:
+    status = path.stat()
+    return status.st_ctime - status.st_mtime > 1
+
+
 def touch_backdated_files(root: Path) -> None:
     """Makes cargo notice the files that `mv`, `cp -p` or `tar` have replaced.
 
     Such a file keeps an old time of modification, which is all that cargo compares. The verdict of the old program
     would then be saved under the key of the new sources.
     """
-    for path in list_files(root):
-        status = (root / path).stat()
-        if status.st_ctime - status.st_mtime > 1:
-            os.utime(root / path)
+    files = [Path(path) for path in list_files(root)]
+    # Moving a directory changes no time of the files in it.
+    directories = {directory for file in files for directory in file.parents}
+    moved = {directory for directory in directories if is_backdated(root / directory)}
+    for file in files:
+        if is_backdated(root / file) or moved.intersection(file.parents):
+            os.utime(root / file)
+    for directory in moved:
+        os.utime(root / directory)
 
 
 class Snapshot:
@@ -87,5 +101,5 @@ class Snapshot:
     def changed_file(self, sources: Sources) -> str | None:
         """Returns one of these sources that has been added, removed or written since, even if the edit was undone."""
         differences = self.files.items() ^ list_files(self.root).items()
-        changed = (path for path, _ in differences if sources.has(path) and REGRESSIONS not in path)
+        changed = (path for path, _ in differences if sources.has(path) and not SEED_FILE.search(path))
         return min(changed, default=None)

@@ -12,8 +12,9 @@ from pathlib import Path
 
 import dependencies
 from job import Job, Pool
+from main import describe, environment_of_jobs, run_all
 from options import read_options
-from programs import UsageError, read_list
+from programs import Program, UsageError, by_title, read_list, require_built_in
 from resume import resume, shard_of
 from runner import Runner
 from sources import Snapshot, Sources
@@ -100,6 +101,12 @@ class Suite(unittest.TestCase):
         self.call(jobs)
         self.assertEqual(self.started, ["property"])
 
+    def test_a_seed_beside_its_test_is_no_change_of_the_sources_but_a_module_named_regressions_is(self):
+        jobs = [self.job("property", "touch checkout/log_crash.proptest-regressions; false"), self.job("last")]
+        summary = self.call(jobs)
+        self.assertEqual((summary.totals(), list(summary.logs)), ("1 passed, 1 failed, 0 skipped", ["property"]))
+        self.assertTrue(jobs[0].sources.has("storage/src/regressions/mod.rs"))
+
     def test_a_failure_is_reported_although_the_sources_have_changed(self):
         self.assertEqual(self.call([self.job("edits", "touch checkout/core; false")]).exit_code(), 1)
 
@@ -108,6 +115,55 @@ class Suite(unittest.TestCase):
         os.utime(self.root / "code", (1, 1))
         self.call([self.job("test")])
         self.assertGreater((self.root / "code").stat().st_mtime, began - 1)
+
+    def test_the_files_of_a_moved_directory_look_new_to_cargo_once(self):
+        (self.outside / "older/module").mkdir(parents=True)
+        (self.outside / "older/module/code").write_text("older")
+        time.sleep(1.1)
+        (self.outside / "older").rename(self.root / "src")
+        moved = (self.root / "src").stat().st_ctime_ns
+        files = Snapshot(self.root).files
+        self.assertGreaterEqual((self.root / "src/module/code").stat().st_mtime_ns, moved)
+        self.assertLess((self.root / "code").stat().st_mtime_ns, moved)
+        self.assertEqual(Snapshot(self.root).files, files)
+
+    def test_an_archive_that_is_unpacked_in_another_repository_is_refused(self):
+        (self.root / ".gitignore").write_text("*")
+        (self.root / "unpacked").mkdir()
+        with self.assertRaises(subprocess.CalledProcessError):
+            Snapshot(self.root / "unpacked")
+
+    def test_verdicts_inside_the_checkout_are_refused(self):
+        with contextlib.chdir(self.root), self.assertRaisesRegex(UsageError, "VERDICTS must"):
+            run_all(Runner(os.environ), read_options({}), self.root / "target", Path("verdicts"))
+
+    def test_the_options_of_make_reach_no_job(self):
+        outer = subprocess.run(
+            ["make", "--silent", "--ignore-errors", "--file=-", "ONLY=outer"],
+            input="all:; env -0",
+            capture_output=True,
+            text=True,
+            check=True,
+        )
+        variables = dict(entry.split("=", 1) for entry in outer.stdout.split("\0")[:-1])
+        (self.outside / "Makefile").write_text("fails:; false\nlacks:; test -z '$(ONLY)'\n")
+        jobs = [self.job("fails", "make fails"), self.job("lacks", "make lacks")]
+        summary = self.call(jobs, Runner(environment_of_jobs(variables, "all")))
+        self.assertEqual([result.verdict for result in summary.results.values()], ["failed", "passed"])
+
+    def test_a_variable_that_changes_the_packaged_build_changes_the_key(self):
+        job = self.job("test")
+        self.assertNotEqual(describe(job, {"CARGO_PROFILE_DIST_LTO": "off"}, self.root), describe(job, {}, self.root))
+
+    def test_two_programs_with_one_title_are_refused(self):
+        programs = [Program("core: test all", Path(package, "core"), f"all-{package}") for package in ("a", "b")]
+        with self.assertRaisesRegex(UsageError, "a/core and b/core"):
+            by_title(programs)
+
+    def test_a_build_for_a_named_target_is_refused(self):
+        require_built_in(self.root, [Program("title", self.root, f"{self.root}/debug/deps/all")])
+        with self.assertRaisesRegex(UsageError, "build.target"):
+            require_built_in(self.root, [Program("title", self.root, f"{self.root}/x86_64-unknown-linux-gnu/debug/deps/all")])
 
     def test_an_interruption_keeps_the_verdicts_and_gives_the_running_job_none(self):
         slow = "test -e marker || { touch marker; trap 'exit 0' TERM; sleep 60 & wait; }"
@@ -179,6 +235,12 @@ class Suite(unittest.TestCase):
         exits = self.job("exits", is_test_program=True)
         summary = self.call([missing, self.job("crashes", f"{ONE_PASSED}; kill -KILL $$"), exits])
         self.assertEqual(summary.count_failed(), 3)
+
+    def test_the_result_of_a_copy_of_the_program_hides_no_early_exit(self):
+        copy_has_ended = f"echo 'running 2 tests'; echo 'running 1 test'; {ONE_PASSED}"
+        exits = self.job("exits", copy_has_ended, is_test_program=True)
+        ends = self.job("ends", f"{copy_has_ended}; {ONE_PASSED}", is_test_program=True)
+        self.assertEqual([result.verdict for result in self.call([exits, ends]).results.values()], ["failed", "passed"])
 
     def test_a_torn_line_costs_only_its_own_verdict(self):
         jobs = [self.job("a"), self.job("b")]
