@@ -128,6 +128,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 );
             }
         }
+        if self.is_from_current_leader(from, state)
+            && let Some(third) = self.core.third(from.0)
+            && self.store_ids.accept_leaders_store(third, fingerprint)
+        {
+            tracing::warn!(
+                peer = self.name(NodeId(third)),
+                by = self.name(from),
+                "the leader replicates to this peer's store; the peer is no longer ignored"
+            );
+        }
         if let Some(peer) = self.store_ids.vouched(from.0, fingerprint).map(NodeId) {
             tracing::warn!(
                 peer = self.name(peer),
@@ -135,5 +145,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 "the third node confirms this peer's new store; the peer is no longer ignored"
             );
         }
+    }
+
+    /// Returns true if this node follows the sender, and has no entry that the sender lacked when it sent this state. A
+    /// deposed leader or a delayed state may name a store that has been replaced since.
+    fn is_from_current_leader(&self, from: NodeId, state: &NodeState) -> bool {
+        let is_followed = self.core.leader() == Some(from.0) && self.core.has_live_leader(self.now.boot_ms);
+        is_followed && state.leader == from.0 && state.last_index >= self.core.last()
     }
 }

@@ -1,6 +1,6 @@
 //! Tracks each peer's store id. A peer that returns with a different store has lost what it had confirmed, so it must
 //! not count as the same member. It is ignored until its store comes from a later resync than the known one, or the
-//! third node confirms it.
+//! third node confirms it. Only the current leader can confirm a store from an earlier resync.
 
 use std::collections::BTreeMap;
 
@@ -130,6 +130,23 @@ impl StoreIds {
         self.known.insert(peer, shown);
         self.write_down(peer);
         (!self.is_strange(peer)).then_some(peer)
+    }
+
+    /// Handles the fingerprint that this node's current leader has for the third node's store. If the third node has
+    /// shown that store here, it becomes the known one, even if the known one comes from a later resync. Returns true
+    /// if that is a change.
+    ///
+    /// The leader has every committed entry and counts that store as a member, so it never resyncs it. The later store
+    /// was lost before the leader met it, or the leader was restored too. To ignore the third node would protect
+    /// nothing, and would prevent every failover.
+    pub(super) fn accept_leaders_store(&mut self, third: u64, print: u64) -> bool {
+        let is_confirmed = |shown: &&Known| self.is_strange(third) && shown.print() == print;
+        let Some(shown) = self.shown.get(&third).filter(is_confirmed).cloned() else {
+            return false;
+        };
+        self.known.insert(third, shown);
+        self.write_down(third);
+        true
     }
 
     /// Adopts the leader's fingerprint of the third node's store if this node has never seen that node. If its disk is
@@ -298,6 +315,21 @@ mod tests {
         assert!(!ids.accept_shown(2, print("aa")), "a delayed message");
         assert!(ids.accept_shown(2, print("cc")) && ids.is_heard(2));
         assert_eq!(ids.vouched(2, print("dd")), Some(3));
+    }
+
+    #[test]
+    fn only_the_leader_confirms_a_store_from_an_earlier_resync() {
+        let mut ids = StoreIds::default();
+        assert!(ids.accepts(2, "leader", 0) && ids.accepts(3, "later", 70));
+        assert!(!ids.accepts(3, "earlier", 9));
+        assert_eq!(ids.vouched(2, print("earlier")), None);
+        for other in [0, print("later"), print("unknown")] {
+            assert!(!ids.accept_leaders_store(3, other) && ids.is_strange(3));
+        }
+        assert!(ids.accept_leaders_store(3, print("earlier")) && ids.is_heard(3));
+        assert!(!ids.accept_leaders_store(3, print("earlier")), "it is known already");
+        assert!(!ids.accepts(3, "new disk", 0));
+        assert!(ids.accepts(3, "resynced", 10));
     }
 
     #[test]

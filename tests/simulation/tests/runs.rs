@@ -160,6 +160,17 @@ fn the_export_that_status_advises_has_every_stranded_write() {
     }
 }
 
+/// A standby meets the new store of a replaced node. That node and the leader are then reverted to a time before the
+/// replacement. The seed decides that the leader is not the node whose store the standby ignores.
+#[test]
+fn a_standby_accepts_the_earlier_store_to_which_its_leader_replicates() {
+    let options = Options {
+        seed: 2676,
+        ..Options::default()
+    };
+    assert_history_holds(&run_actions(&options, "idle: replace 3, swap 2!, revert-others 2").unwrap());
+}
+
 /// `make histories` plays all enumerated sequences.
 #[test]
 #[ignore = "a larger sample, for CI"]
