@@ -53,7 +53,8 @@ impl Notices<'_> {
                     let what = format!("{peer} returned with a different store, so {own} ignores it");
                     let advice = format!(
                         "An empty or new disk is resynced automatically from an active node. If `store.path` is wrong on \
-                         {peer} or its volume is not mounted, stop holdfast there and fix that. Never restore an old store."
+                         {peer} or its volume is not mounted, stop holdfast there and fix that. Never restore an old store. \
+                         If {peer} is the active node, see \"Two sides have different data\" in docs/troubleshooting.md."
                     );
                     let notice = self.advise(Kind::StoreChanged, what, advice);
                     (notice.subject, notice.serious) = (peer, !has_leader);
