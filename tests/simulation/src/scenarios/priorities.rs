@@ -12,7 +12,7 @@ use holdfast_replicator::node::role::Role;
 impl World {
     /// Cuts the power of the active node while only `winner` has its newest entries, and waits until `winner` is
     /// elected.
-    fn fail_towards(&mut self, active: u64, winner: u64) {
+    pub(super) fn fail_towards(&mut self, active: u64, winner: u64) {
         let other = 6 - active - winner;
         self.net.cut(active, other, FOR_GOOD);
         self.run_for(SECOND / 10);

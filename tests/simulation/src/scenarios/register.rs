@@ -68,7 +68,33 @@ pub fn a_node_that_missed_a_stop_starts_no_pbx(world: &mut World) {
         world.clients.quiet = false;
         active = begin(world);
     }
+    // Above, chance decides which standby wins and whether its port stays blocked.
+    promote_a_node_that_cannot_read_the_stop(world, active);
+}
+
+/// The successor has missed the stop and can ask no peer, so only the replication stream tells it of the stop.
+fn promote_a_node_that_cannot_read_the_stop(world: &mut World, active: u64) {
+    let (missed, other) = world.others(active);
+    block_ports(world, &[missed]);
+    give_and_wait(world, other, STOP, true);
+    world.expect_within(FAILOVER_US, "the PBX stops", |world| !runs_pbx(world));
     world.clients.quiet = false;
+    world.fail_towards(active, missed);
+    assert_eq!(world.expect_successor(active), missed);
+    assert!(
+        !world.run_until(world.now_us + FAILOVER_US, runs_pbx),
+        "the PBX runs after an acknowledged stop"
+    );
+    assert_eq!(
+        register::stop_in_force(&world.register(missed).copy),
+        0,
+        "the order has reached the blocked node"
+    );
+
+    block_ports(world, &[]);
+    world.restore_everything();
+    give_and_wait(world, missed, STOP, false);
+    world.expect_within(FAILOVER_US, "the PBX starts", runs_pbx);
 }
 
 pub fn an_acknowledged_order_outranks_every_failed_one(world: &mut World) {
