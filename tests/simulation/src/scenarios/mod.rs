@@ -16,6 +16,7 @@ mod priorities;
 mod register;
 mod reverts;
 mod script;
+mod scrub;
 mod survivor;
 mod takeover;
 
@@ -121,4 +122,5 @@ pub const SCENARIOS: &[Scenario] = scenarios![
     history::a_resynced_node_accepts_the_stores_of_its_new_history,
     addresses::a_node_moves_itself_and_loses_its_store,
     predictions::why_if_predicts_the_outcome_with_any_links_cut,
+    scrub::a_scrub_finds_a_corrupt_block_anywhere_in_a_file,
 ];
