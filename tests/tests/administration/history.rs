@@ -219,6 +219,11 @@ fn a_recovery_yields_to_a_quorum_that_never_stopped() {
     .unwrap();
     let expected = format!("WARNING: {} has acknowledged writes", mistaken.name());
     assert!(warning.contains(&expected), "{warning}");
+
+    // The serving side names the writes again when the removed machine calls.
+    lab.heal().unwrap();
+    let stranded = format!("the former machine of {} has acknowledged writes", mistaken.name());
+    wait_problem(&active, "stranded-writes", &[&stranded]);
     assert_exports(mistaken, "alone");
 }
 

@@ -95,6 +95,11 @@ fn both<'a>(local: &'a Local, hello: &'a Hello) -> Result<u32, String> {
 
 /// Returns the reason to refuse a handshake, if any. `certified` is the name in the peer's certificate.
 fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String> {
+    identity_fault(local, hello, certified).or_else(|| removal(local, hello))
+}
+
+/// Returns why the peer is not who it claims to be, or is no node of this cluster.
+fn identity_fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String> {
     if let Err(why) = both(local, hello) {
         return Some(why);
     }
@@ -115,16 +120,20 @@ fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String
         .peers
         .iter()
         .any(|peer| peer.name == hello.node && peer.id == hello.id);
-    if known && local.reach.address(hello.id).is_none() {
-        return Some(format!(
-            "{} was removed from the cluster; to add a node of that name again, run `holdfast node replace {} --ca DIR` on another node",
-            hello.node, hello.node
-        ));
-    }
     (!known).then(|| {
         format!(
             "{} (number {}) is not a peer in this node's configuration",
             hello.node, hello.id
+        )
+    })
+}
+
+/// Returns the reason to refuse a node that was removed. Call it only for a node of this cluster.
+fn removal(local: &Local, hello: &Hello) -> Option<String> {
+    local.reach.address(hello.id).is_none().then(|| {
+        format!(
+            "{} was removed from the cluster; to add a node of that name again, run `holdfast node replace {} --ca DIR` on another node",
+            hello.node, hello.node
         )
     })
 }
@@ -207,9 +216,13 @@ pub(super) async fn accept(
     // This side may be a rehearsal, whose replacements mean nothing to the caller.
     if fault.is_none() {
         local.lineage.judge_caller(&theirs.node, &introduction(&theirs));
-        if let Some(summary) = theirs.summary.as_ref().filter(|_| replaced) {
-            local.lineage.hear_former_member(theirs.id, summary);
-        }
+    }
+    // A machine that was removed is refused, but it may still have the only copy of acknowledged writes.
+    if let Some(summary) = &theirs.summary
+        && replaced
+        && identity_fault(local, &theirs, Some(caller.name)).is_none()
+    {
+        local.lineage.hear_former_member(theirs.id, summary);
     }
     let why = fault
         .or_else(|| (caller.key == KeyState::Retired).then(|| retirement(caller.name)))
