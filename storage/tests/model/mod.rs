@@ -55,7 +55,7 @@ pub fn at(step: usize) -> Time {
 }
 
 /// Returns the settings of a property test: the number of cases, and the file that keeps the seeds of failures (commit
-/// that file). `PROPTEST_CASES` scales `cases`: twice its default of 256 runs twice as many.
+/// that file). Inside `proptest!`, `PROPTEST_CASES` replaces `cases`. Elsewhere it scales them, from its default of 256.
 pub fn config(cases: u32, regressions: &'static str) -> ProptestConfig {
     let failure_persistence = Some(Box::new(FileFailurePersistence::Direct(regressions)) as Box<_>);
     let given = ProptestConfig::default();
