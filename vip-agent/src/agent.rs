@@ -53,6 +53,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     let config = Arc::new(config);
     let helpers = Helpers::start(&config)?;
     let socket = config.socket.clone();
+    let checker = helpers.checker.clone();
     let (done, ended) = oneshot::channel();
     let thread = thread::Builder::new().name("vip".to_owned()).spawn(move || {
         // The receiver is there as long as this function's caller waits.
@@ -69,6 +70,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
         std::process::abort()
     })?;
     if is_finished {
+        // The VIPs have only just been removed, and no agent may follow.
+        checker.keep_routes().await;
         handoff::remove(&socket);
     }
     Ok(())

@@ -189,3 +189,51 @@ fn removing_a_vip_from_the_network_files_spares_the_other_addresses() {
     });
     assert!(left.unwrap().contains("10.78.0.22/24"));
 }
+
+#[test]
+fn an_interface_whose_only_address_is_the_vip_keeps_its_routes() {
+    let (lab, first) = lab_with_a_network_for_the_phones();
+    let add_route = "route add 10.200.0.0/24 via 10.78.0.100 dev eth1 onlink";
+    let wait_route = |node: &Node| {
+        let way = || ip(&lab, node.name(), &["route get 10.200.0.1"]);
+        let expected = format!("via 10.78.0.100 dev eth1 src {VIP}");
+        let found = wait_for("the route", PATIENCE, || Ok(way().contains(&expected).then_some(())));
+        found.unwrap_or_else(|error| panic!("{error:#}: {}", way()));
+    };
+    ip(&lab, first.name(), &[add_route]);
+    wait_route(&first);
+    wait_problem(&first, "vip-routes-differ", &["10.200.0.0/24 via 10.78.0.100"]);
+    for standby in lab.others(first.name()) {
+        ip(&lab, standby.name(), &[add_route]);
+    }
+    wait_gone(&first, "vip-routes-differ");
+
+    // The VIP is removed behind the agent's back, and then expires while no agent runs.
+    ip(&lab, first.name(), &[&format!("address del {VIP}/32 dev eth1")]);
+    wait_route(&first);
+    first.kill().unwrap();
+    let second = wait_other(&lab, &first);
+    wait_route(&second);
+    let own_route = |node: &Node| ip(&lab, node.name(), &["route show 10.200.0.0/24"]);
+    wait_for("the route to go", PATIENCE, || {
+        Ok(own_route(&first).is_empty().then_some(()))
+    })
+    .unwrap();
+    first.start().unwrap();
+    let switch = |from: &Node, to: &Node| {
+        for command in ["wait --node", "switchover"] {
+            crate::supervision::holdfast(from, &format!("{command} {}", to.name())).unwrap();
+        }
+    };
+    switch(&second, &first);
+    wait_route(&first);
+    assert!(own_route(&second).contains("via 10.78.0.100"));
+
+    // A route that the operator removes stays removed.
+    for node in lab.nodes() {
+        ip(&lab, node.name(), &["route del 10.200.0.0/24"]);
+    }
+    holdfast_tests::clock::pause(crate::common::seconds(5));
+    switch(&first, &second);
+    assert_eq!(own_route(&first) + &own_route(&second), "");
+}

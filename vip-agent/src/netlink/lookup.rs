@@ -68,7 +68,7 @@ impl Netlink {
 }
 
 /// The lowest and the highest address of the network that contains `address`.
-pub(super) fn bounds(address: IpAddr, prefix: u8) -> (IpAddr, IpAddr) {
+pub(crate) fn bounds(address: IpAddr, prefix: u8) -> (IpAddr, IpAddr) {
     let hosts = host_mask(address, prefix);
     (
         map_bits(address, |bits| bits & !hosts),

@@ -7,6 +7,7 @@ mod listing;
 mod lookup;
 mod monitor;
 mod route;
+mod route_memory;
 mod source;
 mod survey;
 
@@ -22,8 +23,10 @@ use tokio::sync::watch;
 pub(crate) use dump::{bytes_at, command, dump};
 pub use interface::Interface;
 pub(crate) use interface::{Attachment, Links};
+pub(crate) use lookup::bounds;
 pub(crate) use monitor::{Change, monitor};
 pub use route::PROTOCOL;
+pub(crate) use route_memory::RouteMemory;
 pub(crate) use source::{Sibling, realm};
 pub(crate) use survey::{Survey, survey};
 

@@ -387,7 +387,7 @@ impl Netlink {
 }
 
 /// Accepts the kernel's refusal with this error number.
-fn unless(errno: i32, outcome: Result<()>) -> Result<()> {
+pub(super) fn unless(errno: i32, outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(Error::Netlink {
             source: rtnetlink::Error::NetlinkError(refusal),

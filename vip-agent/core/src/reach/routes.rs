@@ -97,12 +97,14 @@ impl Routes {
             gateways,
         } = theirs;
         let own = self.look_up(network.parse().ok()?, *prefix).map(Route::via);
-        // A node without an address in a VIP's network has routes through it only while it holds the VIP.
         let next_hop = gateways.first().unwrap_or(network).parse().ok()?;
-        let needs = |(vip, prefix): &(IpAddr, u8)| same_network(*vip, *prefix, next_hop) && !self.is_connected_to(*vip);
+        // A node without an address in a VIP's network gets the route to that network with the VIP, but no other route.
+        let comes_with_vip = gateways.is_empty()
+            && (self.vips.iter())
+                .any(|(vip, prefix)| same_network(*vip, *prefix, next_hop) && !self.is_connected_to(*vip));
         // Between networks, it matters only that there is a route.
         let is_elsewhere = !self.is_connected_to(next_hop) && self.vips.iter().any(|it| is_routed(it.0, it.1));
-        if own.as_ref().is_some_and(|own| is_elsewhere || own == gateways) || self.vips.iter().any(needs) {
+        if own.as_ref().is_some_and(|own| is_elsewhere || own == gateways) || comes_with_vip {
             return None;
         }
         let way = |via: &[String]| match via {
@@ -116,5 +118,31 @@ impl Routes {
             "{node} routes {network}/{prefix} {}, but this node {own}",
             way(gateways)
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_vip_brings_the_route_to_its_network_but_none_through_a_gateway() {
+        let standby = Routes {
+            table: Vec::new(),
+            vips: vec![([10, 9, 0, 2].into(), 30)],
+        };
+        let difference = |network: &str, prefix, gateways: &[&str]| {
+            let route = ReachRoute {
+                network: network.to_owned(),
+                prefix,
+                gateways: gateways.iter().map(|gateway| (*gateway).to_owned()).collect(),
+            };
+            standby.difference("n1", &route)
+        };
+        assert_eq!(difference("10.9.0.0", 30, &[]), None);
+        assert_eq!(
+            difference("10.200.0.0", 24, &["10.9.0.1"]).unwrap(),
+            "n1 routes 10.200.0.0/24 via 10.9.0.1, but this node has no route there"
+        );
     }
 }

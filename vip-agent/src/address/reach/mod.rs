@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use holdfast_config::{Config, Health, ReachTarget, Unit, Vip};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 use vip_agent_core::internal::ProbeCause;
@@ -23,7 +23,7 @@ use vip_agent_core::internal::reach::{Gateway, Input, Job, Subject, UnitProbe, V
 
 use crate::address::arrivals::Arrivals;
 use crate::error::{Error, Result, program_of};
-use crate::netlink::{self, Netlink};
+use crate::netlink::{self, Netlink, RouteMemory};
 use crate::pbx::probes::{cause_of, limited, probe, shortage};
 use crate::pbx::units::Environment;
 use container_source::ContainerSource;
@@ -41,6 +41,8 @@ pub(crate) struct Checker {
     nodes: Vec<IpAddr>,
     vip_interfaces: watch::Sender<Vec<u32>>,
     gateways: Gateways,
+    /// Absent on a node that never has a VIP.
+    route_memory: Option<Mutex<RouteMemory>>,
     environment: Environment,
     runtime: Handle,
 }
@@ -49,10 +51,16 @@ impl Checker {
     /// Must be called inside the runtime on which the checks are to run. Without a VIP, nothing is checked.
     pub(crate) fn start(config: &Config, inputs: mpsc::UnboundedSender<Input>) -> Result<Arc<Self>> {
         let vips = config.vip.iter().flat_map(Vip::addresses);
+        let mut route_memory = None;
+        if config.vip.is_some() && !config.never_serves() {
+            let file = config.socket.with_extension("units").join("routes.json");
+            route_memory = Some(Mutex::new(RouteMemory::open(open_sockets(config)?, file)));
+        }
         let checker = Arc::new(Self {
             inputs,
+            route_memory,
             network_changed: Notify::new(),
-            vips: vips.clone().map(|vip| vip.address).collect(),
+            vips: vips.map(|vip| vip.address).collect(),
             static_address: config.cluster.nodes[config.this].address,
             nodes: config.cluster.nodes.iter().map(|node| node.address).collect(),
             vip_interfaces: watch::Sender::default(),
@@ -70,13 +78,7 @@ impl Checker {
                 let _ = checker.inputs.send(Input::MayNeedBgp);
             }
             checker.follow(&config.units);
-            let sockets = vips.map(|it| {
-                Netlink::open(&Vip {
-                    interface: it.interface,
-                    ..Vip::new(it.address, it.prefix)
-                })
-            });
-            tokio::spawn(checker.clone().watch_network(sockets.collect::<Result<_>>()?));
+            tokio::spawn(checker.clone().watch_network(open_sockets(config)?));
         }
         Ok(checker)
     }
@@ -193,9 +195,19 @@ impl Checker {
         }
     }
 
+    /// Restores the routes that have gone with a VIP. Returns false if that must be tried again.
+    pub(crate) async fn keep_routes(&self) -> bool {
+        let Some(memory) = &self.route_memory else {
+            return true;
+        };
+        let updated = memory.lock().await.update().await;
+        updated.inspect_err(|error| warn!("{}", error.sentence())).is_ok()
+    }
+
     async fn watch_network(self: Arc<Self>, sockets: Vec<Netlink>) {
         let (mut containers, mut reported) = (ContainerSource::default(), None);
         loop {
+            let is_complete = self.keep_routes().await;
             let survey = match netlink::survey(&sockets).await {
                 Ok(survey) => survey,
                 Err(error) => {
@@ -207,7 +219,7 @@ impl Checker {
             self.gateways.follow(&survey);
             self.vip_interfaces.send_replace(survey.vip_interfaces.clone());
             let _ = self.inputs.send(Input::Routes(survey.routes.clone()));
-            let every = if survey.container_interfaces.is_empty() {
+            let every = if is_complete && survey.container_interfaces.is_empty() {
                 Duration::MAX
             } else {
                 REPAIR_EVERY
@@ -218,12 +230,24 @@ impl Checker {
                     reported.clone_from(&error);
                     let _ = self.inputs.send(Input::ContainerSource(error));
                 }
-                if timeout(every, self.network_changed.notified()).await.is_ok() {
+                if timeout(every, self.network_changed.notified()).await.is_ok() || !is_complete {
                     break;
                 }
             }
         }
     }
+}
+
+/// Returns a socket for each VIP.
+fn open_sockets(config: &Config) -> Result<Vec<Netlink>> {
+    let vips = config.vip.iter().flat_map(Vip::addresses);
+    vips.map(|vip| {
+        Netlink::open(&Vip {
+            interface: vip.interface,
+            ..Vip::new(vip.address, vip.prefix)
+        })
+    })
+    .collect()
 }
 
 fn name_of(target: &ReachTarget) -> String {

@@ -1,0 +1,156 @@
+//! Gives an interface whose only IPv4 addresses are VIPs its routes back. Linux deletes them with the last address.
+//!
+//! 1. While the interface has VIPs, its static routes are noted together with the times at which those VIPs were added.
+//! 2. When none of those VIPs is left, the kernel has deleted the routes, whether or not a VIP has been added again since.
+//!    They are then added again at once. So a standby has them too, and the operator can change them as usual.
+//! 3. The notes are in a file that outlasts the agent but no boot, because a VIP may expire while no agent runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use rtnetlink::packet_core::{Emitable as _, Parseable as _};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteProtocol};
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use super::address::address_of;
+use super::route::{has_gateway, is_kept, output_interface};
+use super::source::unless;
+use super::{Interface, Netlink, ask};
+use crate::error::Result;
+use crate::handoff;
+
+/// An address, and the kernel's time of its creation. A renewal keeps that time.
+type Instances = BTreeSet<(IpAddr, u32)>;
+
+/// What one interface had at the last look.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Note {
+    vips: Instances,
+    /// The routes, as netlink messages.
+    routes: Vec<Vec<u8>>,
+}
+
+pub(crate) struct RouteMemory {
+    /// One for each VIP, and at least one.
+    vips: Vec<Netlink>,
+    file: PathBuf,
+    /// By the index of the interface.
+    notes: BTreeMap<u32, Note>,
+}
+
+impl RouteMemory {
+    pub(crate) fn open(vips: Vec<Netlink>, file: PathBuf) -> Self {
+        let notes = serde_json::from_slice(&fs::read(&file).unwrap_or_default()).unwrap_or_default();
+        Self { vips, file, notes }
+    }
+
+    /// Restores what was deleted, and notes the present routes. After an error, the earlier notes stay.
+    pub(crate) async fn update(&mut self) -> Result<()> {
+        let links = self.vips[0].links().await?;
+        let mut notes = BTreeMap::new();
+        let mut visited = BTreeSet::new();
+        for vip in self.vips.iter().filter(|vip| vip.vip.is_ipv4()) {
+            let interface = match vip.configured_attachment(&links).await {
+                Ok(attachment) => attachment.interface,
+                Err(error) if error.is_missing_interface() => continue,
+                Err(error) => return Err(error),
+            };
+            if visited.insert(interface.index)
+                && let Some(note) = self.update_interface(vip, &interface).await?
+            {
+                notes.insert(interface.index, note);
+            }
+        }
+        if notes != self.notes {
+            let text = serde_json::to_string(&notes).unwrap_or_default();
+            if let Err(error) = handoff::replace(&self.file, &text) {
+                warn!(%error, "cannot write {}, so the next agent could not restore a route", self.file.display());
+            }
+            self.notes = notes;
+        }
+        Ok(())
+    }
+
+    /// Returns the new note, or `None` if the interface has no route to lose.
+    async fn update_interface(&self, netlink: &Netlink, interface: &Interface) -> Result<Option<Note>> {
+        let earlier = self.notes.get(&interface.index);
+        let before = netlink.instances(interface).await?;
+        if let Some(note) = earlier.filter(|note| note.vips.is_disjoint(&before)) {
+            netlink.restore(interface, &note.routes).await?;
+        }
+        let is_vip = |address: &IpAddr| self.vips.iter().any(|vip| vip.vip == *address);
+        if before.is_empty() || !before.iter().all(|(address, _)| is_vip(address)) {
+            return Ok(None);
+        }
+        let listed = netlink.routes(&[interface.index]).await?.routes;
+        // The VIP may have gone during the listing. Its going causes another update, which needs the earlier note.
+        if netlink.instances(interface).await? != before {
+            return Ok(earlier.cloned());
+        }
+        let own = listed.iter().filter(|route| is_static_on(route, interface));
+        let routes: Vec<Vec<u8>> = own.map(encode).collect();
+        Ok((!routes.is_empty()).then_some(Note { vips: before, routes }))
+    }
+}
+
+impl Netlink {
+    /// Returns the interface's IPv4 addresses.
+    async fn instances(&self, interface: &Interface) -> Result<Instances> {
+        let instance = |message: &AddressMessage| {
+            let address = address_of(message).filter(IpAddr::is_ipv4)?;
+            let created = message.attributes.iter().find_map(|attribute| match attribute {
+                AddressAttribute::CacheInfo(times) => Some(times.cstamp),
+                _ => None,
+            });
+            Some((address, created.unwrap_or(0)))
+        };
+        let all = self.addresses().await?;
+        let own = all.iter().filter(|message| message.header.index == interface.index);
+        Ok(own.filter_map(instance).collect())
+    }
+
+    /// A route that the operator has added meanwhile takes precedence. The kernel takes none while the interface is down,
+    /// and whoever brings it up adds them then.
+    async fn restore(&self, interface: &Interface, routes: &[Vec<u8>]) -> Result<()> {
+        for mut route in routes.iter().filter_map(|bytes| RouteMessage::parse(&bytes[..]).ok()) {
+            // The gateway's network is known only while the interface has an address in it.
+            route.header.flags = if has_gateway(&route) {
+                RouteFlags::Onlink
+            } else {
+                RouteFlags::empty()
+            };
+            let added = ask("restoring a route", self.handle.route().add(route).execute()).await;
+            match unless(libc::EEXIST, added) {
+                Err(error) if error.is_shortage() => return Err(error),
+                Err(error) => warn!(interface = interface.name, "{}", error.sentence()),
+                Ok(()) => {}
+            }
+        }
+        info!(
+            "{} has its routes again, which Linux had deleted with the VIP",
+            interface.name
+        );
+        Ok(())
+    }
+}
+
+/// A routing daemon adds its routes again itself, and the kernel revives a route that has further next hops.
+fn is_static_on(route: &RouteMessage, interface: &Interface) -> bool {
+    let protocols = [RouteProtocol::Boot, RouteProtocol::Static, RouteProtocol::Unspec];
+    protocols.contains(&route.header.protocol) && output_interface(route) == Some(interface.index)
+}
+
+/// The source address is left out, because it could only be a VIP. The agent's copy of the route names that.
+fn encode(route: &RouteMessage) -> Vec<u8> {
+    let mut route = route.clone();
+    route
+        .attributes
+        .retain(|attribute| is_kept(attribute) || matches!(attribute, RouteAttribute::Table(_)));
+    let mut bytes = vec![0; route.buffer_len()];
+    route.emit(&mut bytes);
+    bytes
+}
