@@ -12,7 +12,7 @@ packages=(
     # to build the package, and to test it
     debhelper lintian
     # to run the tests and the lints
-    curl jq shellcheck mypy xz-utils
+    curl jq openssl shellcheck mypy xz-utils
     # to run three nodes on one machine, and the demo's PBX stand-in
     iproute2 iputils-ping fuse3 procps util-linux postgresql
     # the demo's calls: the Kamailio profile, and the router in front of it

@@ -90,6 +90,9 @@ pub struct Remarks {
     pub local_data: BTreeSet<String>,
     /// The settings that Holdfast treats differently from `docker compose`, each as a clause for a message.
     pub differences: Vec<String>,
+    /// The services that publish a UDP port.
+    #[doc(hidden)]
+    pub udp_publishers: Vec<String>,
 }
 
 /// Reviews the output of `docker compose config`. `replicated` lists the paths outside `mount` that lead into it: the
@@ -123,8 +126,16 @@ pub fn review(text: &str, unit: &Unit, mount: &Path, replicated: &[PathBuf]) -> 
         remarks.local_data.extend(sources.filter(is_local));
         let differences = differences(service, unit).map(|what| format!("service {name} {what}"));
         remarks.differences.extend(differences);
+        if service["ports"].as_vec().into_iter().flatten().any(is_udp) {
+            remarks.udp_publishers.push(name.to_owned());
+        }
     }
     remarks
+}
+
+/// Compose 1 prints a published port in the short syntax, and later versions in the long one.
+fn is_udp(port: &Yaml) -> bool {
+    port.as_str().is_some_and(|short| short.ends_with("/udp")) || port["protocol"].as_str() == Some("udp")
 }
 
 /// Returns the source of a volume to which the service can write: a path on the host, the name of a volume on this
@@ -208,6 +219,19 @@ mod tests {
         assert_eq!(files("vendor.yml"), [path("vendor.yml")]);
         std::fs::write(path(".env"), "COMPOSE_FILE=\"./vendor.yml:site.yml\"\n").unwrap();
         assert_eq!(files("vendor.yml"), ["vendor.yml", "site.yml"].map(path));
+    }
+
+    #[test]
+    fn published_udp_ports_are_found_in_both_syntaxes() {
+        let text = "
+services:
+  long: {ports: [{target: 5060, published: '5060', protocol: udp}]}
+  short: {ports: ['5061:5061/tcp', '5060:5060/udp']}
+  tcp: {ports: [{target: 80, published: 80}]}
+  host: {network_mode: host}
+";
+        let remarks = review(text, &unit("/opt/pbx/a.yml".into()).0, Path::new("/srv/mount"), &[]);
+        assert_eq!(remarks.udp_publishers, ["long", "short"]);
     }
 
     #[test]

@@ -175,6 +175,7 @@ impl Unit {
             calls_command: Vec::new(),
             probe_services: std::collections::BTreeMap::new(),
             compare: Vec::new(),
+            requires: Vec::new(),
             links: Vec::new(),
             binds: Vec::new(),
             keep_local: Vec::new(),

@@ -344,6 +344,9 @@ pub struct Unit {
     pub calls_command: Vec<String>,
     /// Files and directories whose contents must be equal on all nodes.
     pub compare: Vec<PathBuf>,
+    /// Programs and other paths that each node needs, in any version.
+    #[doc(hidden)]
+    pub requires: Vec<PathBuf>,
     /// Paths that must be symbolic links into the mount; see `link_target`.
     pub links: Vec<PathBuf>,
     /// Local directories over which the active node binds the replicated ones; see `link_target`.

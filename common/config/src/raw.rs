@@ -176,6 +176,7 @@ pub(crate) struct Unit {
     pub(crate) needs_vip: Option<bool>,
     pub(crate) calls_command: Option<Vec<String>>,
     pub(crate) compare: Option<Vec<String>>,
+    pub(crate) requires: Option<Vec<String>>,
     pub(crate) links: Option<Vec<String>>,
     pub(crate) binds: Option<Vec<String>>,
     pub(crate) keep_local: Option<Vec<String>>,

@@ -63,6 +63,8 @@ keys! {
         BackupMaxAge = "backup/max-age-s",
         /// The value has the confirmed rules that delete local recordings and kept versions.
         DeletionRules = "recordings/rules",
+        /// The value has the TCP ports on which the PBX listens, and those that it has lost in a move.
+        Ports = "ports",
         ---
         /// A stop that only this node obeys, and that ends when another leads. Its value is the revision that `Stop` had.
         LocalStop(&'a str) = "stop-on/",
@@ -78,6 +80,8 @@ keys! {
         Configured(&'a str) = "configured/",
         /// Its time is when the PBX last ran healthily on the node, and its value the fingerprint of that software.
         Proven(&'a str) = "proven/",
+        /// The value has the node's settings that change what callers get, and the differences that were accepted.
+        Server(&'a str) = "server/",
         /// The value is a JSON array with the progress of the node's procedures.
         Procedures(&'a str) = "procedures/",
         /// The field is a node and the name of a procedure. The value is the `End` of the last one that has ended there.

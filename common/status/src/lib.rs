@@ -26,6 +26,7 @@ pub mod procedures;
 mod quorum;
 mod readiness;
 pub mod requirements;
+mod sameness;
 mod service;
 pub mod snapshot;
 pub mod software;
@@ -52,4 +53,5 @@ pub mod internal {
     pub use crate::agent_report::{findings_of, report_of, sentences_of};
     pub use crate::keys::{Key, Pair, Record};
     pub use crate::ownership::{End, Owner, leaving_node};
+    pub use crate::sameness::{OpenFiles, PortWatch, ServerWatch, Settings, Zone, awaits_ports, missing_ports};
 }

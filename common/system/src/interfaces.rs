@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::TryStreamExt as _;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
-use rtnetlink::packet_route::link::{InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
+use rtnetlink::packet_route::link::{InfoKind, InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, Prop};
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 
 /// A bond in a bridge needs two steps. The limit only guards against a list that changed while it was read.
@@ -24,6 +24,9 @@ pub struct Link {
     /// The bridge or bond of which this is a port.
     pub controller: Option<u32>,
     pub is_bridge_port: bool,
+    pub is_bridge: bool,
+    /// It is a veth or tap interface, such as those that lead to containers and virtual machines.
+    pub is_virtual: bool,
     /// It is up and has a carrier.
     pub has_link: bool,
     pub addresses: Vec<IpAddr>,
@@ -61,6 +64,9 @@ impl Link {
                 LinkAttribute::LinkInfo(infos) => {
                     is_in_vrf = infos.contains(&LinkInfo::PortKind(InfoPortKind::Vrf));
                     link.is_bridge_port = infos.contains(&LinkInfo::PortKind(InfoPortKind::Bridge));
+                    link.is_bridge = infos.contains(&LinkInfo::Kind(InfoKind::Bridge));
+                    link.is_virtual = infos.contains(&LinkInfo::Kind(InfoKind::Veth))
+                        || infos.contains(&LinkInfo::Kind(InfoKind::Tun));
                 }
                 _ => {}
             }

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Prints the directories in which a site changes its Asterisk, from Asterisk's own settings.
+# Prints the directories in which a site changes its Asterisk, from Asterisk's own settings. The script $1 adds the files
+# that those settings name.
 set -eu
 export LC_ALL=C
 file=/etc/asterisk/asterisk.conf
@@ -48,7 +49,7 @@ END
 for part in "$data"/* "$data"/.[!.]*; do
     [ -d "$part" ] || continue
     case ${part##*/} in
-    *.before-holdfast) continue ;;
+    *.before-holdfast | licenses) continue ;;
     # These must match the installed modules, so each node keeps its own.
     conf | documentation | rest-api)
         [ -L "$part" ] || report local "$part"
@@ -71,3 +72,12 @@ done
 for part in "$data/agi-bin" "$data/moh" "$data/sounds"; do
     [ -e "$part" ] || [ -L "$part" ] || report default "$part"
 done
+
+# A licence is bound to the machine's Ethernet devices, so each server needs its own.
+for directory in "$(setting astvarlibdir 'VarLib directory')" /var/lib/asterisk; do
+    [ ! -d "$directory" ] || report local "$directory/licenses"
+done
+
+settings=$(setting astetcdir 'Configuration directory')
+scripts=$(setting astagidir 'AGI Scripts directory')
+sh "$1" "${settings:-/etc/asterisk}" "${scripts:-$data/agi-bin}"

@@ -1,4 +1,4 @@
-"""Talks to the FreeSWITCH on this server. Usage: switch.py calls | directories"""
+"""Talks to the FreeSWITCH on this server. Usage: switch.py calls"""
 
 import html
 import json
@@ -125,20 +125,8 @@ def print_calls() -> None:
     print(count[0])
 
 
-def print_directories() -> None:
-    try:
-        variables = Console().variables()
-    except OSError:
-        # check.py reports this.
-        variables = {}
-    for variable, (_, _, data_class) in DIRECTORIES.items():
-        for path in sorted({directory(variable), Path(variables.get(variable, ""))}):
-            if path.is_absolute() and path.is_dir() and not path.is_relative_to("/dev"):
-                print(data_class, path)
-
-
 if __name__ == "__main__":
     try:
-        {"calls": print_calls, "directories": print_directories}[sys.argv[1]]()
+        {"calls": print_calls}[sys.argv[1]]()
     except OSError as error:
         sys.exit(f"cannot ask FreeSWITCH's mod_event_socket: {error}")

@@ -38,10 +38,11 @@ mod unit_check;
 
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::migrate::named_files::{Common, Need, is_shared};
     pub use crate::pbx::{
         is_working, obstacle_to_start, obstacle_to_start_of, surveyed_status, wait_until_running, wait_until_stopped,
     };
-    pub use crate::profile::{Directories, Profile};
+    pub use crate::profile::{CERTBOT, Directories, Profile};
     pub use crate::recover::{Dialogue, Recovery, describe_last_heard};
 }
 

@@ -2,6 +2,7 @@
 
 mod discovery;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -200,6 +201,7 @@ impl Migrate {
         let is_bound = matches!(data, Data::Linked(_));
         let (text, with_classes) =
             self.with_classes(&config, if is_bound { discovery()?.classes() } else { Vec::new() })?;
+        let unconfirmed_files = RefCell::default();
         let migration = Migration {
             data,
             discover: &|| {
@@ -209,7 +211,14 @@ impl Migrate {
                     Ok(Vec::new())
                 }
             },
-            request: &|data| self.request(&config, &text, data, &discovery()?),
+            request: &|data| {
+                let discovery = discovery()?;
+                let request = self.request(&config, &text, data, &discovery)?;
+                let (text, unconfirmed) = discovery.compare_named_files(&config.file, &request.text)?;
+                unconfirmed_files.replace(unconfirmed);
+                Ok(MigrateRequest { text, ..request })
+            },
+            unconfirmed_files: &|| unconfirmed_files.take(),
             with_classes: (with_classes.classes != config.classes).then(|| text.clone()),
             stop: self.stop.as_deref(),
             start: self.start.as_deref(),

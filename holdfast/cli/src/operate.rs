@@ -252,7 +252,17 @@ impl Drain {
 }
 
 pub fn clear(target: &Target) -> Result<()> {
+    let status = block_on(async { Daemon::connect(target.resolve()?).await?.cluster().await })?;
     block_on(give(target, &[(Key::Clear, true)]))?;
+    // The operator may have run the command for another reason, and these alarms do not come back.
+    for problem in holdfast_daemon::report::assess(&status).problems {
+        if [Kind::PortMissing, Kind::ServerDiffers, Kind::VipRoutesDiffer]
+            .iter()
+            .any(|kind| problem.id == *kind)
+        {
+            say(&format!("Accepted: {}.", problem.summary))?;
+        }
+    }
     say("Past failures and events are cleared. A problem that still exists is reported again.")
 }
 

@@ -64,6 +64,11 @@ impl Register {
         }
     }
 
+    /// Lets `read` look at this node's copy of the register, without copying it.
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Orders) -> T) -> T {
+        read(&self.current.borrow())
+    }
+
     pub(crate) fn is_on(&self, key: Key<'_>) -> bool {
         key.in_force(&self.current.borrow()).is_some()
     }

@@ -266,6 +266,9 @@ impl Tasks {
         tasks.keep(parts, |it| {
             readiness::record_healthy_runs(it.local.clone(), it.agent.clone(), it.register.clone())
         });
+        tasks.keep(parts, |parts| {
+            readiness::watch_sameness(parts.local.clone(), parts.agent.clone(), parts.register.clone())
+        });
         tasks.keep(parts, |it| {
             procedures::supervise(it.local.clone(), it.register.clone(), it.monitor.clone())
         });

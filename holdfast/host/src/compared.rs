@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::{RootedPath, resolve};
 use holdfast_config::{Config, ConfigError};
 use holdfast_proto::software::{Access, Entry, Files, Tree, Written};
+use holdfast_system::links;
 use rustix::fs::{FileType, OFlags, RenameFlags};
 
 use crate::{access, escape, run};
@@ -66,16 +67,40 @@ pub fn is_equal(one: &Entry, other: &Entry) -> bool {
     (&one.path, kind(one), &one.contents) == (&other.path, kind(other), &other.contents)
 }
 
+/// Returns true for a link into the replicated data. Only the active node sees what it leads to, so the link itself is
+/// compared and copied.
+fn is_link_to_replicated(config: &Config, path: &Path) -> bool {
+    let directories = config
+        .units
+        .iter()
+        .flat_map(|unit| unit.links.iter().chain(&unit.binds));
+    let replicated: Vec<PathBuf> = directories.chain([&config.mount.path]).cloned().collect();
+    links::leads_into(path, &replicated)
+}
+
+/// Returns true if these entries are those of a link that stands for itself.
+fn is_link(entries: &[Entry]) -> bool {
+    entries.first().is_some_and(|root| kind(root) == FileType::Symlink)
+}
+
+fn open_root(path: &Path, is_link: bool) -> Result<RootedPath> {
+    let resolved = match path.file_name().filter(|_| is_link) {
+        Some(name) => resolve(&path.with_file_name(""))?.join(name),
+        None => resolve(path)?,
+    };
+    Ok(RootedPath::anywhere(&resolved)?)
+}
+
 /// Reads a file or a directory tree. `room` is the number of bytes that may still be read, and is reduced accordingly.
-fn read_tree(path: &Path, room: &mut usize) -> Result<Vec<Entry>> {
-    let (root, mut entries) = (RootedPath::anywhere(&resolve(path)?)?, Vec::new());
+fn read_tree(root: &RootedPath, room: &mut usize) -> Result<Vec<Entry>> {
+    let mut entries = Vec::new();
     let mut pending = vec![PathBuf::new()];
     while let Some(relative) = pending.pop() {
         let mut entry = Entry {
             path: relative.as_os_str().as_bytes().to_vec(),
             ..Entry::default()
         };
-        let file = below(&root, &entry);
+        let file = below(root, &entry);
         if file.find()?.is_none() {
             continue;
         }
@@ -121,7 +146,9 @@ pub(crate) fn read_all(config: &Config, paths: impl Iterator<Item = (String, Pat
     let mut room = BYTES_MAX;
     let tree = |(key, path): (String, PathBuf)| {
         let mut left = room;
-        let entries = ensure_copyable(config, &path).and_then(|()| read_tree(&path, &mut left));
+        let entries = ensure_copyable(config, &path)
+            .and_then(|()| open_root(&path, is_link_to_replicated(config, &path)))
+            .and_then(|root| read_tree(&root, &mut left));
         room = if entries.is_ok() { left } else { room };
         Tree {
             key,
@@ -159,9 +186,11 @@ pub fn write(config_file: &Path, files: &Files) -> Result<Written> {
 }
 
 pub(crate) fn is_present(tree: &Tree) -> bool {
-    read_tree(tree.path.as_ref(), &mut { BYTES_MAX }).is_ok_and(|own| {
-        own.len() == tree.entries.len() && own.iter().zip(&tree.entries).all(|(one, other)| is_equal(one, other))
-    })
+    let root = open_root(tree.path.as_ref(), is_link(&tree.entries));
+    root.and_then(|root| read_tree(&root, &mut { BYTES_MAX }))
+        .is_ok_and(|own| {
+            own.len() == tree.entries.len() && own.iter().zip(&tree.entries).all(|(one, other)| is_equal(one, other))
+        })
 }
 
 /// Returns a directory that does not exist yet, for the files that one command replaces.
@@ -177,8 +206,9 @@ pub fn place_for_replaced(config: &Config) -> Result<RootedPath> {
 pub(crate) fn write_all(config: &Config, trees: &[(PathBuf, &Tree)]) -> Result<Written> {
     let kept = place_for_replaced(config)?;
     for (path, tree) in trees {
-        let written =
-            ensure_copyable(config, path).and_then(|()| write_tree(path, &tree.entries, &tree.parents, &kept));
+        let replaces_link = is_link_to_replicated(config, path);
+        let written = ensure_copyable(config, path)
+            .and_then(|()| write_tree(path, replaces_link, &tree.entries, &tree.parents, &kept));
         written.with_context(|| format!("writing {}", escape::path(path)))?;
     }
     let changes_firewall = trees.iter().any(|(path, _)| path.starts_with("/etc/firewalld"));
@@ -189,17 +219,16 @@ pub(crate) fn write_all(config: &Config, trees: &[(PathBuf, &Tree)]) -> Result<W
     Ok(Written { kept_in })
 }
 
-fn write_tree(path: &Path, wanted: &[Entry], parents: &[Access], kept: &RootedPath) -> Result<()> {
+/// With `replaces_link`, the link at `path` is replaced instead of what it leads to.
+fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Access], kept: &RootedPath) -> Result<()> {
     let is_below = |entry: &Entry| {
         Path::new(OsStr::from_bytes(&entry.path))
             .components()
             .all(|it| matches!(it, Component::Normal(_)))
     };
     ensure!(wanted.iter().all(is_below), "a path leads out of it");
-    let (root, present) = (
-        RootedPath::anywhere(&resolve(path)?)?,
-        read_tree(path, &mut { BYTES_MAX })?,
-    );
+    let root = open_root(path, replaces_link || is_link(wanted))?;
+    let present = read_tree(&root, &mut { BYTES_MAX })?;
     if !wanted.is_empty() {
         access::prepare_parents(&root, parents)?;
     }
@@ -286,17 +315,24 @@ mod tests {
             fs::write(path(name), text).unwrap();
         }
         std::os::unix::fs::symlink("/nowhere", path("a/link")).unwrap();
-        let read = |name| read_tree(&path(name), &mut { BYTES_MAX }).unwrap();
+        let read = |name| read_tree(&open_root(&path(name), false).unwrap(), &mut { BYTES_MAX }).unwrap();
         let kept = RootedPath::open_root(top.path()).unwrap().join("kept");
         for target in ["b", "new/c"] {
-            write_tree(&path(target), &read("a"), &[], &kept).unwrap();
+            write_tree(&path(target), false, &read("a"), &[], &kept).unwrap();
             assert_eq!(read(target), read("a"));
         }
         let copies = kept.path().join(path("b").strip_prefix("/").unwrap());
         let old = ["changed", "kind", "extra/file"].map(|name| fs::read_to_string(copies.join(name)).unwrap());
         assert_eq!(old, ["old", "3", "4"]);
         assert!(!copies.join("same").exists());
-        assert!(read_tree(&path("a"), &mut 100).is_err());
+        assert!(read_tree(&open_root(&path("a"), false).unwrap(), &mut 100).is_err());
+
+        // A link that stands for itself replaces a link, and leaves what that led to alone.
+        std::os::unix::fs::symlink(path("b/same"), path("key")).unwrap();
+        let link = read_tree(&open_root(&path("a/link"), true).unwrap(), &mut 1000).unwrap();
+        write_tree(&path("key"), false, &link, &[], &kept).unwrap();
+        assert_eq!(path("key").read_link().unwrap(), Path::new("/nowhere"));
+        assert_eq!(fs::read_to_string(path("b/same")).unwrap(), "1");
     }
 
     #[test]
@@ -310,10 +346,10 @@ mod tests {
         let original = path("private/file");
         fs::write(original.path(), "secret").unwrap();
         let (entries, parents) = (
-            read_tree(&original.path(), &mut 1000).unwrap(),
+            read_tree(&original, &mut 1000).unwrap(),
             access::of_parents(&original).unwrap(),
         );
-        let copy = |name| write_tree(&path(name).path(), &entries, &parents, &path("kept"));
+        let copy = |name| write_tree(&path(name).path(), false, &entries, &parents, &path("kept"));
         copy("new/file").unwrap();
         assert_eq!(access::of(&path("new")).unwrap().mode & 0o777, 0o700);
         assert!(copy("open/file").is_err() && !path("open/file").path().exists());

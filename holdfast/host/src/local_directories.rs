@@ -16,6 +16,9 @@ use rustix::fs::RenameFlags;
 use crate::old_data::{aside, is_vacated, move_aside};
 use crate::{ANSWER_WITHIN, escape, files, words};
 
+/// Asterisk's commercial modules keep their licences in a directory of this name.
+const LICENCES: &str = "licenses";
+
 /// Returns true if the local directory starts as a copy of the original, because packages keep their files there and their
 /// scripts expect to find them. No package has files in /usr/local, where a PBX may keep all its recordings.
 fn is_copied(directory: &Path) -> bool {
@@ -104,7 +107,16 @@ fn copy(contents: &Path, to: &RootedPath) -> Result<()> {
 /// Gives a new local directory the part that stays local, from the old one.
 pub(crate) fn keep(directory: &Path, inner: &Path) -> Result<()> {
     let (old, target) = (aside(directory).join(inner), RootedPath::entry(directory)?.join(inner));
-    if !old.is_dir() || old.is_symlink() || target.find()?.is_some() {
+    if target.find()?.is_some() {
+        return Ok(());
+    }
+    if !old.is_dir() || old.is_symlink() {
+        // A node without this directory would show the replicated one, but another machine's licences are of no use.
+        if inner.ends_with(LICENCES) && directory.is_dir() {
+            let parent = fs::metadata(directory)?;
+            target
+                .create_directories(&mut |created| created.set_directory_access((parent.uid(), parent.gid()), 0o755))?;
+        }
         return Ok(());
     }
     let new = target.with_suffix(".holdfast-new");

@@ -13,7 +13,7 @@ if ! chroot "$2" apt-get update; then
 fi
 DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends \
     asterisk asterisk-voicemail mariadb-server odbc-mariadb logrotate fail2ban python3-pyinotify iptables apache2 nftables restic \
-    cron incron tftpd-hpa tftp-hpa
+    cron incron tftpd-hpa tftp-hpa certbot pebble openssl tzdata
 # Installing these again runs the scripts of an update.
 chroot "$2" sh -c 'cd /root && apt-get download asterisk mariadb-server'
 chroot "$2" systemctl disable asterisk mariadb fail2ban apache2 cron incron tftpd-hpa

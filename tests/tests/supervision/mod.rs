@@ -7,6 +7,7 @@ mod planned_work;
 mod priorities;
 mod readiness;
 mod reload;
+mod sameness;
 
 use std::fs;
 

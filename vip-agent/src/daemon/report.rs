@@ -98,6 +98,8 @@ impl Reporter {
             restart_revision: core.restart_revision(),
             software: inventory.software,
             listeners: inventory.listeners,
+            tcp_ports: inventory.tcp_ports,
+            server: inventory.server,
             software_fingerprint: inventory.fingerprint,
             units_config: Some(UnitsConfig {
                 stop_timeout_ms: self.stop_timeout().as_millis() as u64,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::control::Listener;
-use rustix::process::Pid;
+use holdfast_system::processes::Process;
 use tokio::task::spawn_blocking;
 
 use crate::pbx::units::Runner;
@@ -29,7 +29,8 @@ pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listen
         let has_new = found.keys().any(|inode| !known.contains_key(inode));
         for runner in &critical {
             if has_new {
-                processes.extend(runner.processes().await);
+                let ids = runner.processes().await.into_iter();
+                processes.extend(ids.map(|id| Process::with_id(id.as_raw_nonzero())));
             }
             if let Some(compose) = runner.compose() {
                 listeners.extend(compose.published_ports().await);
@@ -107,10 +108,10 @@ fn parse_udp(line: &str) -> Option<(u64, SocketAddr)> {
 }
 
 /// Reading these links does not touch the files, so a mount that hangs does no harm.
-fn socket_inodes(processes: &[Pid]) -> BTreeSet<u64> {
+pub(super) fn socket_inodes(processes: &[Process]) -> BTreeSet<u64> {
     let descriptors = processes
         .iter()
-        .filter_map(|pid| fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero())).ok())
+        .filter_map(|process| fs::read_dir(process.0.join("fd")).ok())
         .flatten()
         .flatten();
     let inode = |entry: fs::DirEntry| {

@@ -3,8 +3,10 @@
 pub(crate) mod listeners;
 mod local_data;
 pub(crate) mod needs;
+mod ports;
 pub(crate) mod probes;
 pub(crate) mod reload;
+mod server;
 pub(crate) mod software;
 mod stale_users;
 pub(crate) mod units;

@@ -15,15 +15,17 @@ use std::time::Duration;
 use blake3::{Hash, Hasher};
 use holdfast_config::{Config, Unit, Vip};
 use holdfast_placement::{Finding, Findings};
-use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software};
-use holdfast_status::internal::Fault;
+use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software, TcpPorts};
+use holdfast_status::internal::{Fault, OpenFiles};
+use holdfast_system::links;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::clock;
 use crate::pbx::needs::{Needs, unavailable};
-use crate::pbx::units::{Binds, ClusterView, DropIns, Runner, UnitSet, misconfigured, packages};
-use crate::pbx::{local_data, stale_users};
+use crate::pbx::server::Server;
+use crate::pbx::units::{Binds, ClusterView, DropIns, Runner, UnitSet, certbot, misconfigured, packages};
+use crate::pbx::{local_data, ports, stale_users};
 
 const EVERY: Duration = Duration::from_secs(5);
 const HOST_EVERY: Duration = Duration::from_secs(1);
@@ -36,6 +38,9 @@ pub(crate) struct Inventory {
     /// What each check has found last.
     faults: BTreeMap<Check, Vec<Fault>>,
     pub listeners: Vec<Listener>,
+    pub tcp_ports: Option<TcpPorts>,
+    /// The server's own settings, as JSON.
+    pub server: String,
     pub fingerprint: String,
     pub images: Vec<RecordedImage>,
     pub versions: Vec<DataVersion>,
@@ -65,6 +70,8 @@ pub(crate) struct Surveyed {
     pub versions: Vec<DataVersion>,
     /// A critical unit's software has another version than its data.
     pub has_other_version: bool,
+    /// By `UNIT` or `UNIT/SERVICE`. A container that inherits its limit has `None`.
+    pub open_files: BTreeMap<String, Option<OpenFiles>>,
 }
 
 impl Inventory {
@@ -82,6 +89,7 @@ impl Inventory {
 pub(crate) struct Surveyor {
     vip: Option<Vip>,
     mount: PathBuf,
+    server: Server,
     inventory: watch::Sender<Inventory>,
     drop_ins: Arc<Mutex<DropIns>>,
     tasks: Vec<JoinHandle<()>>,
@@ -93,6 +101,7 @@ impl Surveyor {
         let surveyor = Self {
             vip: config.vip.clone().filter(|_| !config.never_serves()),
             mount: config.mount.path.clone(),
+            server: Server::new(config),
             inventory,
             drop_ins: Arc::default(),
             tasks: Vec::new(),
@@ -127,6 +136,8 @@ impl Surveyor {
                 .filter(|member| member.config.critical)
                 .map(|member| (member.config.clone(), member.runner.clone())),
         );
+        self.server
+            .require(needs.units.iter().flat_map(|unit| unit.requires.clone()));
         self.tasks.iter().for_each(JoinHandle::abort);
         let (binds, cluster) = (units.binds.clone(), units.cluster.clone());
         self.inventory
@@ -135,6 +146,8 @@ impl Surveyor {
             tokio::spawn(take_inventory(
                 surveys.collect(),
                 Arc::new(needs),
+                self.server.clone(),
+                binds.clone(),
                 cluster.clone(),
                 self.inventory.clone(),
             )),
@@ -159,11 +172,16 @@ impl Surveyor {
         }
         let inventory = self.inventory.clone();
         let report = move |found| inventory.send_modify(|inventory| inventory.listeners = found);
+        let inventory = self.inventory.clone();
+        let report_ports = move |found| inventory.send_modify(|inventory| inventory.tcp_ports = found);
         if critical.is_empty() {
             report(Vec::new());
+            report_ports(None);
             self.reporter(Check::StaleUsers)(Vec::new());
         } else {
-            let critical = critical.into_iter().map(|(_, runner)| runner).collect();
+            let critical: Vec<_> = critical.into_iter().map(|(_, runner)| runner).collect();
+            self.tasks
+                .push(tokio::spawn(ports::watch(critical.clone(), report_ports)));
             self.tasks.push(tokio::spawn(stale_users::watch(
                 binds,
                 cluster,
@@ -185,7 +203,8 @@ async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report:
         let (drop_ins, binds) = (drop_ins.clone(), binds.clone());
         let keep = move || {
             let mut drop_ins = drop_ins.lock().unwrap_or_else(PoisonError::into_inner);
-            drop_ins.keep(binds.mount(), &binds.conditions()).err()
+            let guards_certbot = certbot::is_replicated(&binds);
+            drop_ins.keep(binds.mount(), &binds.conditions(), guards_certbot).err()
         };
         report(Vec::from_iter(spawn_blocking(keep).await.unwrap_or_default().map(
             |error| {
@@ -217,6 +236,8 @@ async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch:
 async fn take_inventory(
     mut surveys: Vec<Survey>,
     needs: Arc<Needs>,
+    mut server: Server,
+    binds: Arc<Binds>,
     cluster: Arc<ClusterView>,
     sender: watch::Sender<Inventory>,
 ) {
@@ -232,7 +253,10 @@ async fn take_inventory(
                 found.faults.push(unavailable(&unit.name, what, unit.critical));
             }
         }
+        let open_files = rounds.iter().flat_map(|round| round.open_files.clone()).collect();
+        let settings = server.read(&binds, open_files).await;
         sender.send_modify(|inventory| {
+            inventory.server = serde_json::to_string(&settings).unwrap_or_default();
             let named = surveys.iter().zip(&rounds).flat_map(|(survey, round)| {
                 let problems = round.problems.iter().cloned();
                 problems.map(|fault| fault.about(&survey.unit.name))
@@ -296,11 +320,20 @@ impl Survey {
             (found.software, found.images) = (of_compose.software, of_compose.images);
             found.problems.extend(of_compose.problems);
             found.versions.extend(of_compose.versions);
+            found.open_files = of_compose.open_files;
+        }
+        if let Some(limit) = runner.open_files().await {
+            found.open_files.insert(self.unit.name.clone(), Some(limit));
         }
         for (key, path, known) in &mut self.paths {
             let (root, mount, earlier) = (path.clone(), self.mount.clone(), known.take());
             let mount = if self.binds.contains(path) { path.clone() } else { mount };
-            let digest = spawn_blocking(move || Digest::of(&root, &mount, earlier)).await;
+            let replicated = [self.binds.replicated(), vec![self.mount.clone()]].concat();
+            let digest = spawn_blocking(move || match links::leads_into(&root, &replicated) {
+                true => Digest::of_link(&root).map(Some),
+                false => Digest::of(&root, &mount, earlier),
+            });
+            let digest = digest.await;
             found.software.push(Software {
                 key: key.clone(),
                 name: path.display().to_string(),
@@ -327,6 +360,15 @@ struct Digest {
 }
 
 impl Digest {
+    /// A standby cannot see what a link into the replicated data leads to, so only the link's target counts.
+    fn of_link(link: &Path) -> io::Result<Self> {
+        let target = blake3::hash(fs::read_link(link)?.as_os_str().as_bytes());
+        Ok(Self {
+            stamp: target,
+            contents: target,
+        })
+    }
+
     /// Returns `None` if the path does not exist.
     fn of(root: &Path, mount: &Path, earlier: Option<Self>) -> io::Result<Option<Self>> {
         if root.starts_with(mount) {

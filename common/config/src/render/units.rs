@@ -47,6 +47,7 @@ pub(super) fn render(out: &mut String, units: &[Unit]) {
         line!(out, "restart_window_ms = {}", to_ms(unit.restart_window));
         for (key, paths) in [
             ("compare", &unit.compare),
+            ("requires", &unit.requires),
             ("links", &unit.links),
             ("binds", &unit.binds),
             ("keep_local", &unit.keep_local),

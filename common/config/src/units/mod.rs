@@ -141,6 +141,9 @@ impl Entry<'_> {
             compare: compare
                 .filter_map(|path| self.path("compare", Some(path), "/etc/pbx"))
                 .collect(),
+            requires: (raw.requires.into_iter().flatten())
+                .filter_map(|path| self.path("requires", Some(path), "/usr/bin/php"))
+                .collect(),
             links: self.directories("links", raw.links),
             binds: self.directories("binds", raw.binds),
             keep_local: self.directories("keep_local", raw.keep_local),

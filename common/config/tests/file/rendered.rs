@@ -81,6 +81,7 @@ health_tcp = ["127.0.0.1:80", { service = "nats", target = "127.0.0.1:4222" }]
 health_command = { service = "database", target = ["/bin/true"] }
 after = ["pgsql"]
 compare = ["/opt/pbx", "/etc/firewalld"]
+requires = ["/usr/bin/php"]
 "#;
     let text = std::fs::read_to_string(folder.config()).unwrap() + units;
     std::fs::write(folder.config(), &text).unwrap();
@@ -95,6 +96,7 @@ compare = ["/opt/pbx", "/etc/firewalld"]
     assert_eq!((board.probes().count(), board.critical, board.restarts), (4, false, 0));
     assert!(matches!(&pgsql.control, UnitControl::Ocf(ocf) if ocf.parameters["pgport"] == "5433"));
     assert_eq!(containers.compare.len(), 2);
+    assert_eq!(containers.requires.len(), 1);
     assert_eq!(again(&config).units, config.units);
 
     std::fs::write(

@@ -485,7 +485,8 @@ catalog! {
     }
     VipRoutesDiffer, VIP_ROUTES_DIFFER = "vip-routes-differ", Vip, Alarm {
         text: "A node routes a network differently from the others. Such a standby takes over only if no other is better.",
-        advice: "Give the nodes the same permanent routes. If the difference is intended, run `holdfast clear`.",
+        advice: "Give the nodes the same permanent routes, with `onlink` on an interface that has no address. If the \
+            difference is intended, run `holdfast clear`.",
         marks: [Obstacle, OfServer],
         findings: {
             OtherRoutes = 8: Doubtful, STANDBY, [HiddenByForce], "its routes differ from the active node's";
@@ -639,6 +640,19 @@ catalog! {
     PortInUse, PORT_IN_USE = "port-in-use", Pbx, Alarm {
         text: "Another program on a standby uses a port on which the PBX listens.",
         advice: "Find the program with `ss -lntup` on that node, then stop and disable it or give it another port.",
+    }
+    PortMissing, PORT_MISSING = "port-missing", Pbx, Alarm {
+        text: "The PBX does not listen on a [TCP port](local-files.md#ports-after-a-move) on which it listened before it \
+            moved.",
+        advice: "Read the PBX's log. It may lack a certificate or an address on this server; `holdfast doctor` names \
+            the files that are not replicated. If the port was closed on purpose, run `holdfast clear`.",
+        marks: [NoObjection],
+    }
+    ServerDiffers, SERVER_DIFFERS = "server-differs", Host, Alarm {
+        text: "A server has [other settings](local-files.md#settings-of-the-server) than the one on which the PBX has run, \
+            such as another time zone. It can still take over.",
+        advice: "Change the setting that the message names, or accept the difference with `holdfast clear`.",
+        marks: [OfServer],
     }
     SoftwareDiffers, SOFTWARE_DIFFERS = "software-differs", Pbx, Alarm {
         text: "A standby has other images or files than the active node.",

@@ -15,7 +15,7 @@ pub mod freepbx {
         std::path::Path::new(FREEPBX_SETTINGS).exists()
     }
 
-    /// Leaves out the unit that needs the profile's files, which the caller does not install.
+    /// Leaves out the unit and the check that need the profile's files, which the caller does not install.
     pub fn units(profile: &str) -> anyhow::Result<String> {
         let script = include_str!("../../../../deploy/profiles/freepbx/web-directories.sh");
         let found = holdfast_host::output(&["sh", "-c", script])?;
@@ -25,6 +25,9 @@ pub mod freepbx {
         let mut added: toml::Table = include_str!("../../../../deploy/profiles/freepbx/units.toml").parse()?;
         if let Some(tables) = added["unit"].as_array_mut() {
             tables.retain(|it| it.get("cluster_only").is_none());
+            for table in tables.iter_mut().filter_map(toml::Value::as_table_mut) {
+                table.remove("check_command");
+            }
         }
         units::merge(
             [

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use holdfast_config::{Config, UnitControl};
+use holdfast_host::preflight::compose::remarks;
 use holdfast_host::preflight::{docker_socket, find_program};
 use holdfast_logging::escape;
 use holdfast_system::docker::Compose;
@@ -13,10 +14,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
 use super::finding::{Check, Finding};
+use crate::words;
 
 const DOCKER: Check = Check("docker");
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
+/// From this version on, Docker removes the conntrack entries of a UDP port when it publishes that port.
+const FIRST_FLUSHING_VERSION: u32 = 23;
 
 pub(super) async fn check(config: Option<&Config>) -> Vec<Finding> {
     let units = config.iter().flat_map(|config| config.own_units());
@@ -37,11 +41,15 @@ pub(super) async fn check(config: Option<&Config>) -> Vec<Finding> {
         )];
     }
     let mut findings = Vec::new();
+    let mut warnings = Vec::new();
     for socket in &sockets {
         let name = escape::path(socket);
         let answer = tokio::time::timeout(ANSWER_WITHIN, engine_version(socket)).await;
         findings.push(match answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-            Ok(version) => DOCKER.ok(format!("Docker {version} answers at {name}.")),
+            Ok(version) => {
+                warnings.extend(config.and_then(|config| stale_flows(config, socket, &version)));
+                DOCKER.ok(format!("Docker {version} answers at {name}."))
+            }
             Err(error) => DOCKER.failed(
                 format!("Docker does not answer at {name}: {error}."),
                 "Install Docker and run `systemctl enable --now docker`, or set the unit's docker_socket.",
@@ -49,7 +57,37 @@ pub(super) async fn check(config: Option<&Config>) -> Vec<Finding> {
         });
     }
     findings.push(compose().await);
+    findings.extend(warnings);
     findings
+}
+
+/// A phone's first packet after a move creates a conntrack entry before the container's NAT rule exists. An old Docker
+/// leaves that entry, which lasts for as long as the phone keeps sending.
+fn stale_flows(config: &Config, socket: &Path, version: &str) -> Option<Finding> {
+    if !keeps_stale_flows(version) {
+        return None;
+    }
+    let mut services = Vec::new();
+    for unit in config.own_units() {
+        if matches!(&unit.control, UnitControl::Compose(compose) if docker_socket(compose).as_deref() == Some(socket)) {
+            services.extend(remarks(config, unit).unwrap_or_default().udp_publishers);
+        }
+    }
+    (!services.is_empty()).then(|| {
+        DOCKER.warning(
+            format!(
+                "Docker {version} keeps stale UDP flows. After a move, a phone that keeps sending to a published UDP port \
+                 of {} is not answered, or is seen with Docker's address.",
+                words::list(&services)
+            ),
+            format!("Install Docker {FIRST_FLUSHING_VERSION} or later, or use `network_mode: host`."),
+        )
+    })
+}
+
+fn keeps_stale_flows(version: &str) -> bool {
+    let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+    major.is_some_and(|major| major < FIRST_FLUSHING_VERSION)
 }
 
 async fn engine_version(socket: &Path) -> io::Result<String> {
@@ -73,5 +111,16 @@ async fn compose() -> Finding {
             "Neither `docker compose` nor `docker-compose` works.",
             "Install the package docker-compose-plugin, docker-compose-v2 or docker-compose.",
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_docker_before_23_keeps_stale_flows() {
+        let versions = ["20.10.24+dfsg1", "23.0.0", "28.5.1", "dev"];
+        assert_eq!(versions.map(keeps_stale_flows), [true, false, false, false]);
     }
 }

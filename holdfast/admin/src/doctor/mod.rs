@@ -8,6 +8,7 @@ mod disk;
 mod docker;
 mod finding;
 mod mtu;
+mod named_files;
 mod network;
 mod node;
 mod redact;
@@ -39,6 +40,7 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
     findings.extend(archive::check(config).await);
     findings.extend(timers::check(node).await);
     findings.extend(units::check(node));
+    findings.extend(named_files::check(node));
     findings.extend(node.cluster_findings());
     report
 }

@@ -4,7 +4,7 @@ use super::Node;
 use super::finding::{Check, Finding};
 use crate::unit_check;
 
-const UNITS: Check = Check("units");
+pub(super) const UNITS: Check = Check("units");
 
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let (Some(config), mut findings) = (node.config().filter(|_| node.runs_unit_checks()), Vec::new()) else {

@@ -8,6 +8,7 @@ use holdfast_host::files::entries;
 use holdfast_host::run;
 
 use crate::escape;
+use crate::profile::CERTBOT;
 
 const CRON: [&str; 7] = [
     "/etc/crontab",
@@ -71,6 +72,12 @@ fn paths_in(line: &str) -> impl Iterator<Item = &Path> {
     words.filter(|word| word.starts_with('/')).map(Path::new)
 }
 
+/// certbot finds its directory without being told. The snap's service runs it under another name, and has a drop-in.
+fn runs_certbot(line: &str) -> bool {
+    let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+    words.any(|word| Path::new(word).ends_with("certbot")) && words.any(|word| word.starts_with("renew"))
+}
+
 /// Returns the numbers of the lines that name one of the directories, or a script that does.
 fn lines_naming(text: &str, directories: &[PathBuf]) -> Vec<usize> {
     let is_named = |path: &Path| directories.iter().any(|directory| path.starts_with(directory));
@@ -82,7 +89,8 @@ fn lines_naming(text: &str, directories: &[PathBuf]) -> Vec<usize> {
         .lines()
         .any(|line| line.starts_with("ExecCondition=") && line.contains("if-active"));
     let names = |line: &str| {
-        !is_guarded && !line.contains("if-active") && paths_in(line).any(|path| is_named(path) || is_script(path))
+        let has_path = paths_in(line).any(|path| is_named(path) || is_script(path));
+        !is_guarded && !line.contains("if-active") && (has_path || (is_named(CERTBOT.as_ref()) && runs_certbot(line)))
     };
     (1..)
         .zip(text.lines())
@@ -106,5 +114,10 @@ mod tests {
             script.display()
         );
         assert_eq!(lines_naming(&table, &["/var/spool/pbx".into()]), [1, 3]);
+
+        let table =
+            "@daily root /opt/bin/certbot -q renew\n# certbot renew\n@daily root holdfast if-active certbot renew\n";
+        assert_eq!(lines_naming(table, &[CERTBOT.into()]), [1]);
+        assert!(lines_naming(table, &["/var/spool/pbx".into()]).is_empty());
     }
 }

@@ -6,6 +6,7 @@
 mod data;
 pub mod jobs;
 pub(crate) mod left_behind;
+pub(crate) mod named_files;
 pub mod old_pbx;
 #[doc(hidden)]
 pub mod ownership;

@@ -23,6 +23,8 @@ pub const NAME: &str = "drill";
 const BEGIN_WITHIN: Duration = Duration::from_secs(10);
 /// One step may be the start of the PBX. The daemon enforces the units' own timeouts.
 const STEP_WITHIN: Duration = Duration::from_secs(3600);
+/// The daemon decides sooner, unless the PBX keeps failing.
+const PORTS_WITHIN: Duration = Duration::from_secs(60);
 const REJOINS_WITHIN: Duration = Duration::from_secs(120);
 /// A peer's status may still show the procedure that has just ended there.
 const GUARDS_WITHIN: Duration = Duration::from_secs(2);
@@ -47,7 +49,7 @@ fn call(cx: &Context<'_>, request: DrillRequest) -> Result<DrillResult> {
 fn fail(cx: &Context<'_>, active: String) -> Result<DrillResult> {
     let mut result = call(cx, DrillRequest { active, dry_run: false })?;
     if result.failure.is_empty()
-        && let Err(error) = block_on(wait_for_takeover(&cx.socket, &result.to, None, &cx.show()))
+        && let Err(error) = wait_for_same_service(cx, &result.to)
     {
         result.failure = match error {
             crate::error::Error::NotReached { why } => why,
@@ -60,6 +62,28 @@ fn fail(cx: &Context<'_>, active: String) -> Result<DrillResult> {
     }
     cx.console.show_drill(&result);
     Ok(result)
+}
+
+fn wait_for_same_service(cx: &Context<'_>, node: &str) -> crate::error::Result<()> {
+    block_on(wait_for_takeover(&cx.socket, node, None, &cx.show()))?;
+    block_on(Waiter::new(PORTS_WITHIN).run(&cx.socket, &cx.show(), has_its_ports))
+}
+
+/// Judges whether the PBX listens on the TCP ports that it had before the drill.
+fn has_its_ports(cluster: &Cluster<'_>) -> State {
+    let Some(active) = cluster.active() else {
+        return State::Stalled("no node is known to serve".to_owned());
+    };
+    if cluster.in_force(Key::Stop).is_some() || kept_down(cluster).is_some() {
+        return State::MET;
+    }
+    match active.notices().find(|notice| notice.id == Kind::PortMissing) {
+        Some(notice) => State::Failed(notice.what.clone()),
+        None => State::once(
+            !active.status.awaits_ports,
+            format!("the PBX has not been seen on all its TCP ports on {}", active.name),
+        ),
+    }
 }
 
 fn confirm(cx: &Context<'_>, who: &str) -> Result<()> {

@@ -22,7 +22,7 @@ pub(super) const ALL: &[(&str, &[(&str, &str)])] = &[
         "rtpengine.sh",
         "add-subscribers.sh"
     ),
-    directory!("asterisk", "directories.sh"),
+    directory!("asterisk", "directories.sh", "files.sh", "locks.sh"),
     directory!("freepbx", "web-directories.sh", "crontab.sh"),
     directory!(
         "freeswitch",
@@ -30,7 +30,8 @@ pub(super) const ALL: &[(&str, &[(&str, &str)])] = &[
         "check.py",
         "prepare.py",
         "recover.py",
-        "recordings.py"
+        "recordings.py",
+        "directories.py"
     ),
     directory!("fusionpbx"),
 ];

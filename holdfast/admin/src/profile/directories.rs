@@ -9,6 +9,11 @@ use holdfast_host::{ANSWER_WITHIN, files};
 use holdfast_proto::control::SharedFile;
 use holdfast_system::{Limit, Program};
 
+use super::dependencies::{CERTBOT, beginning_of, interpreter, renewal_of};
+use super::odbc::odbc_files;
+
+const ODBC_DRIVERS: &str = "/etc/odbcinst.ini";
+
 #[derive(Debug, Default)]
 pub struct Directories {
     /// These need not exist yet.
@@ -16,6 +21,10 @@ pub struct Directories {
     pub classes: Vec<ClassRule>,
     /// These belong to the installed version, so each node keeps its own.
     pub local: Vec<PathBuf>,
+    /// The files and directories that the PBX only reads, such as certificates. Their links are not resolved.
+    pub files: Vec<PathBuf>,
+    /// What those files need in turn, and each server may have in its own version, such as an interpreter.
+    pub required: Vec<PathBuf>,
 }
 
 impl Directories {
@@ -37,6 +46,10 @@ impl Directories {
         let Some((kind, path)) = line.split_once(' ').filter(|(_, path)| is_path(path)) else {
             bail!("expected a class and an absolute UTF-8 path without control characters; got {line:?}");
         };
+        if kind == "file" {
+            self.add_file(Path::new(path));
+            return Ok(());
+        }
         let path = resolve_parent(Path::new(path));
         if !["default", "local"].contains(&kind) {
             self.classes.push(ClassRule {
@@ -51,5 +64,23 @@ impl Directories {
         }
         .push(path);
         Ok(())
+    }
+
+    /// Adds a file together with what it depends on.
+    fn add_file(&mut self, file: &Path) {
+        if self.files.iter().any(|known| known == file) {
+            return;
+        }
+        self.files.push(file.to_owned());
+        let text = beginning_of(file);
+        self.required.extend(interpreter(&text));
+        if file.to_string_lossy().ends_with("odbc.ini") {
+            self.files.extend(odbc_files(file, Path::new(ODBC_DRIVERS)));
+        }
+        let renewal = renewal_of(&text, Path::new(CERTBOT));
+        self.required.extend(renewal.web_roots);
+        for needed in &renewal.files {
+            self.add_file(needed);
+        }
     }
 }

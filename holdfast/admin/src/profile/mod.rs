@@ -1,7 +1,9 @@
 //! A profile is a directory that describes one PBX. docs/profiles.md has the format. Nothing here knows a particular PBX.
 
 mod built_in;
+mod dependencies;
 mod directories;
+mod odbc;
 #[cfg(test)]
 mod tests;
 pub(crate) mod units;
@@ -15,6 +17,7 @@ use holdfast_host::services;
 use holdfast_proto::control::SharedFile;
 use serde::Deserialize;
 
+pub use self::dependencies::CERTBOT;
 pub use self::directories::Directories;
 use crate::{escape, words};
 

@@ -45,7 +45,10 @@ fn a_profile_changes_and_surrounds_the_units_that_it_extends() {
         Vec::from_iter(units.iter().map(|it| it["systemd"].as_str().unwrap())),
         ["mariadb.service", "present", "asterisk.service", "web"]
     );
-    assert_eq!(units[2]["compare"], vec!["/usr/sbin/asterisk", "/etc/own"].into());
+    assert_eq!(
+        units[2]["compare"],
+        vec!["/usr/sbin/asterisk", "/etc/holdfast/asterisk", "/etc/own"].into()
+    );
     assert_eq!(units[2]["health_command"], vec!["/bin/true"].into());
     assert!(profile.repairs_recordings() && text.contains("# InnoDB") && !text.contains("optional"));
 }
@@ -75,6 +78,7 @@ fn asterisks_settings_name_its_directories_without_the_packages_own() {
     let (path, name) = (|name: &str| top.path().join(name), top.path().display());
     for name in [
         "data/documentation",
+        "data/licenses",
         "data/sounds",
         "data/sounds.before-holdfast",
         "data/my own",
@@ -87,12 +91,13 @@ fn asterisks_settings_name_its_directories_without_the_packages_own() {
         fs::write(path("asterisk.conf"), file).unwrap();
         let script = fs::read_to_string("../../deploy/profiles/asterisk/directories.sh")
             .unwrap()
-            .replace("/etc/asterisk", &name.to_string());
+            .replace("/etc/asterisk", &name.to_string())
+            .replace("/var/lib/asterisk", &format!("{name}/data"));
         let script =
             format!("timeout() {{ echo '  Spool directory:   {name}/spool\n  ASTDB:  {name}/db/astdb'; }}\n{script}");
         let mut found = Directories::default();
         found
-            .add_from(&["sh".into(), "-c".into(), script], "", &[])
+            .add_from(&["sh", "-c", &script, "sh", "/dev/null"].map(str::to_owned), "", &[])
             .map(|()| found)
     };
     let mut found = find(&format!(
@@ -104,7 +109,7 @@ fn asterisks_settings_name_its_directories_without_the_packages_own() {
         found.replicated,
         ["data/agi-bin", "data/moh", "data/my own", "data/sounds", "db", "spool"].map(path)
     );
-    assert_eq!(found.local, [path("data/documentation")]);
+    assert_eq!(found.local, ["data/documentation", "data/licenses"].map(path));
     assert!(find("").is_err() && find(&format!("astdatadir => {name}/absent")).is_err());
 }
 
@@ -201,6 +206,6 @@ fn freeswitchs_scripts_carry_calls_and_recordings_through_a_kill() {
 }
 
 #[test]
-fn redis_needs_no_locale_and_a_restored_crontab_takes_effect() {
+fn the_shell_scripts_work_with_stub_programs() {
     run_python_tests("shell.py");
 }

@@ -13,7 +13,7 @@ use holdfast_status::words;
 use holdfast_system::systemctl;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
 
-const PATH_LISTS: [&str; 4] = ["binds", "compare", "keep_local", "local_data"];
+const PATH_LISTS: [&str; 5] = ["binds", "compare", "keep_local", "local_data", "requires"];
 
 /// Chooses the service of an optional unit from its names and patterns.
 pub(crate) type FindService<'a> = &'a dyn Fn(&[&str]) -> Result<Option<String>>;

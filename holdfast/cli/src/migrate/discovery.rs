@@ -1,17 +1,18 @@
-//! Adds to a migration what the PBX's own settings say about its directories.
+//! Adds to a migration what the PBX's own settings say about its directories and files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use holdfast_admin::internal::Profile;
+use holdfast_admin::internal::{CERTBOT, Common, Profile, is_shared};
 use holdfast_admin::migrate::ownership;
 use holdfast_config::{ClassRule, Unit, UnitControl, edit};
 use holdfast_host::migration::binds;
 use holdfast_host::{databases, services};
+use holdfast_system::links;
 
 use crate::output::say;
-use crate::{escape, question};
+use crate::{escape, question, words};
 
 pub(super) struct Discovery<'a> {
     pub(super) units: Vec<Unit>,
@@ -27,18 +28,10 @@ impl Discovery<'_> {
 
     /// Returns the directories that are taken in besides the `named` ones.
     pub(super) fn directories(&self, named: &[PathBuf]) -> Result<Vec<PathBuf>> {
-        let (mut found, mut places) = (BTreeSet::from_iter(self.databases()), Vec::new());
-        if let Some(profile) = self.profile {
-            found.extend(profile.directories()?.replicated);
-            places = profile.places();
-        }
-        let recognised = Profile::of_units(&self.units);
-        let users = self
-            .profile
-            .or(recognised.as_ref())
-            .map(Profile::users)
-            .unwrap_or_default();
-        let (users, mut taken) = (ownership::users(&self.units, &users), named.to_vec());
+        let of_settings = self.profile.map(Profile::directories).transpose()?.unwrap_or_default();
+        let found = BTreeSet::from_iter(self.databases().chain(of_settings.replicated));
+        let is_of_pbx = self.ownership();
+        let mut taken = named.to_vec();
         // A named directory may be a link to a volume.
         taken.extend(named.iter().flat_map(|it| it.canonicalize()));
         let known = taken.len();
@@ -61,11 +54,80 @@ impl Discovery<'_> {
                 .iter()
                 .any(|it| directory.starts_with(it) || it.starts_with(&directory))
                 || self.units.iter().any(|unit| unit.accepts_local(&directory));
-            if !is_settled && (ownership::is_of_pbx(&directory, &places, &users) || self.ask(&directory)?) {
+            if !is_settled && !is_shared(&directory) && (is_of_pbx(&directory) || self.ask(&directory)?) {
                 taken.push(directory);
             }
         }
+        let mut declined = BTreeSet::new();
+        for file in &of_settings.files {
+            let common = Common {
+                replicated: &taken,
+                units: &self.units,
+            };
+            let directory = common.need_of(file).and_then(|need| need.directory);
+            let Some(directory) = directory.filter(|directory| !declined.contains(directory)) else {
+                continue;
+            };
+            if is_of_pbx(&directory) || ask_for_directory_of(file, &directory)? {
+                taken.push(directory);
+            } else {
+                declined.insert(directory);
+            }
+        }
         Ok(taken.split_off(known))
+    }
+
+    /// Returns a function that tells whether a path may be taken in without a question.
+    fn ownership(&self) -> impl Fn(&Path) -> bool {
+        let places = self.profile.map(Profile::places).unwrap_or_default();
+        let recognised = Profile::of_units(&self.units);
+        let names = self.profile.or(recognised.as_ref()).map(Profile::users);
+        let users = ownership::users(&self.units, &names.unwrap_or_default());
+        move |path| ownership::is_of_pbx(path, &places, &users)
+    }
+
+    /// Returns the future configuration with a comparison of what the PBX's settings name outside the replicated
+    /// directories, and those of these paths that the migration must not copy to the other servers.
+    pub(super) fn compare_named_files(&self, file: &Path, text: &str) -> Result<(String, Vec<PathBuf>)> {
+        let future = holdfast_config::parse_without_keys(file, text)?;
+        let mut replicated = Vec::from_iter(super::replicated(&future.units));
+        replicated.push(future.mount.path.clone());
+        let common = Common {
+            replicated: &replicated,
+            units: &future.units,
+        };
+        // `directories` reports a failure.
+        let named = self
+            .profile
+            .and_then(|profile| profile.directories().ok())
+            .unwrap_or_default();
+        let shared = named.replicated.iter().filter(|directory| is_shared(directory));
+        let needs = shared.chain(&named.files).filter_map(|path| common.need_of(path));
+        let compared = Vec::from_iter(needs.flat_map(|need| need.compared).collect::<BTreeSet<_>>());
+
+        // A copy of a directory would remove the other programs' files from it.
+        let is_of_pbx = self.ownership();
+        let is_directory = |path: &Path| path.is_dir() && !links::leads_into(path, &replicated);
+        let mut unconfirmed = compared.clone();
+        unconfirmed.retain(|path| is_directory(path) || !is_of_pbx(path));
+        if !compared.is_empty() {
+            let names: Vec<String> = compared.iter().map(escape::path).collect();
+            say(&format!(
+                "The servers compare {}, which the PBX's settings name.",
+                words::list(&names)
+            ))?;
+        }
+        if !unconfirmed.is_empty() {
+            say("If status then reports a difference, copy the files with `holdfast pbx sync`.")?;
+        }
+        let text = edit::with_paths(file, text, (self.main_unit(), "compare"), &compared)?;
+        let required = Vec::from_iter(common.required(&named));
+        let text = edit::with_paths(file, &text, (self.main_unit(), "requires"), &required)?;
+        Ok((text, unconfirmed))
+    }
+
+    fn main_unit(&self) -> usize {
+        self.units.iter().rposition(|unit| unit.critical).unwrap_or(0)
     }
 
     fn ask(&self, directory: &Path) -> Result<bool> {
@@ -125,7 +187,19 @@ impl Discovery<'_> {
             .and_then(|it| it.directories().ok());
         let mut local = found.unwrap_or_default().local;
         local.retain(|path| bound.iter().any(|it| path.starts_with(it) && path != it));
-        let main = self.units.iter().rposition(|unit| unit.critical).unwrap_or(0);
-        Ok(edit::with_paths(file, &text, (main, "keep_local"), &local)?)
+        Ok(edit::with_paths(file, &text, (self.main_unit(), "keep_local"), &local)?)
     }
+}
+
+/// A script has no answer for this question, and needs none, because the file is compared otherwise. That would not do
+/// for certbot, which replaces its certificates every two months.
+fn ask_for_directory_of(file: &Path, directory: &Path) -> Result<bool> {
+    if !question::is_at_terminal() {
+        return Ok(directory == Path::new(CERTBOT));
+    }
+    say(&format!("The PBX's settings name {}.", escape::path(file)))?;
+    question::confirm(&format!(
+        "Take {} in, so that it moves with the PBX? Otherwise the servers only compare the file.",
+        escape::path(directory)
+    ))
 }

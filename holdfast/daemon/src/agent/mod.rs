@@ -37,6 +37,8 @@ pub(crate) struct AgentState {
     pub(crate) accounts: Vec<proto::Account>,
     /// On a standby, the ports and accounts that differ from the active node.
     pub(crate) differences: Vec<proto::Notice>,
+    /// How this server's own settings differ from those that callers are used to. It does not affect the grade.
+    pub(crate) server_alarm: Option<proto::Notice>,
     /// Why a container image that this node lacks could not be copied.
     pub(crate) image_failure: Option<String>,
 }
@@ -60,6 +62,7 @@ impl AgentLink {
             is_restoring: false,
             accounts: Vec::new(),
             differences: Vec::new(),
+            server_alarm: None,
             image_failure: None,
         });
         Self {

@@ -3,6 +3,7 @@
 
 mod accounts;
 mod proof;
+mod sameness;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use holdfast_proto::control::{NodeStatus, Notice, Role};
 use holdfast_status::internal::UnitState;
 use holdfast_status::requirements::{Ports, taken_ports};
 pub(crate) use proof::record_healthy_runs;
+pub(crate) use sameness::{awaits_ports, missing_ports, watch_sameness};
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;

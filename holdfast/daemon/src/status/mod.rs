@@ -100,7 +100,10 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
         notices::cannot_take_over(sources, &view, findings, agent.as_ref(), mount_fault.as_ref(), offer);
     let pbx_jails = crate::sync::lock(&sources.server).pbx_jails.clone();
     let trust = sources.integrity.trust();
+    // This is read before the notices, so that a status in which the ports have been compared also has their alarm.
+    let awaits_ports = crate::readiness::awaits_ports(&sources.local, agent.as_ref(), &sources.register);
     let mut status = NodeStatus {
+        awaits_ports,
         term: view.term,
         sequenced: view.sequenced,
         durable: view.durable,

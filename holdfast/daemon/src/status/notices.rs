@@ -125,6 +125,7 @@ impl Notices<'_> {
             notice.since_unix_ms = gone_unix_ms.unwrap_or(0);
         }
         self.found.extend(self.sources.agent.state().differences.clone());
+        self.found.extend(self.sources.agent.state().server_alarm.clone());
         let failure = self.sources.agent.state().image_failure.clone();
         self.found
             .extend(failure.map(|what| Kind::ImageCopyFailed.notice(what)));
@@ -244,6 +245,9 @@ pub(crate) fn of(
     notices.mount(mount_fault);
     notices.role();
     notices.agent(agent, agent_gone);
+    notices
+        .found
+        .extend(crate::readiness::missing_ports(&sources.local, &sources.register));
     notices.replication();
     notices.recorders();
     notices.snapshots();

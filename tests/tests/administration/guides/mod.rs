@@ -2,6 +2,7 @@
 
 mod asterisk;
 mod backups;
+mod certificates;
 mod course;
 mod crashes;
 mod freepbx;

@@ -109,6 +109,15 @@ impl AsteriskWatch {
     }
 }
 
+/// Returns each Asterisk of this machine. One that `fwconsole restart` has started runs outside FreePBX's service.
+pub(super) fn find_all() -> Vec<Process> {
+    let found = search(&Scope::Machine).into_iter();
+    found
+        .filter(|found| !found.is_pause)
+        .map(|found| found.process)
+        .collect()
+}
+
 fn search(scope: &Scope) -> Vec<Found> {
     match scope {
         Scope::Cgroup(directory) => cgroup::members_below(directory)

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
-use holdfast_status::internal::Fault;
+use holdfast_status::internal::{Fault, OpenFiles};
+use rustix::process::{Resource, getrlimit};
 use vip_agent_core::internal::{Ends, Observation};
 
 use super::asterisk::Scope;
@@ -82,6 +83,18 @@ pub(super) trait UnitKind: Send + Sync {
 
     /// Returns the cgroups that contain all processes of the unit, or `None` if some may run elsewhere.
     async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>>;
+
+    /// Like `cgroups`, without the parts of the unit that are not critical.
+    async fn critical_cgroups(&self, _settings: &Unit) -> Result<Option<Vec<PathBuf>>> {
+        self.cgroups().await
+    }
+
+    /// Returns the limit that the unit gets at its next start. What this agent starts itself inherits the agent's.
+    async fn open_files(&self) -> Option<OpenFiles> {
+        let limit = getrlimit(Resource::Nofile);
+        let [soft, hard] = [limit.current, limit.maximum].map(|number| number.unwrap_or(u64::MAX));
+        Some(OpenFiles::new(soft, hard))
+    }
 
     /// Reports what others ask of the unit, for as long as the unit exists.
     async fn watch(&self, _reporter: Reporter) {}

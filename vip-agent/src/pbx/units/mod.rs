@@ -47,7 +47,7 @@ pub(crate) use reaper::reap_orphans;
 pub(crate) use runner::Runner;
 pub(crate) use set::{UnitBuilder, UnitSet};
 pub use systemd::before_start;
-pub(crate) use systemd::{DropIns, Systemd};
+pub(crate) use systemd::{DropIns, Systemd, certbot};
 
 use crate::core::{Event, Verb};
 use kind::Reporter;

@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_config::Unit;
-use holdfast_status::internal::Fault;
+use holdfast_status::internal::{Fault, OpenFiles};
+use holdfast_system::processes::Process;
 use tokio::time::Instant;
 use tracing::{info, warn};
 use vip_agent_core::internal::{Calls, Observation, ProbeCause, ProbeFailure};
 
-use super::asterisk::AsteriskWatch;
+use super::asterisk::{self, AsteriskWatch, Scope};
 use super::compose::Compose;
 use super::freezer::Freezer;
 use super::kind::{self, Reporter, Shared, UnitKind};
@@ -91,6 +92,25 @@ impl Runner {
     pub(crate) async fn processes(&self) -> Vec<rustix::process::Pid> {
         let cgroups = self.kind.cgroups().await.ok().flatten().unwrap_or_default();
         cgroups.iter().flat_map(|path| cgroup::members_below(path)).collect()
+    }
+
+    /// Returns the processes that serve calls, or `None` if systemd or Docker does not answer.
+    pub(crate) async fn critical_processes(&self) -> Option<Vec<Process>> {
+        let cgroups = self.kind.critical_cgroups(&self.unit.settings.get()).await.ok()?;
+        let members = cgroups.iter().flatten().flat_map(|path| cgroup::members_below(path));
+        let mut processes: Vec<Process> = members.map(|id| Process::with_id(id.as_raw_nonzero())).collect();
+        if matches!(self.kind.asterisk_scope(), Some(Scope::Machine)) {
+            processes.extend(tokio::task::spawn_blocking(asterisk::find_all).await.ok()?);
+        }
+        Some(processes)
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_healthy.load(Ordering::Relaxed)
+    }
+
+    pub(crate) async fn open_files(&self) -> Option<OpenFiles> {
+        self.kind.open_files().await
     }
 
     /// Reports the stops and starts that others ask for.

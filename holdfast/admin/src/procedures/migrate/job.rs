@@ -12,7 +12,7 @@ use holdfast_config::Config;
 use holdfast_host::migration::{self, aside};
 use holdfast_host::preflight::network::is_local;
 use holdfast_proto::control::{Account, SharedFile};
-use holdfast_proto::setup::MigrateRequest;
+use holdfast_proto::setup::{Equipment, MigrateRequest};
 use holdfast_status::internal::Owner;
 use holdfast_status::view::{Cluster, is_up};
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,9 @@ pub(in crate::procedures) struct Job {
     /// Those of its directories that the operator has not named.
     #[serde(default)]
     pub(super) discovered: Vec<PathBuf>,
+    /// The compared files that are not copied. The PBX's user may have made its settings name any file of root's.
+    #[serde(default)]
+    pub(super) unconfirmed_files: Vec<PathBuf>,
     /// This node's future configuration.
     pub(super) text: String,
     /// The mount path during the import.
@@ -80,6 +83,7 @@ impl Job {
             accept: false,
             is_conversion: false,
             discovered: Vec::new(),
+            unconfirmed_files: Vec::new(),
             volumes: BTreeMap::new(),
             is_confirmed,
             files: request.files,
@@ -166,7 +170,7 @@ impl Job {
                 let nodes = Nodes(&cx.config()?);
                 let request = MigrateRequest {
                     images: self.old.images.clone(),
-                    equipment: Some(holdfast_host::equipment::read(&self.future(cx)?)?),
+                    equipment: Some(self.equipment(cx)?),
                     ..self.request()
                 };
                 self.awaits_equipment[*node] = false;
@@ -205,7 +209,7 @@ impl Job {
                 // In the daemon, this could go on while a later run undoes it.
                 config if config.this == *node => migration::prepare(&config, &self.request()),
                 config => {
-                    let equipment = Some(holdfast_host::equipment::read(&self.future(cx)?)?);
+                    let equipment = Some(self.equipment(cx)?);
                     block_on(Nodes(&config).migrate(
                         *node,
                         MigrateRequest {
@@ -221,6 +225,13 @@ impl Job {
             Action::Restart(node) => cluster::restart(cx, *node, true),
             _ => bail!("a migration has no action {action:?}"),
         }
+    }
+
+    fn equipment(&self, cx: &Context<'_>) -> Result<Equipment> {
+        let mut equipment = holdfast_host::equipment::read(&self.future(cx)?)?;
+        let is_unconfirmed = |path: &str| self.unconfirmed_files.iter().any(|file| file == Path::new(path));
+        equipment.trees.retain(|tree| !is_unconfirmed(&tree.path));
+        Ok(equipment)
     }
 
     /// A directory that the PBX's settings name need not exist before the final pass.

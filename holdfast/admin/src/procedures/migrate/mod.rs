@@ -37,6 +37,9 @@ pub struct Migration<'a> {
     pub discover: &'a dyn Fn() -> Result<Vec<PathBuf>>,
     /// Returns this node's future configuration and the profile's files. It may ask the operator.
     pub request: &'a dyn Fn(&Data) -> Result<MigrateRequest>,
+    /// Returns the compared files of that request that the migration must not copy to the other servers.
+    #[doc(hidden)]
+    pub unconfirmed_files: &'a dyn Fn() -> Vec<PathBuf>,
     /// This node's file with the classes that it lacks, if it lacks any.
     pub with_classes: Option<String>,
     /// The operator's shell commands for the running PBX.
@@ -83,6 +86,7 @@ impl Migration<'_> {
         };
         let mut job = Job::new(data.clone(), &config, request, cx.is_confirmed || cx.is_dry_run);
         (job.accept, job.with_classes) = (self.accept, self.with_classes.clone());
+        job.unconfirmed_files = (self.unconfirmed_files)();
         job.awaits_equipment = [!is_begun; 3];
         job.discovered = Vec::from_iter(
             data.directories()

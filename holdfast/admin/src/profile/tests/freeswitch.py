@@ -9,6 +9,7 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 import check
+import directories
 import recordings
 import recover
 import switch
@@ -112,11 +113,11 @@ class Site(unittest.TestCase):
         self.top = Path(top.name)
         self.clock = Clock()
         self.freeswitch = FreeSwitch()
-        for module in (recordings, recover, switch):
+        for module in (directories, recordings, recover, switch):
             self.replace(module, "Console", lambda: self.freeswitch)
         for module in (recordings, recover):
             self.replace(module, "time", self.clock)
-        for module in (check, switch):
+        for module in (check, directories, switch):
             self.replace(module, "directory", self.directory)
 
     def replace(self, module, name, value):
@@ -228,8 +229,26 @@ class Settings(Site):
 
     def test_the_log_directory_keeps_the_default_class(self):
         with redirect_stdout(io.StringIO()) as output:
-            switch.print_directories()
+            directories.main()
         self.assertIn(f"default {self.directory('log_dir')}", output.getvalue().splitlines())
+
+
+class NamedFiles(unittest.TestCase):
+    def named(self, text):
+        return {file for tag in directories.tags(text) for file in directories.named_files(tag)} | set(directories.includes(text))
+
+    def test_certificates_scripts_and_includes_are_named_but_no_other_file(self):
+        with TemporaryDirectory() as top:
+            for name, text in [("ca", "-----BEGIN CERTIFICATE-----"), ("a.lua", ""), ("b.sh", ""), ("more.xml", ""), ("hostname", "")]:
+                Path(top, name).write_text(text)
+            named = self.named(f"""<param name="ssl-cacert-file" value="{top}/ca"/><!-- <action data="{top}/b.sh"/> -->
+                <action application='lua' data='{top}/a.lua a>b {top}/hostname'/><X-PRE-PROCESS cmd="include" data="{top}/*.xml"/>""")
+            self.assertEqual(named, {f"{top}/{name}" for name in ("ca", "a.lua", "more.xml")})
+        self.assertIn("/etc/ssl/pbx/agent.pem", self.named('<param name="tls-cert-dir" value="/etc/ssl/pbx"/>'))
+
+    def test_only_a_source_of_odbc_names_its_settings(self):
+        for source, is_odbc in [("odbc://cdr", True), ("cdr:user:secret", True), ("pgsql://host=db", False), ("", False)]:
+            self.assertEqual(self.named(f'<param name="core-db-dsn" value="{source}"/>'), {"/etc/odbc.ini"} if is_odbc else set())
 
 
 if __name__ == "__main__":

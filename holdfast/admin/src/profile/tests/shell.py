@@ -40,6 +40,66 @@ class Redis(Server):
             self.assertEqual(ended.stdout, "started\n", ended.stderr)
 
 
+class Asterisk(Server):
+    def write(self, name, text=""):
+        path = self.top / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text.replace("TOP", str(self.top)))
+        return path
+
+    def named_files(self):
+        ended = self.run_with_stubs(["sh", PROFILES / "asterisk/files.sh", self.top / "etc", self.top / "agi"])
+        self.assertEqual((ended.returncode, ended.stderr), (0, ""))
+        lines = ended.stdout.replace(f"{self.top}/", "").splitlines()
+        return sorted(line for line in lines if not line.startswith("file etc/") and "openssl" not in line)
+
+    def test_certificates_scripts_includes_and_prompts_are_named_but_no_comment_or_other_file(self):
+        for name in ("my key", "old.pem", "block.pem"):
+            self.write(f"keys/{name}", "Bag Attributes\n-----BEGIN PRIVATE KEY-----\n")
+        for name in ("bill.php", "prompts/hello.wav", "hostname", "after.sh", "agi/lookup", "bin/route.py"):
+            self.write(name)
+        self.write("notify").chmod(0o755)
+        self.write("site/a b.conf", "exten => 1,1,AGI(TOP/bill.php,x)\n")
+        self.write("etc/pjsip.conf", "priv_key_file = TOP/keys/my key ; TOP/keys/old.pem\r\n;--\ncert_file=TOP/keys/block.pem\n--;\n")
+        self.write(
+            "etc/extensions.conf",
+            ''';------ a ruler is no block comment
+            #tryinclude "TOP/site/*.conf"
+            #include absent.conf
+            BIN = TOP/bin
+            exten => 3,1,AGI(${BIN}/route.py)
+            exten => 2,1,System(TOP/notify ${FILE(TOP/hostname)}\\;TOP/after.sh)
+            same => n,Playback(TOP/prompts/hello)''',
+        )
+        self.write("etc/musiconhold.conf", "[default]\ndirectory=moh\n[site]\ndirectory => TOP/music\n")
+        self.write("etc/voicemail.conf", "101 => 1,Sales,sales@example.com\n")
+        expected = ["/usr/sbin/sendmail", "after.sh", "agi/lookup", "bill.php", "bin/route.py"]
+        expected += ["keys/my key", "music", "notify", "prompts/hello.wav", "site/a b.conf"]
+        self.assertEqual(self.named_files(), [f"file {name}" for name in expected])
+
+    def test_the_data_sources_count_only_for_an_enabled_connection(self):
+        disabled = "[ENV]\n[asterisk]\nenabled => no\ndsn => asterisk\n"
+        self.write("etc/res_odbc.conf", disabled + "#include more.conf\n")
+        self.assertEqual(self.named_files(), [])
+        self.write("etc/more.conf", "[cdr]\ndsn=cdr\n")
+        self.assertIn("file /etc/odbc.ini", self.named_files())
+
+    def test_only_the_empty_locks_of_mailboxes_are_removed(self):
+        self.write("etc/asterisk.conf", "[directories]\nastspooldir => TOP/spool ; moved\n")
+        script = (PROFILES / "asterisk/locks.sh").read_text().replace("/etc/asterisk", f"{self.top}/etc")
+        self.stub("setpriv", 'shift 5; exec "$@"')
+        self.assertEqual(self.run_with_stubs(["sh", "-c", script, "sh", "remove"]).returncode, 0)
+        mailboxes = "spool/voicemail/default"
+        stale = [self.write(f"{mailboxes}/{name}/.lock") for name in ("101/INBOX", "102")]
+        others = [self.write(f"{mailboxes}/103/Old/.lock", "data"), self.write(f"{mailboxes}/101/INBOX/msg0000.txt")]
+        os.utime(stale[0], (0, 0))
+
+        [alarm] = self.run_with_stubs(["sh", "-c", script, "sh", "check"]).stdout.splitlines()
+        self.assertTrue(alarm.endswith(f"Delete {stale[0]}."), alarm)
+        self.run_with_stubs(["sh", "-c", script, "sh", "remove"])
+        self.assertEqual([path for path in stale + others if path.exists()], others)
+
+
 class Crontab(Server):
     def setUp(self):
         super().setUp()

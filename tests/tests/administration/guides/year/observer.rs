@@ -12,7 +12,7 @@ use holdfast_tests::clock::{Deadline, pause};
 use holdfast_tests::machines::Machine;
 use holdfast_tests::phones::{Account, Network, PbxCall, Phone};
 
-use super::super::VIP;
+use super::super::{VIP, certificates};
 use super::site::Site;
 use super::timeline::Timeline;
 use crate::common::seconds;
@@ -175,6 +175,17 @@ impl<'a> Observer<'a> {
         if callee.1.passed() {
             *callee = register_callee(&self.network)?;
         }
+        Ok(())
+    }
+
+    /// Registers a phone over TLS, which must get the certificate that certbot has obtained last.
+    pub(super) fn register_over_tls(&self) -> Result<()> {
+        let served = self.site.authority.register_phone(&self.site.machines)?;
+        let latest = self.site.active()?.try_run(certificates::SERIAL)?;
+        ensure!(
+            served == latest,
+            "a phone gets the certificate with {served} instead of {latest}"
+        );
         Ok(())
     }
 

@@ -125,6 +125,7 @@ pub(super) fn play(site: &Site, observer: &Observer<'_>, round: &[Draw<'_>], bro
     broken.extend(
         observer
             .call_in()
+            .and_then(|()| observer.register_over_tls())
             .err()
             .map(|error| format!("rule 3: status is OK, but {error:#}")),
     );

@@ -27,6 +27,7 @@ table inet firewall {
         iif lo accept
         meta l4proto { icmp, ipv6-icmp } accept
         udp dport { 5060, 10000-20000 } accept
+        tcp dport { 80, 5061 } accept
         ip saddr 10.0.0.128/25 tcp dport { 7400, 7401, 7403 } accept
     }
 }
@@ -88,6 +89,20 @@ build_reports() {
     printf '#!/bin/sh\nmysql --execute "CREATE DATABASE IF NOT EXISTS reports"\n' >/root/reports/DEBIAN/postinst
     chmod 755 /root/reports/DEBIAN/postinst
     dpkg-deb --build /root/reports
+}
+
+certificate() { openssl x509 -noout -serial -in /etc/letsencrypt/live/pbx.test/cert.pem; }
+
+# certbot's timer fires on every server, and only the active one may renew.
+renew_certificate() {
+    before=$(certificate 2>/dev/null || true)
+    systemctl start certbot.service
+    if holdfast if-active; then
+        test "$(certificate)" != "$before"
+        certificate >/mnt/nas/certificate
+    else
+        test "$(certificate 2>/dev/null || true)" = "$before"
+    fi
 }
 
 set_up_backup() { holdfast backup setup /mnt/nas/backups --every 1h; }

@@ -11,11 +11,13 @@ use holdfast_tests::clock::{now, wait_for};
 use holdfast_tests::machines::{Machine, Machines};
 use holdfast_tests::process::run_ok;
 
+use super::super::certificates::{self, Authority};
 use super::super::{ADDRESSES, PATIENCE, QUICK_SETUP, VIP, asterisk, blocks, install, set_up, sh, write};
 
 pub(super) const FILES: &str = "tests/administration/guides/year";
 
 pub(super) struct Site {
+    pub(super) authority: Authority,
     pub(super) machines: Machines,
     built: Instant,
     commands: Mutex<Vec<String>>,
@@ -35,6 +37,7 @@ impl Site {
         let equip = |machine: &Machine| run_ok(&mut host(machine, "equip"), PATIENCE).map(drop);
         let machines = Machines::boot_equipped(ADDRESSES, VIP, equip).unwrap();
         let site = Self {
+            authority: Authority::start(&machines),
             machines,
             built: now(),
             commands: Mutex::default(),
@@ -59,11 +62,12 @@ impl Site {
             .unwrap();
         for command in [
             "add_ledger",
+            certificates::SITE,
             &format!("{migrate} --yes"),
             "configure_cluster",
             "holdfast wait",
         ] {
-            sh(first, &format!(". /root/server.sh; {command}"));
+            sh(first, &format!(". /root/server.sh\n{command}"));
         }
         site.take_commands();
         site

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::compose::Remarks;
+use holdfast_status::internal::OpenFiles;
 
 use super::container::Container;
 use super::project::Project;
@@ -214,6 +215,8 @@ pub(super) struct Details {
     /// The service's `stop_grace_period`.
     pub stop_within: Option<Duration>,
     pub stop_signal: i32,
+    /// The limit from the compose file or from Docker's settings. Without one, the container inherits containerd's.
+    pub open_files: Option<OpenFiles>,
 }
 
 #[derive(Debug, Clone)]

@@ -19,6 +19,7 @@ use bollard::query_parameters::{
 use bollard::{API_DEFAULT_VERSION, Docker};
 use futures::{Stream, TryStreamExt as _, future};
 use holdfast_proto::control::Listener;
+use holdfast_status::internal::OpenFiles;
 use holdfast_system::docker::ImageContent;
 use tokio::sync::mpsc;
 use tracing::info;
@@ -336,13 +337,24 @@ fn unless_gone(answer: Api<()>) -> Api<Answer> {
 }
 
 fn details(found: ContainerInspectResponse) -> Details {
-    let policy = found.host_config.and_then(|host| host.restart_policy?.name);
+    let host = found.host_config.unwrap_or_default();
+    let policy = host.restart_policy.and_then(|policy| policy.name);
+    // Docker adds its present `default-ulimits` to the container's own, and writes "unlimited" as -1.
+    let mut limits = host.ulimits.into_iter().flatten();
+    let open_files = limits
+        .find(|limit| limit.name.as_deref() == Some("nofile"))
+        .map(|limit| {
+            let [soft, hard] =
+                [limit.soft, limit.hard].map(|number| number.unwrap_or(0).try_into().unwrap_or(u64::MAX));
+            OpenFiles::new(soft, hard)
+        });
     let config = found.config.unwrap_or_default();
     let test = config.healthcheck.and_then(|check| check.test).unwrap_or_default();
     let shell = config.shell.unwrap_or_else(|| vec!["/bin/sh".into(), "-c".into()]);
     let is_generated = |name: &String| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let mounts = found.mounts.into_iter().flatten();
     Details {
+        open_files,
         anonymous_volumes: mounts
             .filter_map(|it| it.name.filter(is_generated).and(it.destination))
             .collect(),

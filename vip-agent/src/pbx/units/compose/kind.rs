@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use holdfast_config::Unit;
+use holdfast_config::{Unit, UnitControl};
+use holdfast_status::internal::OpenFiles;
 use vip_agent_core::internal::Observation;
 
 use super::{Compose, Mode};
@@ -65,6 +66,18 @@ impl UnitKind for Compose {
 
     async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>> {
         Ok(Compose::cgroups(self))
+    }
+
+    async fn critical_cgroups(&self, settings: &Unit) -> Result<Option<Vec<PathBuf>>> {
+        let UnitControl::Compose(compose) = &settings.control else {
+            return Ok(None);
+        };
+        self.cgroups_without(&compose.non_critical).await
+    }
+
+    /// Each service has its own limit, which the survey reports.
+    async fn open_files(&self) -> Option<OpenFiles> {
+        None
     }
 
     async fn watch(&self, reporter: Reporter) {

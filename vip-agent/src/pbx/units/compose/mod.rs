@@ -28,6 +28,7 @@ use holdfast_config::Unit;
 use holdfast_proto::control::Listener;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::container::Container;
 use self::driver::{Driver, Message, Published};
 use self::engine::Engine;
 use self::host::{Host, Server};
@@ -147,9 +148,28 @@ impl Compose {
 
     /// Returns none while Docker is down.
     pub(crate) async fn published_ports(&self) -> Vec<Listener> {
-        match self.ask(Command::Ports).await {
-            Ok(Reply::Ports(ports)) => ports,
-            _ => Vec::new(),
+        let containers = self.list().await.unwrap_or_default();
+        containers
+            .iter()
+            .flat_map(|container| container.ports.clone())
+            .collect()
+    }
+
+    /// Like `cgroups`, for the containers of all services but these. It fails while Docker is down.
+    async fn cgroups_without(&self, services: &[String]) -> Result<Option<Vec<PathBuf>>> {
+        let mut ids = Vec::new();
+        for container in self.list().await?.iter() {
+            if container.service.as_ref().is_some_and(|name| !services.contains(name)) {
+                ids.push(container.id.clone());
+            }
+        }
+        Ok(self.host.cgroups(&ids))
+    }
+
+    async fn list(&self) -> Result<Arc<[Container]>> {
+        match self.ask(Command::List).await? {
+            Reply::Containers(containers) => Ok(containers),
+            _ => unreachable!("a list is answered with the containers"),
         }
     }
 

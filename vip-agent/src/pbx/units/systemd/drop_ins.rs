@@ -17,6 +17,7 @@ use holdfast_config::atomic_file;
 use holdfast_system::systemctl;
 use tracing::info;
 
+use super::certbot;
 use super::permit::{self, Permit};
 use crate::clock::{self, BootMs};
 
@@ -69,7 +70,7 @@ pub(crate) struct DropIns {
 
 impl DropIns {
     /// This may wait for systemd.
-    pub(crate) fn keep(&mut self, mount: &Path, wanted: &[Conditions]) -> Result<()> {
+    pub(crate) fn keep(&mut self, mount: &Path, wanted: &[Conditions], guards_certbot: bool) -> Result<()> {
         if !super::is_booted() || Path::new(DOWNGRADED).exists() {
             return Ok(());
         }
@@ -96,6 +97,9 @@ impl DropIns {
                 &drop_in(&conditions.service),
                 &(heading.clone() + &text(conditions, &delays)),
             )?;
+        }
+        for service in certbot::services().iter().filter(|service| !services.contains(service)) {
+            self.keep_certbot(&drop_in(service), mount, guards_certbot)?;
         }
         if self.cleaned_for.as_ref() != Some(&services) {
             self.remove_others(&heading, &services)?;
@@ -126,6 +130,18 @@ impl DropIns {
                 .and_then(|()| atomic_file::write(file, text.as_bytes(), 0o644))
                 .and_then(|()| fs::File::open(SYSTEMD)?.sync_all())
                 .with_context(|| format!("writing {}", file.display()))?;
+            self.needs_reload = true;
+        }
+        Ok(())
+    }
+
+    fn keep_certbot(&mut self, file: &Path, mount: &Path, is_wanted: bool) -> Result<()> {
+        let text = certbot::drop_in(mount);
+        if is_wanted {
+            return self.write(file, &text);
+        }
+        if fs::read_to_string(file).is_ok_and(|found| found == text) {
+            fs::remove_file(file).with_context(|| format!("removing {}", file.display()))?;
             self.needs_reload = true;
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! A unit of systemd, by D-Bus.
 
+pub(crate) mod certbot;
 mod drop_ins;
 mod freepbx;
 mod journal;
@@ -12,6 +13,7 @@ mod starts;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use holdfast_status::internal::OpenFiles;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use vip_agent_core::internal::systemd::{End, History, Reading};
@@ -384,6 +386,16 @@ impl Systemd {
         let value = self.property("Service", "ControlGroup").await?;
         let name = String::try_from(value).map_err(|source| self.error("ControlGroup", source))?;
         Ok(cgroup::directory(&name).filter(|directory| !cgroup::members_below(directory).is_empty()))
+    }
+
+    /// Returns the limit that the service gets at its next start, or `None` if that is not known.
+    pub(crate) async fn open_files(&self) -> Option<OpenFiles> {
+        if !is_booted() || self.text("LoadState").await.ok()? != "loaded" {
+            return None;
+        }
+        let soft = self.property("Service", "LimitNOFILESoft").await.ok()?;
+        let hard = self.property("Service", "LimitNOFILE").await.ok()?;
+        Some(OpenFiles::new(soft.try_into().ok()?, hard.try_into().ok()?))
     }
 
     /// Returns true if systemd has refused the unit's files. A service that is running goes on, but cannot start again.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use holdfast_status::internal::OpenFiles;
 use tracing::warn;
 use vip_agent_core::internal::Observation;
 
@@ -167,6 +168,10 @@ impl UnitKind for Service {
 
     async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>> {
         Ok(self.systemd.cgroup().await?.map(|cgroup| vec![cgroup]))
+    }
+
+    async fn open_files(&self) -> Option<OpenFiles> {
+        self.systemd.open_files().await
     }
 
     async fn watch(&self, reporter: Reporter) {

@@ -31,7 +31,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::Unit;
-use holdfast_proto::control::Listener;
 use vip_agent_core::internal::Mandate;
 
 pub(crate) use self::launch::Mode;
@@ -90,7 +89,7 @@ pub(super) enum Command {
     Runs,
     Check,
     Interventions,
-    Ports,
+    List,
     Survey,
 }
 
@@ -99,7 +98,7 @@ pub(super) enum Reply {
     Runs(bool),
     Check(Check),
     Interventions(BTreeMap<String, Intervention>),
-    Ports(Vec<Listener>),
+    Containers(Arc<[Container]>),
     Survey(Surveyed),
 }
 
@@ -203,7 +202,7 @@ enum Job {
     Settle,
     Runs { since: Since, was_starting: bool },
     Check(check::Checking),
-    Ports(Since),
+    List(Since),
     Survey(Box<survey::Survey>),
 }
 
@@ -288,7 +287,7 @@ impl Owner {
                 since: self.fresh(step),
             },
             Command::Check => Job::Check(check::Checking::new(self.recent(step))),
-            Command::Ports => Job::Ports(self.recent(step)),
+            Command::List => Job::List(self.recent(step)),
             Command::Survey => Job::Survey(survey::Survey::new(self.recent(step)).into()),
             Command::Restart(id, mode) => {
                 let begun = self.restart_service(step, id, mode);
@@ -313,12 +312,7 @@ impl Owner {
             Job::Settle => wait_until(!self.is_starting(step)).map(|()| Reply::Done),
             Job::Runs { since, was_starting } => Ok(Reply::Runs(self.poll_runs(step, *since)? || *was_starting)),
             Job::Check(checking) => self.poll_check(step, checking).map(Reply::Check),
-            Job::Ports(since) => Ok(Reply::Ports(
-                self.listed(step, *since)?
-                    .iter()
-                    .flat_map(|it| it.ports.clone())
-                    .collect(),
-            )),
+            Job::List(since) => self.listed(step, *since).map(Reply::Containers),
             Job::Survey(survey) => self.poll_survey(step, survey).map(Reply::Survey),
         }
     }

@@ -59,7 +59,20 @@ impl Owner {
         self.survey_images(step, since, &mut found)?;
         self.survey_versions(step, since, &mut found)?;
         found.problems.extend(self.problems(step, since)?);
+        self.survey_limits(step, &mut found);
         Ok(found)
+    }
+
+    /// Reports each service's limit on open files, as far as `patrol` has inspected its container.
+    fn survey_limits(&mut self, step: &Step<'_>, found: &mut Surveyed) {
+        for container in self.handover.containers.clone().unwrap_or_default().iter() {
+            if let Some(service) = &container.service
+                && let Some(details) = self.last_details(step, &container.id)
+            {
+                let name = format!("{}/{service}", step.unit());
+                found.open_files.insert(name, details.open_files);
+            }
+        }
     }
 
     /// Checks containerd, and removes the restart policy from every container of the project, running or not.

@@ -1,0 +1,64 @@
+//! Decides whether callers get the same PBX after a move, as far as that depends on the server and shows in its ports.
+//!
+//! Both parts are pure state machines over the register. They only raise alarms: no grade changes, and nothing restarts.
+
+mod ports;
+mod server;
+mod settings;
+
+use holdfast_proto::control::Orders;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub use self::ports::{PortWatch, awaits_ports, missing_ports};
+pub use self::server::ServerWatch;
+pub use self::settings::{OpenFiles, Settings, Zone};
+use crate::keys::Key;
+
+/// Returns `None` if the key is not set, or if its value is not understood.
+fn read<T: DeserializeOwned>(orders: &Orders, key: Key<'_>) -> Option<T> {
+    serde_json::from_str(&key.in_force(orders)?.value).ok()
+}
+
+fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("the records have only strings as the keys of their maps")
+}
+
+/// Notices each `holdfast clear`.
+#[derive(Default)]
+struct Clears {
+    revision: Option<u64>,
+}
+
+impl Clears {
+    /// Returns true if there was one since the last call. One from before the first call has accepted nothing that this
+    /// process reports.
+    fn take(&mut self, orders: &Orders) -> bool {
+        let revision = Key::Clear.revision(orders);
+        self.revision.replace(revision).is_some_and(|known| known < revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes a key as the register does.
+    pub(super) fn write(orders: &mut Orders, key: Key<'_>, value: String) {
+        let order = orders.by_key.entry(key.to_string()).or_default();
+        order.revision += 1;
+        order.on = true;
+        order.value = value;
+    }
+
+    #[test]
+    fn a_clear_counts_once_and_only_after_the_first_look() {
+        let mut orders = Orders::default();
+        let mut clears = Clears::default();
+        write(&mut orders, Key::Clear, String::new());
+        assert!(!clears.take(&orders));
+        write(&mut orders, Key::Clear, String::new());
+        assert!(clears.take(&orders));
+        assert!(!clears.take(&orders));
+    }
+}

@@ -1,0 +1,23 @@
+#!/bin/sh
+# Deals with the locks that a killed Asterisk leaves in mailboxes. Asterisk would throw away each later message for them.
+# Usage: locks.sh remove   Removes them. Run this only while Asterisk is down.
+#        locks.sh check    Prints a line if a lock has lasted for over a minute.
+set -eu
+spool=$(sed -n 's/;.*//; s/\s*$//; s|^\s*astspooldir\s*=>\?\s*/|/|p' /etc/asterisk/asterisk.conf | head -n 1)
+spool=${spool:-/var/spool/asterisk}
+mailboxes=$spool/voicemail
+
+case $1 in
+remove) set -- -printf 'Removing the stale lock %p\n' -delete ;;
+check) set -- -mmin +1 -printf 'A killed Asterisk has left a lock, which refuses each message or reload. Delete %p.\n' ;;
+*) echo "expected remove or check; got $1" >&2 && exit 2 ;;
+esac
+
+# A lock is an empty file in CONTEXT/MAILBOX or in a folder of it. The folders are not listed, because they can be large.
+# With `lockconfdir`, a reload takes one too.
+for lock in "$mailboxes"/*/*/.lock "$mailboxes"/*/*/*/.lock /etc/asterisk/.lock; do
+    [ -f "$lock" ] || continue
+    # The spool's owner does the work, so that a link among the mailboxes gives Asterisk's user no further rights.
+    setpriv --reuid "$(stat --dereference --format %u "$spool")" --regid "$(stat --dereference --format %g "$spool")" \
+        --clear-groups find "$lock" -maxdepth 0 -type f -empty "$@" || true
+done

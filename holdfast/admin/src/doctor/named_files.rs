@@ -1,0 +1,90 @@
+//! Finds what the PBX's settings have come to name outside the replicated directories since its migration.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use holdfast_config::Config;
+use holdfast_host::migration::{binds, links};
+use holdfast_host::shell_line;
+
+use super::Node;
+use super::finding::Finding;
+use super::units::UNITS;
+use crate::migrate::named_files::{Common, is_shared};
+use crate::profile::{Directories, Profile};
+use crate::{escape, words};
+
+/// Only the active node sees the PBX's settings.
+pub(super) fn check(node: &Node) -> Vec<Finding> {
+    let Some(config) = node.config().filter(|_| node.runs_unit_checks()) else {
+        return Vec::new();
+    };
+    let Some(profile) = Profile::of_units(&config.units) else {
+        return Vec::new();
+    };
+    match profile.directories() {
+        Ok(named) => review(config, &named),
+        Err(error) => vec![UNITS.warning(
+            format!("The files that the PBX's settings name cannot be listed: {error:#}"),
+            "Start the PBX, and run doctor again.",
+        )],
+    }
+}
+
+fn review(config: &Config, named: &Directories) -> Vec<Finding> {
+    let mut replicated = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
+    replicated.push(config.mount.path.clone());
+    let common = Common {
+        replicated: &replicated,
+        units: &config.units,
+    };
+    let mut to_replicate = BTreeSet::new();
+    let mut to_compare = BTreeSet::new();
+    // A directory with a replicated part, such as Asterisk's data directory, is replicated part by part.
+    let has_replicated_part = |directory: &Path| replicated.iter().any(|part| part.starts_with(directory));
+    let directories =
+        (named.replicated.iter()).filter(|directory| is_shared(directory) || !has_replicated_part(directory));
+    for need in directories.chain(&named.files).filter_map(|path| common.need_of(path)) {
+        match need.directory {
+            Some(directory) => drop(to_replicate.insert(directory)),
+            None => to_compare.extend(need.compared),
+        }
+    }
+
+    let mut findings = Vec::new();
+    for directory in to_replicate.iter().map(escape::path) {
+        findings.push(UNITS.warning(
+            format!("The PBX's settings name files in {directory}, which is not replicated."),
+            format!(
+                "Run `{}`. If each server needs its own, add it to the unit's `local_data`.",
+                shell_line(&["holdfast", "migrate", "--add", &directory])
+            ),
+        ));
+    }
+    if !to_compare.is_empty() {
+        findings.push(UNITS.warning(
+            format!(
+                "The PBX's settings name {}, which a standby may lack.",
+                list(&to_compare)
+            ),
+            "Add each path to the unit's `compare`, then run `holdfast config apply` and `holdfast pbx sync`. If each \
+             server needs its own, add it to the unit's `local_data`.",
+        ));
+    }
+    let required = common.required(named);
+    if !required.is_empty() {
+        findings.push(UNITS.warning(
+            format!("The PBX needs {}, which a standby may lack.", list(&required)),
+            "Add each path to the unit's `requires`, and run `holdfast config apply`. Status then names a server without it.",
+        ));
+    }
+    if findings.is_empty() {
+        findings.push(UNITS.ok("The files that the PBX's settings name are replicated or compared."));
+    }
+    findings
+}
+
+fn list(paths: &BTreeSet<PathBuf>) -> String {
+    let names: Vec<String> = paths.iter().map(escape::path).collect();
+    words::list(&names)
+}

@@ -1,0 +1,62 @@
+//! Reads the settings of unixODBC.
+
+use std::path::{Path, PathBuf};
+
+use super::dependencies::beginning_of;
+
+/// Returns the files that unixODBC needs besides this list of data sources: the list of drivers, and the drivers in use.
+pub(super) fn odbc_files(sources: &Path, drivers: &Path) -> Vec<PathBuf> {
+    let libraries = odbc_drivers(drivers);
+    let mut files = vec![drivers.to_owned()];
+    for (_, driver) in odbc_drivers(sources) {
+        // A data source names a section of the other file, or the library itself.
+        let listed = libraries.iter().find(|(name, _)| name.eq_ignore_ascii_case(&driver));
+        let library = listed.map_or(&driver, |(_, library)| library);
+        // Debian's unixODBC looks for a library without a directory here.
+        let default = format!("/usr/lib/{}-linux-gnu/odbc", std::env::consts::ARCH);
+        files.push(Path::new(&default).join(library));
+    }
+    files
+}
+
+/// Returns each section of an INI file that has the key `Driver`, with its value.
+fn odbc_drivers(file: &Path) -> Vec<(String, String)> {
+    let text = beginning_of(file);
+    let mut section = "";
+    let mut found = Vec::new();
+    for line in text.lines().map(str::trim) {
+        if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+            section = name;
+        } else if let Some((key, value)) = line.split_once('=')
+            && ["driver", "driver64"].contains(&key.trim().to_lowercase().as_str())
+            && !value.trim().is_empty()
+        {
+            found.push((section.to_owned(), value.trim().to_owned()));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn data_sources_bring_their_drivers_along() {
+        let top = tempfile::tempdir().unwrap();
+        let sources = top.path().join("odbc.ini");
+        let drivers = top.path().join("odbcinst.ini");
+        fs::write(&sources, "[cdr]\r\ndriver = maria\r\n[crm]\nDriver=/opt/crm.so\n").unwrap();
+        fs::write(
+            &drivers,
+            "[Maria]\nDriver=/opt/maria.so\n[Unused]\nDriver=/opt/unused.so\n",
+        )
+        .unwrap();
+        assert_eq!(
+            odbc_files(&sources, &drivers),
+            [drivers, "/opt/maria.so".into(), "/opt/crm.so".into()]
+        );
+    }
+}

@@ -1,0 +1,76 @@
+//! Feeds vip-agent's findings about the server and the PBX's ports to their state machines, and stores what those decide
+//! in the register. `holdfast_status` has the rules.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::control::{AgentReport, Notice};
+use holdfast_replicator::runtime::clock::boottime_ms;
+use holdfast_status::internal::{self as rules, Key, PortWatch, ServerWatch, Settings, UnitState};
+
+use crate::agent::AgentLink;
+use crate::local::LocalNode;
+use crate::orders::Register;
+
+/// A change of the register, such as `holdfast clear`, is followed at once.
+const EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) async fn watch_sameness(local: Arc<LocalNode>, agent: Arc<AgentLink>, register: Arc<Register>) {
+    let node = &local.node().name;
+    let mut changes = register.changes();
+    let mut server_watch = ServerWatch::default();
+    let mut port_watch = PortWatch::default();
+    // The last settings stay in effect while vip-agent restarts.
+    let mut settings: Option<Settings> = None;
+    loop {
+        // An active node builds on the records of the previous one, so it must have read them from its peers.
+        let is_active = local.is_active() && register.is_confirmed_in(local.view().role.term());
+        let mut ports = None;
+        if let Some(report) = &agent.state().agent {
+            ports = healthy_ports(report).filter(|_| is_active);
+            settings = serde_json::from_str(&report.server).ok().or(settings);
+            settings.take_if(|_| !has_critical_unit(report));
+        }
+        let is_serving = ports.is_some();
+        let now_ms = boottime_ms();
+        let servers = local.servers();
+
+        let mut alarm = None;
+        if let Some(settings) = settings.clone().filter(|_| servers.contains(node)) {
+            let value =
+                register.inspect(|orders| server_watch.step(now_ms, orders, &servers, node, settings, is_serving));
+            register.set_value(Key::Server(node), value);
+            alarm = server_watch.notice(is_active);
+        }
+        agent.state().server_alarm = alarm;
+
+        if let Some(value) = register.inspect(|orders| port_watch.step(now_ms, orders, node, is_active, ports)) {
+            register.set_value(Key::Ports, value);
+        }
+        let _ = tokio::time::timeout(EVERY, changes.changed()).await;
+    }
+}
+
+fn has_critical_unit(report: &AgentReport) -> bool {
+    report.units.iter().any(|unit| !unit.non_critical)
+}
+
+fn healthy_ports(report: &AgentReport) -> Option<BTreeSet<u32>> {
+    let mut critical = report.units.iter().filter(|unit| !unit.non_critical);
+    let is_healthy = critical.all(|unit| unit.state() == UnitState::Healthy);
+    let found = report.tcp_ports.as_ref().filter(|_| is_healthy)?;
+    Some(found.ports.iter().copied().collect())
+}
+
+/// Returns true while this active node has yet to compare the ports. An agent of an older release reports neither its
+/// server's settings nor any ports, so there is nothing to wait for.
+pub(crate) fn awaits_ports(local: &LocalNode, agent: Option<&AgentReport>, register: &Register) -> bool {
+    let reports_ports = agent.is_some_and(|report| !report.server.is_empty() && has_critical_unit(report));
+    reports_ports && local.is_active() && register.inspect(|orders| rules::awaits_ports(orders, &local.node().name))
+}
+
+pub(crate) fn missing_ports(local: &LocalNode, register: &Register) -> Option<Notice> {
+    let notice = register.inspect(|orders| rules::missing_ports(orders, &local.node().name));
+    notice.filter(|_| local.is_active())
+}

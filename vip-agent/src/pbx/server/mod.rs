@@ -1,0 +1,82 @@
+//! Reads the server's own settings that change what callers get. The daemon compares them between the nodes.
+
+mod networks;
+mod time_zone;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use holdfast_config::{Config, Vip, VipAddress};
+use holdfast_status::internal::{OpenFiles, Settings};
+use holdfast_system::interfaces;
+use tokio::task::spawn_blocking;
+
+use crate::pbx::units::{Binds, Systemd, certbot};
+
+/// The service whose limits a container inherits, unless its compose file or Docker's settings give it others.
+const CONTAINERD: &str = "containerd.service";
+
+#[derive(Clone)]
+pub(crate) struct Server {
+    own_address: IpAddr,
+    vips: Vec<VipAddress>,
+    required: Vec<PathBuf>,
+    /// A setting that cannot be read at the moment keeps its last value.
+    last: Settings,
+}
+
+impl Server {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            own_address: config.cluster.nodes[config.this].address,
+            vips: config.vip.iter().flat_map(Vip::addresses).collect(),
+            required: Vec::new(),
+            last: Settings::default(),
+        }
+    }
+
+    /// Looks for these paths from now on.
+    pub(crate) fn require(&mut self, paths: impl Iterator<Item = PathBuf>) {
+        self.required = paths.collect();
+    }
+
+    /// `open_files` has the limits of the units, and `None` for each container that inherits its limit.
+    pub(crate) async fn read(
+        &mut self,
+        binds: &Arc<Binds>,
+        open_files: BTreeMap<String, Option<OpenFiles>>,
+    ) -> Settings {
+        let look = || (time_zone::read(Path::new("/")), interfaces::list());
+        if let Ok((zone, links)) = spawn_blocking(look).await {
+            self.last.zone = zone.or(self.last.zone.take());
+            if let Ok(links) = links {
+                self.last.networks = Some(networks::for_callers(&links, self.own_address, &self.vips));
+            }
+        }
+        // Only the active node sees the replicated directories.
+        let mut required = self.required.clone();
+        required.retain(|path| !binds.contains(path));
+        let look = move || {
+            required
+                .iter()
+                .map(|path| (path.display().to_string(), path.exists()))
+                .collect()
+        };
+        if let Ok(has_path) = spawn_blocking(look).await {
+            self.last.has_path = has_path;
+        }
+        let mut inherited = None;
+        if open_files.values().any(Option::is_none) {
+            inherited = Systemd::new(CONTAINERD).open_files().await;
+        }
+        for (name, limit) in open_files {
+            self.last
+                .open_files
+                .extend(limit.or(inherited).map(|limit| (name, limit)));
+        }
+        self.last.runs_certbot = certbot::is_replicated(binds) && certbot::has_timer().await;
+        self.last.clone()
+    }
+}
