@@ -111,10 +111,13 @@ all=$(
         echo /usr/sbin/sendmail
     fi
 
+    # unixODBC reads the user's data sources first, and creates that file if it is missing.
+    own=$(getent passwd asterisk | cut -d: -f6)/.odbc.ini
+    [ -s "$own" ] || own=
     # A connection is enabled unless its section says otherwise.
-    with_includes 0 "$settings/res_odbc.conf" | awk -v home="$(getent passwd asterisk | cut -d: -f6)" '
+    with_includes 0 "$settings/res_odbc.conf" | awk -v own="$own" '
         function end_section() {
-            if (has_source && !is_disabled) print "/etc/odbc.ini\n" home "/.odbc.ini"
+            if (has_source && !is_disabled) print "/etc/odbc.ini\n" own
             has_source = is_disabled = 0
         }
         { $0 = tolower($0) }

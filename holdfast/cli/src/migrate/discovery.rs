@@ -105,11 +105,14 @@ impl Discovery<'_> {
         let needs = shared.chain(&named.files).filter_map(|path| common.need_of(path));
         let compared = Vec::from_iter(needs.flat_map(|need| need.compared).collect::<BTreeSet<_>>());
 
-        // A copy of a directory would remove the other programs' files from it.
         let is_of_pbx = self.ownership();
-        let is_directory = |path: &Path| path.is_dir() && !links::leads_into(path, &replicated);
         let mut unconfirmed = compared.clone();
-        unconfirmed.retain(|path| is_directory(path) || !is_of_pbx(path));
+        unconfirmed.retain(|path| match links::leads_into(path, &replicated) {
+            // Only the link itself would be copied.
+            true => !is_of_pbx(&path.with_file_name("")),
+            // A copy of a directory would remove the other programs' files from it.
+            false => path.is_dir() || !is_of_pbx(path),
+        });
         if !compared.is_empty() {
             let names: Vec<String> = compared.iter().map(escape::path).collect();
             say(&format!(

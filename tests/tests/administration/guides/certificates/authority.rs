@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::Result;
 use holdfast_tests::clock::wait_for;
-use holdfast_tests::machines::Machines;
+use holdfast_tests::machines::{Machine, Machines};
 use holdfast_tests::process::run_ok;
 use tempfile::TempDir;
 
@@ -49,7 +49,9 @@ impl Authority {
             this.servers.push(command.stdout(Stdio::null()).spawn().unwrap());
         }
         wait_for("pebble", PATIENCE, || this.run(machines, FETCH_ROOT).map(Some)).unwrap();
-        for machine in machines.all() {
+        // A machine with priority 0 has no packages of the PBX.
+        let has_certbot = |machine: &&Machine| machine.try_run("command -v certbot").is_ok();
+        for machine in machines.all().iter().filter(has_certbot) {
             let trusted = machine.root().unwrap() + "/usr/local/share/ca-certificates/pebble.crt";
             fs::copy(this.directory.path().join("server.pem"), trusted).unwrap();
             sh(machine, "update-ca-certificates");
