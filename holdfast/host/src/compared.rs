@@ -8,7 +8,7 @@ use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_beneath::{RootedPath, resolve};
+use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, ConfigError};
 use holdfast_proto::software::{Access, Entry, Files, Tree, Written};
 use holdfast_system::links;
@@ -84,11 +84,10 @@ fn is_link(entries: &[Entry]) -> bool {
 }
 
 fn open_root(path: &Path, is_link: bool) -> Result<RootedPath> {
-    let resolved = match path.file_name().filter(|_| is_link) {
-        Some(name) => resolve(&path.with_file_name(""))?.join(name),
-        None => resolve(path)?,
-    };
-    Ok(RootedPath::anywhere(&resolved)?)
+    Ok(match path.file_name().filter(|_| is_link) {
+        Some(name) => RootedPath::anywhere(&path.with_file_name(""))?.join(name),
+        None => RootedPath::anywhere(path)?,
+    })
 }
 
 /// Reads a file or a directory tree. `room` is the number of bytes that may still be read, and is reduced accordingly.
@@ -146,8 +145,9 @@ pub(crate) fn read_all(config: &Config, paths: impl Iterator<Item = (String, Pat
     let mut room = BYTES_MAX;
     let tree = |(key, path): (String, PathBuf)| {
         let mut left = room;
+        let is_link = is_link_to_replicated(config, &path);
         let entries = ensure_copyable(config, &path)
-            .and_then(|()| open_root(&path, is_link_to_replicated(config, &path)))
+            .and_then(|()| open_root(&path, is_link))
             .and_then(|root| read_tree(&root, &mut left));
         room = if entries.is_ok() { left } else { room };
         Tree {
@@ -159,8 +159,8 @@ pub(crate) fn read_all(config: &Config, paths: impl Iterator<Item = (String, Pat
                 .map(|error| format!("{error:#}"))
                 .unwrap_or_default(),
             parents: match entries {
-                Ok(_) => RootedPath::anywhere(&path)
-                    .and_then(|it| access::of_parents(&it))
+                Ok(_) => open_root(&path, is_link)
+                    .and_then(|root| Ok(access::of_parents(&root)?))
                     .unwrap_or_default(),
                 Err(_) => Vec::new(),
             },
