@@ -53,5 +53,7 @@ pub mod internal {
     pub use crate::agent_report::{findings_of, report_of, sentences_of};
     pub use crate::keys::{Key, Pair, Record};
     pub use crate::ownership::{End, Owner, leaving_node};
-    pub use crate::sameness::{OpenFiles, PortWatch, ServerWatch, Settings, Zone, awaits_ports, missing_ports};
+    pub use crate::sameness::{
+        ComparedPath, OpenFiles, PortWatch, ServerWatch, Settings, Zone, awaits_ports, missing_ports,
+    };
 }

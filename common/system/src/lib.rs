@@ -11,6 +11,7 @@ pub mod links;
 pub mod mounts;
 pub mod processes;
 pub mod program;
+pub mod readers;
 pub mod systemctl;
 pub mod transient;
 

@@ -5,7 +5,6 @@
 set -eu
 spool=$(sed -n 's/;.*//; s/\s*$//; s|^\s*astspooldir\s*=>\?\s*/|/|p' /etc/asterisk/asterisk.conf | head -n 1)
 spool=${spool:-/var/spool/asterisk}
-mailboxes=$spool/voicemail
 
 case $1 in
 remove) set -- -printf 'Removing the stale lock %p\n' -delete ;;
@@ -13,11 +12,20 @@ check) set -- -mmin +1 -printf 'A killed Asterisk has left a lock, which refuses
 *) echo "expected remove or check; got $1" >&2 && exit 2 ;;
 esac
 
-# A lock is an empty file in CONTEXT/MAILBOX or in a folder of it. The folders are not listed, because they can be large.
-# With `lockconfdir`, a reload takes one too.
-for lock in "$mailboxes"/*/*/.lock "$mailboxes"/*/*/*/.lock /etc/asterisk/.lock; do
-    [ -f "$lock" ] || continue
-    # The spool's owner does the work, so that a link among the mailboxes gives Asterisk's user no further rights.
-    setpriv --reuid "$(stat --dereference --format %u "$spool")" --regid "$(stat --dereference --format %g "$spool")" \
-        --clear-groups find "$lock" -maxdepth 0 -type f -empty "$@" || true
-done
+# Prints the locks, each followed by a null byte. A lock is an empty file in CONTEXT/MAILBOX or in a folder of it. With
+# `lockconfdir`, a reload takes one too.
+list_locks() {
+    [ ! -f /etc/asterisk/.lock ] || printf '%s\0' /etc/asterisk/.lock
+    # Calls wait for this, so several processes share the mailboxes. The folders are not listed, because they can be large.
+    # shellcheck disable=SC2016 # The inner shell expands the variables.
+    printf '%s\0' "$spool"/voicemail/*/* | xargs --null --max-args 25 --max-procs 8 sh -c '
+        for mailbox; do
+            for lock in "$mailbox"/.lock "$mailbox"/*/.lock; do
+                [ ! -f "$lock" ] || printf "%s\0" "$lock"
+            done
+        done' sh
+}
+
+# The spool's owner does the work, so that a link among the mailboxes gives Asterisk's user no further rights.
+list_locks | xargs --null -I LOCK setpriv --reuid "$(stat --dereference --format %u "$spool")" \
+    --regid "$(stat --dereference --format %g "$spool")" --clear-groups find LOCK -maxdepth 0 -type f -empty "$@" || true

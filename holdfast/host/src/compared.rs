@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::RootedPath;
 use holdfast_config::{Config, ConfigError};
 use holdfast_proto::software::{Access, Entry, Files, Tree, Written};
-use holdfast_system::links;
+use holdfast_system::{links, readers};
 use rustix::fs::{FileType, OFlags, RenameFlags};
 
 use crate::{access, escape, run};
@@ -65,6 +65,13 @@ fn kind(entry: &Entry) -> FileType {
 /// ignored.
 pub fn is_equal(one: &Entry, other: &Entry) -> bool {
     (&one.path, kind(one), &one.contents) == (&other.path, kind(other), &other.contents)
+}
+
+/// Returns true if the same users can read and run the two entries. The permissions of a link mean nothing.
+#[doc(hidden)]
+pub fn has_same_readers(one: &Entry, other: &Entry) -> bool {
+    let describe = |entry: &Entry| readers::describe(entry.mode, entry.uid, entry.gid);
+    kind(one) == FileType::Symlink || describe(one) == describe(other)
 }
 
 /// Returns true for a link into the replicated data. Only the active node sees what it leads to, so the link itself is
@@ -257,11 +264,13 @@ fn write_tree(path: &Path, replaces_link: bool, wanted: &[Entry], parents: &[Acc
             Some(_) => {}
         }
     }
-    for new in wanted
-        .iter()
-        .filter(|new| !present.iter().any(|old| is_equal(old, new)))
-    {
-        put(&below(&root, new), new)?;
+    for new in wanted {
+        let is_in_place = present
+            .iter()
+            .any(|old| is_equal(old, new) && has_same_readers(old, new));
+        if !is_in_place {
+            put(&below(&root, new), new)?;
+        }
     }
     Ok(())
 }
@@ -315,6 +324,7 @@ mod tests {
             fs::write(path(name), text).unwrap();
         }
         std::os::unix::fs::symlink("/nowhere", path("a/link")).unwrap();
+        fs::set_permissions(path("b/same"), fs::Permissions::from_mode(0o600)).unwrap();
         let read = |name| read_tree(&open_root(&path(name), false).unwrap(), &mut { BYTES_MAX }).unwrap();
         let kept = RootedPath::open_root(top.path()).unwrap().join("kept");
         for target in ["b", "new/c"] {

@@ -82,6 +82,9 @@ fn a_missing_network_is_an_alarm_that_changes_no_grade_and_outlasts_the_referenc
     for command in [
         "link add trunk type veth peer name far",
         "address add 10.9.0.2/30 dev trunk",
+        "link set far up",
+        "link set trunk up",
+        "route add 10.201.0.0/24 via 10.9.0.1",
         "link add docker0 type bridge",
         "address add 172.17.0.1/16 dev docker0",
     ] {
@@ -90,7 +93,11 @@ fn a_missing_network_is_an_alarm_that_changes_no_grade_and_outlasts_the_referenc
     pause(seconds(10));
     let what = format!("it has no address in 10.9.0.0/30, as {} has", first.name());
     for standby in lab.others(first.name()) {
-        wait_problem(&first, "server-differs", &[standby.name(), &what]);
+        wait_problem(
+            &first,
+            "server-differs",
+            &[standby.name(), &what, "no route to 10.201.0.0/24"],
+        );
         let view = lab.status().unwrap();
         assert_eq!(cluster_status::entry(&view, standby.name())["could_take_over"], true);
     }

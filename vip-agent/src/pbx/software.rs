@@ -16,8 +16,8 @@ use blake3::{Hash, Hasher};
 use holdfast_config::{Config, Unit, Vip};
 use holdfast_placement::{Finding, Findings};
 use holdfast_proto::control::{DataVersion, Listener, RecordedImage, Software, TcpPorts};
-use holdfast_status::internal::{Fault, OpenFiles};
-use holdfast_system::links;
+use holdfast_status::internal::{ComparedPath, Fault, OpenFiles};
+use holdfast_system::{links, readers};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -254,7 +254,8 @@ async fn take_inventory(
             }
         }
         let open_files = rounds.iter().flat_map(|round| round.open_files.clone()).collect();
-        let settings = server.read(&binds, open_files).await;
+        let mut settings = server.read(&binds, open_files).await;
+        settings.compared = surveys.iter().flat_map(Survey::compared_paths).collect();
         sender.send_modify(|inventory| {
             inventory.server = serde_json::to_string(&settings).unwrap_or_default();
             let named = surveys.iter().zip(&rounds).flat_map(|(survey, round)| {
@@ -312,6 +313,18 @@ struct Survey {
 }
 
 impl Survey {
+    /// Returns the compared paths that the last round could read.
+    fn compared_paths(&self) -> impl Iterator<Item = (String, ComparedPath)> {
+        self.paths.iter().filter_map(|(_, path, digest)| {
+            let digest = digest.as_ref()?;
+            let compared = ComparedPath {
+                contents: format!("{:.8}", digest.contents.to_hex()),
+                readers: format!("{:.8}", digest.readers.to_hex()),
+            };
+            Some((path.display().to_string(), compared))
+        })
+    }
+
     async fn round(&mut self) -> Surveyed {
         let runner = self.runner.clone();
         let mut found = runner.survey_version().await;
@@ -357,6 +370,8 @@ struct Digest {
     stamp: Hash,
     /// A hash of names, contents and link targets. It leaves out the root's own name, owners, modes and times.
     contents: Hash,
+    /// A hash of who can read and run each file.
+    readers: Hash,
 }
 
 impl Digest {
@@ -366,6 +381,7 @@ impl Digest {
         Ok(Self {
             stamp: target,
             contents: target,
+            readers: target,
         })
     }
 
@@ -378,11 +394,14 @@ impl Digest {
             return Ok(None);
         }
         let stamp = hash_tree(root, Some(mount), hash_metadata)?;
-        let contents = match earlier {
-            Some(earlier) if earlier.stamp == stamp => earlier.contents,
-            _ => hash_tree(root, Some(mount), hash_contents)?,
-        };
-        Ok(Some(Self { stamp, contents }))
+        if let Some(earlier) = earlier.filter(|earlier| earlier.stamp == stamp) {
+            return Ok(Some(earlier));
+        }
+        Ok(Some(Self {
+            stamp,
+            contents: hash_tree(root, Some(mount), hash_contents)?,
+            readers: hash_tree(root, Some(mount), hash_readers)?,
+        }))
     }
 }
 
@@ -428,6 +447,11 @@ fn hash_metadata(hasher: &mut Hasher, _: &Path, metadata: &Metadata) -> io::Resu
     ] {
         hasher.update(&time.to_le_bytes());
     }
+    Ok(())
+}
+
+fn hash_readers(hasher: &mut Hasher, _: &Path, metadata: &Metadata) -> io::Result<()> {
+    hasher.update(readers::describe(metadata.mode(), metadata.uid(), metadata.gid()).as_bytes());
     Ok(())
 }
 
@@ -483,6 +507,19 @@ mod tests {
         assert_eq!(digest(root.path(), Some(marked)), marked);
         fs::write(root.path().join("a"), "22").unwrap();
         assert_eq!(digest(root.path(), Some(marked)), digest(root.path(), None));
+    }
+
+    #[test]
+    fn a_file_that_becomes_private_has_the_same_contents_and_other_readers() {
+        let root = tree(&[("key", "1")]);
+        let set_mode = |mode| {
+            let permissions = std::os::unix::fs::PermissionsExt::from_mode(mode);
+            fs::set_permissions(root.path().join("key"), permissions).unwrap();
+            digest(root.path(), None)
+        };
+        let (public, private) = (set_mode(0o644), set_mode(0o600));
+        assert_eq!(public.contents, private.contents);
+        assert_ne!(public.readers, private.readers);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::ports::{PortWatch, awaits_ports, missing_ports};
 pub use self::server::ServerWatch;
-pub use self::settings::{OpenFiles, Settings, Zone};
+pub use self::settings::{ComparedPath, OpenFiles, Settings, Zone};
 use crate::keys::Key;
 
 /// Returns `None` if the key is not set, or if its value is not understood.

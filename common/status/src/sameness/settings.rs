@@ -18,12 +18,25 @@ pub struct Settings {
     /// The networks in which the server has an address that matters to callers, each as `ADDRESS/PREFIX` or
     /// `the network of INTERFACE`.
     pub networks: Option<BTreeSet<String>>,
+    /// The networks, as `ADDRESS/PREFIX`, to which the server has a route of their own through a gateway.
+    pub routes: Option<BTreeSet<String>>,
     /// By `UNIT`, or by `UNIT/SERVICE` for a container.
     pub open_files: BTreeMap<String, OpenFiles>,
     /// Whether each path of the units' `requires` exists.
     pub has_path: BTreeMap<String, bool>,
+    /// By each path of the units' `compare`.
+    pub compared: BTreeMap<String, ComparedPath>,
     /// certbot's directory is replicated, and this server has a timer that runs certbot.
     pub runs_certbot: bool,
+}
+
+/// Two short digests of a file or a directory tree.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ComparedPath {
+    pub contents: String,
+    /// Who can read and run each file.
+    pub readers: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,8 +115,10 @@ impl Server<'_> {
         let mut found = Vec::new();
         found.extend(self.other_zone(reference));
         found.extend(self.missing_networks(reference));
+        found.extend(self.missing_routes(reference));
         found.extend(self.lower_limits(reference));
         found.extend(self.missing_paths(reference));
+        found.extend(self.other_readers(reference));
         found.extend(self.missing_certbot(reference));
         found
     }
@@ -147,6 +162,25 @@ impl Server<'_> {
             ),
         });
         missing.collect()
+    }
+
+    fn missing_routes(self, reference: Server<'_>) -> Option<Difference> {
+        let own = self.settings.routes.as_ref()?;
+        let theirs = reference.settings.routes.as_ref()?;
+        let is_attached = |network: &String| self.settings.networks.iter().flatten().any(|own| own == network);
+        let missing: Vec<&String> = theirs.difference(own).filter(|network| !is_attached(network)).collect();
+        if missing.is_empty() {
+            return None;
+        }
+        let networks = words::list(&missing);
+        Some(Difference {
+            key: format!("routes {} {networks}", self.name),
+            what: format!("it has no route to {networks}, as {} has", reference.name),
+            cure: format!(
+                "Add the routes that `ip route` shows on {} to the network settings of {}.",
+                reference.name, self.name
+            ),
+        })
     }
 
     /// Units with the same two limits share one difference, because all containers usually have Docker's default.
@@ -204,6 +238,30 @@ impl Server<'_> {
         missing.map(describe).collect()
     }
 
+    /// Files with other contents are left out, because `software-differs` reports them.
+    fn other_readers(self, reference: Server<'_>) -> Vec<Difference> {
+        let mut found = Vec::new();
+        for (path, own) in &self.settings.compared {
+            let Some(theirs) = reference.settings.compared.get(path) else {
+                continue;
+            };
+            if own.contents != theirs.contents || own.readers == theirs.readers {
+                continue;
+            }
+            let mut pair = [own.readers.as_str(), theirs.readers.as_str()];
+            pair.sort_unstable();
+            found.push(Difference {
+                key: format!("readers {} {path}", pair.join(" ")),
+                what: format!(
+                    "{path} has another owner or other permissions than on {}, so the PBX may be unable to use it",
+                    reference.name
+                ),
+                cure: format!("Run `holdfast pbx sync` on {}.", reference.name),
+            });
+        }
+        found
+    }
+
     fn missing_certbot(self, reference: Server<'_>) -> Option<Difference> {
         (reference.settings.runs_certbot && !self.settings.runs_certbot).then(|| Difference {
             key: format!("certbot {}", self.name),
@@ -254,15 +312,36 @@ mod tests {
     }
 
     #[test]
+    fn a_missing_route_and_other_readers_of_an_equal_file_count() {
+        let settings = |routes: &[&str], contents: &str, readers: &str| {
+            let file = ComparedPath {
+                contents: contents.to_owned(),
+                readers: readers.to_owned(),
+            };
+            Settings {
+                routes: Some(routes.iter().map(|route| (*route).to_owned()).collect()),
+                compared: [("/etc/key".to_owned(), file)].into(),
+                ..Settings::default()
+            }
+        };
+        let reference = settings(&["10.201.0.0/24"], "a", "pbx");
+        let found = differences(&settings(&[], "a", "root"), &reference);
+        assert_eq!(found[0], "it has no route to 10.201.0.0/24, as n1 has");
+        assert!(found[1].starts_with("/etc/key has another owner"), "{found:?}");
+        let further = settings(&["10.201.0.0/24", "10.202.0.0/24"], "b", "root");
+        assert!(differences(&further, &reference).is_empty());
+    }
+
+    #[test]
     fn only_what_a_server_lacks_counts() {
         let settings = |networks: &[&str], soft, hard, runs_certbot| Settings {
-            zone: None,
             networks: Some(networks.iter().map(|network| (*network).to_owned()).collect()),
             open_files: ["pbx/calls", "pbx/media"]
                 .map(|unit| (unit.to_owned(), OpenFiles::new(soft, hard)))
                 .into(),
             has_path: [("/usr/bin/php".to_owned(), runs_certbot), ("/absent".to_owned(), false)].into(),
             runs_certbot,
+            ..Settings::default()
         };
         let small = settings(&[], 1024, 524_288, false);
         let large = settings(&["10.9.0.0/30"], 65_536, u64::MAX, true);

@@ -12,6 +12,7 @@ use holdfast_admin::nodes::Nodes;
 use holdfast_daemon::host::compared::is_equal;
 use holdfast_daemon::report::software::outdated_files;
 use holdfast_host::ANSWER_WITHIN;
+use holdfast_host::compared::has_same_readers;
 use holdfast_proto::control::ClusterStatus;
 use holdfast_proto::software::{Entry, Files, Tree};
 use holdfast_system::{Limit, Program};
@@ -129,15 +130,19 @@ fn compare(
         let mut differs = false;
         for path in BTreeSet::from_iter(old.entries.iter().chain(&new.entries).map(|it| &it.path)) {
             let [before, after] = [old, new].map(|tree| tree.entries.iter().find(|it| it.path == *path));
-            if !before.zip(after).is_some_and(|(before, after)| is_equal(before, after)) {
-                let name = Path::new(&old.path).join(OsStr::from_bytes(path));
-                show(
-                    &format!("{peer}: {}", escape::path(name.components().as_path())),
-                    before,
-                    after,
-                )?;
-                differs = true;
+            let file = Path::new(&old.path).join(OsStr::from_bytes(path));
+            let name = format!("{peer}: {}", escape::path(file.components().as_path()));
+            match before.zip(after).filter(|(before, after)| is_equal(before, after)) {
+                Some((before, after)) if has_same_readers(before, after) => continue,
+                Some((_, after)) => say(&format!(
+                    "{name} gets the owner {}:{} and the mode {:o}",
+                    after.uid,
+                    after.gid,
+                    after.mode & 0o777
+                ))?,
+                None => show(&name, before, after)?,
             }
+            differs = true;
         }
         needed.extend(differs.then(|| new.clone()));
     }

@@ -1,6 +1,7 @@
 //! Reads the server's own settings that change what callers get. The daemon compares them between the nodes.
 
 mod networks;
+mod routes;
 mod time_zone;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ const CONTAINERD: &str = "containerd.service";
 #[derive(Clone)]
 pub(crate) struct Server {
     own_address: IpAddr,
+    node_addresses: Vec<IpAddr>,
     vips: Vec<VipAddress>,
     required: Vec<PathBuf>,
     /// A setting that cannot be read at the moment keeps its last value.
@@ -31,6 +33,7 @@ impl Server {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             own_address: config.cluster.nodes[config.this].address,
+            node_addresses: config.cluster.nodes.iter().map(|node| node.address).collect(),
             vips: config.vip.iter().flat_map(Vip::addresses).collect(),
             required: Vec::new(),
             last: Settings::default(),
@@ -48,11 +51,20 @@ impl Server {
         binds: &Arc<Binds>,
         open_files: BTreeMap<String, Option<OpenFiles>>,
     ) -> Settings {
-        let look = || (time_zone::read(Path::new("/")), interfaces::list());
-        if let Ok((zone, links)) = spawn_blocking(look).await {
+        let look = || {
+            (
+                time_zone::read(Path::new("/")),
+                interfaces::list(),
+                routes::read_table(),
+            )
+        };
+        if let Ok((zone, links, table)) = spawn_blocking(look).await {
             self.last.zone = zone.or(self.last.zone.take());
             if let Ok(links) = links {
                 self.last.networks = Some(networks::for_callers(&links, self.own_address, &self.vips));
+                let compared = networks::compared_links(&links, self.own_address, &self.vips);
+                let names: Vec<&str> = compared.iter().map(|link| link.name.as_str()).collect();
+                self.last.routes = table.map(|table| routes::for_callers(&table, &names, &self.node_addresses));
             }
         }
         // Only the active node sees the replicated directories.

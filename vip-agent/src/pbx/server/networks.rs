@@ -8,17 +8,32 @@ use holdfast_system::interfaces::Link;
 
 use crate::netlink::bounds;
 
-/// Returns the networks for `Settings::networks`. It leaves out those that differ between servers on purpose, and those in
-/// which a VIP gives each active node the same address.
-pub(super) fn for_callers(links: &[Link], own_address: IpAddr, vips: &[VipAddress]) -> BTreeSet<String> {
+/// Returns the interfaces that should be alike on all servers.
+pub(super) fn compared_links<'a>(links: &'a [Link], own_address: IpAddr, vips: &[VipAddress]) -> Vec<&'a Link> {
     // Under a routed VIP, each node may be in networks of its own.
     let has_routed_vip = vips.iter().any(|vip| is_routed(vip.address, vip.prefix));
-    let is_own = |link: &Link| link.addresses.contains(&own_address) || link.has_default_route.contains(&true);
+    let is_vip = |address: &IpAddr| vips.iter().any(|vip| vip.address == *address);
+    let has_static_address = |link: &Link| {
+        let mut addresses = link.addresses.iter();
+        addresses.any(|address| !is_vip(address) && !is_local(*address))
+    };
+    let differs_on_purpose =
+        |link: &Link| (has_routed_vip && is_own(link, own_address)) || is_bridge_of_guests(link, links);
+    links
+        .iter()
+        .filter(|link| has_static_address(link) && !differs_on_purpose(link))
+        .collect()
+}
+
+fn is_own(link: &Link, own_address: IpAddr) -> bool {
+    link.addresses.contains(&own_address) || link.has_default_route.contains(&true)
+}
+
+/// Returns the networks for `Settings::networks`. It leaves out those in which a VIP gives each active node the same
+/// address.
+pub(super) fn for_callers(links: &[Link], own_address: IpAddr, vips: &[VipAddress]) -> BTreeSet<String> {
     let mut networks = BTreeSet::new();
-    for link in links {
-        if (has_routed_vip && is_own(link)) || is_bridge_of_guests(link, links) {
-            continue;
-        }
+    for link in compared_links(links, own_address, vips) {
         let has_vip = |address: IpAddr, prefix| vips.iter().any(|vip| same_network(address, prefix, vip.address));
         let is_loopback = link.addresses.contains(&Ipv4Addr::LOCALHOST.into());
         for (address, prefix) in link.addresses.iter().copied().zip(link.prefixes.iter().copied()) {
@@ -27,7 +42,7 @@ pub(super) fn for_callers(links: &[Link], own_address: IpAddr, vips: &[VipAddres
             }
             if !is_routed(address, prefix) {
                 networks.insert(format!("{}/{prefix}", bounds(address, prefix).0));
-            } else if !is_loopback && !is_own(link) {
+            } else if !is_loopback && !is_own(link, own_address) {
                 // An address that stands alone, as on many tunnels, tells nothing about its network.
                 networks.insert(format!("the network of {}", link.name));
             }
