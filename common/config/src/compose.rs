@@ -200,6 +200,7 @@ mod tests {
             file,
             project: None,
             non_critical: Vec::new(),
+            critical_services: Vec::new(),
             docker_socket: None,
         };
         (Unit::new("pbx", UnitControl::Compose(compose.clone())), compose)

@@ -474,8 +474,24 @@ pub struct Compose {
     pub project: Option<String>,
     /// Services whose failure never causes a failover.
     pub non_critical: Vec<String>,
+    /// If this is not empty, only the failure of these services causes a failover.
+    #[doc(hidden)]
+    pub critical_services: Vec<String>,
     /// The Unix socket of the Docker engine. `None` means `DOCKER_HOST`, or else Docker's default.
     pub docker_socket: Option<PathBuf>,
+}
+
+impl Compose {
+    /// Returns true if the failure of this service can cause a failover.
+    #[doc(hidden)]
+    pub fn is_critical(&self, service: &str) -> bool {
+        let has_service = |names: &[String]| names.iter().any(|name| name == service);
+        if self.critical_services.is_empty() {
+            !has_service(&self.non_critical)
+        } else {
+            has_service(&self.critical_services)
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

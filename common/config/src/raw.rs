@@ -155,6 +155,7 @@ pub(crate) struct Unit {
     pub(crate) compose: Option<String>,
     pub(crate) compose_project: Option<String>,
     pub(crate) non_critical: Option<Vec<String>>,
+    pub(crate) critical_services: Option<Vec<String>>,
     pub(crate) docker_socket: Option<String>,
     pub(crate) ocf: Option<String>,
     pub(crate) parameters: Option<BTreeMap<String, toml::Value>>,

@@ -36,6 +36,11 @@ pub struct Daemon {
 
 impl Daemon {
     pub async fn connect(socket: PathBuf) -> Result<Self> {
+        Self::connect_with(socket, identify).await
+    }
+
+    /// `tune` sets the connection's HTTP/2 options.
+    pub(crate) async fn connect_with(socket: PathBuf, tune: fn(Endpoint) -> Endpoint) -> Result<Self> {
         let refuse = |why: String| Error::Refused {
             socket: socket.clone(),
             why,
@@ -45,7 +50,7 @@ impl Daemon {
             .to_str()
             .ok_or_else(|| refuse("the socket's path is not UTF-8".to_owned()))?;
         let endpoint = Endpoint::from_shared(format!("unix://{path}")).map_err(|error| refuse(error.to_string()))?;
-        let channel = match tokio::time::timeout(ANSWER_WITHIN, identify(endpoint).connect()).await {
+        let channel = match tokio::time::timeout(ANSWER_WITHIN, tune(endpoint).connect()).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(no_daemon(socket, &error)),
             Err(_) => {

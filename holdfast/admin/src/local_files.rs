@@ -25,12 +25,12 @@ pub struct LocalFiles<'a>(pub &'a Nodes<'a>, pub usize);
 impl LocalFiles<'_> {
     pub async fn list(&self) -> Result<Changes> {
         let request = async |to| LocalFilesClient::new(to).list(ListRequest {}).await;
-        Ok(self.0.change(self.1, CHANGE_WITHIN, request).await?.into_inner())
+        Ok(self.0.call(self.1, CHANGE_WITHIN, request).await?.into_inner())
     }
 
     pub async fn dismiss(&self, changes: Vec<Change>) -> Result<()> {
         let request = async |to| LocalFilesClient::new(to).dismiss(Changes { changes, omitted: 0 }).await;
-        self.0.change(self.1, CHANGE_WITHIN, request).await.map(drop)
+        self.0.call(self.1, CHANGE_WITHIN, request).await.map(drop)
     }
 
     /// Returns up to a MiB of the local or of the replicated file.
@@ -45,12 +45,7 @@ impl LocalFiles<'_> {
                 })
                 .await
         };
-        Ok(self
-            .0
-            .change(self.1, 6 * ANSWER_WITHIN, request)
-            .await?
-            .into_inner()
-            .data)
+        Ok(self.0.call(self.1, 6 * ANSWER_WITHIN, request).await?.into_inner().data)
     }
 
     async fn fetch(&self, change: &Change, out: &mut impl Write) -> Result<()> {

@@ -18,16 +18,26 @@ use holdfast_proto::setup::{
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{Files, ReadFilesRequest, Written};
 use tokio::time::timeout;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use crate::client::{ANSWER_WITHIN, Daemon, route};
+use crate::client::{ANSWER_WITHIN, Daemon, identify, route};
 use crate::words;
 
 /// A change may wait for systemd to stop a service.
 pub(crate) const CHANGE_WITHIN: Duration = Duration::from_secs(300);
 /// The PBX's images have several gigabytes.
 const EQUIP_WITHIN: Duration = Duration::from_secs(7200);
+/// A node that leaves a ping on the request's connection unanswered for `PING_WITHIN` has died.
+const PING_EVERY: Duration = Duration::from_secs(1);
+const PING_WITHIN: Duration = Duration::from_secs(10);
+
+/// Makes a connection end when its node dies.
+fn watch(endpoint: Endpoint) -> Endpoint {
+    identify(endpoint)
+        .http2_keep_alive_interval(PING_EVERY)
+        .keep_alive_timeout(PING_WITHIN)
+}
 
 pub struct Nodes<'a>(pub &'a Config);
 
@@ -43,7 +53,7 @@ impl Nodes<'_> {
     }
 
     pub async fn restart(&self, node: usize, request: RestartRequest) -> Result<()> {
-        self.change(node, CHANGE_WITHIN, async |to| {
+        self.call(node, CHANGE_WITHIN, async |to| {
             match HostClient::new(to).restart(request).await {
                 // The daemon may stop before it has answered.
                 Err(status) if status.source().is_some() => Ok(()),
@@ -54,7 +64,7 @@ impl Nodes<'_> {
     }
 
     pub async fn migrate(&self, node: usize, request: MigrateRequest) -> Result<()> {
-        self.change(node, CHANGE_WITHIN, async |to| {
+        self.call(node, CHANGE_WITHIN, async |to| {
             HostClient::new(to).migrate(request).await.map(drop)
         })
         .await
@@ -62,7 +72,7 @@ impl Nodes<'_> {
 
     pub(crate) async fn equip(&self, node: usize, request: MigrateRequest) -> Result<Vec<String>> {
         let answer = self
-            .change(node, EQUIP_WITHIN, async |to| {
+            .call(node, EQUIP_WITHIN, async |to| {
                 MachineClient::new(to).equip(request).await
             })
             .await?;
@@ -71,7 +81,7 @@ impl Nodes<'_> {
 
     pub(crate) async fn equipment(&self, node: usize) -> Result<Equipment> {
         let request = async |to| MachineClient::new(to).get_equipment(Done {}).await;
-        Ok(self.change(node, CHANGE_WITHIN, request).await?.into_inner())
+        Ok(self.call(node, CHANGE_WITHIN, request).await?.into_inner())
     }
 
     pub(crate) async fn dismiss(&self, node: usize, check_only: bool) -> Result<()> {
@@ -81,12 +91,12 @@ impl Nodes<'_> {
                 .await
                 .map(drop)
         };
-        self.change(node, CHANGE_WITHIN, request).await
+        self.call(node, CHANGE_WITHIN, request).await
     }
 
     pub(crate) async fn set_up_backups(&self, node: usize, settings: BackupSettings) -> Result<BackupsSetUp> {
         let request = async |to| MachineClient::new(to).set_up_backups(settings).await;
-        Ok(self.change(node, CHANGE_WITHIN, request).await?.into_inner())
+        Ok(self.call(node, CHANGE_WITHIN, request).await?.into_inner())
     }
 
     /// Returns the node that this one knows to be active.
@@ -98,7 +108,7 @@ impl Nodes<'_> {
     }
 
     pub(crate) async fn ask_active<T>(&self, request: impl AsyncFnOnce(Channel) -> Result<T, Status>) -> Result<T> {
-        self.change(self.active().await?, CHANGE_WITHIN, request).await
+        self.call(self.active().await?, CHANGE_WITHIN, request).await
     }
 
     pub async fn review_retention(&self, confirmed: Option<ExpiryPolicy>) -> Result<Reviewed> {
@@ -129,29 +139,10 @@ impl Nodes<'_> {
         Ok(self.call(node, CHANGE_WITHIN, request).await?.into_inner())
     }
 
-    /// A change may take long, but it is not awaited from a node that has died.
-    pub(crate) async fn change<T>(
-        &self,
-        node: usize,
-        limit: Duration,
-        request: impl AsyncFnOnce(Channel) -> Result<T, Status>,
-    ) -> Result<T> {
-        let death = async {
-            loop {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                if self.status(node).await.is_err() {
-                    self.status(node).await?;
-                }
-            }
-        };
-        tokio::select! {
-            biased;
-            answer = self.call(node, limit, request) => answer,
-            error = death => error,
-        }
-    }
-
-    async fn call<T>(
+    /// Sends one request, and waits for its answer for at most `limit`. It ends earlier if the node dies.
+    ///
+    /// Only the request's own connection tells that. A node that reloads its firewall takes no new connections meanwhile.
+    pub(crate) async fn call<T>(
         &self,
         node: usize,
         limit: Duration,
@@ -160,8 +151,8 @@ impl Nodes<'_> {
         let config = self.0;
         let answer = async {
             let channel = match node == config.this {
-                true => Daemon::connect(config.socket.clone()).await?.channel(),
-                false => route(config, &config.cluster.nodes[node])?.connect_lazy(crate::client::identify),
+                true => Daemon::connect_with(config.socket.clone(), watch).await?.channel(),
+                false => route(config, &config.cluster.nodes[node])?.connect_lazy(watch),
             };
             let answer = timeout(limit, request(channel)).await.context("it does not answer")?;
             answer.map_err(|status| match status.code() {

@@ -377,6 +377,7 @@ impl Core {
             vip_missing: !self.address_ready(),
             maintenance: orders.intent().suspends_supervision(),
             stopped: orders.intent().forbids_starts(),
+            spares_scripts: standing == Standing::Holding && !self.shutdown && !self.orders.is_stop_due(),
             orders_unconfirmed: orders.unconfirmed,
             daemon_gone: !self.continuous,
             after_stop: self.after_stop(now.boot, standing),

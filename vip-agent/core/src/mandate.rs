@@ -26,6 +26,8 @@ pub struct Mandate {
     pub is_in_maintenance: bool,
     /// Each `UNIT` or `UNIT/SERVICE` that somebody has stopped through systemd or Docker.
     pub stops: BTreeSet<String>,
+    /// The starting units for which a critical unit waits.
+    pub awaited: BTreeSet<String>,
     /// Changes when another node or a restore may change the data.
     pub epoch: u64,
     /// Absent without a role, and if the role is older than this agent.
@@ -83,6 +85,7 @@ impl Core {
             is_fenced: self.is_fenced(self.last_step),
             is_in_maintenance: orders.maintenance,
             stops: self.pbx.stops().collect(),
+            awaited: self.pbx.awaited().collect(),
             epoch: self.role_history.epoch,
             role_began: self.role_history.began,
         }

@@ -99,6 +99,10 @@ impl OrderTracker {
         self.current
     }
 
+    pub(super) fn is_stop_due(&self) -> bool {
+        self.stop_due
+    }
+
     /// With `Intent::StoppedOnce`, this is true only until the units have stopped.
     pub(super) fn wants_stop(&self) -> bool {
         self.stop_due || self.current.intent() == Intent::Stopped

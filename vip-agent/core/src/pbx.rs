@@ -43,6 +43,9 @@ pub(super) struct Limits {
     pub(super) vip_missing: bool,
     pub(super) maintenance: bool,
     pub(super) stopped: bool,
+    /// The units have stopped for `holdfast pbx stop`, and nothing else needs them down. A vendor's script that runs
+    /// containers from then on may finish.
+    pub(super) spares_scripts: bool,
     pub(super) orders_unconfirmed: bool,
     /// The connection to the daemon has ended, and probably the file system with it.
     pub(super) daemon_gone: bool,
@@ -412,6 +415,7 @@ impl Pbx {
                 let dependencies = || self.dependencies[index].iter().map(|other| &self.units[*other]);
                 let context = Context {
                     dependencies_up: dependencies().all(|unit| unit.state == State::Healthy),
+                    is_its_turn: dependencies().all(|unit| unit.allows_start_of(&self.units[index].policy)),
                     dependency_suspect: dependencies().any(Track::is_suspect),
                     are_dependencies_checked,
                     maintenance: self.limits.maintenance,
@@ -421,6 +425,9 @@ impl Pbx {
             }
             Goal::Leave => self.units[index].finish(step),
             Goal::Stop => {
+                if self.limits.spares_scripts && self.units[index].wait_for_script(step) {
+                    return;
+                }
                 let mut others = self.units.iter().zip(&self.dependencies);
                 // At a shutdown, systemd would hang up the calls before a slow web server has stopped.
                 let is_urgent = self.units[index].policy.restores_calls && self.limits.after_stop == AfterStop::Starts;
@@ -436,6 +443,16 @@ impl Pbx {
             }
             Goal::Kill => self.units[index].kill(step),
         }
+    }
+
+    /// Returns the names of the starting units for which a stopped critical unit waits.
+    pub(super) fn awaited(&self) -> impl Iterator<Item = String> {
+        let all = self.units.iter().zip(&self.dependencies);
+        let waiting = all.filter(|(unit, _)| unit.policy.critical && unit.state == State::Stopped);
+        let dependencies = waiting.flat_map(|(_, indexes)| indexes.iter().map(|index| &self.units[*index]));
+        dependencies
+            .filter(|unit| unit.state == State::Starting)
+            .map(|unit| unit.policy.name.clone())
     }
 
     /// Has the dependencies of a unit that has crashed checked at once. Returns true when they all have been.

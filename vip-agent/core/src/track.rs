@@ -36,6 +36,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// How often a stopped unit is looked at, in case something else has started it.
 const PATROL_STANDBY: Duration = Duration::from_secs(5);
 const PATROL_ACTIVE: Duration = Duration::from_secs(1);
+/// How often a unit is looked at while its stop waits for a vendor's script.
+const WATCH_SCRIPT: Duration = Duration::from_millis(250);
 /// Longer than a `kill` command may take, which would otherwise never reach its end.
 const KILL_AGAIN: Duration = Duration::from_secs(6);
 /// A unit that still runs this long after the first kill cannot be killed.
@@ -75,6 +77,8 @@ struct Episode {
     death: Option<String>,
     /// The unit's own kind has reported it up.
     was_up: bool,
+    /// The latest answer has found it passing its probes while systemd was still starting it.
+    is_ready_early: bool,
     /// How its program has last ended, with its last output.
     last_error: Option<String>,
     /// Consecutive failed checks.
@@ -127,6 +131,8 @@ pub(super) struct Track {
     is_restart_ordered: bool,
     /// The end of a full disk has given the unit a new try since it was last healthy.
     was_retried_for_space: bool,
+    /// The latest answer has found a vendor's script at work.
+    is_script_at_work: bool,
     /// Since when and why Docker or systemd does not answer.
     engine_down: Option<(BootMs, String)>,
     pub(super) probes: Probes,
@@ -157,6 +163,7 @@ impl Track {
             start_due: false,
             is_restart_ordered: false,
             was_retried_for_space: false,
+            is_script_at_work: false,
             engine_down: None,
             probes: Probes::default(),
             interventions: Interventions::default(),
@@ -286,6 +293,17 @@ impl Track {
         }
     }
 
+    /// Waits while a vendor's script is at work, and returns true if so. Stopping its converter would damage the data.
+    pub(super) fn wait_for_script(&mut self, step: &mut Step<'_>) -> bool {
+        let waits = self.is_script_at_work && self.state == State::Starting;
+        if waits {
+            "a script is running its containers, and Holdfast stops them when it has ended"
+                .clone_into(&mut self.detail);
+            self.ask(Verb::Look, WATCH_SCRIPT, step);
+        }
+        waits
+    }
+
     pub(super) fn kill(&mut self, step: &mut Step<'_>) {
         match self.state {
             State::Stopped if self.engine_down.is_some() => self.ask(Verb::Look, PATROL_ACTIVE, step),
@@ -367,6 +385,10 @@ impl Track {
     fn hear_answer(&mut self, now: Now, job: u64, mut check: Check, notices: &mut Notices) {
         self.observe_interventions(&check, now);
         self.observe_freezer(&check);
+        self.episode.is_ready_early = check.is_ready_early;
+        if !matches!(check.seen, Seen::Unclear(_)) {
+            self.is_script_at_work = check.is_script_at_work;
+        }
         if self.hear_ends(now, &check.ends, notices) {
             return;
         }
@@ -446,6 +468,10 @@ impl Track {
                 self.enter(now, State::Stopped, "");
             }
             State::Stopping | State::Killing => {}
+            // A script has removed its containers. A stop would hit those that it creates next.
+            State::Starting if self.goal == Goal::Stop && seen == Seen::NotRunning => {
+                self.enter(now, State::Stopped, "");
+            }
             // An earlier agent has held the unit.
             State::Unknown | State::Stopped if seen == Seen::Frozen => {
                 self.enter(now, State::Starting, "");

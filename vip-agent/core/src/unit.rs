@@ -162,6 +162,12 @@ pub struct Check {
     #[doc(hidden)]
     pub are_calls_unknown: bool,
     pub intervention: Option<Intervention>,
+    /// The unit passes its probes, although systemd is still starting it.
+    #[doc(hidden)]
+    pub is_ready_early: bool,
+    /// What runs of the unit belongs to a vendor's script that has not ended, such as the converter of an upgrade.
+    #[doc(hidden)]
+    pub is_script_at_work: bool,
 }
 
 /// How often a unit's program has ended although nobody had asked systemd or the agent for that.
@@ -224,6 +230,8 @@ impl From<Seen> for Check {
             engine_error: None,
             has_calls: false,
             are_calls_unknown: false,
+            is_ready_early: false,
+            is_script_at_work: false,
             intervention: None,
         }
     }

@@ -117,7 +117,11 @@ fn control(out: &mut String, control: &UnitControl) {
             if let Some(socket) = &compose.docker_socket {
                 line!(out, "docker_socket = {}", path(socket));
             }
-            line!(out, "non_critical = {}", list(&compose.non_critical));
+            if compose.critical_services.is_empty() {
+                line!(out, "non_critical = {}", list(&compose.non_critical));
+            } else {
+                line!(out, "critical_services = {}", list(&compose.critical_services));
+            }
         }
         UnitControl::Ocf(ocf) => {
             line!(out, "ocf = {}", quoted(&format!("{}:{}", ocf.provider, ocf.agent)));

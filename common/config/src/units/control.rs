@@ -43,6 +43,7 @@ impl Entry<'_> {
             ("revive", "start", raw.revive.is_some()),
             ("compose_project", "compose", raw.compose_project.is_some()),
             ("non_critical", "compose", raw.non_critical.is_some()),
+            ("critical_services", "compose", raw.critical_services.is_some()),
             ("docker_socket", "compose", raw.docker_socket.is_some()),
             ("parameters", "ocf", raw.parameters.is_some()),
         ];
@@ -91,18 +92,33 @@ impl Entry<'_> {
         let project = self.string("compose_project", raw.compose_project.take(), what, |name| {
             is_word(name, 255, |c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_')).then(|| name.to_owned())
         });
-        let non_critical = raw.non_critical.take().unwrap_or_default();
-        for name in non_critical.iter().filter(|name| !is_identifier(name)) {
-            let what = "names of services in the compose file, such as [\"databoard\"]";
-            self.reject("non_critical", what, format!("{:?}", shorten(name)));
+        if raw.critical_services.as_ref().is_some_and(Vec::is_empty) {
+            let what = "at least one service; to make none critical, write `critical = false`";
+            self.reject("critical_services", what, "[]".to_owned());
         }
+        if raw.critical_services.is_some() && raw.non_critical.is_some() {
+            let what = "either this key or non_critical";
+            self.reject("critical_services", what, "both".to_owned());
+        }
+        let non_critical = self.services("non_critical", raw.non_critical.take());
+        let critical_services = self.services("critical_services", raw.critical_services.take());
         let docker_socket = self.path("docker_socket", raw.docker_socket.take(), "/run/docker.sock");
         Some(Compose {
             file: self.path("compose", raw.compose.take(), "/opt/pbx/compose.yml")?,
             project,
             non_critical,
+            critical_services,
             docker_socket,
         })
+    }
+
+    fn services(&self, key: &str, names: Option<Vec<String>>) -> Vec<String> {
+        let names = names.unwrap_or_default();
+        for name in names.iter().filter(|name| !is_identifier(name)) {
+            let what = "names of services in the compose file, such as [\"databoard\"]";
+            self.reject(key, what, format!("{:?}", shorten(name)));
+        }
+        names
     }
 
     fn ocf(&self, text: Option<String>, parameters: Option<BTreeMap<String, Value>>) -> Option<Ocf> {

@@ -489,6 +489,11 @@ fn units_that_cannot_be() {
         ("compare = [\"etc/pbx\"]", "compare", ["etc/pbx", "absolute"]),
         ("restarts = 101", "restarts", ["101", "0 to 100"]),
         (
+            "critical_services = [\"calls\"]",
+            "critical_services",
+            ["a unit with start", "has compose"],
+        ),
+        (
             "non_critical = [\"board\"]",
             "non_critical",
             ["a unit with start", "has compose"],

@@ -12,7 +12,7 @@ use toml::Value;
 const MARK: &str = "[redacted]";
 
 /// Keys whose strings are names, addresses or paths.
-const HARMLESS: [&str; 40] = [
+const HARMLESS: [&str; 41] = [
     "node",
     "socket",
     "cluster.name",
@@ -45,6 +45,7 @@ const HARMLESS: [&str; 40] = [
     "unit.compose_project",
     "unit.docker_socket",
     "unit.non_critical",
+    "unit.critical_services",
     "unit.ocf",
     "unit.after",
     "unit.compare",

@@ -215,7 +215,7 @@ fn is_stopped_by_hand(orders: &proto::Orders, units: &[Unit]) -> bool {
         let (name, service) = path.split_once('/').unwrap_or((path, ""));
         let unit = units.iter().find(|unit| unit.name == name && unit.critical);
         unit.is_some_and(|unit| match &unit.control {
-            UnitControl::Compose(compose) => !compose.non_critical.iter().any(|it| it == service),
+            UnitControl::Compose(compose) => service.is_empty() || compose.is_critical(service),
             _ => true,
         })
     };

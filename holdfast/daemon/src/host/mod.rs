@@ -72,7 +72,7 @@ impl Machine for HostService {
         let (mut notes, images, source) = equipped.map_err(|error| refusal(&error))?;
         for image in images {
             let (name, socket) = (image.name.clone(), image.docker_socket.clone());
-            let loaded = load_image(&self.peers, &source, image, &socket).await;
+            let loaded = load_image(&self.peers, &source, image, &name, &socket).await;
             loaded.map_err(|error| refusal(&error.context(format!("copying the image {name}"))))?;
             mark_as_copy(&name, &socket).await;
             notes.push(format!("Copied the image {name}."));

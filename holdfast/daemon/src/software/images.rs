@@ -2,10 +2,12 @@
 //!
 //! TLS and Docker's own digests protect the transfer. vip-agent uses an image only if its contents match the record.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, bail};
+use bytes::Bytes;
 use holdfast_proto::control::{RecordedImage, Role};
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{Chunk, ImageRequest};
@@ -17,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use super::archive::{Contents, Inspection};
 use crate::agent::AgentLink;
 use crate::peers::{Peers, within};
 
@@ -142,7 +145,7 @@ async fn fetch(peers: &Peers, agent: &AgentLink, image: &RecordedImage, loaded: 
                 content: image.content.clone(),
                 ..ImageRequest::default()
             };
-            load_image(peers, &source.name, request, &image.docker_socket).await?;
+            load_image(peers, &source.name, request, &image.name, &image.docker_socket).await?;
             loaded.extend((!loaded.contains(image)).then(|| image.clone()));
             let reported = timeout(REPORTED_WITHIN, until(|| !is_lacking())).await;
             reported.map_err(|_| anyhow!("Docker has loaded it, but with other contents than the recorded ones"))?;
@@ -161,15 +164,100 @@ pub(crate) async fn mark_as_copy(image: &str, socket: &str) {
     }
 }
 
-pub(crate) async fn load_image(peers: &Peers, source: &str, request: ImageRequest, socket: &str) -> Result<()> {
+/// Gives this node the image that `source` has under `name`. If `source` cannot export all of it, the same image is pulled
+/// by its digest.
+pub(crate) async fn load_image(
+    peers: &Peers,
+    source: &str,
+    request: ImageRequest,
+    name: &str,
+    socket: &str,
+) -> Result<()> {
+    // An archive of an image that is asked for by its name sets that name, which a pull by digest does not.
+    let is_named = !request.name.is_empty();
+    let Contents::Incomplete { digest } = load_archive(peers, source, request, socket).await? else {
+        return Ok(());
+    };
+    let problem = format!("`docker save` on {source} leaves out the image's layers");
+    let Some(digest) = digest.filter(|digest| is_digest(digest)) else {
+        bail!("{problem}. Pull the same version of {name} on this node");
+    };
+    let reference = format!("{}@{digest}", without_version(name));
+    tracing::info!("{problem}, so {reference} is pulled");
+    let pulled = async { anyhow::Ok(docker(socket, &["pull", "--quiet", "--", &reference])?.finish().await?) };
+    pulled.await.with_context(|| {
+        format!(
+            "{problem}, and the image could not be pulled. Give this node the same access to the registry as {source} \
+             has, and run `docker pull {reference}` here"
+        )
+    })?;
+    if is_named && !name.contains('@') {
+        docker(socket, &["tag", "--", &reference, name])?.finish().await?;
+    }
+    Ok(())
+}
+
+/// Passes a peer's archive to `docker load`, which never gets the end of an incomplete one.
+async fn load_archive(peers: &Peers, source: &str, request: ImageRequest, socket: &str) -> Result<Contents> {
     let mut client = SoftwareClient::new(peers.client.bulk_channel(source)?);
     let mut chunks = within(PROGRESS_WITHIN, client.save_image(request)).await?.into_inner();
     let mut docker = docker(socket, &["load", "--quiet"])?;
+    let inspection = Inspection::begin();
+    // The lists of the files are at the archive's end, which the last two chunks hold.
+    let mut held_back = VecDeque::new();
     while let Some(chunk) = within(PROGRESS_WITHIN, chunks.message()).await? {
-        // If Docker stops reading, `finish` reports Docker's own error message.
-        if docker.write(&chunk.data).await.is_err() {
-            break;
+        let data = Bytes::from(chunk.data);
+        inspection.add(data.clone()).await;
+        held_back.push_back(data);
+        if held_back.len() > 2
+            && let Some(oldest) = held_back.pop_front()
+            && let Err(error) = docker.write(&oldest).await
+        {
+            // Docker's own message says why it has stopped reading.
+            docker.finish().await?;
+            return Err(error.into());
         }
     }
-    Ok(docker.finish().await?)
+    let contents = inspection
+        .finish()
+        .await
+        .context("reading the output of `docker save`")?;
+    if contents == Contents::Whole {
+        for data in held_back {
+            // Docker may stop reading at the archive's end, and `finish` reports any error.
+            let _ = docker.write(&data).await;
+        }
+        docker.finish().await?;
+    }
+    Ok(contents)
+}
+
+fn is_digest(text: &str) -> bool {
+    let digits = text.strip_prefix("sha256:");
+    digits.is_some_and(|digits| digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
+}
+
+/// Returns an image's name without its tag and digest. A colon before the last slash belongs to a registry's port.
+fn without_version(name: &str) -> &str {
+    let name = name.split_once('@').map_or(name, |(name, _)| name);
+    match name.rsplit_once(':') {
+        Some((repository, tag)) if !tag.contains('/') => repository,
+        _ => name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_registrys_port_is_no_tag() {
+        for (name, expected) in [
+            ("portsip/pbx:22", "portsip/pbx"),
+            ("mirror:5000/pbx", "mirror:5000/pbx"),
+            ("mirror:5000/pbx:22@sha256:ab", "mirror:5000/pbx"),
+        ] {
+            assert_eq!(without_version(name), expected);
+        }
+    }
 }

@@ -2,6 +2,7 @@
 //! to, the Docker images, and the files that must be equal on all nodes. vip-agent reports the versions and images. The
 //! daemon transfers the images and files between the nodes.
 
+mod archive;
 mod images;
 
 use std::collections::HashMap;

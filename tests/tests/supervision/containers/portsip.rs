@@ -57,6 +57,17 @@ fn each_fault_costs_the_smallest_action_that_restores_calls() {
     let first = ready(&cluster.lab);
     let [second, third] = [0, 1].map(|index| cluster.lab.others(first.name())[index].clone());
     wait_whole(&first);
+    let view = cluster_status::of_node(&first).unwrap();
+    let services = cluster_status::entry(&view, first.name())["units"][0]["services"].clone();
+    let critical = services
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|service| service["critical"] == true);
+    assert_eq!(
+        Vec::from_iter(critical.map(|service| &service["name"])),
+        ["callmanager", "database", "mediaserver", "nats"]
+    );
     services_are_restarted_alone(&cluster, &first);
     a_moved_tag_upgrades_nothing(&cluster, &first, &second);
     an_upgrade_during_maintenance_is_followed(&cluster, &second, &third);
@@ -165,7 +176,7 @@ fn an_upgrade_during_maintenance_is_followed(cluster: &Cluster, active: &Node, l
     assert_eq!(cluster.version(lagging), "new");
 }
 
-/// The edit renames the service `mediaserver` in the compose file, but leaves its `container_name` unchanged.
+/// The edit renames the service `callpark` in the compose file, but leaves its `container_name` unchanged.
 fn an_edited_file_waits_for_a_restart(cluster: &Cluster, active: &Node) {
     let save = |text: &str| {
         cluster
@@ -174,7 +185,7 @@ fn an_edited_file_waits_for_a_restart(cluster: &Cluster, active: &Node) {
             .iter()
             .for_each(|node| fs::write(node.dir().join("pbx/compose.yml"), text).unwrap());
     };
-    let renamed = containers::PORTSIP_FILE.replace("  mediaserver:", "  media:");
+    let renamed = containers::PORTSIP_FILE.replace("  callpark:", "  park:");
     save(&renamed.replace("pbx:22", "pbx:absent"));
     wait_status(active, &["pbx:absent"]);
     active.restart_agent().unwrap();

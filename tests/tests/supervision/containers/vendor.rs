@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 
 use holdfast_tests::clock::pause;
 use holdfast_tests::containers::{self, engine};
@@ -232,6 +233,96 @@ fn after_a_failed_conversion_a_start_by_hand_is_refused() {
 }
 
 #[test]
+fn an_upgrade_of_a_stopped_pbx_ends_and_the_pbx_stays_stopped() {
+    let Some((cluster, active)) = up() else {
+        return skip(containers::NO_COMPOSE);
+    };
+    wait_ok(&active);
+    holdfast(&active, &["pbx", "stop"]);
+    for step in STEPS {
+        upgrade(&cluster, &active, step, "pbx:22", "new");
+        // Leave enough time for a wrong stop of the converter to happen.
+        pause(seconds(if step == "begin" { 5 } else { 0 }));
+    }
+    cluster.wait_nothing_runs(&active);
+    pause(seconds(5));
+    assert!(cluster.engine(&active).running().is_empty());
+    let before = starts(&active).len();
+    holdfast(&active, &["pbx", "start"]);
+    wait(&active, "the new software", || {
+        starts(&active)[before..] == ["new on new"; 2]
+    });
+    wait_ok(&active);
+}
+
+/// Gives the node a `docker` that runs this line of shell first. The command is `$2`.
+fn wrap_docker(cluster: &Cluster, node: &Node, line: &str) -> PathBuf {
+    let directory = cluster.files.path().join(node.name());
+    fs::create_dir_all(&directory).unwrap();
+    let docker = directory.join("docker");
+    let script = format!("#!/bin/sh\nPATH='{}'\n{line}\nexec docker \"$@\"\n", engine::path());
+    fs::write(&docker, script).unwrap();
+    fs::set_permissions(&docker, fs::Permissions::from_mode(0o755)).unwrap();
+    docker
+}
+
+#[test]
+fn an_archive_without_layers_is_no_copy_and_the_old_image_does_not_start() {
+    let Some((cluster, first)) = up() else {
+        return skip(containers::NO_COMPOSE);
+    };
+    wait_ok(&first);
+    // This is all that Docker's containerd store exports of an image whose pull has skipped a layer.
+    let digest = format!("sha256:{}", "ab".repeat(32));
+    let lists = cluster.files.path().join("lists");
+    fs::create_dir(&lists).unwrap();
+    fs::write(
+        lists.join("index.json"),
+        format!(r#"{{"manifests": [{{"digest": "{digest}"}}]}}"#),
+    )
+    .unwrap();
+    fs::write(lists.join("manifest.json"), r#"[{"Config": "a", "Layers": ["b"]}]"#).unwrap();
+    let save = format!(
+        "[ $2 = save ] && exec tar -C {} -c index.json manifest.json",
+        lists.display()
+    );
+    wrap_docker(&cluster, &first, &save);
+    // The registry is a file, which appears later.
+    let registry = cluster.files.path().join("registry.tar");
+    let pull = format!(
+        "[ $2 = pull ] && [ $5 = pbx@{digest} ] && exec docker $1 load -i {}",
+        registry.display()
+    );
+    for standby in cluster.lab.others(first.name()) {
+        wrap_docker(&cluster, standby, &format!("{pull}\n[ $2 = pull ] && exit 1"));
+    }
+    for step in STEPS {
+        upgrade(&cluster, &first, step, "pbx:22", "new");
+    }
+    wait_problem(&first, "image-copy-failed", &[&format!("docker pull pbx@{digest}")]);
+
+    cluster.lab.cut(first.name()).unwrap();
+    let second = wait_other(&cluster.lab, &first);
+    // Compose 1 fails if there is no container, and Compose 2 may not.
+    let _ = try_compose(&second, "compose.yml", "start");
+    assert_eq!(cluster.engine(&second).docker("ps --all --quiet"), "");
+    assert!(!starts(&second).contains(&"old on new".to_owned()));
+
+    let new = cluster.files.path().join("new-image.tar");
+    let id = cluster.engine(&first).docker("images --quiet pbx:22");
+    cluster
+        .engine(&first)
+        .docker(&format!("save --output {} {id}", new.display()));
+    fs::rename(new, registry).unwrap();
+    cluster.lab.heal().unwrap();
+    wait(&second, "the new software", || {
+        let active = ready(&cluster.lab);
+        cluster.engine(&active).running() == SERVICES && !status(&active).contains("[image-copy-failed]")
+    });
+    assert_eq!(starts(&ready(&cluster.lab)).last().unwrap(), "new on new");
+}
+
+#[test]
 fn stops_and_restarts_by_hand_are_no_faults_and_pruned_images_return() {
     let Some((cluster, first)) = up() else {
         return skip(containers::NO_COMPOSE);
@@ -319,15 +410,8 @@ fn a_failed_image_copy_local_data_and_a_difference_from_compose_are_reported() {
         return skip(containers::NO_COMPOSE);
     };
     wait_ok(&active);
-    // This standby is n1 or n2. Only those two have a directory in `cluster.files`.
     let standby = cluster.lab.others(active.name())[0];
-    let docker = cluster.files.path().join(standby.name()).join("docker");
-    let script = format!(
-        "#!/bin/sh\n[ \"$2\" = load ] && exit 1\nPATH='{}'\nexec docker \"$@\"\n",
-        engine::path()
-    );
-    fs::write(&docker, script).unwrap();
-    fs::set_permissions(&docker, fs::Permissions::from_mode(0o755)).unwrap();
+    let docker = wrap_docker(&cluster, standby, "[ $2 = load ] && exit 1");
     for step in STEPS {
         upgrade(&cluster, &active, step, "pbx:23", "new");
     }

@@ -218,7 +218,8 @@ impl Node {
             Verb::Look => Stage::AddHistory(Seen::Running.into()),
             Verb::Check => {
                 let reported = service.read().report("the service");
-                match reported.allows_probes() {
+                // Only the database has a unit after it.
+                match reported.allows_probes(unit != PBX && self.pbx.awaited().next().is_some()) {
                     true => Stage::Probe(reported.into(), self.now),
                     false => Stage::AddHistory(reported.into()),
                 }

@@ -16,13 +16,13 @@ use crate::unit::ProbePolicy;
 
 const DATABASE: usize = 0;
 const PBX: usize = 1;
-const SEEDS: std::ops::Range<u64> = 0..140;
+const SEEDS: std::ops::Range<u64> = 0..160;
 const PROGRAMS_ERROR: &str = "cannot read pbx.conf";
 
 type Verdict = Result<(), String>;
 type Story = fn(&mut Random) -> Verdict;
 
-const STORIES: [Story; 7] = [
+const STORIES: [Story; 8] = [
     orderly_restarts_are_no_faults,
     every_crash_counts,
     a_crash_during_maintenance_is_only_an_event,
@@ -30,6 +30,7 @@ const STORIES: [Story; 7] = [
     two_hangs_do_not_add_up,
     a_pbx_that_waits_for_its_database_is_not_killed,
     crashes_while_the_database_is_down_count_as_one,
+    the_pbx_starts_when_its_database_answers,
 ];
 
 /// SplitMix64.
@@ -89,6 +90,25 @@ fn any_restart(random: &mut Random) -> Restart {
 /// A busy machine answers after up to two seconds.
 fn any_latency(random: &mut Random) -> u64 {
     random.pick(&[20, 300, 2000])
+}
+
+fn the_pbx_starts_when_its_database_answers(random: &mut Random) -> Verdict {
+    let latency = any_latency(random);
+    let mut node = node(random, 0, Restart::No, latency);
+    node.services[DATABASE].report_late(40_000);
+    let is_launched = |node: &Node| !node.services[PBX].read().is_down();
+    require(node.run_until(30_000, is_launched), "the PBX has waited for systemd")?;
+    require(
+        node.services[DATABASE].listens(),
+        "the PBX did not wait for its database",
+    )?;
+    node.run(20_000);
+    let is_reported = node.services[DATABASE].read().is_up();
+    require(
+        is_reported || !node.is_healthy(),
+        "a start that is under way is healthy",
+    )?;
+    start(&mut node, random)
 }
 
 fn orderly_restarts_are_no_faults(random: &mut Random) -> Verdict {

@@ -45,6 +45,8 @@ pub(super) struct Service {
     /// Since version 254, `Restart=` queues a start instead of a restart.
     is_new_systemd: bool,
     pub(super) start_ms: u64,
+    /// systemd reports the start this long after the program has begun to answer, as with Debian's PostgreSQL.
+    reported_after_ms: u64,
     pub(super) dies_after_ms: Option<u64>,
     pub(super) dies_orderly: bool,
     pub(super) is_frozen: bool,
@@ -73,6 +75,7 @@ impl Service {
             is_simple: random.pick(&[true, false]),
             is_new_systemd: random.pick(&[true, false]),
             start_ms: random.between(100, start_ms_max),
+            reported_after_ms: 0,
             dies_after_ms: None,
             dies_orderly: false,
             is_frozen: false,
@@ -87,6 +90,11 @@ impl Service {
             job: None,
             last_job: 0,
         }
+    }
+
+    pub(super) fn report_late(&mut self, after_ms: u64) {
+        self.is_simple = false;
+        self.reported_after_ms = after_ms;
     }
 
     pub(super) fn whole_start_ms(&self) -> u64 {
@@ -119,7 +127,7 @@ impl Service {
 
     /// Returns true if the program has its port open, even if it is frozen.
     pub(super) fn listens(&self) -> bool {
-        self.phase == Phase::Running && self.is_ready()
+        matches!(self.phase, Phase::Starting | Phase::Running) && self.is_ready()
     }
 
     pub(super) fn is_running_since(&self, time: u64) -> bool {
@@ -211,6 +219,7 @@ impl Service {
         self.now = now;
         let lasted = now - self.phase_since;
         let is_dying = self.dies_after_ms.is_some_and(|after| now >= self.launched_at + after);
+        let is_reported = now >= self.launched_at + self.start_ms + self.reported_after_ms;
         match (self.phase, self.job.map(|job| job.kind)) {
             (Phase::Starting | Phase::Running, Some(JobKind::Stop | JobKind::Restart)) => self.enter(Phase::Stopping),
             (Phase::Stopping, _) if lasted >= self.stop_ms => self.enter(Phase::Dead),
@@ -227,7 +236,7 @@ impl Service {
                 self.deaths += 1;
                 self.end(if self.dies_orderly { "success" } else { "exit-code" });
             }
-            (Phase::Starting, _) if self.is_simple || self.is_ready() => {
+            (Phase::Starting, _) if self.is_simple || (self.is_ready() && is_reported) => {
                 self.enter(Phase::Running);
                 self.finish_job("done");
             }

@@ -36,6 +36,11 @@ impl Reading {
         self.is_down() && self.job.is_none()
     }
 
+    /// Returns true if the service's program has been launched, and its start is not complete.
+    pub fn is_launched(&self) -> bool {
+        matches!(self.detail.as_str(), "start" | "start-post")
+    }
+
     pub fn report(&self, service: &str) -> Reported {
         if self.is_up() {
             Reported::Seen(Seen::Healthy)
@@ -46,6 +51,8 @@ impl Reading {
             ))
         } else if self.is_down() {
             Reported::Seen(Seen::NotRunning)
+        } else if self.is_launched() {
+            Reported::Launched(format!("systemd reports that {service} is {}", self.state))
         } else {
             Reported::InTransition(format!("systemd reports that {service} is {}", self.state))
         }

@@ -4,10 +4,13 @@
 //! 2. If it passed its checks until the dependency went down, it gets a new grace period when that is back.
 //! 3. If it was failing already, it keeps its count, so that two hangs do not add up. It is restarted only after one whole
 //!    probe has failed with its dependencies healthy.
+//! 4. A critical unit starts as soon as its dependencies pass their probes, even if systemd is still starting one. For the
+//!    other rules, that dependency is down until systemd has finished.
 
 use super::{Context, Track};
 use crate::clock::BootMs;
 use crate::mutation::Mutation;
+use crate::unit::{State, UnitPolicy};
 
 /// The state of the units that one unit comes after, taken together.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -20,6 +23,12 @@ pub(super) enum Dependencies {
 }
 
 impl Track {
+    /// Applies rule 4 to a unit that comes after this one.
+    pub(crate) fn allows_start_of(&self, follower: &UnitPolicy) -> bool {
+        let is_ready_early = self.state == State::Starting && self.episode.is_ready_early;
+        self.state == State::Healthy || (is_ready_early && follower.critical)
+    }
+
     pub(super) fn follow_dependencies(&mut self, context: Context) {
         let was_down = self.dependencies == Dependencies::Down;
         self.dependencies = if !context.dependencies_up {

@@ -35,6 +35,8 @@ const ENGINE_PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) struct Context {
     /// Every unit that this one comes after has become healthy.
     pub dependencies_up: bool,
+    /// Those units allow this one to start. See `Track::allows_start_of`.
+    pub is_its_turn: bool,
     /// The latest check of one of those units failed, which may be why this unit's probes fail.
     pub dependency_suspect: bool,
     /// Each of them has answered a check that was asked after this unit's uncounted crash.
@@ -53,7 +55,7 @@ impl Track {
         match self.state {
             // Whether it runs is asked first, because a probe may pass without it.
             State::Unknown => self.ask(Verb::Look, POLL, step),
-            State::Stopped if may_start && context.dependencies_up => {
+            State::Stopped if may_start && context.is_its_turn => {
                 self.start_due = false;
                 self.enter(step.now, State::Starting, "");
                 self.begin(Verb::Start, step);

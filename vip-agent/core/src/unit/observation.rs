@@ -6,6 +6,7 @@
 //! 4. A PBX that answers 503 may be too slow to count its calls, so its last count stands.
 //! 5. A `status` command may lag behind a start, so it proves a death only if it has reported the unit up since.
 //! 6. A start that somebody else has requested is left alone for the start timeout, and for at least 90 seconds.
+//! 7. Probes that pass while systemd is still starting the service do not make it healthy, but let critical units follow.
 
 use std::time::Duration;
 
@@ -20,7 +21,9 @@ pub enum Reported {
     Seen(Seen),
     /// The unit is not running, for this reason, and nothing is about to start it.
     Dead(String),
-    /// systemd is starting or stopping the service.
+    /// systemd has launched the service's program, and waits until that reports success.
+    Launched(String),
+    /// systemd is in any other part of a start or a stop.
     InTransition(String),
     /// The unit has no known process, and its `status` command reports that it is stopped.
     StoppedByStatus(String),
@@ -28,11 +31,14 @@ pub enum Reported {
 
 impl Reported {
     /// Returns false if the probes must not run. A probe would start a service that has a socket unit.
-    pub fn allows_probes(&self) -> bool {
-        !matches!(
-            self,
-            Self::Seen(Seen::NotRunning) | Self::Dead(_) | Self::InTransition(_)
-        )
+    ///
+    /// Probes slow a start down, so they run during one only if the unit `is_awaited` by a critical unit.
+    pub fn allows_probes(&self, is_awaited: bool) -> bool {
+        match self {
+            Self::Seen(Seen::NotRunning) | Self::Dead(_) | Self::InTransition(_) => false,
+            Self::Launched(_) => is_awaited,
+            Self::Seen(_) | Self::StoppedByStatus(_) => true,
+        }
     }
 }
 
@@ -71,6 +77,8 @@ pub struct Observation {
     pub intervention: Option<Intervention>,
     /// How long the start has taken that somebody else has requested.
     pub starting_for: Option<Duration>,
+    /// See `Check::is_script_at_work`.
+    pub is_script_at_work: bool,
 }
 
 impl From<Reported> for Observation {
@@ -84,6 +92,7 @@ impl From<Reported> for Observation {
             ends: Ends::default(),
             intervention: None,
             starting_for: None,
+            is_script_at_work: false,
         }
     }
 }
@@ -114,14 +123,18 @@ impl Observation {
         self.probes.iter().filter_map(|result| result.as_ref().err())
     }
 
+    fn do_all_probes_pass(&self) -> bool {
+        !self.probes.is_empty() && self.failures().next().is_none()
+    }
+
     /// Applies rules 1 to 3. The track later adds the failures of the probes that it believes.
     fn state(&self) -> Seen {
-        let do_all_probes_pass = !self.probes.is_empty() && self.failures().next().is_none();
+        let do_all_probes_pass = self.do_all_probes_pass();
         let does_a_probe_tell = do_all_probes_pass || self.failures().any(|failure| !failure.is_inconclusive);
         match &self.reported {
             Reported::Seen(Seen::Unclear(_)) if does_a_probe_tell => Seen::Healthy,
             Reported::Seen(seen) => seen.clone(),
-            Reported::InTransition(why) => Seen::Unhealthy(why.clone()),
+            Reported::Launched(why) | Reported::InTransition(why) => Seen::Unhealthy(why.clone()),
             Reported::StoppedByStatus(why) if do_all_probes_pass => Seen::Unhealthy(why.clone()),
             Reported::StoppedByStatus(_) | Reported::Dead(_) => Seen::NotRunning,
         }
@@ -145,6 +158,8 @@ impl Observation {
             Reported::StoppedByStatus(why) if was_up && check.seen == Seen::NotRunning => Some(why.clone()),
             _ => None,
         };
+        check.is_ready_early = matches!(self.reported, Reported::Launched(_)) && self.do_all_probes_pass();
+        check.is_script_at_work = self.is_script_at_work;
         check.are_calls_unknown = self.call_count().is_none();
         check.has_calls = self.call_count().is_some_and(|count| count > 0);
         let limit = policy.start_timeout.max(REQUESTED_START_MIN);

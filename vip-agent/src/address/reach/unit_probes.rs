@@ -12,7 +12,7 @@ pub(super) fn of(units: &[Unit], vips: &[IpAddr], static_address: IpAddr) -> Vec
     for unit in units {
         for (position, probe) in unit.probes().enumerate() {
             let is_optional = match (&unit.control, unit.probe_services.get(&position)) {
-                (UnitControl::Compose(compose), Some(service)) => compose.non_critical.contains(service),
+                (UnitControl::Compose(compose), Some(service)) => !compose.is_critical(service),
                 _ => false,
             };
             all.extend(aim(probe, vips, static_address, unit.critical && !is_optional));

@@ -245,7 +245,8 @@ impl Runner {
         let was_in_doubt = unit.version.is_in_doubt(&unit.name);
         let mut observation = unit.ownership.ask(|| self.kind.observe(), Observation::is_up).await;
         self.watch_asterisk().await;
-        if observation.reported.allows_probes() {
+        let is_awaited = unit.cluster.mandate().awaited.contains(&unit.name);
+        if observation.reported.allows_probes(is_awaited) {
             self.probe(&mut observation).await;
         }
         // An end during the probes explains their failure.

@@ -98,7 +98,7 @@ pub(super) fn ensure_serving(config: &Config) -> Result<()> {
                     && services("status=restarting")
                         .unwrap_or_default()
                         .iter()
-                        .all(|it| project.non_critical.contains(it))
+                        .all(|service| !project.is_critical(service))
             }
             _ => true,
         };

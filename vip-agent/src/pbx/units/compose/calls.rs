@@ -27,8 +27,8 @@ pub(super) enum Call {
     /// Asks whether a local path exists.
     Exists(String),
     ReadFiles,
-    /// Runs `config`. The fields are the digest of the files, and the services that are not critical.
-    Resolve(String, Vec<String>),
+    /// Runs `config`. The field is the digest of the files.
+    Resolve(String),
     /// Reviews the output of `config`.
     Review(Arc<str>),
     Up(Up),

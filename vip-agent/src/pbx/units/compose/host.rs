@@ -125,7 +125,7 @@ impl Host for Server {
                     })
                     .await
                 }
-                Call::Resolve(_, non_critical) => self.resolve(settings, &non_critical).await,
+                Call::Resolve(_) => self.resolve(settings).await,
                 Call::Up(up) => self.up(&settings, up).await.map(Answer::Done),
                 Call::Docker(_) | Call::Look(_) => unreachable!("the driver makes these calls"),
             }
@@ -176,7 +176,7 @@ impl Server {
         }
     }
 
-    async fn resolve(&self, settings: Arc<Settings>, non_critical: &[String]) -> Result<Answer> {
+    async fn resolve(&self, settings: Arc<Settings>) -> Result<Answer> {
         let config = &settings.compose;
         let words = self.command(config, config.project.as_deref(), &["config"]).await?;
         // The program may have been replaced by the other one.
@@ -184,7 +184,7 @@ impl Server {
             .await
             .inspect_err(|_| self.program.set(None))?;
         let name = config.project.clone().unwrap_or_else(|| directory_name(&config.file));
-        let mut project = Project::parse(&text, &name, non_critical).map_err(|why| Error::Unhealthy {
+        let mut project = Project::parse(&text, &name).map_err(|why| Error::Unhealthy {
             what: format!("reading {}: {why}", config.file.display()),
         })?;
         off_runtime(move || {

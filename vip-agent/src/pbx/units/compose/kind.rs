@@ -6,10 +6,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use holdfast_config::{Unit, UnitControl};
 use holdfast_status::internal::OpenFiles;
-use vip_agent_core::internal::Observation;
+use vip_agent_core::internal::{Observation, Reported};
 
 use super::{Compose, Mode};
-use crate::core::Verb;
+use crate::core::{Seen, Verb};
 use crate::error::Result;
 use crate::pbx::units::freezer::Freezer;
 use crate::pbx::units::kind::{self, Reporter, UnitKind};
@@ -62,6 +62,9 @@ impl UnitKind for Compose {
     async fn add_history(&self, observation: &mut Observation) {
         observation.engine_error = self.engine_error();
         self.add_interventions(&mut observation.services).await;
+        if observation.reported == Reported::Seen(Seen::Running) {
+            observation.is_script_at_work = self.is_script_at_work().await;
+        }
     }
 
     async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>> {
@@ -72,7 +75,7 @@ impl UnitKind for Compose {
         let UnitControl::Compose(compose) = &settings.control else {
             return Ok(None);
         };
-        self.cgroups_without(&compose.non_critical).await
+        self.cgroups_of_critical_services(compose).await
     }
 
     /// Each service has its own limit, which the survey reports.

@@ -146,6 +146,11 @@ impl Compose {
         }
     }
 
+    /// Returns true if the PBX should be stopped, but a stop would interrupt a vendor's script.
+    pub(crate) async fn is_script_at_work(&self) -> bool {
+        matches!(self.ask(Command::IsScriptAtWork).await, Ok(Reply::IsScriptAtWork(true)))
+    }
+
     /// Returns none while Docker is down.
     pub(crate) async fn published_ports(&self) -> Vec<Listener> {
         let containers = self.list().await.unwrap_or_default();
@@ -155,11 +160,11 @@ impl Compose {
             .collect()
     }
 
-    /// Like `cgroups`, for the containers of all services but these. It fails while Docker is down.
-    async fn cgroups_without(&self, services: &[String]) -> Result<Option<Vec<PathBuf>>> {
+    /// Like `cgroups`, for the containers of the critical services. It fails while Docker is down.
+    async fn cgroups_of_critical_services(&self, config: &holdfast_config::Compose) -> Result<Option<Vec<PathBuf>>> {
         let mut ids = Vec::new();
         for container in self.list().await?.iter() {
-            if container.service.as_ref().is_some_and(|name| !services.contains(name)) {
+            if container.service.as_ref().is_some_and(|name| config.is_critical(name)) {
                 ids.push(container.id.clone());
             }
         }

@@ -6,8 +6,10 @@
 //!    unfinished from then on. The record stays as it is, and a service that somebody starts with either version is killed.
 //! 4. After a successful `conversion`, the first service with the new image ends the upgrade. It also ends if the old
 //!    services have all kept running. Otherwise only an operator's `holdfast pbx accept` ends it.
-//! 5. Without a record, the image is the one that has the name on this node. Nothing is ever pulled.
+//! 5. Without a record, the image is the one that has the name on this node. The agent never pulls.
 //! 6. The compose files with which an image has changed belong to the data too, and so do later edits of them.
+//! 7. The images that a conversion has replaced are *outdated*. No container may start from one, until an operator
+//!    accepts it again.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,6 +21,8 @@ use super::project::Project;
 
 /// The record has the digests of at most this many current files, and of as many superseded ones.
 const DIGESTS_MAX: usize = 8;
+/// It has at most this many outdated images.
+const OUTDATED_MAX: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Pin {
@@ -35,7 +39,7 @@ impl Pin {
         Self { name, content, version }
     }
 
-    fn repository(&self) -> &str {
+    pub(super) fn repository(&self) -> &str {
         repository(&self.name)
     }
 }
@@ -112,6 +116,9 @@ pub(super) struct Pins {
     pub previous: BTreeMap<String, String>,
     #[serde(default)]
     pub files: FileHistory,
+    /// The contents of the outdated images, the newest first.
+    #[serde(default)]
+    outdated: Vec<String>,
 }
 
 /// Returns the first pin if all have its content.
@@ -158,7 +165,10 @@ impl Pins {
         let recorded = match data {
             Data::Known if converters.is_empty() => self.services.clone(),
             Data::Known | Data::InDoubt => return Data::InDoubt,
-            Data::Converted if running.values().any(is_new) => self.other_services(),
+            Data::Converted if running.values().any(is_new) => {
+                self.outdate_replaced();
+                self.other_services()
+            }
             Data::Converted if converters.is_empty() && !self.was_stopped => self.services.clone(),
             Data::Converted => return data,
         };
@@ -169,6 +179,21 @@ impl Pins {
         };
         self.change_to(images.iter().filter_map(pin).collect(), unix_ms);
         Data::Known
+    }
+
+    /// Notes that the data was converted for the other images. Call this before the record changes to them.
+    pub(super) fn outdate_replaced(&mut self) {
+        self.outdated.retain(|content| !self.other.contains_key(content));
+        self.outdated.splice(0..0, self.other.keys().cloned());
+        self.outdated.truncate(OUTDATED_MAX);
+    }
+
+    pub(super) fn has_outdated(&self) -> bool {
+        !self.outdated.is_empty()
+    }
+
+    pub(super) fn is_outdated(&self, content: &String) -> bool {
+        self.outdated.contains(content)
     }
 
     /// Returns true for the content of a recorded image, or of a previous one.
@@ -190,6 +215,7 @@ impl Pins {
     pub(super) fn admits(&self, data: Data, image: &Pin) -> bool {
         let is_old = self.other.contains_key(&image.content);
         match data {
+            _ if self.is_outdated(&image.content) => false,
             Data::Known => true,
             Data::InDoubt => !is_old && !self.is_other_version(image),
             Data::Converted => !is_old,
@@ -213,6 +239,8 @@ impl Pins {
             Some((new.content.clone(), old))
         });
         let other = BTreeMap::from_iter(replaced);
+        self.outdated
+            .retain(|content| self.services.values().all(|pin| pin.content != *content));
         self.previous.retain(|service, _| self.services.contains_key(service));
         if !other.is_empty() {
             (self.other, self.changed_unix_ms) = (other, unix_ms);
@@ -261,12 +289,7 @@ mod tests {
             .map(|(name, content)| ((*name).into(), pin(content)))
             .collect();
         let data = pins.learn(data, &images, &running, converters, 7);
-        let stale = Project::parse(
-            "services: {a: {image: x}, b: {image: x}, added: {image: x}}",
-            "pbx",
-            &[],
-        )
-        .unwrap();
+        let stale = Project::parse("services: {a: {image: x}, b: {image: x}, added: {image: x}}", "pbx").unwrap();
         let starts = ["a", "b", "added"].map(|name| pins.of(&stale, name).map_or("tag", |pin| &pin.content));
         (starts.join(" "), data)
     }
@@ -293,6 +316,11 @@ mod tests {
             assert_eq!(learn(pins, data, running, &[]), ("old old old".into(), data));
         }
         assert_eq!(learn(pins, Converted, &new, &[]), ("new new new".into(), Known));
+        assert!(pins.admits(Known, &pin("new")) && !pins.admits(Known, &pin("old")));
+
+        // The operator restores the old data, and accepts its image.
+        pins.change_to(pins.other_services(), 8);
+        assert!(pins.admits(Known, &pin("old")));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use yaml_rust2::{Yaml, YamlLoader};
@@ -60,8 +61,9 @@ pub(super) enum Condition {
 }
 
 impl Project {
-    /// Compose 1 does not print the project's name, so `default_name` is used for its output.
-    pub(super) fn parse(text: &str, default_name: &str, non_critical: &[String]) -> Result<Self, String> {
+    /// Compose 1 does not print the project's name, so `default_name` is used for its output. All services are critical until
+    /// `set_critical` is called.
+    pub(super) fn parse(text: &str, default_name: &str) -> Result<Self, String> {
         let documents = YamlLoader::load_from_str(text).map_err(|error| error.to_string())?;
         let root = documents.first().unwrap_or(&Yaml::Null);
         let name = root["name"].as_str();
@@ -96,7 +98,7 @@ impl Project {
                 external_networks: external_networks(root, yaml),
                 image: yaml["image"].as_str().map(str::to_owned),
                 container_name: yaml["container_name"].as_str().map(str::to_owned),
-                critical: !non_critical.contains(name),
+                critical: true,
                 one_shot: awaited.contains(name) || on_failure || (has_policies && !always_restarts(yaml)),
                 started_by_compose: ["post_start", "secrets", "configs"]
                     .into_iter()
@@ -119,6 +121,19 @@ impl Project {
             name: name.unwrap_or(default_name).to_owned(),
             services: enabled.iter().map(service).collect(),
         })
+    }
+
+    /// Marks the services as the unit's settings say. A project that others share is copied only if that changes it.
+    pub(super) fn set_critical(self: &mut Arc<Self>, is_critical: impl Fn(&str) -> bool) {
+        if self
+            .services
+            .iter()
+            .any(|(name, service)| service.critical != is_critical(name))
+        {
+            for (name, service) in &mut Arc::make_mut(self).services {
+                service.critical = is_critical(name);
+            }
+        }
     }
 
     /// Returns a faulty service and the others that restart with it. A critical service takes along those of its dependents
@@ -329,7 +344,7 @@ services:
   b: {network_mode: 'service:a'}
   c: {volumes_from: ['b:ro']}
 ";
-        let services = Project::parse(text, "pbx", &[]).unwrap().services;
+        let services = Project::parse(text, "pbx").unwrap().services;
         assert_eq!(services["a"].external_networks, ["office"]);
         assert_eq!(services["c"].opened_at_creation, ["/data", "/key"]);
     }
@@ -345,11 +360,13 @@ services:
   board: {image: pbx, restart: always, depends_on: [calls]}
   queue: {image: pbx, restart: always, depends_on: [calls, board]}
 ";
-        Project::parse(text, "other", &["board".to_owned()]).unwrap()
+        let mut project = Arc::new(Project::parse(text, "other").unwrap());
+        project.set_critical(|name| name != "board");
+        Arc::unwrap_or_clone(project)
     }
 
     fn one_shots(text: &str) -> Vec<String> {
-        let services = Project::parse(text, "pbx", &[]).unwrap().services.into_iter();
+        let services = Project::parse(text, "pbx").unwrap().services.into_iter();
         services.filter(|(_, it)| it.one_shot).map(|(name, _)| name).collect()
     }
 
@@ -390,7 +407,7 @@ services:
     #[test]
     fn services_that_compose_would_not_start_are_left_out() {
         let text = "services: {a: {depends_on: [b]}, b: {scale: 0}, c: {profiles: [debug]}}";
-        let project = Project::parse(text, &directory_name(Path::new("/opt/My PBX-2/a.yml")), &[]).unwrap();
+        let project = Project::parse(text, &directory_name(Path::new("/opt/My PBX-2/a.yml"))).unwrap();
         assert_eq!(project.name, "mypbx-2");
         assert_eq!(Vec::from_iter(project.services.keys()), ["a"]);
         assert!(project.services["a"].depends_on.is_empty());
@@ -400,7 +417,7 @@ services:
     fn a_one_shot_service_is_created_before_those_that_wait_for_it() {
         let text = "services: {a: {image: a}, b: {depends_on: {a: {condition: service_completed_successfully}}}, \
                     c: {depends_on: [b]}, d: {depends_on: [a]}}";
-        let project = Project::parse(text, "pbx", &[]).unwrap();
+        let project = Project::parse(text, "pbx").unwrap();
         assert_eq!(
             project.creation_groups(vec!["a", "b", "c", "d"]),
             [["a", "d"], ["b", "c"]]
@@ -411,7 +428,7 @@ services:
     #[test]
     fn output_without_services_is_refused() {
         for text in ["", "services: {}", "services: [", "a line of text"] {
-            assert!(Project::parse(text, "pbx", &[]).is_err(), "{text}");
+            assert!(Project::parse(text, "pbx").is_err(), "{text}");
         }
     }
 }

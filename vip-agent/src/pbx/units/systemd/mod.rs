@@ -184,7 +184,7 @@ impl Systemd {
     /// systemd signals a service only once, and a program that is starting can miss that, as Asterisk does. It would then
     /// take calls until it is killed.
     pub(crate) async fn stop(&self) -> Result<()> {
-        let is_starting = matches!(self.read().await?.detail.as_str(), "start" | "start-post");
+        let is_starting = self.read().await?.is_launched();
         self.request_stop().await?;
         if !is_starting {
             return Ok(());

@@ -42,6 +42,29 @@ impl Owner {
         Ok((std::mem::take(&mut self.events.has_killed_stray) && step.mandate.goal == Goal::Kill) || runs)
     }
 
+    /// Returns true if a stop would interrupt a vendor's script. That is so while no service runs, because whatever runs
+    /// is then a container of another file, such as a converter. It is also so while Compose starts the services that it
+    /// has just created, for at most the start timeout.
+    pub(super) fn is_script_at_work(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
+        // Nothing else asks for a stop that could wait.
+        if step.mandate.goal != Goal::Stop {
+            return Ok(false);
+        }
+        let containers = self.containers_urgently(step, since)?;
+        // No check runs meanwhile that would repeat a look at the images that has failed.
+        self.images.due.get_or_insert(since);
+        let mut services = containers.iter().filter(|container| container.service.is_some());
+        if !services.clone().any(|container| container.state.runs()) {
+            return Ok(true);
+        }
+        let awaits_start =
+            services.any(|container| container.state == State::Created && container.definition.is_none());
+        // The image of a container that has just started must be recorded before it is stopped.
+        let awaits_record = !self.images.arrivals.is_empty();
+        let is_recent = |arrived_at: BootMs| step.now.boot.since(arrived_at) < step.settings.unit.start_timeout;
+        Ok((awaits_start || awaits_record) && self.images.last_arrival.is_some_and(is_recent))
+    }
+
     pub(super) fn poll_check(&mut self, step: &mut Step<'_>, checking: &mut Checking) -> Poll<Check> {
         if self.is_preparing_start() {
             return Ok(Seen::Unhealthy("its containers are being created".into()).into());

@@ -64,13 +64,14 @@ impl Owner {
             if step.mandate.is_active && self.is_data_in_doubt(step, since)? {
                 return Ok(());
             }
-            wait_until(
-                !self
-                    .ledger
-                    .under_way
-                    .keys()
-                    .any(|it| matches!(it, Call::Up(Up { starts: false, .. }))),
-            )?;
+            // Compose fails if a container changes that it is replacing.
+            let changes_containers = |call: &Call| {
+                matches!(
+                    call,
+                    Call::Up(Up { starts: false, .. }) | Call::Docker(Request::Remove(_))
+                )
+            };
+            wait_until(!self.ledger.under_way.keys().any(changes_containers))?;
             // The active node keeps the directory that its PBX has been using, as Compose does.
             if step.mandate.is_standby {
                 self.remove_outdated_volumes(step, project, since)?;

@@ -144,6 +144,7 @@ impl Owner {
         } else if is_foreign && matches!(action, Action::Create | Action::Start) {
             // The peers must hear of another image before it has changed the data.
             self.images.arrivals.insert(container.id, self.ledger.next);
+            self.images.last_arrival = Some(step.now.boot);
             let started = container.service.filter(|_| action == Action::Start);
             step.effects
                 .extend(started.map(|service| Effect::Intervened(service, Intervention::Restart)));

@@ -31,10 +31,12 @@ impl Owner {
         age_max: fn(&Files) -> Duration,
     ) -> Poll<Arc<Project>> {
         self.file.files = self.ledger.ask(step, Call::ReadFiles, since.number)?;
-        let call = Call::Resolve(
-            self.file.files.digest.clone(),
-            step.settings.compose.non_critical.clone(),
-        );
+        let call = Call::Resolve(self.file.files.digest.clone());
+        let config = &step.settings.compose;
+        let is_critical = |name: &str| config.is_critical(name);
+        if let Some(project) = &mut self.file.project {
+            project.set_critical(is_critical);
+        }
         let is_current =
             |(known, at): &(Call, BootMs)| *known == call && since.at.since(*at) < age_max(&self.file.files);
         if let Some(project) = self
@@ -51,7 +53,8 @@ impl Owner {
         )?;
         self.file.error = outcome.as_ref().err().map(|it| it.why.clone());
         self.file.source = outcome.is_ok().then_some((call, step.now.boot));
-        let (project, text) = outcome.map_err(Unready::Failed)?;
+        let (mut project, text) = outcome.map_err(Unready::Failed)?;
+        project.set_critical(is_critical);
         (self.file.project, self.file.text) = (Some(project.clone()), text);
         self.select_again(step);
         Ok(project)
@@ -65,15 +68,7 @@ impl Owner {
         let mut project = known
             .cloned()
             .ok_or_else(|| self.file.error.clone().unwrap_or_else(unread))?;
-        if project
-            .services
-            .iter()
-            .any(|(name, it)| it.critical == config.non_critical.contains(name))
-        {
-            for (name, service) in &mut Arc::make_mut(&mut project).services {
-                service.critical = !config.non_critical.contains(name);
-            }
-        }
+        project.set_critical(|name| config.is_critical(name));
         Ok(project)
     }
 

@@ -7,6 +7,7 @@ use holdfast_status::internal::Record;
 use tracing::warn;
 
 use super::{Effect, Owner, Poll, Since, Step, all, ended};
+use crate::clock::BootMs;
 use crate::core::Goal;
 use crate::pbx::units::compose::calls::{Call, Files, Image, Request};
 use crate::pbx::units::compose::container::{Container, State};
@@ -21,6 +22,10 @@ pub(super) struct Learner {
     pub conversion: Conversion,
     /// The containers that were created or started and have not been judged, each with the least list that shows it.
     pub arrivals: BTreeMap<String, u64>,
+    /// When somebody else has last created or started a container.
+    pub last_arrival: Option<BootMs>,
+    /// The outdated image that somebody has tried to start, until the recorded version of it runs.
+    pub refused: Option<Pin>,
     pub due: Option<Since>,
     /// After a failure, the arrivals wait for the next check.
     has_failed: bool,
@@ -184,6 +189,9 @@ impl Owner {
             }
         }
         let pins = self.pins(step);
+        self.images
+            .refused
+            .take_if(|refused| running.values().any(|pin| pin.repository() == refused.repository()));
         visitors.retain(|(_, pin)| pins.is_other_version(pin) && running.values().all(|it| it.content != pin.content));
         self.images.runs_only_recorded = visitors.is_empty() && !running.values().any(|pin| pins.is_other_version(pin));
         if !running.is_empty() || !visitors.is_empty() {
@@ -255,23 +263,61 @@ impl Owner {
         }
     }
 
-    /// Ends a service's container that may not run on the data, and returns true for such a one. One that has never run
-    /// is removed, so that its start fails.
+    /// Removes the stopped containers of services that would run the wrong image, and keeps their volumes. A start by
+    /// hand would otherwise run one for a moment before `refuse` ends it.
+    ///
+    /// An operator's own container of a new image stays on the active node, because starting it is an upgrade.
+    pub(super) fn remove_wrong_containers(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
+        let containers = self.listed(step, since)?;
+        let pins = self.pins(step);
+        let mut wrong = Vec::new();
+        for container in containers.iter().filter(|container| !container.state.runs()) {
+            let Some(recorded) = container.service.as_ref().and_then(|name| pins.services.get(name)) else {
+                continue;
+            };
+            let Some(image) = self.image_by_id(step, &container.image_id, since)? else {
+                continue;
+            };
+            let pin = Pin::new(recorded.name.clone(), image);
+            let is_operators = container.definition.is_none() && !step.mandate.is_standby;
+            let is_other_image = pin.content != recorded.content && !is_operators;
+            if is_other_image || !pins.admits(self.data(step), &pin) {
+                wrong.push(Request::Remove(container.id.clone()));
+            }
+        }
+        // Compose fails if a container disappears that it is replacing.
+        if self.ledger.under_way.keys().any(|call| matches!(call, Call::Up(_))) {
+            return Ok(());
+        }
+        all(wrong.into_iter().map(|request| self.docker::<()>(step, request, since))).map(drop)
+    }
+
+    /// Ends a container that may not run on the data, and returns true for such a one. One that has never run is removed,
+    /// so that its start fails.
     fn refuse(&mut self, step: &mut Step<'_>, container: &Container, since: Since) -> Poll<bool> {
-        let Some(service) = container.service.as_ref().filter(|_| step.is_upgrading()) else {
-            return Ok(false);
-        };
-        if self
-            .pin_of(step, container, since)?
-            .is_none_or(|pin| self.pins(step).admits(self.data(step), &pin))
-        {
+        let pins = self.pins(step);
+        if !step.is_upgrading() && !pins.has_outdated() {
             return Ok(false);
         }
-        if self.events.requests.refuse(service) {
+        let Some(pin) = self.pin_of(step, container, since)? else {
+            return Ok(false);
+        };
+        let is_outdated = pins.is_outdated(&pin.content);
+        // A converter must run while the version of the data is not known.
+        let is_admitted = container.service.is_none() || pins.admits(self.data(step), &pin);
+        if is_admitted && !is_outdated {
+            return Ok(false);
+        }
+        if let Some(service) = &container.service
+            && self.events.requests.refuse(service)
+        {
             warn!(
                 unit = step.unit(),
-                "refusing the start of {service}, because the version of the data is not known"
+                "refusing the start of {service}, because its image may not fit the version of the data"
             );
+        }
+        if is_outdated {
+            self.images.refused = Some(pin);
         }
         let id = container.id.clone();
         step.effects.push(Effect::Kill(vec![id.clone()]));

@@ -5,6 +5,7 @@
 //! 2. No container is started from another image than the data's, or while the data's version is in doubt (`pins`).
 //! 3. A stop that somebody has requested is told from a crash (`requests`), and its service is not started again.
 //! 4. A standby reports each reason for which it could not start a critical service (`standby`).
+//! 5. A stopped container that would run the wrong image is removed, so that nobody can start it by hand (`images`).
 //!
 //! Every step polls every job. A job asks for what it needs through `ledger`, and is pending until that has come.
 
@@ -89,6 +90,7 @@ pub(super) enum Command {
     Runs,
     Check,
     Interventions,
+    IsScriptAtWork,
     List,
     Survey,
 }
@@ -96,6 +98,7 @@ pub(super) enum Command {
 pub(super) enum Reply {
     Done,
     Runs(bool),
+    IsScriptAtWork(bool),
     Check(Check),
     Interventions(BTreeMap<String, Intervention>),
     Containers(Arc<[Container]>),
@@ -202,6 +205,7 @@ enum Job {
     Settle,
     Runs { since: Since, was_starting: bool },
     Check(check::Checking),
+    IsScriptAtWork(Since),
     List(Since),
     Survey(Box<survey::Survey>),
 }
@@ -293,6 +297,7 @@ impl Owner {
                 let begun = self.restart_service(step, id, mode);
                 return step.effects.push(Effect::Reply(number, begun.map(|()| Reply::Done)));
             }
+            Command::IsScriptAtWork => Job::IsScriptAtWork(self.recent(step)),
             Command::Interventions => {
                 let found = self.interventions(step);
                 return step
@@ -312,6 +317,7 @@ impl Owner {
             Job::Settle => wait_until(!self.is_starting(step)).map(|()| Reply::Done),
             Job::Runs { since, was_starting } => Ok(Reply::Runs(self.poll_runs(step, *since)? || *was_starting)),
             Job::Check(checking) => self.poll_check(step, checking).map(Reply::Check),
+            Job::IsScriptAtWork(since) => self.is_script_at_work(step, *since).map(Reply::IsScriptAtWork),
             Job::List(since) => self.listed(step, *since).map(Reply::Containers),
             Job::Survey(survey) => self.poll_survey(step, survey).map(Reply::Survey),
         }

@@ -43,10 +43,11 @@ impl Preparation {
 
 impl Owner {
     /// Returns the project if its containers may be created now. The operator may be running Compose during maintenance,
-    /// so only an attempt that has failed is repeated then.
+    /// so only an attempt that has failed is repeated then. During an unfinished upgrade, no image is the right one.
     fn preparable(&self, step: &Step<'_>) -> Option<Arc<Project>> {
         let is_free = step.mandate.is_standby
             && (!step.mandate.is_in_maintenance || self.standby.failures.contains_key(&true))
+            && !step.is_upgrading()
             && self.outage().is_none();
         self.file
             .project
@@ -124,8 +125,9 @@ impl Owner {
         }
         self.standby.tried.take_if(|it| since.at.since(it.at) >= TRY_AGAIN);
         let (containers, tried) = (self.listed(step, since)?, *self.standby.tried.get_or_insert(since));
-        let (pins, non_critical) = (self.pins(step), &step.settings.compose.non_critical);
-        for (name, pin) in pins.services.iter().filter(|(name, _)| !non_critical.contains(name)) {
+        let pins = self.pins(step);
+        let config = &step.settings.compose;
+        for (name, pin) in pins.services.iter().filter(|(name, _)| config.is_critical(name)) {
             if let Some((image, _)) = self.find_image(step, &pin.name, Some(pin), since)?
                 && of_service(&containers, name).all(|it| it.image_id != image.id)
                 && self

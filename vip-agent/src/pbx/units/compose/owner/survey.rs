@@ -41,6 +41,7 @@ impl Owner {
                 let _ = ended(self.resolve(step, since, |_| RESOLVE_EVERY))?;
             }
             let _ = ended(self.patrol(step, since))?;
+            let _ = ended(self.remove_wrong_containers(step, since))?;
             self.ledger.forget_old(since.at);
         }
         let _ = ended(self.poll_preparation(

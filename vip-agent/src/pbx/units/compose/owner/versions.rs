@@ -67,6 +67,7 @@ impl Owner {
         if step.mandate.is_active {
             found.versions.extend(self.recorded_versions(step, &pins));
             if !is_upgrading {
+                found.problems.extend(self.report_refusal(step, &pins));
                 self.survey_file(step, has_current_files, since, found)?;
             }
         }
@@ -74,6 +75,21 @@ impl Owner {
             let _ = ended(self.remove_old_copies(step, since))?;
         }
         Ok(())
+    }
+
+    /// Explains why a start by hand has failed.
+    fn report_refusal(&self, step: &Step<'_>, pins: &Pins) -> Option<Fault> {
+        let refused = self.images.refused.as_ref();
+        let refused = refused.filter(|pin| pins.is_outdated(&pin.content))?;
+        let what = format!(
+            "Holdfast has ended a container of an older version of the image {}, because the data of unit {} was \
+             converted for a newer one",
+            refused.name,
+            step.unit()
+        );
+        let advice = "Run `holdfast pbx start`, which uses the data's image. If you have put the older data back, run \
+                      `holdfast pbx accept` first.";
+        Some(Fault::alarm(Kind::VersionDiffers, what).advise(advice))
     }
 
     /// A start by hand would otherwise take the previous image. A tag that somebody has moved elsewhere stays.
@@ -181,9 +197,13 @@ impl Owner {
             }
         };
         let mut changed = pins.clone();
+        let is_return = pins.previous.values().any(|content| *content == other.content);
+        if !is_return {
+            changed.outdate_replaced();
+        }
         changed.change_to(pins.other_services(), step.now.unix.0);
         // An upgrade belongs to the latest files. After a return to the previous images, the right ones are not known.
-        changed.files = match pins.previous.values().any(|it| *it == other.content) {
+        changed.files = match is_return {
             true => FileHistory::default(),
             false => pins.files.upgraded_with_latest(),
         };

@@ -38,6 +38,7 @@ impl Agent {
             file: FILE.into(),
             project: None,
             non_critical: vec![SERVICES[2].into()],
+            critical_services: Vec::new(),
             docker_socket: Some(machine.socket.clone()),
         };
         let unit = Unit {
@@ -188,5 +189,6 @@ async fn perform(compose: &Compose, machine: &Machine, verb: Verb) -> Outcome {
         ..seen.unwrap_or_else(|it| Seen::Unclear(it.sentence()).into())
     };
     compose.add_interventions(&mut check.services).await;
+    check.is_script_at_work = check.seen == Seen::Running && compose.is_script_at_work().await;
     Outcome::Checked(check)
 }

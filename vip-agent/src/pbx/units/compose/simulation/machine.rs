@@ -155,9 +155,9 @@ impl Host for Machine {
                     digest: lock(&self.file).clone(),
                     ..Files::default()
                 }),
-                Call::Resolve(_, non_critical) => {
+                Call::Resolve(_) => {
                     self.docker.sleep(150).await;
-                    Answer::Project((Project::parse(TEXT, "pbx", &non_critical)?.into(), TEXT.into()))
+                    Answer::Project((Project::parse(TEXT, "pbx")?.into(), TEXT.into()))
                 }
                 Call::Review(_) => Answer::Remarks(holdfast_config::compose::Remarks::default()),
                 Call::Up(up) => Answer::Done(self.up(up).await.map_err(|it| format!("Compose has failed: {it:?}"))?),

@@ -6,12 +6,14 @@
 //! 2. A requested stop is no fault, and is not undone once a quorum has recorded it.
 //! 3. A standby that could take over can start the PBX.
 //! 4. A slow engine causes neither a restart nor a failover (`slow`).
+//! 5. An upgrade of a stopped PBX ends, and older software does not stay on converted data (`upgrades`).
 //!
 //! `HOLDFAST_COMPOSE_SEEDS=FIRST..END` chooses other seeds. A seed also selects the step, the mishap and the engines' faults.
 
 mod agent;
 mod machine;
 mod slow;
+mod upgrades;
 mod vendor;
 mod world;
 

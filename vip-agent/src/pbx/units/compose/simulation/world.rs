@@ -35,6 +35,8 @@ pub(super) struct Node {
     pub deadline: Option<(u64, Vec<String>)>,
     /// It cannot unpack the images that it copies.
     pub is_full: bool,
+    /// No copy of an image reaches it.
+    pub gets_no_images: bool,
     /// When its engine or its agent last was out of action.
     impaired_ms: u64,
     term: u64,
@@ -79,6 +81,7 @@ impl World {
                 role,
                 deadline: None,
                 is_full: false,
+                gets_no_images: false,
                 impaired_ms: 0,
                 term: 1,
             }
@@ -135,6 +138,11 @@ impl World {
 
     pub(super) fn stop_pbx(&mut self) {
         self.is_pbx_stopped = true;
+        self.revision += 1;
+    }
+
+    pub(super) fn start_pbx(&mut self) {
+        self.is_pbx_stopped = false;
         self.revision += 1;
     }
 
@@ -245,7 +253,9 @@ impl World {
         if is_active {
             self.record(report.records);
         }
-        self.copy_images(number);
+        if !self.nodes[number].gets_no_images {
+            self.copy_images(number);
+        }
     }
 
     fn copy_images(&self, number: usize) {

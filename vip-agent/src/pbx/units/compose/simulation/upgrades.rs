@@ -1,0 +1,91 @@
+//! The vendor's upgrade after `holdfast pbx stop`, and starts by hand of the image that it has replaced.
+
+use holdfast_fake_docker::Faults;
+use holdfast_status::Kind;
+
+use super::machine::SERVICES;
+use super::play_seeds;
+use super::vendor::{Step, UPGRADE};
+use super::world::World;
+use crate::pbx::units::lock;
+
+impl World {
+    async fn stopped(seed: u64) -> Self {
+        let mut world = Self::serving(seed).await;
+        world.stop_pbx();
+        assert!(world.pass_until(30_000, Self::is_idle).await);
+        world.pass(3000).await;
+        world
+    }
+
+    fn is_idle(&self) -> bool {
+        let state = self.nodes[self.active].machine.docker.state();
+        state.containers.iter().all(|container| !container.has_processes)
+    }
+
+    async fn run_script(&mut self, release: &str, steps: &'static [Step]) -> bool {
+        self.finish(tokio::spawn(self.vendor(release).play(steps)))
+            .await
+            .is_ok()
+    }
+}
+
+#[test]
+fn an_upgrade_of_a_stopped_pbx_is_recorded_and_leaves_it_stopped() {
+    let cases = [Faults::None, Faults::Delays, Faults::Delays, Faults::Delays];
+    play_seeds(&cases, async |seed, faults| {
+        let mut world = World::stopped(seed).await;
+        world.set_faults(faults);
+        assert!(world.run_script("2", UPGRADE).await, "the script has failed");
+        world.set_faults(Faults::None);
+        assert!(world.pass_until(15_000, World::is_idle).await, "the PBX keeps running");
+        world.pass(10_000).await;
+        assert!(world.is_idle() && world.recorded("upgrade/pbx").is_none());
+        world.start_pbx();
+        assert!(world.pass_until(20_000, World::serves).await);
+        assert_eq!(lock(&world.data).version, "2");
+    });
+}
+
+#[tokio::test]
+async fn a_stopped_pbx_spares_no_start_by_hand_and_another_stop_ends_a_converter() {
+    let mut world = World::stopped(0).await;
+    world.run_script("1", &[Step::Start]).await;
+    assert!(world.pass_until(5000, World::is_idle).await);
+
+    assert!(
+        world
+            .run_script("2", &[Step::Down, Step::Pull, Step::BeginConversion, Step::Wait])
+            .await
+    );
+    assert!(!world.is_idle());
+    world.stop_pbx();
+    assert!(world.pass_until(15_000, World::is_idle).await);
+    assert!(world.recorded("upgrade/pbx").is_some());
+}
+
+#[tokio::test]
+async fn a_node_without_the_new_image_has_no_old_container_and_ends_one_that_is_created() {
+    let mut world = World::serving(0).await;
+    world.pass(11_000).await;
+    let standby = world.nodes[1].machine.clone();
+    let has_container = || standby.docker.state().container(SERVICES[1]).is_ok();
+    assert!(has_container());
+    world.nodes[1].gets_no_images = true;
+    assert!(world.run_script("2", UPGRADE).await);
+    world.pass(1000).await;
+    assert!(!has_container());
+
+    world.fail_over();
+    world.pass(5000).await;
+    assert!(!world.run_script("1", &[Step::Start]).await);
+    world.run_script("1", &[Step::Up]).await;
+    world.pass(6000).await;
+    assert!(!world.runs(SERVICES[1]));
+    let problems = lock(&world.agent(1).surveyed).problems.clone();
+    assert!(problems.iter().any(|problem| problem.kind == Kind::VersionDiffers));
+
+    world.nodes[1].gets_no_images = false;
+    world.operate().await;
+    assert_eq!(lock(&world.data).version, "2");
+}
