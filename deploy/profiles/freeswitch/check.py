@@ -13,9 +13,17 @@ from pathlib import Path
 from xml.etree.ElementTree import Element, ParseError, fromstring
 
 import recordings
-from switch import Console, become_owner, directory, loaded_configuration
+from switch import (
+    FUSIONPBX_SETTINGS,
+    Console,
+    become_owner,
+    directory,
+    fusionpbx_settings,
+    loaded_configuration,
+)
 
 JOURNAL = "PRAGMA journal_mode=PERSIST"
+FUSIONPBX_CACHE = {"cache.method": "file", "cache.location": "/var/cache/fusionpbx"}
 OWN_DROP_IN = "holdfast-binds.conf"
 TRUE = ("true", "yes", "on", "t", "enabled", "active", "allow", "1")
 # FreeSWITCH writes its tables through a queue, so a call that is younger than this may lack its row.
@@ -38,17 +46,57 @@ def configuration(console: Console, name: str) -> Element:
     return fromstring(answer) if answer.startswith("<") else Element("configuration")
 
 
-def check_database(where: str, settings: dict[str, str], names: list[str], journal_key: str) -> Iterator[str]:
+class Files:
+    """Words a change for a FreeSWITCH whose settings are in its XML files. A `profile` of None stands for the core."""
+
+    def place(self, profile: str | None) -> str:
+        return "In switch.conf.xml" if profile is None else f"In the SIP profile {profile}"
+
+    def setting(self, profile: str | None, name: str, value: str) -> str:
+        return f"{self.place(profile)}, set {param(name, value)}."
+
+    def variable(self, name: str, value: str) -> str:
+        return f'In vars.xml, add <X-PRE-PROCESS cmd="set" data="{name}={value}"/>.'
+
+    def address(self, vip: str) -> str:
+        return f'In vars.xml, begin with <X-PRE-PROCESS cmd="set" data="local_ip_v4={vip}"/>.'
+
+
+class Pages(Files):
+    """Words a change for FusionPBX, which overwrites vars.xml and keeps the SIP profiles in its database."""
+
+    def place(self, profile: str | None) -> str:
+        if profile is None:
+            return f"In the file {directory('conf_dir')}/autoload_configs/switch.conf.xml, which has no web page"
+        return f"Under Advanced > SIP Profiles > {profile}"
+
+    def setting(self, profile: str | None, name: str, value: str) -> str:
+        if profile is None:
+            return super().setting(profile, name, value)
+        return f'{self.place(profile)}, enable the setting {name} with the value "{value}".'
+
+    def variable(self, name: str, value: str) -> str:
+        return f'Under Advanced > Variables, add {name} with the value "{value}" and the category "Defaults".'
+
+    def address(self, vip: str) -> str:
+        return f'Under Advanced > Variables, add local_ip_v4 with the value "{vip}", the category "IP Address" and the order 000.'
+
+
+def names_server(source: str) -> bool:
+    return ":" in source and not source.startswith("sqlite://")
+
+
+def check_database(advice: Files, profile: str | None, settings: dict[str, str], names: list[str], journal_key: str) -> Iterator[str]:
     for name in names:
         value = settings.get(name, "")
-        if ":" in value and not value.startswith("sqlite://"):
+        if names_server(value):
             # A database server has its own journal.
             return
         if value and ("/" in value or name == "core-db-name"):
-            yield f"In {where}, remove {name}, so that the database is replicated and checked in {directory('db_dir')}."
+            yield f"{advice.place(profile)}, remove {name}, so that the database is replicated and checked in {directory('db_dir')}."
     statement = settings.get(journal_key, "").replace(" ", "").lower()
     if not any(f"journal_mode={mode}" in statement for mode in ("persist", "truncate", "delete")):
-        yield f"In {where}, set {param(journal_key, JOURNAL)}."
+        yield advice.setting(profile, journal_key, JOURNAL)
 
 
 def is_own_address(text: str, vip: str) -> bool:
@@ -61,32 +109,54 @@ def is_own_address(text: str, vip: str) -> bool:
     return address.version == shared[0].version and not address.is_loopback and address not in shared
 
 
+def uses_address_too_early() -> bool:
+    """Returns true if a variable gets the detected address, because vars.xml sets the fixed one only further down."""
+    path = directory("conf_dir") / "vars.xml"
+    text = path.read_text(errors="replace") if path.exists() else ""
+    before, fixed, _ = "".join(re.findall(r"<X-PRE-PROCESS[^>]*", text)).partition('"local_ip_v4=')
+    return bool(fixed) and "${local_ip_v4}" in before
+
+
 def check_settings(console: Console) -> Iterator[str]:
     variables, core = console.variables(), settings_of(configuration(console, "switch.conf"))
+    profiles = {profile.get("name", ""): settings_of(profile) for profile in configuration(console, "sofia.conf").iterfind("profiles/profile")}
+    fusionpbx = fusionpbx_settings()
+    advice = Pages() if fusionpbx else Files()
+
     # A variable stays set in the running process after its line was removed.
     if "sofia recover" not in variables.get("api_on_startup", "") or not is_in_a_file(rb"<X-PRE-PROCESS[^>]*api_on_startup="):
-        yield 'In vars.xml, add <X-PRE-PROCESS cmd="set" data="api_on_startup=sofia recover"/>.'
+        yield advice.variable("api_on_startup", "sofia recover")
     if not is_in_a_file(rb"<X-PRE-PROCESS[^>]*enable_file_write_buffering="):
-        yield 'In vars.xml, add <X-PRE-PROCESS cmd="set" data="enable_file_write_buffering=6400"/>.'
-    if not core.get("switchname"):
-        yield f"In switch.conf.xml, set {param('switchname', 'pbx')}."
-    if directory("db_dir").resolve().is_relative_to("/dev"):
-        yield f"Move the databases from {directory('db_dir').resolve()} to /var/lib/freeswitch/db."
-    yield from check_database("switch.conf.xml", core, ["core-db-dsn", "core-db-name"], "core-db-pre-trans-execute")
+        yield advice.variable("enable_file_write_buffering", "6400")
     vip, detected = os.environ.get("HOLDFAST_VIP", ""), variables.get("local_ip_v4", "")
-    moves = bool(vip) and is_own_address(detected, vip)
     # The detected address differs between the servers, and between a start before and after the VIP's routes are set.
-    if "." in vip and is_in_a_file(rb"\$\{local_ip_v4\}") and (moves or not is_in_a_file(rb"<X-PRE-PROCESS[^>]*local_ip_v4=")):
-        yield f'In vars.xml, begin with <X-PRE-PROCESS cmd="set" data="local_ip_v4={vip}"/>.'
-    for profile in configuration(console, "sofia.conf").iterfind("profiles/profile"):
-        where, settings = f"the SIP profile {profile.get('name')}", settings_of(profile)
+    if "." in vip and is_in_a_file(rb"\$\{local_ip_v4\}"):
+        is_fixed = is_in_a_file(rb"<X-PRE-PROCESS[^>]*local_ip_v4=") and not uses_address_too_early()
+        if not is_fixed or is_own_address(detected, vip):
+            yield advice.address(vip)
+
+    for profile, settings in profiles.items():
         if settings.get("track-calls", "").lower() not in TRUE:
-            yield f"In {where}, set {param('track-calls', 'true')}."
-        yield from check_database(where, settings, ["odbc-dsn", "dbname"], "db-pre-trans-execute")
+            yield advice.setting(profile, "track-calls", "true")
+        yield from check_database(advice, profile, settings, ["odbc-dsn", "dbname"], "db-pre-trans-execute")
         for name in ("sip-ip", "rtp-ip"):
             address = settings.get(name, "auto").replace("auto", detected)
             if vip and is_own_address(address, vip):
-                yield f"In {where}, set {param(name, vip)}."
+                yield advice.setting(profile, name, vip)
+
+    # FusionPBX's profile gives the rows in SQLite to the active node, so only those in a database server need a fixed name.
+    sources = [core.get("core-db-dsn", ""), *(settings.get("odbc-dsn", "") for settings in profiles.values())]
+    needs_name = not fusionpbx or any(map(names_server, sources))
+    if needs_name and not core.get("switchname"):
+        yield advice.setting(None, "switchname", "pbx")
+    if not needs_name and core.get("switchname"):
+        yield f"{advice.place(None)}, remove switchname, because FusionPBX cannot pick up calls with it."
+    if directory("db_dir").resolve().is_relative_to("/dev"):
+        yield f"Move the databases from {directory('db_dir').resolve()} to /var/lib/freeswitch/db."
+    yield from check_database(advice, None, core, ["core-db-dsn", "core-db-name"], "core-db-pre-trans-execute")
+    for key, value in FUSIONPBX_CACHE.items():
+        if fusionpbx.get(key, value).rstrip("/") != value:
+            yield f"In the file {FUSIONPBX_SETTINGS}, set {key} = {value}, because only that cache is emptied after a failover."
 
 
 def xml_files() -> list[Path]:

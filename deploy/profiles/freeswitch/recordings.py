@@ -4,7 +4,8 @@ FreeSWITCH restores a call without its recordings, and overwrites the file if th
 
 1. Each recording in progress has a note in the replicated directory `running`.
 2. Before FreeSWITCH starts, each noted file is renamed to NAME.until-TIME.EXT, and its note moves to `interrupted`.
-3. When the call is back, its recording goes on under the original name. It never opens a file that exists.
+   An MP3 file to which the dialplan appends keeps its name, because it has no header that the kill has left incomplete.
+3. When the call is back, its recording goes on under the original name. It opens an existing file only to append to it.
 4. It stays masked or paused, and the keys that do so work again, because somebody may be reading out a card number.
    FreeSWITCH cannot be asked about a mask, so a recording whose events were missed counts as masked.
 5. A file whose call has ended without a further recording gets its name back.
@@ -57,6 +58,8 @@ class Recording(NamedTuple):
     keys: str = ""
     # True if `muted_by` is assumed, because events were missed.
     is_assumed: bool = False
+    # True if the recording goes on in the same file.
+    appends: bool = False
 
     def path(self) -> Path:
         return Path(re.sub(r"^(\{.*?\}|\[.*?\])+", "", self.target))
@@ -139,6 +142,12 @@ def with_mute(recording: Recording, muted_by: str) -> Recording:
     return recording if muted_by == recording.muted_by else recording._replace(muted_by=muted_by, is_assumed=False)
 
 
+def appends(event: dict[str, str], target: str) -> bool:
+    """A target with parameters does not count, because they override the channel's variable."""
+    is_set = any(name.lower() == "variable_record_append" and value == "true" for name, value in event.items())
+    return is_set and target.startswith("/") and target.endswith(".mp3")
+
+
 def hear(event: dict[str, str], keys: dict[str, str]) -> None:
     """Applies rule 1 to one event. `keys` has those of each leg, because a dialplan binds them before it records."""
     name, leg = event["Event-Name"], event.get("Unique-ID", "")
@@ -148,7 +157,8 @@ def hear(event: dict[str, str], keys: dict[str, str]) -> None:
         target = event["Media-Bug-Target"]
         # A transfer starts the recording on the new leg, with its mask, and then stops it on the old one.
         if name == "MEDIA_BUG_START":
-            write(with_keys(with_history(Recording(leg, target)), keys.get(leg, "")))
+            started = with_history(Recording(leg, target))._replace(appends=appends(event, target))
+            write(with_keys(started, keys.get(leg, "")))
         elif (known := read(note_of(target))) and known.leg == leg:
             note_of(target).unlink()
     elif event.get("Application") == "bind_digit_action":
@@ -200,7 +210,8 @@ def set_aside() -> None:
     for note, recording in read_all(RUNNING).items():
         path, now = recording.path(), time.time_ns() // 1_000_000
         try:
-            move(path, path.with_suffix(f".until-{now}{path.suffix}"))
+            if not recording.appends:
+                move(path, path.with_suffix(f".until-{now}{path.suffix}"))
         except OSError as error:
             print(f"cannot rename the recording {str(path)!r}, so it is copied to {COPIES}: {error.strerror}")
             keep_copy(path, COPIES / f"{path.stem[:50]}.until-{now}{path.suffix}")
@@ -226,7 +237,7 @@ def move(source: Path, destination: Path) -> None:
 
 def restore_controls(console: Console, recording: Recording) -> bool:
     """Applies rule 4. Returns false if the recording has not quite begun."""
-    leg, target, muted_by, keys, _ = recording
+    leg, target, muted_by, keys, *_ = recording
     if muted_by and not console.ask(f"uuid_record {quote(leg)} {muted_by} {quote(target)}").startswith("+OK"):
         return False
     for key in keys.split("\n")[:-1]:
@@ -240,14 +251,19 @@ def resume(console: Console, recording: Recording, due: dict[Recording, float]) 
     state, _, on_bridge = answer.partition(" ")
     if not state.startswith("CS_") or state in WAITING_STATES:
         return False
-    if recording.path().exists():
-        # The new note shows that FreeSWITCH records to the file, and carries the mask through the next kill.
-        noted = read(note_of(recording.target))
-        return noted is not None and noted.leg == recording.leg and restore_controls(console, recording)
+    # The new note shows that FreeSWITCH records to the file, and carries the mask through the next kill.
+    noted = read(note_of(recording.target))
+    if noted is not None:
+        return noted.leg == recording.leg and restore_controls(console, recording)
+    if recording.path().exists() and not recording.appends:
+        return False
     # The dialplan goes first, because two starts at once would both write to the file.
     runs_dialplan, now = state == "CS_EXECUTE" or bool(on_bridge), time.monotonic()
     if now >= due.setdefault(recording, now + (RETRY_AFTER_S if runs_dialplan else 0)):
         due[recording] = now + RETRY_AFTER_S
+        # FreeSWITCH restores a call without the variables that were set after its answer.
+        if recording.appends and not console.ask(f"uuid_setvar {quote(recording.leg)} record_append true").startswith("+OK"):
+            return False
         # In the background, so that no call waits for the files of the others.
         console.exchange(f"bgapi uuid_record {quote(recording.leg)} start {quote(recording.target)}")
     return False

@@ -22,6 +22,7 @@ DIRECTORIES = {
     "script_dir": ("-scripts", "/usr/share/freeswitch/scripts", "default"),
     "sounds_dir": ("-sounds", "/usr/share/freeswitch/sounds", "default"),
 }
+FUSIONPBX_SETTINGS = Path("/etc/fusionpbx/config.conf")
 
 
 def directory(variable: str) -> Path:
@@ -36,6 +37,12 @@ def directory(variable: str) -> Path:
 def loaded_configuration() -> Path:
     """Returns the file that FreeSWITCH writes when it reads its XML files. Variables are expanded in it."""
     return directory("log_dir") / "freeswitch.xml.fsxml"
+
+
+def fusionpbx_settings() -> dict[str, str]:
+    """Returns nothing on a server without FusionPBX."""
+    text = FUSIONPBX_SETTINGS.read_text(errors="replace") if FUSIONPBX_SETTINGS.exists() else ""
+    return {key: value for key, _, value in re.findall(r"""(?m)^[ \t]*([\w.]+)[ \t]*=[ \t]*(["']?)(.*?)\2[ \t]*$""", text)}
 
 
 def become_owner(path: Path) -> None:

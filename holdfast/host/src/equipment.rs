@@ -21,9 +21,20 @@ const ZONES: &str = "/etc/firewalld/zones";
 const PORTSIP: &str = "/opt/portsip";
 /// Each installation of FreePBX has its own password for the database in this file.
 pub const FREEPBX_SETTINGS: &str = "/etc/freepbx.conf";
-/// The files with FreePBX's database password. A server needs its own versions while it has its own database, and again
+const FREEPBX_OLD_SETTINGS: &str = "/etc/amportal.conf";
+/// FusionPBX's installer writes its password for the database into these nightly jobs.
+pub const FUSIONPBX_JOBS: [&str; 2] = [
+    "/etc/cron.daily/fusionpbx-backup",
+    "/etc/cron.daily/fusionpbx-maintenance",
+];
+/// The files with a PBX's database password. A server needs its own versions while it has its own database, and again
 /// after `holdfast leave`.
-pub(crate) const PASSWORD_FILES: [&str; 2] = [FREEPBX_SETTINGS, "/etc/amportal.conf"];
+pub(crate) const PASSWORD_FILES: [&str; 4] = [
+    FREEPBX_SETTINGS,
+    FREEPBX_OLD_SETTINGS,
+    FUSIONPBX_JOBS[0],
+    FUSIONPBX_JOBS[1],
+];
 
 fn named(directory: &Path, first: &'static str, last: &'static str) -> impl Iterator<Item = PathBuf> + use<> {
     let matches = move |name: &str| name.starts_with(first) && name.ends_with(last);
@@ -35,7 +46,7 @@ fn named(directory: &Path, first: &'static str, last: &'static str) -> impl Iter
 fn paths(unit: &Unit) -> Vec<PathBuf> {
     let mut all = Vec::from_iter(unit.compared().into_iter().map(|(_, path)| path));
     if all.contains(&FREEPBX_SETTINGS.into()) {
-        all.extend(PASSWORD_FILES.map(PathBuf::from));
+        all.push(FREEPBX_OLD_SETTINGS.into());
     }
     if let UnitControl::Compose(compose) = &unit.control {
         all.extend(compose.files().into_iter().chain([compose.directory().join(".env")]));

@@ -4,7 +4,10 @@ use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use holdfast_host::databases::MYSQL_DATA;
+use holdfast_host::equipment::FUSIONPBX_JOBS;
 use holdfast_host::files::entries;
+use holdfast_host::migration::aside;
 use holdfast_host::run;
 
 use crate::escape;
@@ -20,6 +23,13 @@ const CRON: [&str; 7] = [
     "/var/spool/cron/crontabs",
 ];
 const SYSTEMD: &str = "/etc/systemd/system";
+/// FusionPBX's profile replicates this directory, and lets FusionPBX's own jobs run only on the active node.
+const FUSIONPBX: &str = "/etc/fusionpbx";
+/// The usual directories of the databases, each with the programs that use its data without naming it.
+const DATABASE_CLIENTS: [(&str, &[&str]); 2] = [
+    (MYSQL_DATA, &["mariadb-dump", "mysqldump"]),
+    ("/var/lib/postgresql", &["pg_dump", "pg_dumpall"]),
+];
 const SCRIPT_BYTES_MAX: u64 = 256 << 10;
 
 /// Returns the lines that tell the operator about these jobs, if there are any.
@@ -30,7 +40,7 @@ pub fn warning(directories: &[PathBuf]) -> Vec<String> {
         .flat_map(|path| entries(path.as_ref()).chain([path.into()]))
         .chain(timers.map(|it| it.with_extension("service")));
     let mut lines = Vec::new();
-    for file in files {
+    for file in files.filter(|file| !is_guarded_by_profile(file, directories)) {
         let numbers = lines_naming(&text_of(&file), directories);
         // A package's own job works as well on the local directories as on any other server.
         if !numbers.is_empty()
@@ -50,6 +60,12 @@ pub fn warning(directories: &[PathBuf]) -> Vec<String> {
         lines.insert(0, what.to_owned());
     }
     lines
+}
+
+/// This also covers the copy that a server keeps of its own version, which cron does not run.
+fn is_guarded_by_profile(file: &Path, directories: &[PathBuf]) -> bool {
+    let is_job = |job: &Path| file == job || file == aside(job);
+    FUSIONPBX_JOBS.map(Path::new).into_iter().any(is_job) && directories.contains(&FUSIONPBX.into())
 }
 
 /// Returns nothing for a program, or for anything but a regular file.
@@ -78,18 +94,30 @@ fn runs_certbot(line: &str) -> bool {
     words.any(|word| Path::new(word).ends_with("certbot")) && words.any(|word| word.starts_with("renew"))
 }
 
+/// Returns true if the line dumps a database whose directory is among these.
+fn dumps_database(line: &str, directories: &[PathBuf]) -> bool {
+    let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+    words.any(|word| {
+        DATABASE_CLIENTS.iter().any(|(data, programs)| {
+            programs.iter().any(|program| Path::new(word).ends_with(program))
+                && directories.iter().any(|directory| directory.starts_with(data))
+        })
+    })
+}
+
 /// Returns the numbers of the lines that name one of the directories, or a script that does.
 fn lines_naming(text: &str, directories: &[PathBuf]) -> Vec<usize> {
     let is_named = |path: &Path| directories.iter().any(|directory| path.starts_with(directory));
+    let uses_data = |line: &str| paths_in(line).any(is_named) || dumps_database(line, directories);
     let is_script = |path: &Path| {
         let text = text_of(path);
-        text.starts_with("#!") && !text.contains("if-active") && text.lines().flat_map(paths_in).any(is_named)
+        text.starts_with("#!") && !text.contains("if-active") && text.lines().any(uses_data)
     };
     let is_guarded = text
         .lines()
         .any(|line| line.starts_with("ExecCondition=") && line.contains("if-active"));
     let names = |line: &str| {
-        let has_path = paths_in(line).any(|path| is_named(path) || is_script(path));
+        let has_path = uses_data(line) || paths_in(line).any(is_script);
         !is_guarded && !line.contains("if-active") && (has_path || (is_named(CERTBOT.as_ref()) && runs_certbot(line)))
     };
     (1..)
@@ -119,5 +147,24 @@ mod tests {
             "@daily root /opt/bin/certbot -q renew\n# certbot renew\n@daily root holdfast if-active certbot renew\n";
         assert_eq!(lines_naming(table, &[CERTBOT.into()]), [1]);
         assert!(lines_naming(table, &["/var/spool/pbx".into()]).is_empty());
+    }
+
+    #[test]
+    fn a_dump_counts_if_its_database_is_replicated() {
+        let script = "#!/bin/sh\n# pg_dump pbx\n/usr/bin/pg_dump pbx >/var/backups/pbx\nmysqldump pbx\n";
+        assert_eq!(lines_naming(script, &["/var/lib/postgresql/15/main".into()]), [3]);
+        assert_eq!(lines_naming(script, &[MYSQL_DATA.into()]), [4]);
+    }
+
+    #[test]
+    fn fusionpbxs_own_jobs_are_left_to_its_profile() {
+        let job = Path::new(FUSIONPBX_JOBS[0]);
+        assert!(is_guarded_by_profile(job, &[FUSIONPBX.into()]));
+        assert!(is_guarded_by_profile(&aside(job), &[FUSIONPBX.into()]));
+        assert!(!is_guarded_by_profile(job, &["/var/lib/freeswitch".into()]));
+        assert!(!is_guarded_by_profile(
+            "/etc/cron.daily/own".as_ref(),
+            &[FUSIONPBX.into()]
+        ));
     }
 }

@@ -33,5 +33,11 @@ pub(super) const ALL: &[(&str, &[(&str, &str)])] = &[
         "recordings.py",
         "directories.py"
     ),
-    directory!("fusionpbx"),
+    directory!(
+        "fusionpbx",
+        "guard-jobs.sh",
+        "postgresql-version.sh",
+        "takeover.py",
+        "web-directories.sh"
+    ),
 ];

@@ -2,8 +2,10 @@
 
 import io
 import os
+import runpy
+import sqlite3
 import unittest
-from contextlib import redirect_stdout
+from contextlib import closing, redirect_stdout
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
@@ -16,6 +18,7 @@ import switch
 
 VIP = "10.0.0.130"
 NODE = "10.0.0.131"
+TAKEOVER = Path(switch.__file__).parent / "../fusionpbx/takeover.py"
 
 
 class Clock:
@@ -49,6 +52,8 @@ class FreeSwitch:
         self.masked = set()
         self.global_variables = {}
         self.sip_profile = ""
+        self.core = ""
+        self.appending = set()
         # `sofia recover` finds these legs only after this many calls, because their SIP profile starts late.
         self.late_legs = []
         self.early_recoveries = 0
@@ -60,9 +65,10 @@ class FreeSwitch:
         return [{"uuid": leg, "state": state} for leg, state in self.states.items()]
 
     def start_recording(self, leg, target):
-        Path(target).write_text("")
+        Path(target).open("a" if leg in self.appending else "w").close()
         self.masked.discard(target)
-        recordings.hear({"Event-Name": "MEDIA_BUG_START", "Unique-ID": leg, "Media-Bug-Target": target}, {})
+        event = {"Event-Name": "MEDIA_BUG_START", "Unique-ID": leg, "Media-Bug-Target": target}
+        recordings.hear({**event, "variable_record_append": str(leg in self.appending).lower()}, {})
 
     def exchange(self, request):
         match request.split():
@@ -83,7 +89,9 @@ class FreeSwitch:
                 profile = f'<profile name="internal"><settings>{self.sip_profile}</settings></profile>'
                 return f"<configuration><profiles>{profile}</profiles></configuration>"
             case ["xml_locate", *_, "switch.conf"]:
-                return "<configuration/>"
+                return f"<configuration><settings>{self.core}</settings></configuration>"
+            case ["uuid_setvar", leg, "record_append", "true"]:
+                self.appending.add(leg)
             case ["uuid_record", leg, "mask", target]:
                 self.masked.add(target)
                 event = {"Event-Name": "API", "API-Command-Argument": f"{leg} mask {target}"}
@@ -119,6 +127,7 @@ class Site(unittest.TestCase):
             self.replace(module, "time", self.clock)
         for module in (check, directories, switch):
             self.replace(module, "directory", self.directory)
+        self.replace(switch, "FUSIONPBX_SETTINGS", self.top / "config.conf")
 
     def replace(self, module, name, value):
         replacement = patch.object(module, name, value)
@@ -144,6 +153,7 @@ class Recordings(Site):
 
     def kill_and_prepare(self):
         self.freeswitch.masked.clear()
+        self.freeswitch.appending.clear()
         self.clock.sleep(1)
         recordings.set_aside()
 
@@ -158,6 +168,21 @@ class Recordings(Site):
         self.assert_is_resumed()
         self.assertEqual([part.read_text() for part in self.file.parent.glob("call.until-*.wav")], ["first part"])
         self.assertEqual(self.freeswitch.masked, set())
+
+    def test_only_an_mp3_file_to_which_the_dialplan_appends_goes_on_in_one_piece(self):
+        self.freeswitch.start_recording("leg", str(self.file.with_name("replaced.mp3")))
+        self.freeswitch.appending.add("leg")
+        whole = self.file.with_name("whole.mp3")
+        for file in (whole, self.file):
+            self.freeswitch.start_recording("leg", str(file))
+        whole.write_text("first part")
+        self.freeswitch.ask(f"uuid_record leg mask {whole}")
+        for _ in range(2):
+            self.kill_and_prepare()
+            recordings.resume_all(self.clock)
+            self.assertEqual(whole.read_text(), "first part")
+            self.assertIn(str(whole), self.freeswitch.masked)
+        self.assertEqual({part.name.split(".")[0] for part in whole.parent.glob("*.until-*")}, {"call", "replaced"})
 
     def test_a_console_that_times_out_is_replaced_and_the_recording_resumes(self):
         self.kill_and_prepare()
@@ -216,6 +241,8 @@ class Settings(Site):
         fixed = f'<X-PRE-PROCESS cmd="set" data="local_ip_v4={VIP}"/>'
         variables.write_text(domain)
         self.assertEqual(self.advice_that_names_the_vip(), [f"In vars.xml, begin with {fixed}."])
+        variables.write_text(domain + fixed)
+        self.assertEqual(len(self.advice_that_names_the_vip()), 1)
         variables.write_text(fixed + domain)
         self.assertEqual(self.advice_that_names_the_vip(), [])
 
@@ -231,6 +258,50 @@ class Settings(Site):
         with redirect_stdout(io.StringIO()) as output:
             directories.main()
         self.assertIn(f"default {self.directory('log_dir')}", output.getvalue().splitlines())
+
+
+class FusionPbx(Site):
+    def setUp(self):
+        super().setUp()
+        switch.FUSIONPBX_SETTINGS.write_text("#database\ndatabase.0.password = 'a b'\nproject.path =\ncache.method = file\n")
+
+    def advice(self):
+        with patch.dict(os.environ, HOLDFAST_VIP=VIP, HOLDFAST_VIPS=VIP):
+            return "\n".join(check.check_settings(self.freeswitch))
+
+    def test_its_settings_are_read_with_and_without_quotes(self):
+        self.assertEqual(switch.fusionpbx_settings(), {"database.0.password": "a b", "project.path": "", "cache.method": "file"})
+
+    def test_only_the_settings_without_a_page_are_given_as_xml(self):
+        (self.directory("conf_dir") / "vars.xml").write_text('<X-PRE-PROCESS cmd="set" data="external_sip_ip=$${local_ip_v4}"/>')
+        advice = self.advice()
+        self.assertIn(f'local_ip_v4 with the value "{VIP}", the category "IP Address" and the order 000', advice)
+        self.assertIn('SIP Profiles > internal, enable the setting track-calls with the value "true"', advice)
+        for line in advice.splitlines():
+            self.assertEqual("<" in line, "switch.conf.xml, which has no web page" in line, line)
+
+    def test_a_switchname_is_wanted_only_with_a_database_server(self):
+        self.assertNotIn("switchname", self.advice())
+        self.freeswitch.core = check.param("switchname", "pbx")
+        self.assertIn("remove switchname", self.advice())
+        self.freeswitch.core = check.param("core-db-dsn", "pgsql://host=db")
+        self.assertIn(check.param("switchname", "pbx"), self.advice())
+
+    def test_a_cache_that_is_not_emptied_is_reported(self):
+        self.assertNotIn("cache", self.advice())
+        switch.FUSIONPBX_SETTINGS.write_text("cache.method = memcache\n")
+        self.assertIn("set cache.method = file", self.advice())
+
+    def test_a_server_takes_over_only_the_rows_of_those_that_have_run_this_pbx(self):
+        adopt = runpy.run_path(str(TAKEOVER))["adopt_switch"]
+        (self.directory("db_dir") / "a-damaged.db").write_text("no database" * 100)
+        with closing(sqlite3.connect(self.directory("db_dir") / "core.db")) as database:
+            database.executescript("""CREATE TABLE registrations (hostname, orig_hostname);
+                INSERT INTO registrations VALUES ('n1', 'n1'), ('other', 'other')""")
+            for host in ("n1", "n2", "n3"):
+                with patch("socket.gethostname", return_value=host), redirect_stdout(io.StringIO()):
+                    adopt()
+                self.assertEqual(database.execute("SELECT * FROM registrations").fetchall(), [(host, host), ("other", "other")])
 
 
 class NamedFiles(unittest.TestCase):

@@ -40,6 +40,45 @@ class Redis(Server):
             self.assertEqual(ended.stdout, "started\n", ended.stderr)
 
 
+class FusionPbx(Server):
+    def test_a_job_gets_one_guard_and_only_if_it_is_a_shell_script(self):
+        texts = {"shell": "#!/bin/sh\necho ran\n", "php": "#!/usr/bin/php\n", "own": "#!/bin/sh\nholdfast if-active true\n"}
+        for name, text in texts.items():
+            (self.top / name).write_text(text)
+        for _ in range(2):
+            jobs = [self.top / name for name in ("absent", *texts)]
+            self.assertEqual(self.run_with_stubs([PROFILES / "fusionpbx/guard-jobs.sh", *jobs]).returncode, 0)
+        self.assertEqual([(self.top / name).read_text() for name in ("php", "own")], [texts["php"], texts["own"]])
+        guarded = (self.top / "shell").read_text().replace("/etc/systemd/system/freeswitch.service.d", str(self.top))
+        self.assertEqual(guarded.count("if-active"), 1)
+
+        def output(code_of_if_active):
+            self.stub("holdfast", f"exit {code_of_if_active}")
+            return self.run_with_stubs(["sh", "-c", guarded]).stdout
+
+        self.assertEqual(output(1), "ran\n")
+        (self.top / "holdfast-binds.conf").touch()
+        self.assertEqual([output(0), output(1)], ["ran\n", ""])
+
+    def test_the_certificates_of_the_web_server_are_named(self):
+        settings = 'ssl_certificate\t/a/full.pem;\n  ssl_certificate_key "/a/key.pem";\n#ssl_certificate /old;\nssl_ciphers /x;'
+        self.stub("nginx", f"echo '{settings}'")
+        lines = self.run_with_stubs(["sh", PROFILES / "fusionpbx/web-directories.sh"]).stdout.splitlines()
+        self.assertEqual([line for line in lines if not line.split()[1].startswith(("/etc", "/usr", "/var"))], ["file /a/full.pem", "file /a/key.pem"])
+
+    def test_postgresqls_version_is_that_of_the_installed_cluster_on_the_usual_port(self):
+        script = (PROFILES / "fusionpbx/postgresql-version.sh").read_text()
+        script = script.replace("/etc/postgresql", str(self.top)).replace("/usr/lib/postgresql", str(self.top))
+        self.assertNotEqual(self.run_with_stubs(["sh", "-c", script]).returncode, 0)
+        self.stub("postgres", "")
+        for version, port, is_installed, expected in [(13, 5433, True, 13), (15, 5432, True, 15), (17, 5434, True, 15), (18, 5432, False, 15)]:
+            (self.top / f"{version}/main").mkdir(parents=True)
+            (self.top / f"{version}/main/postgresql.conf").write_text(f"port = {port}\n")
+            if is_installed:
+                (self.top / f"{version}/bin").symlink_to(self.top / "bin")
+            self.assertEqual(self.run_with_stubs(["sh", "-c", script]).stdout, f"{expected}\n")
+
+
 class Asterisk(Server):
     def write(self, name, text=""):
         path = self.top / name

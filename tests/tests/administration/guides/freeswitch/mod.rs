@@ -1,5 +1,6 @@
 //! A real FreeSWITCH under systemd. It must be installed on the host, below `/usr` or the prefix in `FREESWITCH`.
 
+mod fusionpbx;
 mod recordings;
 
 use std::path::Path;
@@ -54,18 +55,26 @@ fn migrate(machines: &Machines) -> String {
             &format!("<include>\n{text}\n</include>\n"),
         );
     };
-    for (part, place) in [
-        ("vars", "In vars.xml"),
-        ("core", "In switch.conf.xml"),
-        ("profile", "In the SIP profile"),
-    ] {
-        let tags = shown
-            .lines()
-            .filter(|it| it.contains(place))
-            .map(|it| &it[it.find('<').unwrap()..it.len() - 1]);
-        include(part, &Vec::from_iter(tags).join("\n"));
+    let changes: Vec<(&str, String)> = shown.lines().filter_map(change_for).collect();
+    for part in ["vars", "core", "profile"] {
+        let of_part = changes.iter().filter(|(place, _)| *place == part);
+        let tags: Vec<&str> = of_part.map(|(_, tag)| tag.as_str()).collect();
+        include(part, &tags.join("\n"));
     }
-    output + &sh(first, &format!("echo yes | {migrate}; holdfast wait"))
+    output + &shown + &sh(first, &format!("echo yes | {migrate}; holdfast wait"))
+}
+
+/// Returns the part of the site's settings that a line of advice is about, and the tag to put there.
+fn change_for(line: &str) -> Option<(&'static str, String)> {
+    let places = [
+        ("vars", "In vars.xml"),
+        ("core", "switch.conf.xml"),
+        ("profile", "In the SIP profile"),
+    ];
+    match places.into_iter().find(|(_, place)| line.contains(place)) {
+        Some((part, _)) => Some((part, line[line.find('<')?..line.len() - 1].to_owned())),
+        None => fusionpbx::entered_in_pages(line),
+    }
 }
 
 fn account(number: usize) -> Account {
@@ -217,34 +226,6 @@ fn twenty_recorded_calls_survive_a_cut_a_crash_a_switchover_and_a_restart_of_the
     sh(server, "holdfast pbx start; holdfast leave --yes");
     assert_eq!(sh(server, &format!("stat --format %U {RECORDINGS}/old")), "freeswitch");
     wait_phone(machines);
-}
-
-#[test]
-fn a_stand_in_for_fusionpbx_moves_with_its_database_and_its_services() {
-    let Some(machines) = &boot(include_str!("fusionpbx.sh")) else {
-        return;
-    };
-    let output = migrate(machines);
-    assert!(output.contains("This is FusionPBX") && output.contains("iptables --insert INPUT --source 10.0.0.132"));
-    let [n1, n2, n3] = machines.all() else { unreachable!() };
-    let network = Network::new(machines.switch_netns(), [10, 0, 0, 254].into(), VIP.parse().unwrap());
-    let [one, two] = [100, 101].map(|number| network.register(account(number)).unwrap());
-    let calls = [call(&network, &one, "101", &two)];
-    survive(&calls, "start", || sh(n1, "runuser -u postgres createdb fusionpbx"));
-    survive(&calls, "switchover", || sh(n1, "holdfast switchover n2; holdfast wait"));
-    let has_the_site = "runuser -u postgres -- psql fusionpbx --command ''; grep of-n1 /etc/fusionpbx/config.conf";
-    sh(n2, has_the_site);
-    wait_output(n3, &freepbx::PAGE.replace("module", "queue"), "n1\nn2");
-    sh(n1, "! pidof postgres nginx freeswitch");
-    survive(&calls, "crash", || {
-        machines.power_off("n2").unwrap();
-        sh(machines.wait_active_other_than("n2").unwrap(), has_the_site);
-    });
-    machines.power_cycle("n2").unwrap();
-    let server = active(machines);
-    sh(server, "holdfast wait --node n2; holdfast leave --yes");
-    machines.power_cycle(server.name()).unwrap();
-    sh(server, has_the_site);
 }
 
 #[test]
