@@ -38,6 +38,9 @@ struct Summary {
     prefix: u8,
     is_ours: bool,
     is_unicast: bool,
+    /// An operator or the network's settings have added it, and not the kernel, DHCP or a routing daemon.
+    is_static: bool,
+    has_gateway: bool,
     /// A route with several hops has none.
     interface: Option<u32>,
 }
@@ -51,6 +54,7 @@ impl Summary {
             prefix,
             is_ours: protocol == PROTOCOL,
             is_unicast: kind == libc::RTN_UNICAST,
+            is_static: [libc::RTPROT_BOOT, libc::RTPROT_STATIC].contains(&protocol),
             ..Self::default()
         };
         let mut rest = &message[HEADER_BYTES..];
@@ -61,12 +65,40 @@ impl Summary {
                 (libc::RTA_OIF, &[a, b, c, d]) => route.interface = Some(u32::from_ne_bytes([a, b, c, d])),
                 (libc::RTA_DST, &[a, b, c, d]) => route.destination = Some([a, b, c, d].into()),
                 (libc::RTA_DST, value) => route.destination = bytes_at::<16>(value, 0).map(IpAddr::from),
+                (libc::RTA_GATEWAY, _) => route.has_gateway = true,
                 _ => {}
             }
             rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
         }
         (route.table != LOCAL && u32::from_ne_bytes(flags) & libc::RTM_F_CLONED == 0).then_some(route)
     }
+}
+
+/// A route to one network through a gateway.
+pub(crate) struct GatewayRoute {
+    pub destination: IpAddr,
+    pub prefix: u8,
+    pub interface: u32,
+}
+
+/// Lists the static IPv4 routes of the main table that have a gateway, without the default route. This blocks.
+pub(crate) fn static_gateway_routes() -> io::Result<Vec<GatewayRoute>> {
+    let mut question = [0; HEADER_BYTES];
+    question[0] = libc::AF_INET as u8;
+    let mut routes = Vec::new();
+    dump(libc::NETLINK_ROUTE, libc::RTM_GETROUTE, &question, |message| {
+        if let Some(route) = Summary::of(message)
+            && (route.table == MAIN && route.is_static && route.has_gateway)
+            && let Some((destination, interface)) = route.destination.zip(route.interface)
+        {
+            routes.push(GatewayRoute {
+                destination,
+                prefix: route.prefix,
+                interface,
+            });
+        }
+    })?;
+    Ok(routes)
 }
 
 impl Listing {

@@ -20,6 +20,7 @@ use futures::TryStreamExt;
 use holdfast_config::Vip;
 use tokio::sync::watch;
 
+pub(crate) use self::listing::{GatewayRoute, static_gateway_routes};
 pub(crate) use dump::{bytes_at, command, dump};
 pub use interface::Interface;
 pub(crate) use interface::{Attachment, Links};

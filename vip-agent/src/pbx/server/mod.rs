@@ -51,20 +51,14 @@ impl Server {
         binds: &Arc<Binds>,
         open_files: BTreeMap<String, Option<OpenFiles>>,
     ) -> Settings {
-        let look = || {
-            (
-                time_zone::read(Path::new("/")),
-                interfaces::list(),
-                routes::read_table(),
-            )
-        };
+        let look = || (time_zone::read(Path::new("/")), interfaces::list(), routes::list());
         if let Ok((zone, links, table)) = spawn_blocking(look).await {
             self.last.zone = zone.or(self.last.zone.take());
             if let Ok(links) = links {
                 self.last.networks = Some(networks::for_callers(&links, self.own_address, &self.vips));
                 let compared = networks::compared_links(&links, self.own_address, &self.vips);
-                let names: Vec<&str> = compared.iter().map(|link| link.name.as_str()).collect();
-                self.last.routes = table.map(|table| routes::for_callers(&table, &names, &self.node_addresses));
+                let indexes: Vec<u32> = compared.iter().map(|link| link.index).collect();
+                self.last.routes = table.map(|table| routes::for_callers(&table, &indexes, &self.node_addresses));
             }
         }
         // Only the active node sees the replicated directories.
