@@ -11,13 +11,15 @@ import sqlite3
 import subprocess
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from switch import FUSIONPBX_SETTINGS, become_owner, directory, fusionpbx_settings
 
 # FusionPBX's own services read their queues this often.
 QUEUES_EVERY_S = 30
+# FusionPBX refuses a call record of this size.
+CALL_RECORD_BYTES_MAX = 3 << 20
 # A message that was sent or has failed gets one of these states again when somebody resends it.
 ADOPT_QUEUED = """
 UPDATE v_email_queue SET hostname = :'host'
@@ -75,8 +77,19 @@ def adopt_queued() -> None:
         sys.exit(f"cannot take over the queued e-mails and faxes in the database of {FUSIONPBX_SETTINGS}: {reason}")
 
 
+def requeue_call_records() -> None:
+    """FusionPBX sets a call record aside if it finds the file still empty. A replicated file stays empty for longer."""
+    queue = directory("log_dir") / "xml_cdr"
+    for record in (queue / "failed/size").glob("*.cdr.xml"):
+        # The operator may be deleting these files.
+        with suppress(FileNotFoundError):
+            if record.stat().st_size < CALL_RECORD_BYTES_MAX and record.read_bytes().rstrip().endswith(b"</cdr>"):
+                record.rename(queue / record.name)
+
+
 def follow_queues() -> None:
     while True:
+        requeue_call_records()
         adopt_queued()
         time.sleep(QUEUES_EVERY_S)
 

@@ -292,6 +292,15 @@ class FusionPbx(Site):
         switch.FUSIONPBX_SETTINGS.write_text("cache.method = memcache\n")
         self.assertIn("set cache.method = file", self.advice())
 
+    def test_a_call_record_that_was_set_aside_while_empty_is_queued_again_once_it_is_complete(self):
+        queue = self.directory("log_dir") / "xml_cdr"
+        (queue / "failed/size").mkdir(parents=True)
+        records = {"empty": "", "begun": "<cdr>", "complete": "<cdr></cdr>\n", "huge": f"<cdr>{' ' * (3 << 20)}</cdr>"}
+        for name, text in records.items():
+            (queue / f"failed/size/{name}.cdr.xml").write_text(text)
+        runpy.run_path(str(TAKEOVER))["requeue_call_records"]()
+        self.assertEqual([record.name for record in queue.glob("*.xml")], ["complete.cdr.xml"])
+
     def test_a_server_takes_over_only_the_rows_of_those_that_have_run_this_pbx(self):
         adopt = runpy.run_path(str(TAKEOVER))["adopt_switch"]
         (self.directory("db_dir") / "a-damaged.db").write_text("no database" * 100)

@@ -78,6 +78,7 @@ fn a_stand_in_for_fusionpbx_moves_with_its_database_and_its_services() {
         wait_output(n2, &sql(QUEUED), "n2 n2 other");
     });
     sh(n2, "test -e /var/lib/php/sessions/sess_1");
+    sh(n2, "! grep 'role \"root\"' /var/log/postgresql/*.log");
     assert_eq!(sh(n3, CERTIFICATE), certificate);
     assert_owns_calls_and_registrations(n2);
     assert_runs_nightly_jobs(n2);
