@@ -8,4 +8,10 @@ cd "$(dirname "$0")/.."
 needs_root_and_fuse upgrade-test
 old=$(scripts/build-commit.sh "${1:-}")
 
-HOLDFAST_UPGRADE_FROM=$old cargo test --profile "$profile" --locked --workspace --test clusters -- --nocapture versions::upgrade::
+tests=(versions::upgrade::)
+# These tests set a site up with the commands and profiles of 0.4.0.
+if [[ $(git rev-parse "$1^{commit}") == 8ca0bc72* ]]; then
+    tests+=(site_of_an_earlier_release)
+fi
+
+HOLDFAST_UPGRADE_FROM=$old cargo test --profile "$profile" --locked --workspace --test clusters -- --nocapture "${tests[@]}"

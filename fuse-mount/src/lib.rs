@@ -27,4 +27,6 @@ pub use error::MountError;
 pub use lifecycle::mount::Mounted;
 pub use lifecycle::mount_point::{Occupant, occupant, unseal};
 pub use lifecycle::reach::Reach;
+#[doc(hidden)]
+pub use options::SharedClasses;
 pub use options::{ClassRule, Options};

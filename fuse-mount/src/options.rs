@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_storage::meta::class::Class;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -11,6 +11,9 @@ pub struct Options {
     pub deadline: Duration,
     /// The directories that get a class when they are created.
     pub classes: Arc<[ClassRule]>,
+    /// If present, these take the place of `classes`.
+    #[doc(hidden)]
+    pub changing_classes: Option<SharedClasses>,
     /// The number of threads that may read from the store at once. A stalled disk blocks all of them.
     pub readers: usize,
     /// The initial rules for recordings. `Recordings::set_rules` changes them.
@@ -22,9 +25,30 @@ impl Default for Options {
         Self {
             deadline: Duration::from_secs(10),
             classes: Arc::default(),
+            changing_classes: None,
             readers: 8,
             recordings: RecordingRules::default(),
         }
+    }
+}
+
+impl Options {
+    pub(crate) fn current_classes(&self) -> Arc<[ClassRule]> {
+        match &self.changing_classes {
+            Some(shared) => shared.0.read().unwrap_or_else(PoisonError::into_inner).clone(),
+            None => self.classes.clone(),
+        }
+    }
+}
+
+/// Rules that the daemon can change while the file system is mounted.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct SharedClasses(Arc<RwLock<Arc<[ClassRule]>>>);
+
+impl SharedClasses {
+    pub fn set(&self, rules: Arc<[ClassRule]>) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = rules;
     }
 }
 

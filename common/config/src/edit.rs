@@ -188,6 +188,19 @@ pub fn with_flag(file: &Path, text: &str, table: &str, key: &str) -> Result<(Str
     checked(file, &changed)
 }
 
+/// Returns the text with the two timers that `Timers::with_election_timeout` changes.
+#[doc(hidden)]
+pub fn with_timers(file: &Path, text: &str, timers: &crate::Timers) -> Result<String, ConfigError> {
+    let mut changed = parse(&Document::of(file, text))?;
+    let table = changed.entry("timers").or_insert_with(toml_edit::table);
+    if let Some(table) = table.as_table_like_mut() {
+        let disk_stall_ms = i64::try_from(timers.disk_stall.as_millis()).unwrap_or(i64::MAX);
+        set(table, "election_ticks", i64::from(timers.election_ticks).into(), None);
+        set(table, "disk_stall_ms", disk_stall_ms.into(), None);
+    }
+    Ok(checked(file, &changed)?.0)
+}
+
 /// Replaces the file's contents atomically. The file keeps its owner and mode, and a symbolic link to it stays a link.
 pub fn replace(file: &Path, text: &str) -> io::Result<()> {
     atomic_file::rewrite(file, text.as_bytes())

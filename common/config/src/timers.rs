@@ -1,5 +1,7 @@
 //! Checks `[timers]`: the length of a Raft tick, and the timeouts.
 
+use std::time::Duration;
+
 use crate::document::Document;
 use crate::{Timers, raw};
 
@@ -32,4 +34,35 @@ pub(crate) fn check(document: &Document, raw: &raw::Timers) -> Timers {
         document.report(document.expected(key, what, timers.election_ticks));
     }
     timers
+}
+
+#[doc(hidden)]
+impl Timers {
+    /// This election timeout outlasts the usual pauses of a virtual machine. It stays below the ten seconds after which
+    /// systemd's watchdog ends the daemon.
+    pub const FOR_VIRTUAL_MACHINES: Duration = Duration::from_secs(8);
+    /// A PBX that restores its calls loses little by a needless failover, and more by a slow one.
+    pub const FOR_RESTORED_CALLS: Duration = Duration::from_secs(3);
+
+    /// Returns how long the active node may be silent before it is replaced.
+    pub fn election_timeout(&self) -> Duration {
+        self.tick * self.election_ticks
+    }
+
+    /// Returns these timers with this election timeout. A disk may then stall a little longer than a machine may pause.
+    #[must_use]
+    pub fn with_election_timeout(&self, timeout: Duration) -> Self {
+        let ticks = timeout.as_millis().div_ceil(self.tick.as_millis());
+        let margin = Duration::from_secs(2);
+        let mut disk_stall = timeout + margin;
+        if self.disk_stall > self.election_timeout() + margin {
+            // The operator has raised it for slow disks.
+            disk_stall = disk_stall.max(self.disk_stall);
+        }
+        Self {
+            election_ticks: ticks.try_into().unwrap_or(u32::MAX),
+            disk_stall,
+            ..self.clone()
+        }
+    }
 }

@@ -80,6 +80,9 @@ fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
     if let Some(node) = cluster.isolated() {
         return format!("{} does not serve, and reaches no other node", node.name);
     }
+    if let Some(name) = starting_node(cluster) {
+        return format!("{NO_SERVICE} while {name} starts the PBX");
+    }
     let has_address = |node: &&Node<'_>| match cluster.status.vip.as_str() {
         "" => node.role == Role::Active,
         _ => node.holds_vip(),
@@ -120,6 +123,23 @@ fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
     } else {
         format!("a part of the PBX runs on {name}, but calls may fail")
     }
+}
+
+/// Returns the active node if no unit that calls need is up there yet, and nothing has gone wrong with their start.
+fn starting_node<'a>(cluster: &Cluster<'a>) -> Option<&'a str> {
+    let node = cluster.active()?;
+    let critical = || {
+        node.agent()
+            .into_iter()
+            .flat_map(|agent| &agent.units)
+            .filter(|unit| !unit.non_critical)
+    };
+    let is_starting = critical().any(|unit| unit.state() == UnitState::Starting);
+    let has_fault = critical().any(|unit| matches!(unit.state(), UnitState::Failed | UnitState::Unhealthy));
+    let is_last_up = critical()
+        .next_back()
+        .is_some_and(|last| parts(last).any(|part| part.state() == UnitState::Healthy));
+    (is_starting && !has_fault && !is_last_up).then_some(node.name)
 }
 
 /// Returns a unit and its services.

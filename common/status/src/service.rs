@@ -212,7 +212,7 @@ impl Review<'_> {
         } else if is_in_transition {
             Problem::new(id, summary)
                 .severity(severity)
-                .advice("Wait. The unit's timeouts are in the configuration.")
+                .advice("Wait. Holdfast steps in if this takes too long.")
                 .passing()
         } else {
             Problem::new(id, summary)

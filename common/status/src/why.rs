@@ -101,7 +101,8 @@ impl Explanation {
         let source =
             (self.known_to.iter()).map(|node| format!("No leader answers, so this is only what {node} knows."));
         let mut lines = Vec::from_iter(source.chain([self.reason(&decision), String::new()]));
-        let width = self.names.iter().map(String::len).max().unwrap_or(0);
+        let width = self.names.iter().map(String::len).fold("NODE".len(), usize::max);
+        lines.push(format!("  {:width$}  {:6}  {:8}  REASONS", "NODE", "ROLE", "GRADE"));
         for node in Node::ALL {
             let grade = match self.is_silent(node) {
                 true => "unknown",

@@ -74,8 +74,8 @@ pub struct Recordings {
     kernel: OnceLock<Weak<Kernel>>,
     deadline_ms: u64,
     rules: Mutex<RecordingRules>,
-    /// The `[classes]` rules that set the class `recordings`, and the rules for paths below those directories.
-    classes: Vec<ClassRule>,
+    /// Only its classes are used, which may change.
+    options: Options,
     aliases: Aliases,
     names: Names,
     changes: Mutex<Changes>,
@@ -110,8 +110,6 @@ impl Recordings {
         (orphans, forgotten): (Arc<Orphans>, Sender<Ino>),
         options: &Options,
     ) -> Self {
-        let roots = || options.classes.iter().filter(|rule| rule.class == Class::Recordings);
-        let matters = |rule: &&ClassRule| roots().any(|root| rule.path.starts_with(&root.path));
         Self {
             backend,
             open_files,
@@ -120,7 +118,7 @@ impl Recordings {
             kernel: OnceLock::new(),
             deadline_ms: u64::try_from(options.deadline.as_millis()).unwrap_or(u64::MAX),
             rules: Mutex::new(options.recordings),
-            classes: options.classes.iter().filter(matters).cloned().collect(),
+            options: options.clone(),
             aliases: Aliases::default(),
             names: Names::default(),
             changes: Mutex::default(),
@@ -185,7 +183,10 @@ impl Recordings {
     /// Returns the inodes that are now at the `[classes]` paths for recordings, each with its configured class.
     pub fn configured(&self) -> Result<HashMap<Ino, Class>, Failure> {
         let mut found = HashMap::new();
-        for rule in &self.classes {
+        let classes = self.options.current_classes();
+        let roots = || classes.iter().filter(|rule| rule.class == Class::Recordings);
+        let matters = |rule: &&ClassRule| roots().any(|root| rule.path.starts_with(&root.path));
+        for rule in classes.iter().filter(matters) {
             found.extend(class::resolve(&*self.backend, &rule.path)?.map(|ino| (ino, rule.class)));
         }
         Ok(found)

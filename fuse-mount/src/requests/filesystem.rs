@@ -248,7 +248,7 @@ impl<B: Backend> Filesystem for ActiveFilesystem<B> {
     ) {
         let (caller, name, mode) = (caller(req, umask), bytes(name), libc::S_IFDIR | mode & 0o7777);
         let parent = ino(parent);
-        let rules = Arc::clone(&self.dispatcher.options.classes);
+        let rules = self.dispatcher.options.current_classes();
         let named = name.clone();
         let find = move |dispatcher: &Arc<Dispatcher<B>>| class::of_new(&*dispatcher.backend, &rules, parent, &named);
         let deadline_ms = self.dispatcher.deadline_ms();

@@ -38,12 +38,15 @@ mod unit_check;
 
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::doctor::named_files::machine_bound_files;
+    pub use crate::doctor::site::{Lack, is_virtual_machine, lacks};
     pub use crate::migrate::named_files::{Common, Need, is_shared};
     pub use crate::pbx::{
         is_working, obstacle_to_start, obstacle_to_start_of, surveyed_status, wait_until_running, wait_until_stopped,
     };
-    pub use crate::profile::{CERTBOT, Directories, Profile};
+    pub use crate::profile::{CERTBOT, Directories, Profile, update};
     pub use crate::recover::{Dialogue, Recovery, describe_last_heard};
+    pub use crate::unit_check::probe;
 }
 
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use holdfast_config::Config;
 use holdfast_proto::control::control_client::ControlClient;
-use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest};
+use holdfast_proto::control::{ClusterStatus, ClusterStatusRequest, SharedFile};
 use holdfast_proto::recordings::retention_client::RetentionClient;
 use holdfast_proto::recordings::{ExpiryPolicy, ReviewRequest, Reviewed};
 use holdfast_proto::setup::host_client::HostClient;
@@ -77,6 +77,29 @@ impl Nodes<'_> {
             })
             .await?;
         Ok(answer.into_inner().notes)
+    }
+
+    /// Writes files next to the node's configuration. Returns a sentence about where it keeps the previous ones.
+    #[doc(hidden)]
+    pub async fn replace_files(&self, node: usize, files: Vec<SharedFile>) -> Result<Vec<String>> {
+        // An older release would ignore the flag, and refuses the empty configuration instead.
+        let request = MigrateRequest {
+            files,
+            only_update_profile: true,
+            ..MigrateRequest::default()
+        };
+        self.equip(node, request).await
+    }
+
+    /// Stops and disables the node's services that become units in this future configuration.
+    #[doc(hidden)]
+    pub async fn stop_new_services(&self, node: usize, text: String) -> Result<()> {
+        let request = MigrateRequest {
+            text,
+            only_update_profile: true,
+            ..MigrateRequest::default()
+        };
+        self.equip(node, request).await.map(drop)
     }
 
     pub(crate) async fn equipment(&self, node: usize) -> Result<Equipment> {

@@ -1,6 +1,7 @@
-//! Runs a unit's `check_command` for `holdfast migrate` and `holdfast doctor`.
+//! Runs the units' `check_command` and probes for `holdfast migrate`, `holdfast config update` and `holdfast doctor`.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_config::{Config, Unit, defaults};
@@ -39,6 +40,28 @@ pub(crate) fn run(config: &Config, unit: &Unit, future_files: &[SharedFile]) -> 
         .collect())
 }
 
+/// Runs the critical units' probes against the running PBX. `text` is the future configuration.
+pub fn probe(future: &Config, text: &str, future_files: &[SharedFile]) -> Result<()> {
+    let copy = tempfile::tempdir()?;
+    files::install(copy.path(), future_files, &mut Vec::new())?;
+    let mut text = text.to_owned();
+    for file in future_files {
+        let installed = Path::new(defaults::CONFIG_FILE).with_file_name(&file.path);
+        let in_copy = copy.path().join(&file.path);
+        text = text.replace(&*installed.to_string_lossy(), &in_copy.to_string_lossy());
+    }
+    let config = crate::install::file("future.toml", 0o600, text);
+    files::install(copy.path(), std::slice::from_ref(&config), &mut Vec::new())?;
+    let longest = future.units.iter().map(|unit| unit.health_timeout).sum::<Duration>() + ANSWER_WITHIN;
+    let mut agent = Program::new(
+        std::env::current_exe()?.with_file_name("vip-agent"),
+        Limit::Total(longest),
+    );
+    agent.named("a probe").env("RUST_BACKTRACE", "0");
+    agent.arg("--probe").arg("--config").arg(copy.path().join(&config.path));
+    Ok(agent.output().map(drop)?)
+}
+
 /// Describes what a migration changes in the units' services, and what the operator must change in the PBX.
 pub(crate) fn describe_changes(future: &Config, future_files: &[SharedFile]) -> Vec<String> {
     let mut lines = Vec::new();
@@ -46,13 +69,10 @@ pub(crate) fn describe_changes(future: &Config, future_files: &[SharedFile]) -> 
         let name = &unit.name;
         if !unit.drop_in.is_empty() {
             lines.push(format!(
-                "\nUntil `holdfast leave`, the service of unit {name} gets these settings:"
+                "Until `holdfast leave`, the service of unit {name} gets these settings:"
             ));
-            lines.extend(
-                unit.drop_in
-                    .lines()
-                    .map(|line| format!("  {}", escape::printable(line))),
-            );
+            let settings = unit.drop_in.lines().filter(|line| !line.starts_with(['#', '[']));
+            lines.extend(settings.map(|line| format!("  {}", escape::printable(line))));
         }
         match run(future, unit, future_files) {
             Ok(found) if found.is_empty() => {}

@@ -11,6 +11,7 @@ use holdfast_admin::procedures::restart::{NAME, Restart};
 use holdfast_config::{Config, defaults};
 use holdfast_daemon::report;
 use holdfast_daemon::report::view::Cluster;
+use holdfast_proto::control::ClusterStatus;
 
 use crate::escape::printable;
 use crate::idle::WhenIdle;
@@ -56,22 +57,37 @@ impl Command {
             dry_run,
             config,
         } = self;
-        let (config, screen) = (holdfast_config::load(&config)?, Screen::default());
-        let flags = Flags { dry_run, yes: false };
         let restart = Restart {
             all,
             when_idle: idle.when_idle,
             deadline: idle.deadline,
             timeout,
         };
-        let ended = restart.run(&screen.context_at(NAME, config.file.clone(), config.socket.clone(), flags)?);
-        if ended.map_err(|error| anyhow!("{error:#}\nSee `holdfast status`, then repeat the command."))? == Ended::Done
-        {
-            say("Every node runs its installed package and configuration.")?;
-            local::run(summarize(&config))?;
-        }
-        Ok(())
+        run(&restart, &holdfast_config::load(&config)?, dry_run)
     }
+}
+
+/// Does what `holdfast cluster restart` does without options.
+pub(crate) fn restart_outdated(config: &Config) -> Result<()> {
+    let restart = Restart {
+        all: false,
+        when_idle: false,
+        deadline: None,
+        timeout: Duration::from_secs(600),
+    };
+    run(&restart, config, false)
+}
+
+fn run(restart: &Restart, config: &Config, dry_run: bool) -> Result<()> {
+    let screen = Screen::default();
+    let flags = Flags { dry_run, yes: false };
+    let ended = restart.run(&screen.context_at(NAME, config.file.clone(), config.socket.clone(), flags)?);
+    let advice = "See `holdfast status`, then run `holdfast cluster restart` again.";
+    if ended.map_err(|error| anyhow!("{error:#}\n{advice}"))? == Ended::Done {
+        say("Every node runs its installed package and configuration.")?;
+        local::run(summarize(config))?;
+    }
+    Ok(())
 }
 
 /// Prints each node's version, the problems and the verdict.
@@ -80,9 +96,14 @@ pub(crate) async fn summarize(config: &Config) -> Result<()> {
     for node in Cluster::of(&status).nodes {
         say(&printable(&format!("  {}  {}", node.name, node.version())))?;
     }
-    let assessment = report::assess(&status);
+    show_verdict(&status)
+}
+
+/// Prints the problems and the verdict.
+pub(crate) fn show_verdict(status: &ClusterStatus) -> Result<()> {
+    let assessment = report::assess(status);
     for problem in &assessment.problems {
         say(&format!("[{}] {}", problem.id, problem.summary))?;
     }
-    Ok(say(&report::headline(&status, &assessment))?)
+    Ok(say(&report::headline(status, &assessment))?)
 }

@@ -112,7 +112,7 @@ Example:
     Join(node::Join),
     /// Restart the cluster from this node's replica after both other nodes are permanently lost
     Recover(recover::Recover),
-    /// Validate the configuration, compare it between the nodes, or apply it to all of them
+    /// Validate, compare or apply the configuration, update its profile, or change the timers
     #[command(subcommand, after_help = "Example:\n  holdfast config validate")]
     Config(Config),
     /// Check this machine, its disk and its network, and say what to change
@@ -182,6 +182,8 @@ pub enum Config {
     /// probes, alerts and the web page restart nothing.
     #[command(after_help = "Examples:\n  holdfast config apply --dry-run\n  holdfast config apply")]
     Apply(configure::Apply),
+    Update(configure::UpdateProfile),
+    Timers(configure::SetTimers),
 }
 
 impl Command {
@@ -219,6 +221,8 @@ impl Command {
             Self::Clear(target) => operate::clear(&target)?,
             Self::Config(Config::Diff(diff)) => return Ok(diff.run()?),
             Self::Config(Config::Apply(apply)) => return Ok(apply.run()?),
+            Self::Config(Config::Update(update)) => update.run()?,
+            Self::Config(Config::Timers(timers)) => timers.run()?,
             Self::Doctor(doctor) => return Ok(doctor.run()?),
             Self::Generate(generate) => generate.run()?,
             Self::Config(Config::Validate { file, config, strict }) => {
@@ -237,6 +241,7 @@ impl Command {
         use crate::backup::Backup;
         match self {
             Self::Setup(_) | Self::Join(_) | Self::Migrate(_) | Self::Leave(_) | Self::Cluster(_) => true,
+            Self::Config(config) => matches!(config, Config::Update(_) | Config::Timers(_)),
             Self::Backup(backup) => matches!(backup, Backup::Setup(_) | Backup::Restore(_)),
             Self::Drill(drill) => drill.all,
             Self::Pbx(pbx) => matches!(pbx, operate::Pbx::RestartWhen { name: None, .. }),

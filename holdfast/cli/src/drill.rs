@@ -14,8 +14,8 @@ use crate::procedure::{Flags, Screen};
 
 /// Make the active node fail on purpose, and report each phase of the failover. This interrupts calls
 ///
-/// The active node syncs a marker file and then ignores the other nodes, as if its link were cut. They elect a new
-/// active node, which starts the PBX and reads the marker. The former active node kills its PBX and becomes a standby.
+/// The active node syncs a test file and then ignores the other nodes, as if its link were cut. They elect a new
+/// active node, which starts the PBX and reads that file. The former active node kills its PBX and becomes a standby.
 /// The drill is refused unless a standby is ready and both standbys are reachable. It passes only if the PBX then
 /// answers at the VIP, as far as a standby can see that, and listens on the same TCP ports as before.
 ///

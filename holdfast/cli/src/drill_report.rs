@@ -34,7 +34,7 @@ pub(crate) fn to_text(result: &DrillResult) -> String {
     for (name, ms) in timeline(result) {
         let what = match name {
             "detected" => "failure detected",
-            "lease" => "elected, lease held",
+            "lease" => "standby elected",
             "mounted" => "file system mounted",
             "vip" => "VIP added",
             "units" => "PBX healthy",
@@ -47,13 +47,13 @@ pub(crate) fn to_text(result: &DrillResult) -> String {
     if let Some(silence) = result.silence_ms.map(words::seconds) {
         let _ = writeln!(
             text,
-            "Phones had no answer for {silence}, from the end of the old lease until the PBX was healthy."
+            "Phones had no answer for {silence}, from the loss of the VIP until the PBX was healthy."
         );
     }
     text += match result.marker_survived {
-        Some(true) => "The synced marker survived.\n",
-        Some(false) => "The synced marker was LOST.\n",
-        None => "The synced marker could not be read.\n",
+        Some(true) => "The test file survived.\n",
+        Some(false) => "The test file was LOST.\n",
+        None => "The test file could not be read.\n",
     };
     let DrillResult { from, to, failure, .. } = result;
     let _ = if failure.is_empty() {

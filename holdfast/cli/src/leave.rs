@@ -69,7 +69,8 @@ impl Leave {
             let kept = directories.flat_map(|it| Vec::from_iter(replaced_names(&it).take_while(|it| it.exists())));
             if let kept @ [_, ..] = &Vec::from_iter(kept.map(escape::path))[..] {
                 say(&format!(
-                    "What this server had as a standby is not used any more. Once the PBX works, delete {}.",
+                    "This server's own directories, which were hidden under the replicated ones, have been renamed. The PBX \
+                     does not use them. Once it works, delete {}.",
                     words::list(kept)
                 ))?;
             }

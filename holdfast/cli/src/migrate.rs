@@ -1,15 +1,16 @@
 //! `holdfast migrate`: turns the arguments into the future configuration, and prints what is left for the operator.
 
-mod discovery;
+pub(crate) mod discovery;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_admin::migrate::{Data, jobs, projects};
+use holdfast_admin::nodes::Nodes;
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links};
 use holdfast_admin::{import, internal};
@@ -22,7 +23,7 @@ use holdfast_host::shell_line;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_system::mounts::Mount;
 
-use self::discovery::Discovery;
+use self::discovery::{Discovery, Questions};
 use crate::init::{Placeholders, Profile, addresses, parse};
 use crate::output::say;
 use crate::procedure::{Flags, Screen, ensure_session_survives};
@@ -117,6 +118,23 @@ fn parse_units(config: &Config, template: &str) -> Result<Vec<Unit>> {
         .units)
 }
 
+/// Returns the command that deletes these directories. Many are found by their names, unless the same pattern could also
+/// match a link or a mount.
+fn removal_command(directories: &[&PathBuf], may_use_pattern: bool) -> Vec<String> {
+    let remove = ["rm", "-r", "--one-file-system"].map(str::to_owned);
+    if directories.len() <= 4 || !may_use_pattern {
+        return remove.into_iter().chain(directories.iter().map(escape::path)).collect();
+    }
+    let parents: BTreeSet<&Path> = directories.iter().filter_map(|directory| directory.parent()).collect();
+    let pattern = format!("*{}", holdfast_host::SET_ASIDE);
+    let mut words = vec!["find".to_owned()];
+    words.extend(parents.into_iter().map(escape::path));
+    words.extend(["-maxdepth", "1", "-type", "d", "-name", &pattern, "-exec"].map(str::to_owned));
+    words.extend(remove);
+    words.extend(["{}", "+"].map(str::to_owned));
+    words
+}
+
 /// Tells the operator when and how to delete the directories that were set aside.
 fn old_data_advice(data: &Data) -> String {
     let kept = Vec::from_iter(data.directories().iter().map(|it| aside(it)));
@@ -129,8 +147,7 @@ fn old_data_advice(data: &Data) -> String {
     let (plain, others): (Vec<_>, Vec<_>) = kept.iter().filter(|it| it.exists()).partition(is_plain);
     let mut text = "Its old data stays as a way back until a drill has passed and you have a backup.".to_owned();
     if !plain.is_empty() {
-        let command = ["rm", "-r", "--one-file-system"].map(str::to_owned).into_iter();
-        let words = Vec::from_iter(command.chain(plain.into_iter().map(escape::path)));
+        let words = removal_command(&plain, others.is_empty());
         text += &format!(
             " Then delete it, also on other servers that have it:\n  {}",
             shell_line(&words)
@@ -186,6 +203,7 @@ impl Migrate {
                 )?),
             };
         }
+        self.pbx.profile.into_iter().for_each(Profile::note_ambiguity);
         self.profile = self
             .pbx
             .profile
@@ -253,8 +271,13 @@ impl Migrate {
         jobs::warning(data.directories())
             .iter()
             .try_for_each(|line| say(line))?;
+        let config = holdfast_config::load(&self.config)?;
+        let status = local::run(Nodes(&config).status(config.this))?;
+        for lack in internal::lacks(&config, Some(&status)) {
+            say(&format!("{} {}", lack.what, lack.advice))?;
+        }
         say("Make a test call, then test a failover with `holdfast drill`.")?;
-        local::run(cluster::summarize(&config))
+        cluster::show_verdict(&status)
     }
 
     /// Returns the template of the `[[unit]]` tables.
@@ -292,7 +315,11 @@ impl Migrate {
         Discovery {
             units,
             profile: self.profile.as_ref(),
-            is_scripted: self.yes || self.dry_run,
+            questions: if self.yes || self.dry_run {
+                Questions::OnlyAtTerminal
+            } else {
+                Questions::Asked
+            },
         }
     }
 
@@ -356,7 +383,8 @@ impl Migrate {
         ensure_session_survives(vip)?;
         let placeholders = Placeholders::new(vip, data.mount(config), self.public_address)?;
 
-        let text = format!("{with_classes}\n{}", placeholders.fill(&self.units()?));
+        let units = self.units()?;
+        let text = format!("{with_classes}\n{}", placeholders.fill(&units));
         let values = [
             ("mount", "path", &*data.mount(config).to_string_lossy()),
             ("vip", "address", &format!("{vip}/{prefix}")),
@@ -401,13 +429,15 @@ impl Migrate {
         if self.profile.as_ref().is_some_and(internal::Profile::repairs_recordings) {
             text = edit::with_flag(&config.file, &text, "recordings", "repair_after_failover")?.0;
         }
-        let files = self
-            .profile
-            .as_ref()
-            .map(|it| it.files(&|text| placeholders.fill(text)));
+        let mut files = Vec::new();
+        if let Some(profile) = &self.profile {
+            let fill = |text: &str| placeholders.fill(text);
+            files.extend(profile.files(&fill));
+            files.push(profile.record(&units, &fill).to_file());
+        }
         Ok(MigrateRequest {
             text: discovery.complete(&config.file, text)?,
-            files: files.unwrap_or_default(),
+            files,
             ..MigrateRequest::default()
         })
     }

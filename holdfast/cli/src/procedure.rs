@@ -190,6 +190,7 @@ impl Console for Screen {
     }
 
     fn confirm(&self, question: &str) -> Result<bool> {
+        self.clear_progress();
         question::confirm(question)
     }
 

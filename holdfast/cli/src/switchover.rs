@@ -19,6 +19,9 @@ pub struct Switchover {
     /// Switch over even if the standby has a worse grade; see `holdfast why`
     #[arg(long)]
     force: bool,
+    /// Has no effect, because the command does not ask
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     idle: WhenIdle,
     #[command(flatten)]

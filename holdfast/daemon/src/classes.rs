@@ -44,7 +44,8 @@ pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
     }
     given.sort_by(|one, other| one.path.cmp(&other.path));
     let mut configured = Vec::new();
-    for (rule, found) in local.config.classes.iter().zip(rules(&local.config).iter()) {
+    let current = local.live.now();
+    for (rule, found) in current.config.classes.iter().zip(rules(&current.config).iter()) {
         let is = match at(store, &found.path) {
             Ok(class) => class.name().to_owned(),
             Err(ReadError::Refused(_)) => String::new(),

@@ -190,7 +190,7 @@ impl Run {
             }
         };
         self.say(format!(
-            "{from} has synced a marker and is now cut off from the other nodes."
+            "{from} has written a test file and is now cut off from the other nodes."
         ));
         if let Err(why) = self.follow(term, isolated_ms).await {
             self.result.failure = why;
@@ -198,9 +198,9 @@ impl Run {
         let survived = self.verify_marker().await;
         self.result.marker_survived = survived.as_ref().ok().copied();
         match survived {
-            Ok(false) => self.result.failure = "the synced marker is missing or has changed".into(),
+            Ok(false) => self.result.failure = "the test file is missing or has changed".into(),
             Err(why) if self.result.failure.is_empty() => {
-                self.result.failure = format!("cannot read the marker: {why}");
+                self.result.failure = format!("cannot read the test file: {why}");
             }
             Ok(true) | Err(_) => {}
         }

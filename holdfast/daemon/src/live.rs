@@ -1,10 +1,13 @@
 //! The parts of the configuration that the daemon reloads while it runs: the nodes' addresses and priorities, the
 //! certificates, and the settings for recordings. The rest of `Current::config` keeps the values from the daemon's
-//! start, except that a daemon without a VIP and units can adopt them once.
+//! start, except for the classes, which `holdfast config apply` changes, and that a daemon without a VIP and units can adopt
+//! them once.
 
 use anyhow::{Context as _, bail};
 use holdfast_config::tls_files::{End, first_end};
 use holdfast_config::{Cluster, Config, Node, edit, settings, text};
+use holdfast_fuse_mount::SharedClasses;
+use holdfast_host::profiles;
 use holdfast_proto::control::{Member, Members};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::internal::RetiredKeys;
@@ -37,6 +40,8 @@ pub(crate) struct Live {
     /// The fingerprint of the key with which each peer has called from its configured address, by its name.
     callers: Mutex<BTreeMap<String, String>>,
     adopted: OnceLock<Arc<Config>>,
+    /// The mount's copy of `Current::config.classes`.
+    pub(crate) classes: SharedClasses,
     pub(crate) remote: RemoteLink,
 }
 
@@ -60,6 +65,8 @@ pub(crate) struct Current {
     pub(crate) edited: Option<Config>,
     /// Fingerprints of the shared tables that take effect without a restart, for comparison with those of the peers.
     pub(crate) fingerprints: Vec<(String, String)>,
+    /// The site's profile, if this program has another version of it.
+    pub(crate) changed_profile: Option<String>,
 }
 
 /// Returns a name and a fingerprint for each of `[alerts]`, `[recordings]` and `[archive]`. Each name includes the
@@ -84,7 +91,14 @@ fn fingerprints(config: &Config) -> Vec<(String, String)> {
 type Stamp = Vec<Option<(u64, i64, i64, u64)>>;
 
 fn stamp(config: &Config) -> Stamp {
-    let files = [&config.file, &config.tls.ca, &config.tls.cert, &config.tls.key];
+    let profile = config.file.with_file_name(profiles::RECORD_FILE);
+    let files = [
+        &config.file,
+        &config.tls.ca,
+        &config.tls.cert,
+        &config.tls.key,
+        &profile,
+    ];
     let of = |file: &&std::path::PathBuf| {
         let seen = std::fs::metadata(file).ok()?;
         Some((seen.ino(), seen.ctime(), seen.ctime_nsec(), seen.len()))
@@ -95,7 +109,10 @@ fn stamp(config: &Config) -> Stamp {
 impl Current {
     fn load(config: Config, cluster: Cluster, retired: RetiredKeys) -> anyhow::Result<Self> {
         let files = &config.tls;
+        // `holdfast config update` reports a record that cannot be read.
+        let profile = profiles::Record::read(&config.file).ok().flatten();
         Ok(Self {
+            changed_profile: profile.and_then(|record| record.changed_profile().map(str::to_owned)),
             tls: Tls::load_with_retired(&files.ca, &files.cert, &files.key, retired)?,
             certificate_end: first_end(files),
             edited: None,
@@ -165,6 +182,8 @@ impl Live {
     pub(crate) fn new(config: Config) -> anyhow::Result<Self> {
         let seen = Mutex::new(stamp(&config));
         let cluster = config.cluster.clone();
+        let classes = SharedClasses::default();
+        classes.set(crate::classes::rules(&config));
         let retired = RetiredKeys::default();
         retired.set(register_file::retired_keys(&config.store.path));
         let (now, _) = watch::channel(Arc::new(Current::load(config, cluster, retired)?));
@@ -176,6 +195,7 @@ impl Live {
             adopting: AtomicBool::new(false),
             callers: Mutex::default(),
             adopted: OnceLock::new(),
+            classes,
             remote: RemoteLink::default(),
         })
     }
@@ -201,6 +221,29 @@ impl Live {
         let mut next = Current::load(config.clone(), before.cluster.clone(), before.tls.retired.clone())?;
         next.edited = Some(file.clone());
         self.adopted.get_or_init(|| config.into());
+        self.now.send_replace(Arc::new(next));
+        Ok(())
+    }
+
+    /// Puts the file's classes into effect. An edit alone does not, because it may turn files into recordings that expire.
+    pub(crate) fn adopt_classes(&self) -> anyhow::Result<()> {
+        let mut one_at_a_time = self.seen();
+        self.look_at(&mut one_at_a_time);
+        let before = self.now();
+        let Some(file) = before
+            .edited
+            .as_ref()
+            .filter(|file| file.classes != before.config.classes)
+        else {
+            return Ok(());
+        };
+        let config = Config {
+            classes: file.classes.clone(),
+            ..before.config.clone()
+        };
+        let mut next = Current::load(config, before.cluster.clone(), before.tls.retired.clone())?;
+        next.edited = Some(file.clone());
+        self.classes.set(crate::classes::rules(&next.config));
         self.now.send_replace(Arc::new(next));
         Ok(())
     }

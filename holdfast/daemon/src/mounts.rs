@@ -258,13 +258,23 @@ async fn ensure(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
     mounted
 }
 
+/// Long timers are meant to outlast a pause, so a request must outlast it too. The key for the deadline is each node's own,
+/// which `holdfast config timers` cannot change.
+fn request_deadline(config: &holdfast_config::Config) -> Duration {
+    let election_timeout = config.timers.election_timeout();
+    if election_timeout < holdfast_config::Timers::FOR_RESTORED_CALLS {
+        return config.mount.request_deadline;
+    }
+    config.mount.request_deadline.max(5 * election_timeout)
+}
+
 fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError> {
     let path = &local.config.mount.path;
     match kind {
         MountKind::Active(reign) => {
             let options = Options {
-                deadline: local.config.mount.request_deadline,
-                classes: super::classes::rules(&local.config),
+                deadline: request_deadline(&local.config),
+                changing_classes: Some(local.live.classes.clone()),
                 recordings: super::recordings::rules(&local.live.now().config.recordings),
                 ..Options::default()
             };

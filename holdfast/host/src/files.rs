@@ -4,15 +4,16 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use holdfast_beneath::RootedPath;
-use holdfast_config::{Config, ConfigError, atomic_file, defaults, text};
+use holdfast_config::{Config, ConfigError, atomic_file, defaults, edit, text};
 use holdfast_proto::control::{Configuration, SharedFile};
 
 use crate::SETTINGS_FILE;
-use crate::{access, escape};
+use crate::profiles::RECORD_FILE;
+use crate::{access, compared, escape};
 
 /// `init` and `setup` write one token for the whole cluster into this file.
 pub const WEB_TOKEN: &str = "web.token";
@@ -25,7 +26,7 @@ pub(super) const SYSTEMD: &str = "/etc/systemd/system";
 pub fn configuration(file: &Path) -> Result<Configuration> {
     let (config, monitoring) = holdfast_config::load_with_monitoring(file).map_err(ConfigError::without_secrets)?;
     let directory = config.file.parent().unwrap_or(Path::new("/"));
-    let mut paths = BTreeSet::from([WEB_TOKEN, SETTINGS_FILE].map(|name| directory.join(name)));
+    let mut paths = BTreeSet::from([WEB_TOKEN, SETTINGS_FILE, RECORD_FILE].map(|name| directory.join(name)));
     let named = [
         monitoring.web.map(|web| [web.token_file, web.password_file]),
         monitoring
@@ -124,4 +125,41 @@ pub fn install(directory: &Path, files: &[SharedFile], written: &mut Vec<PathBuf
         }
     }
     Ok(())
+}
+
+/// Writes the files below the configuration's directory, also over existing ones. Returns the directory that keeps those,
+/// if any had other contents.
+#[doc(hidden)]
+pub fn replace(config: &Config, files: &[SharedFile]) -> Result<Option<PathBuf>> {
+    let kept = compared::place_for_replaced(config)?;
+    let mut has_kept = false;
+    for file in files {
+        let is_below = Path::new(&file.path)
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)));
+        ensure!(is_below, "expected a relative path; got {:?}", file.path);
+        let path = config.file.with_file_name(&file.path);
+        let writing = || format!("writing {}", escape::path(&path));
+        if !path.exists() {
+            install(
+                &config.file.with_file_name(""),
+                std::slice::from_ref(file),
+                &mut Vec::new(),
+            )?;
+            continue;
+        }
+        let present = fs::read(&path).with_context(writing)?;
+        if present == file.contents {
+            continue;
+        }
+        let copy = kept.join(path.strip_prefix("/")?);
+        if let Some(parent) = copy.parent() {
+            parent.create_directories(&mut |_| Ok(())).with_context(writing)?;
+        }
+        atomic_file::write(&copy.path(), &present, 0o600).with_context(writing)?;
+        has_kept = true;
+        // This keeps the file's owner and mode.
+        edit::replace(&path, str::from_utf8(&file.contents)?).with_context(writing)?;
+    }
+    Ok(has_kept.then(|| kept.path()))
 }

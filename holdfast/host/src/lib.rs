@@ -29,6 +29,8 @@ mod old_data;
 pub mod paths;
 pub mod preflight;
 pub mod procedures;
+#[doc(hidden)]
+pub mod profiles;
 mod restore_marker;
 pub mod services;
 pub mod survey;

@@ -11,7 +11,7 @@ use holdfast_fuse_mount::occupant;
 use holdfast_proto::setup::MigrateRequest;
 use holdfast_proto::software::ImageRequest;
 
-use super::{files, likeness, local_directories, mounts, services};
+use super::{files, likeness, local_directories, mounts, profiles, services};
 use crate::escape;
 pub use crate::local_directories::list;
 pub use crate::old_data::{aside, is_occupied};
@@ -41,9 +41,28 @@ fn missing_links(running: &Config, future: &Config) -> Vec<PathBuf> {
         .collect()
 }
 
+/// This node's part in `holdfast config update`. Returns a sentence about where it keeps the files that it has replaced.
+fn update_profile(running: &Config, request: &MigrateRequest) -> Result<Vec<String>> {
+    if !request.text.is_empty() {
+        let future = holdfast_config::parse_without_keys(&running.file, &request.text)?;
+        // The daemon's own configuration has the units of its start.
+        let present = holdfast_config::load_without_keys(&running.file)?;
+        let mut added = own_units(running, &future).to_vec();
+        added.retain(|unit| present.units.iter().all(|known| known.control != unit.control));
+        services::take_over(&added)?;
+    }
+    let kept = files::replace(running, &request.files)?;
+    Ok(Vec::from_iter(kept.map(|kept| {
+        format!("The previous files are in {}.", escape::path(kept))
+    })))
+}
+
 /// Gives this server the files and settings that the future configuration needs. Returns a sentence about each change,
 /// the container images that still have to be copied, and the name of the node to copy them from.
 pub fn equip(running: &Config, request: &MigrateRequest) -> Result<(Vec<String>, Vec<ImageRequest>, String)> {
+    if request.only_update_profile {
+        return Ok((update_profile(running, request)?, Vec::new(), String::new()));
+    }
     let future = holdfast_config::parse_without_keys(&running.file, &request.text)?;
     let source = future.cluster.nodes[future.this].name.clone();
     let mut notes = crate::survey::prepare_or_warn(&future);
@@ -107,6 +126,9 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
         &text::read(file)?,
         &[("mount", "path", &directory.to_string_lossy())],
     )?;
+    if running.units.is_empty() && !request.dry_run {
+        profiles::remove_superseded(file, &request.files)?;
+    }
     let mut written = Vec::new();
     let found = files::install(&file.with_file_name(""), &request.files, &mut written);
     let found = found.and_then(|()| obstacles(running, &future, request.awaits_equipment));

@@ -87,7 +87,9 @@ pub(crate) fn disable(service: &str) -> Result<()> {
         for name in with_triggers(service)? {
             let is_off = |state: &String| ["inactive", "failed", "disabled", "static"].contains(&state.as_str());
             if !properties(&name, "ActiveState,UnitFileState")?.iter().all(is_off) {
-                systemctl::control(&["disable", "--now"], &[&name])?;
+                // `disable --now` does not stop the service of a SysV script.
+                systemctl::control(&["disable"], &[&name])?;
+                systemctl::control(&["stop"], &[&name])?;
             }
         }
     }

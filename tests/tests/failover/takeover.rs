@@ -113,10 +113,7 @@ fn a_drill_moves_the_role_only_when_it_is_confirmed_and_safe() {
 
     let passed = drill(&second, &[], "yes\n");
     let text = String::from_utf8_lossy(&passed.stdout);
-    assert!(
-        text.contains("The synced marker survived.\nThe drill passed"),
-        "{passed:?}"
-    );
+    assert!(text.contains("The test file survived.\nThe drill passed"), "{passed:?}");
     let (third, pbx) = settled(&lab);
     let listing = third.exec_within(&["ls", "-A", &third.mnt().to_string_lossy()], PATIENCE);
     assert!(!String::from_utf8_lossy(&listing.unwrap().stdout).contains("drill"));

@@ -606,8 +606,8 @@ catalog! {
     }
     UnitStray, UNIT_STRAY = "unit-stray", Pbx, Alarm {
         text: "The unit ran on a standby.",
-        advice: "It was killed. If it comes back, disable what starts it: a systemd unit or a container's restart \
-            policy.",
+        advice: "It was killed. If it comes back, disable what starts it, such as a script or a container's \
+            restart policy. Leave a service enabled that Holdfast has enabled.",
         findings: {
             PbxNotStopped = 32: Unable, STANDBY, [], "its units are not known to be stopped";
         }
@@ -786,6 +786,11 @@ catalog! {
         text: "The file was edited, and the change is not in effect.",
         advice: "[Apply it](operations.md#change-the-configuration), or undo the edit.",
         marks: [OfChange],
+    }
+    ProfileChanged, PROFILE_CHANGED = "profile-changed", Host, Info {
+        text: "The package has another version of the site's profile.",
+        advice: "Run `holdfast config update` on the active node. It shows the differences, and asks.",
+        marks: [NoObjection],
     }
     RestartPending, RESTART_PENDING = "restart-pending", Host, Info {
         text: "A package is installed, but the node still runs the previous programs.",

@@ -7,8 +7,11 @@ use serde_json::{Value, json};
 use crate::words::count;
 
 const COLUMNS: usize = 100;
-/// The warnings of this check say nothing about whether the node works, so they do not count in the verdict.
+/// The width of the problems that other commands print among their own lines.
+const COLUMNS_IN_COMMAND: usize = 80;
+/// The warnings of these two checks say nothing about whether the node works, so they do not count in the verdict.
 pub(super) const SECURITY: Check = Check("security");
+pub(super) const SITE: Check = Check("site");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -74,7 +77,9 @@ pub struct Report {
 
 impl Report {
     fn counted(&self) -> impl Iterator<Item = &Finding> {
-        self.findings.iter().filter(|finding| finding.check != SECURITY.0)
+        self.findings
+            .iter()
+            .filter(|finding| ![SECURITY.0, SITE.0].contains(&finding.check))
     }
 
     pub fn count(&self, status: Status) -> u64 {
@@ -85,10 +90,14 @@ impl Report {
     pub fn problems(&self) -> String {
         let mut report = self.clone();
         report.findings.retain(|finding| finding.status >= Status::Warning);
-        report.text().trim_start().to_owned()
+        report.wrapped(COLUMNS_IN_COMMAND).trim_start().to_owned()
     }
 
     pub fn text(&self) -> String {
+        self.wrapped(COLUMNS)
+    }
+
+    fn wrapped(&self, columns: usize) -> String {
         let mut text = String::new();
         for finding in &self.findings {
             let status = match finding.status {
@@ -99,7 +108,7 @@ impl Report {
             };
             let head = format!("{status:<8} {:<13} ", finding.check);
             let indent = " ".repeat(head.len());
-            let options = textwrap::Options::new(COLUMNS)
+            let options = textwrap::Options::new(columns)
                 .break_words(false)
                 .word_splitter(textwrap::WordSplitter::NoHyphenation)
                 .subsequent_indent(&indent);
@@ -114,10 +123,13 @@ impl Report {
             0 => "no problems".to_owned(),
             _ => format!("{} and {}", count(failed, "failure"), count(warnings, "warning")),
         };
-        let also = match self.findings.len() - self.counted().count() {
-            0 => String::new(),
-            more => format!(" It has {} about security.", count(more as u64, "warning")),
-        };
+        let mut also = String::new();
+        for (check, topic) in [(SECURITY, "security"), (SITE, "what the site lacks")] {
+            let more = self.findings.iter().filter(|finding| finding.check == check.0).count();
+            if more > 0 {
+                also += &format!(" It has {} about {topic}.", count(more as u64, "warning"));
+            }
+        }
         text + &format!("\n{subject} has {verdict}.{also}\n")
     }
 

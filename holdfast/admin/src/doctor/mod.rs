@@ -8,12 +8,13 @@ mod disk;
 mod docker;
 mod finding;
 mod mtu;
-mod named_files;
+pub(crate) mod named_files;
 mod network;
 mod node;
 mod redact;
 mod scheduling;
 mod security;
+pub(crate) mod site;
 mod system;
 mod timers;
 mod units;
@@ -30,9 +31,27 @@ pub use node::Node;
 /// Runs every check. `store_path` overrides the configured one, and `wait` is how long to wait for the peers' doctors.
 pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -> Report {
     let mut report = examine_machine(node, store_path);
-    let (config, findings) = (node.config(), &mut report.findings);
+    report.findings.extend(examine_in_cluster(node, wait).await);
+    report.findings.extend(security::check_ca_key(node));
+    report.findings.extend(site::check(node));
+    report
+}
+
+/// Runs the checks that `holdfast setup` has not made before it began, and leaves out the advice that it gives itself.
+#[doc(hidden)]
+pub async fn examine_after_setup(node: &Node) -> Report {
+    Report {
+        node: node
+            .config()
+            .map(|config| config.cluster.nodes[config.this].name.clone()),
+        findings: examine_in_cluster(node, Duration::ZERO).await,
+    }
+}
+
+async fn examine_in_cluster(node: &Node, wait: Duration) -> Vec<finding::Finding> {
+    let config = node.config();
     let surveyed = config.into_iter().flat_map(holdfast_host::survey::of_server);
-    findings.extend(surveyed.map(|it| finding::Check("server").warning(it.what + ".", it.advice)));
+    let mut findings = Vec::from_iter(surveyed.map(|it| finding::Check("server").warning(it.what + ".", it.advice)));
     findings.extend(config.and_then(scheduling::check));
     findings.extend(security::check(node));
     findings.extend(network::check(node, wait).await);
@@ -42,7 +61,7 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
     findings.extend(units::check(node));
     findings.extend(named_files::check(node));
     findings.extend(node.cluster_findings());
-    report
+    findings
 }
 
 /// Runs the checks that need neither the other nodes nor a daemon.

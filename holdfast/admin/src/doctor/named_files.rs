@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use holdfast_config::Config;
+use holdfast_host::files::entries;
 use holdfast_host::migration::{binds, links};
 use holdfast_host::shell_line;
 
 use super::Node;
 use super::finding::Finding;
+use super::site::Lack;
 use super::units::UNITS;
 use crate::migrate::named_files::{Common, is_shared};
 use crate::profile::{Directories, Profile};
@@ -78,10 +80,32 @@ fn review(config: &Config, named: &Directories) -> Vec<Finding> {
             "Add each path to the unit's `requires`, and run `holdfast config apply`. Status then names a server without it.",
         ));
     }
+    findings.extend(machine_bound_files(config, named).map(|lack| UNITS.warning(lack.what, lack.advice)));
     if findings.is_empty() {
         findings.push(UNITS.ok("The files that the PBX's settings name are replicated or compared."));
     }
     findings
+}
+
+/// Names what is replicated although each server needs its own, such as licences. Only the operator has those files.
+pub fn machine_bound_files(config: &Config, named: &Directories) -> Option<Lack> {
+    let bound = binds(&config.units);
+    let is_replicated = |path: &&PathBuf| {
+        let is_kept = config.units.iter().any(|unit| unit.keep_local.contains(path));
+        !is_kept && bound.iter().any(|bind| path.starts_with(bind) && *path != bind)
+    };
+    let has_files = |path: &&PathBuf| entries(path).next().is_some();
+    let paths = BTreeSet::from_iter(named.local.iter().filter(is_replicated).filter(has_files).cloned());
+    (!paths.is_empty()).then(|| Lack {
+        what: format!(
+            "Each server needs its own files in {}, but all have the same.",
+            list(&paths)
+        ),
+        advice:
+            "Install them on each server while it is a standby. Then add each path to the unit's `keep_local`, and run \
+                 `holdfast config apply`."
+                .to_owned(),
+    })
 }
 
 fn list(paths: &BTreeSet<PathBuf>) -> String {

@@ -9,7 +9,11 @@ use super::finding::{Finding, SECURITY};
 
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let exposed = node.review.iter().flat_map(exposure::find);
-    let mut findings = Vec::from_iter(exposed.map(|what| SECURITY.warning(what, exposure::ADVICE)));
+    exposed.map(|what| SECURITY.warning(what, exposure::ADVICE)).collect()
+}
+
+pub(super) fn check_ca_key(node: &Node) -> Vec<Finding> {
+    let mut findings = Vec::new();
     let directory = node.file.with_file_name("");
     let others = node.config().map(|config| config.tls.ca.with_file_name(""));
     let places = std::collections::BTreeSet::from_iter([directory.join("ca"), directory].into_iter().chain(others));

@@ -269,6 +269,16 @@ impl System for Live<'_> {
         self.cx.say(line);
     }
 
+    fn say_briefly(&mut self, line: &str) -> bool {
+        let is_terminal = self.cx.console.shows_progress();
+        if is_terminal {
+            self.cx.console.progress(0, 0, escape::printable(line));
+        } else {
+            self.cx.say(line);
+        }
+        is_terminal
+    }
+
     fn warn_of_interruption(&mut self) -> bool {
         self.cx.console.warn_of_interruption(&self.cx.socket)
     }

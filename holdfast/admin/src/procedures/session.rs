@@ -295,6 +295,7 @@ impl<'a> Session<'a> {
 
     fn conclude(&self, live: &Live<'_>, procedure: &Procedure, outcome: Outcome) -> Result<Ended> {
         let command = &procedure.command;
+        self.cx.console.clear_progress();
         if let (Outcome::Finished | Outcome::Postponed(_), Some(outage)) = (&outcome, live.outage) {
             let seconds = outage.as_secs_f64().round() as u64;
             self.cx

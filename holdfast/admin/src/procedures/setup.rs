@@ -155,7 +155,7 @@ impl Job {
         tokio::select! {
             failure = server.serve(cx.console) => failure,
             waited = Waiter::new(self.expires).run(&config.socket, &show, have_joined) => {
-                waited.map_err(|error| anyhow!("{error}\nThe tokens have expired. Run `holdfast setup` again for new ones."))
+                waited.map_err(|error| anyhow!("{error}\nThe tokens have expired. Run `holdfast setup` again for new ones. If a server has joined but does not answer, run `holdfast doctor` there."))
             }
         }
     }
@@ -189,8 +189,5 @@ fn have_joined(cluster: &Cluster<'_>) -> State {
             .map(|node| node.name),
     );
     let names = words::list(&silent);
-    State::once(
-        silent.is_empty(),
-        format!("no answer from {names}. If that lasts after the join, run `holdfast doctor` there"),
-    )
+    State::once(silent.is_empty(), format!("no answer from {names} yet"))
 }

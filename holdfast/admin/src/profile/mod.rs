@@ -1,19 +1,20 @@
 //! A profile is a directory that describes one PBX. docs/profiles.md has the format. Nothing here knows a particular PBX.
 
-mod built_in;
 mod dependencies;
 mod directories;
+mod mistakes;
 mod odbc;
 #[cfg(test)]
 mod tests;
 pub(crate) mod units;
+pub mod update;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{ClassRule, Config, Unit, text};
-use holdfast_host::services;
+use holdfast_host::profiles::{self, Record, built_in};
 use holdfast_proto::control::SharedFile;
 use serde::Deserialize;
 
@@ -31,6 +32,7 @@ struct Description {
     mount: Option<PathBuf>,
     needs_migration: Option<bool>,
     repair_after_failover: Option<bool>,
+    restores_calls: Option<bool>,
     first_step: Option<String>,
     note: Option<String>,
     firewall_advice: Option<String>,
@@ -53,6 +55,8 @@ struct Layer {
     units: String,
     /// The files that the description names, also in its command.
     files: BTreeMap<String, String>,
+    /// The absolute path from which it was read. A built-in profile has none.
+    directory: Option<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -94,6 +98,7 @@ impl Layer {
                 .collect::<Result<_>>()?,
             units: file("units.toml")?,
             description,
+            directory: None,
         })
     }
 
@@ -124,7 +129,10 @@ impl Profile {
             let text = text::read(&path).with_context(|| format!("reading {}", escape::path(&path)))?;
             Ok(text.replace("\r\n", "\n"))
         };
-        Self::with_base(Layer::read(read)?)
+        Self::with_base(Layer {
+            directory: Some(std::path::absolute(source)?),
+            ..Layer::read(read)?
+        })
     }
 
     fn built_in(name: &str) -> Result<Self> {
@@ -200,15 +208,17 @@ impl Profile {
         Ok(this)
     }
 
-    /// Returns the built-in profile whose main service is among these units.
+    /// Returns the built-in profile whose main unit runs the same service, Compose file or program as one of these.
     pub fn of_units(units: &[Unit]) -> Option<Self> {
         let fits = |it: &Self| {
             let main = it
                 .units_with(&units::assume_installed)
                 .ok()
-                .and_then(|text| units::main_service(&text));
+                .and_then(|text| units::main_program(&text));
             (it.layers.len() == 1 || it.own().is_recognised(Path::exists))
-                && services::of(units).any(|it| Some(it) == main.as_deref())
+                && units
+                    .iter()
+                    .any(|unit| main.is_some() && units::program_of(unit) == main)
         };
         Self::all().find(fits)
     }
@@ -273,6 +283,11 @@ impl Profile {
         self.value(|it| &it.repair_after_failover) == Some(&true)
     }
 
+    /// Returns true if calls survive a failover, also where no unit needs to be killed for that.
+    pub(crate) fn restores_calls(&self) -> bool {
+        self.value(|it| &it.restores_calls) == Some(&true)
+    }
+
     /// Returns the first of the steps that `holdfast init` prints.
     pub fn first_step(&self) -> Option<&str> {
         self.value(|it| &it.first_step).map(|it| it.trim())
@@ -327,6 +342,28 @@ impl Profile {
                 .map(|file| (file.path.clone(), file)),
         );
         all.into_values().collect()
+    }
+
+    /// Returns what a site keeps of this profile when it gets the `units` and `files` that `fill` makes.
+    pub fn record(&self, units: &str, fill: &dyn Fn(&str) -> String) -> Record {
+        let built_in = self.layers.iter().filter(|layer| layer.directory.is_none());
+        let digests = built_in.filter_map(|layer| {
+            let name = &layer.description.name;
+            Some((name.clone(), profiles::digest(name)?))
+        });
+        let files = self.files(fill).into_iter();
+        Record {
+            version: profiles::RECORD_VERSION,
+            source: match &self.own().directory {
+                Some(directory) => directory.to_string_lossy().into_owned(),
+                None => self.name().to_owned(),
+            },
+            built_in: digests.collect(),
+            units: fill(units),
+            files: files
+                .map(|file| (file.path, String::from_utf8_lossy(&file.contents).into_owned()))
+                .collect(),
+        }
     }
 
     /// Returns the template of the `[[unit]]` tables, with the optional units that this server uses.

@@ -209,3 +209,14 @@ fn freeswitchs_scripts_carry_calls_and_recordings_through_a_kill() {
 fn the_shell_scripts_work_with_stub_programs() {
     run_python_tests("shell.py");
 }
+
+#[test]
+fn a_mistake_in_a_unit_is_named_by_the_profiles_own_line() {
+    let unit = "# The fax server.\n[[unit]]\nname = 'fax'\nsystemd = 'fax.service'\n";
+    own("extends = 'asterisk'", unit).unwrap().check_units().unwrap();
+    for mistake in ["helth_tcp = '{vip}:25'", "health_tcp = '{vip}'"] {
+        let profile = own("extends = 'asterisk'", &format!("{unit}{mistake}\n")).unwrap();
+        let error = profile.check_units().unwrap_err().to_string();
+        assert!(error.contains("/units.toml:5: "), "{error}");
+    }
+}

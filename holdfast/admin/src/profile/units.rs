@@ -7,13 +7,14 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_config::{Unit, UnitControl};
 use holdfast_host::databases::{self, MYSQL_DATA};
 use holdfast_host::services;
 use holdfast_status::words;
 use holdfast_system::systemctl;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
 
-const PATH_LISTS: [&str; 5] = ["binds", "compare", "keep_local", "local_data", "requires"];
+pub(super) const PATH_LISTS: [&str; 5] = ["binds", "compare", "keep_local", "local_data", "requires"];
 
 /// Chooses the service of an optional unit from its names and patterns.
 pub(crate) type FindService<'a> = &'a dyn Fn(&[&str]) -> Result<Option<String>>;
@@ -121,14 +122,26 @@ pub(crate) fn merge<'a>(files: impl IntoIterator<Item = &'a str>, find: FindServ
     Ok(Vec::from_iter(units.into_iter().map(render)).join("\n") + &last_comments)
 }
 
-/// Returns the service of the last critical unit.
-pub(super) fn main_service(units: &str) -> Option<String> {
+/// Returns the service, the Compose file or the program that a unit runs.
+pub(super) fn program_of(unit: &Unit) -> Option<String> {
+    match &unit.control {
+        UnitControl::Systemd { unit } => Some(unit.clone()),
+        UnitControl::Compose(compose) => compose.file.to_str().map(str::to_owned),
+        UnitControl::Command { start, .. } => start.first().cloned(),
+        UnitControl::Ocf(_) => None,
+    }
+}
+
+/// Like `program_of`, for the last critical unit of a template.
+pub(super) fn main_program(units: &str) -> Option<String> {
     let document = units.parse::<DocumentMut>().ok()?;
     let all = document.get("unit")?.as_array_of_tables()?.iter();
     let main = all
         .filter(|it| it.get("critical").and_then(Item::as_bool) != Some(false))
         .last()?;
-    text_of(main, "systemd").map(str::to_owned)
+    let program = || main.get("start")?.as_array()?.get(0)?.as_str();
+    let found = text_of(main, "systemd").or(text_of(main, "compose")).or_else(program);
+    found.map(str::to_owned)
 }
 
 /// Removes a database's default directory from its unit's `binds`, if the site uses another.

@@ -20,6 +20,7 @@ use crate::outcome::{State, Waiter};
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// A wait for a guard is shown only after this long, and no more often.
 const QUIET_FOR: Duration = Duration::from_secs(5);
+const PASSES_WITHIN: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(200);
 
 /// The cluster and its machines, or a model of them.
@@ -35,6 +36,11 @@ pub(crate) trait System {
     fn now(&self) -> Duration;
     fn pause(&mut self, time: Duration);
     fn say(&mut self, line: &str);
+    /// Shows a line until the next one replaces it, and returns true. Without a terminal, it prints the line and returns false.
+    fn say_briefly(&mut self, line: &str) -> bool {
+        self.say(line);
+        false
+    }
     /// Gives the operator a last chance to cancel, before the first step that interrupts calls. Returns true if that
     /// has taken time.
     fn warn_of_interruption(&mut self) -> bool {
@@ -290,8 +296,12 @@ impl<'a> Runner<'a> {
                 return Err(error);
             }
             let total = self.procedure.steps.len();
-            self.system
-                .say(&format!("{} (step {} of {total}).", step.title, index + 1));
+            let title = format!("{} (step {} of {total}).", step.title, index + 1);
+            if step.is_minor {
+                self.system.say_briefly(&title);
+            } else {
+                self.system.say(&title);
+            }
             step.actions.iter().try_for_each(|action| self.system.act(action))?;
             if let Some(evidence) = &step.evidence {
                 match self.wait_for(evidence, step.patience(), Some(index)) {
@@ -337,9 +347,15 @@ impl<'a> Runner<'a> {
     /// A request can end the wait for the step with this index.
     fn wait_for(&mut self, evidence: &Check, patience: Duration, index: Option<usize>) -> Result<()> {
         let (began, mut waiter) = (self.system.now(), Waiter::for_start(patience));
+        // A state that passes quickly is expected, such as that of a node that restarts. One that lasts stays on the screen.
+        let mut passing: Option<(Duration, String)> = None;
         loop {
             let state = self.system.check(evidence);
+            let now = self.system.now();
             if let Some(line) = waiter.news(&state) {
+                passing = self.system.say_briefly(&line).then_some((now, line));
+            }
+            if let Some((_, line)) = passing.take_if(|(since, _)| now >= *since + PASSES_WITHIN) {
                 self.system.say(&line);
             }
             match waiter

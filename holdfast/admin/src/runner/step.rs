@@ -193,6 +193,9 @@ pub(crate) struct Step {
     pub is_skipped_if_evident: bool,
     /// The evidence is awaited, but the procedure also goes on without it.
     pub is_optional: bool,
+    /// A terminal shows the title only while the step is under way.
+    #[serde(default)]
+    pub is_minor: bool,
     /// What the step has achieved may be lost while nobody watches, so a later run repeats it.
     pub is_volatile: bool,
     /// After the point of no return, a failure is left to the daemon only after this many further attempts.

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Args;
 use holdfast_admin::configure::{WITHIN, problems};
 use holdfast_admin::install;
-use holdfast_config::{settings, text};
+use holdfast_config::{Config, settings, text};
 use holdfast_daemon::escape::printable;
 use holdfast_daemon::preflight::network::is_local;
 use holdfast_daemon::report::view::Cluster;
@@ -44,8 +44,24 @@ impl Apply {
                 source,
             })
         };
+        let text = self.file.clone().map(read).transpose()?;
+        self.apply(text)
+    }
+
+    /// Applies this text for another command. Returns false if that has failed, which has then been reported.
+    pub(super) fn for_command(config: &Config, text: String) -> Result<bool> {
+        let this = Self {
+            file: None,
+            dry_run: false,
+            force: false,
+            target: Target::of(config),
+        };
+        Ok(this.apply(Some(text))? == ExitCode::SUCCESS)
+    }
+
+    fn apply(self, text: Option<String>) -> Result<ExitCode> {
         let request = ApplyRequest {
-            text: self.file.map(read).transpose()?,
+            text,
             dry_run: self.dry_run,
             force: self.force,
             of_procedure: false,

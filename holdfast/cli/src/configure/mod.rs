@@ -1,18 +1,27 @@
-//! `holdfast config diff` and `holdfast config apply`: the configuration of all nodes, from any one of them.
+//! The commands of `holdfast config` that compare and change the configuration of all nodes.
 
 mod apply;
 mod diff;
+mod timers;
+mod update;
 
-use holdfast_config::Review;
+use anyhow::{bail, ensure};
+use holdfast_admin::nodes::Nodes;
+use holdfast_config::{Config, Review};
 use holdfast_daemon::escape::printable;
+use holdfast_daemon::report::Kind;
+use holdfast_daemon::report::view::Cluster;
 use holdfast_proto::configure::Change;
 use holdfast_proto::configure::coordinator_client::CoordinatorClient;
+use holdfast_proto::control::{ClusterStatus, Notice};
 use tonic::transport::Channel;
 
 use crate::error::Result;
 use crate::local::{Daemon, Target};
 pub use apply::Apply;
 pub use diff::Diff;
+#[doc(hidden)]
+pub use {timers::SetTimers, update::UpdateProfile};
 
 /// Three nodes' settings, each from a file of the largest size.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -25,6 +34,27 @@ pub(crate) async fn connect(target: &Target) -> Result<(Daemon, CoordinatorClien
     let daemon = Daemon::connect(socket.map_or_else(|| target.resolve(), Ok)?).await?;
     let client = CoordinatorClient::new(daemon.channel()).max_decoding_message_size(ANSWER_BYTES_MAX);
     Ok((daemon, client))
+}
+
+/// Returns the cluster's status if a command may change the configuration of all nodes now. It must not also put an edit into
+/// effect that the operator has not applied.
+fn status_for_change(config: &Config) -> anyhow::Result<ClusterStatus> {
+    let status = crate::local::run(Nodes(config).status(config.this))?;
+    for node in Cluster::of(&status).nodes {
+        let name = node.name;
+        ensure!(
+            node.reachable,
+            "{name} does not answer. This command needs all three nodes. Nothing was changed"
+        );
+        let is_unfinished = |notice: &&Notice| notice.id == Kind::ConfigPending || notice.id == Kind::RestartPending;
+        if let Some(notice) = node.notices().find(is_unfinished) {
+            bail!(printable(&format!(
+                "{name}: {}. Finish that first; see `holdfast status`. Nothing was changed",
+                notice.what
+            )));
+        }
+    }
+    Ok(status)
 }
 
 fn value(text: &str) -> String {

@@ -117,9 +117,10 @@ impl Drop for Folders {
 pub(super) fn write_profile(config: &Config, profile: &Profile, placeholders: &Placeholders<'_>) -> Result<()> {
     let opened = OpenOptions::new().append(true).open(&config.file);
     let opened = opened.map_err(|source| unwritten(&config.file, source))?;
-    let units = placeholders.fill(&profile.units().map_err(invalid)?);
-    fill(&opened, &config.file, &format!("\n{units}"))?;
-    for shared in profile.files(&|text| placeholders.fill(text)) {
+    let record = profile.record(&profile.units().map_err(invalid)?, &|text| placeholders.fill(text));
+    fill(&opened, &config.file, &format!("\n{}", record.units))?;
+    let files = profile.files(&|text| placeholders.fill(text));
+    for shared in files.into_iter().chain([record.to_file()]) {
         let path = config.file.with_file_name(&shared.path);
         if !path.with_file_name("").exists() {
             folder(&path.with_file_name(""))?;

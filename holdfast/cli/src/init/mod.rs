@@ -236,10 +236,8 @@ impl Init {
     }
 }
 
-/// The election timeout stays below the ten seconds after which systemd's watchdog ends the daemon.
 fn tolerate_pauses(config: &mut Config) {
-    config.timers.election_ticks = 160;
-    config.timers.disk_stall = Duration::from_secs(10);
+    config.timers = config.timers.with_election_timeout(Timers::FOR_VIRTUAL_MACHINES);
     config.mount.request_deadline = Duration::from_secs(40);
 }
 

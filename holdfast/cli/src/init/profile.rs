@@ -21,7 +21,8 @@ pub enum Profile {
 
 impl Profile {
     pub(crate) fn parse(text: &str) -> std::result::Result<Self, String> {
-        internal::Profile::load(text).map_err(|error| describe(&error))?;
+        let checked = internal::Profile::load(text).and_then(|profile| profile.check_units());
+        checked.map_err(|error| describe(&error))?;
         // The released type is `Copy`, and a process parses one command line.
         Ok(Self::from_str(text, false).unwrap_or_else(|_| Self::Other(text.to_owned().leak())))
     }
@@ -34,6 +35,16 @@ impl Profile {
                 .to_possible_value()
                 .map(|it| it.get_name().to_owned())
                 .unwrap_or_default(),
+        }
+    }
+
+    /// Says so if the name is that of a built-in profile and of a directory here.
+    pub(crate) fn note_ambiguity(self) {
+        let source = self.source();
+        if holdfast_host::profiles::digest(&source).is_some() && Path::new(&source).join("profile.toml").exists() {
+            crate::output::complain(&format!(
+                "Using the built-in profile {source}. For the directory of that name, write --profile ./{source}"
+            ));
         }
     }
 

@@ -14,11 +14,20 @@ use holdfast_system::links;
 use crate::output::say;
 use crate::{escape, question, words};
 
-pub(super) struct Discovery<'a> {
-    pub(super) units: Vec<Unit>,
-    pub(super) profile: Option<&'a Profile>,
+pub(crate) struct Discovery<'a> {
+    pub(crate) units: Vec<Unit>,
+    pub(crate) profile: Option<&'a Profile>,
+    pub(crate) questions: Questions,
+}
+
+/// What happens with a directory that may belong to another program.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Questions {
+    Asked,
     /// `--yes` or `--dry-run` was given, so a script expects no question.
-    pub(super) is_scripted: bool,
+    OnlyAtTerminal,
+    /// The directory is left out, because its question was for the migration.
+    Declined,
 }
 
 impl Discovery<'_> {
@@ -27,7 +36,7 @@ impl Discovery<'_> {
     }
 
     /// Returns the directories that are taken in besides the `named` ones.
-    pub(super) fn directories(&self, named: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    pub(crate) fn directories(&self, named: &[PathBuf]) -> Result<Vec<PathBuf>> {
         let of_settings = self.profile.map(Profile::directories).transpose()?.unwrap_or_default();
         let found = BTreeSet::from_iter(self.databases().chain(of_settings.replicated));
         let is_of_pbx = self.ownership();
@@ -68,7 +77,7 @@ impl Discovery<'_> {
             let Some(directory) = directory.filter(|directory| !declined.contains(directory)) else {
                 continue;
             };
-            if is_of_pbx(&directory) || ask_for_directory_of(file, &directory)? {
+            if is_of_pbx(&directory) || self.ask_for_directory_of(file, &directory)? {
                 taken.push(directory);
             } else {
                 declined.insert(directory);
@@ -86,25 +95,13 @@ impl Discovery<'_> {
         move |path| ownership::is_of_pbx(path, &places, &users)
     }
 
-    /// Returns the future configuration with a comparison of what the PBX's settings name outside the replicated
-    /// directories, and those of these paths that the migration must not copy to the other servers.
+    /// Like `with_named_files`, and tells the operator. Returns those compared paths that the migration must not copy to the
+    /// other servers.
     pub(super) fn compare_named_files(&self, file: &Path, text: &str) -> Result<(String, Vec<PathBuf>)> {
-        let future = holdfast_config::parse_without_keys(file, text)?;
+        let (text, compared) = self.with_named_files(file, text, &[])?;
+        let future = holdfast_config::parse_without_keys(file, &text)?;
         let mut replicated = Vec::from_iter(super::replicated(&future.units));
         replicated.push(future.mount.path.clone());
-        let common = Common {
-            replicated: &replicated,
-            units: &future.units,
-        };
-        // `directories` reports a failure.
-        let named = self
-            .profile
-            .and_then(|profile| profile.directories().ok())
-            .unwrap_or_default();
-        let shared = named.replicated.iter().filter(|directory| is_shared(directory));
-        let needs = shared.chain(&named.files).filter_map(|path| common.need_of(path));
-        let compared = Vec::from_iter(needs.flat_map(|need| need.compared).collect::<BTreeSet<_>>());
-
         let is_of_pbx = self.ownership();
         let mut unconfirmed = compared.clone();
         unconfirmed.retain(|path| match links::leads_into(path, &replicated) {
@@ -123,10 +120,38 @@ impl Discovery<'_> {
         if !unconfirmed.is_empty() {
             say("If status then reports a difference, copy the files with `holdfast pbx sync`.")?;
         }
+        Ok((text, unconfirmed))
+    }
+
+    /// Returns the future configuration with a comparison of what the PBX's settings name outside its replicated directories
+    /// and the `added` ones, and the paths that are compared for that.
+    pub(crate) fn with_named_files(
+        &self,
+        file: &Path,
+        text: &str,
+        added: &[PathBuf],
+    ) -> Result<(String, Vec<PathBuf>)> {
+        let future = holdfast_config::parse_without_keys(file, text)?;
+        let mut replicated = Vec::from_iter(super::replicated(&future.units));
+        replicated.extend_from_slice(added);
+        replicated.push(future.mount.path.clone());
+        let common = Common {
+            replicated: &replicated,
+            units: &future.units,
+        };
+        // `directories` reports a failure.
+        let named = self
+            .profile
+            .and_then(|profile| profile.directories().ok())
+            .unwrap_or_default();
+        let shared = named.replicated.iter().filter(|directory| is_shared(directory));
+        let needs = shared.chain(&named.files).filter_map(|path| common.need_of(path));
+        let compared = Vec::from_iter(needs.flat_map(|need| need.compared).collect::<BTreeSet<_>>());
+
         let text = edit::with_paths(file, text, (self.main_unit(), "compare"), &compared)?;
         let required = Vec::from_iter(common.required(&named));
         let text = edit::with_paths(file, &text, (self.main_unit(), "requires"), &required)?;
-        Ok((text, unconfirmed))
+        Ok((text, compared))
     }
 
     fn main_unit(&self) -> usize {
@@ -134,15 +159,31 @@ impl Discovery<'_> {
     }
 
     fn ask(&self, directory: &Path) -> Result<bool> {
+        if self.questions == Questions::Declined {
+            return Ok(false);
+        }
         let what = format!(
             "the PBX's settings name {}, which none of its users owns",
             escape::path(directory)
         );
-        if self.is_scripted && !question::is_at_terminal() {
+        if self.questions == Questions::OnlyAtTerminal && !question::is_at_terminal() {
             bail!("{what}. Name it on the command line to take it in, or answer at a terminal. Nothing was changed");
         }
         say(&format!("WARNING: {what}."))?;
         question::confirm("Take it in? Its contents then move with the PBX.")
+    }
+
+    /// A script has no answer for this question, and needs none, because the file is compared otherwise. That would not do
+    /// for certbot, which replaces its certificates every two months.
+    fn ask_for_directory_of(&self, file: &Path, directory: &Path) -> Result<bool> {
+        if self.questions == Questions::Declined || !question::is_at_terminal() {
+            return Ok(directory == Path::new(CERTBOT));
+        }
+        say(&format!("The PBX's settings name {}.", escape::path(file)))?;
+        question::confirm(&format!(
+            "Take {} in, so that it moves with the PBX? Otherwise the servers only compare the file.",
+            escape::path(directory)
+        ))
     }
 
     pub(super) fn classes(&self) -> Vec<ClassRule> {
@@ -192,17 +233,4 @@ impl Discovery<'_> {
         local.retain(|path| bound.iter().any(|it| path.starts_with(it) && path != it));
         Ok(edit::with_paths(file, &text, (self.main_unit(), "keep_local"), &local)?)
     }
-}
-
-/// A script has no answer for this question, and needs none, because the file is compared otherwise. That would not do
-/// for certbot, which replaces its certificates every two months.
-fn ask_for_directory_of(file: &Path, directory: &Path) -> Result<bool> {
-    if !question::is_at_terminal() {
-        return Ok(directory == Path::new(CERTBOT));
-    }
-    say(&format!("The PBX's settings name {}.", escape::path(file)))?;
-    question::confirm(&format!(
-        "Take {} in, so that it moves with the PBX? Otherwise the servers only compare the file.",
-        escape::path(directory)
-    ))
 }

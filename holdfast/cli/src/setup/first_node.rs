@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_admin::install::{self, CONFIG, any_address, file};
+use holdfast_admin::internal::is_virtual_machine;
 use holdfast_config::edit;
 use holdfast_config::monitoring::WEB_PORT;
 use holdfast_daemon::host::files::WEB_TOKEN;
@@ -75,6 +76,7 @@ impl Options {
             "{} holds the CA of another cluster. Move it away first",
             escape::path(into.join("ca"))
         );
+        self.profile.into_iter().for_each(Profile::note_ambiguity);
         let (nodes, vip) = (self.nodes()?, self.vip()?);
         let own = parse::nodes(&nodes)?.into_iter().find(|node| is_local(node.address));
         let own = own.context("--node: expected this server's address among the three; got none that it has")?;
@@ -97,7 +99,7 @@ impl Options {
             log_mib: self.log_mib,
             profile: self.profile,
             public_address: self.public_address,
-            virtual_machines: self.virtual_machines,
+            virtual_machines: self.tolerates_pauses()?,
             priorities: self.priorities.clone(),
         };
         init.create_for(Clock::read(), |node| *node == own)?;
@@ -135,7 +137,12 @@ impl Options {
             );
             if let Some(profile) = self.profile {
                 let placeholders = Placeholders::new(vip.address, &config.mount.path, self.public_address)?;
-                all.extend(profile.load()?.files(&|text| placeholders.fill(text)));
+                let profile = profile.load()?;
+                let fill = |text: &str| placeholders.fill(text);
+                all.extend(profile.files(&fill));
+                if !profile.needs_migration() {
+                    all.push(profile.record(&profile.units()?, &fill).to_file());
+                }
             }
         }
         all.push(file(CONFIG, 0o644, text));
@@ -144,6 +151,29 @@ impl Options {
             own.name, own.address, config.cluster.name
         ))?;
         Ok((all, config.socket))
+    }
+
+    /// Returns true if the cluster gets the timers for virtual machines. A script gets what its options say.
+    fn tolerates_pauses(&self) -> Result<bool> {
+        if self.virtual_machines || !is_virtual_machine() {
+            return Ok(self.virtual_machines);
+        }
+        if !self.nodes.is_empty() || !question::is_at_terminal() {
+            say(
+                "WARNING: this is a virtual machine. Without --virtual-machines, a pause of one second, as for a backup, causes \
+                 a failover. `holdfast config timers 8s` changes that later.",
+            )?;
+            return Ok(false);
+        }
+        say("This is a virtual machine, which a backup or a live migration pauses. How long may it be silent?")?;
+        say("  1. 8 seconds. A pause ends no calls, but a dead server is replaced later.")?;
+        say("  2. 1 second. A dead server is replaced at once, but so is one that pauses.")?;
+        let choice = question::ask_for("Choice [1]:", |answer| match answer {
+            "1" => Ok(true),
+            "2" => Ok(false),
+            _ => bail!("expected 1 or 2"),
+        })?;
+        Ok(choice.unwrap_or(true))
     }
 
     /// The phones' address is to become the VIP, so it cannot be the node's own.

@@ -68,7 +68,7 @@ impl Setup {
         let config = holdfast_config::load(&file)?;
         local::run(async {
             let node = doctor::Node::find(None, Some(config.file.clone())).await?;
-            print(&doctor::examine(&node, None, Duration::ZERO).await.problems())?;
+            print(&doctor::examine_after_setup(&node).await.problems())?;
             cluster::summarize(&config).await
         })?;
         if ca.exists() {

@@ -48,7 +48,10 @@ impl super::AgentLink {
 
     /// Returns the settings in effect that must be equal on all nodes.
     pub(crate) fn settings(&self) -> HashMap<String, String> {
-        let mut settings = summary::settings(&self.local.running());
+        let mut settings = summary::settings(&holdfast_config::Config {
+            classes: self.local.live.now().config.classes.clone(),
+            ..holdfast_config::Config::clone(&self.local.running())
+        });
         let write_behind = self.local.live.now().config.recordings.write_behind;
         settings.insert("recordings.write_behind".to_owned(), write_behind.to_string());
         let keep_for = self

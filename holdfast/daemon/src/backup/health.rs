@@ -40,6 +40,13 @@ pub(crate) fn record_outcome(register: &Register, job: &str, outcome: Result<u64
     }
 }
 
+/// Returns true while the machine shuts down. A job that this interrupts has not failed, and another node can still run it.
+pub(crate) async fn is_shutting_down() -> bool {
+    let ask = || holdfast_system::systemctl::run(&["show", "--property=SystemState", "--value"]);
+    let state = tokio::task::spawn_blocking(ask).await;
+    matches!(state, Ok(Ok(state)) if state.trim() == "stopping")
+}
+
 pub(super) fn mark_set_up(register: &Register) {
     register.set_value(Key::BackupsSetUp, "yes".into());
 }
@@ -63,6 +70,7 @@ impl Backups for BackupService {
             Fact::CannotStart(why) => set_failure(register, Key::BackupCannotStart(&node), &why),
             // The daemon has already recorded this failure with a more exact reason, so that record stays.
             Fact::Failed(_) if jobs::unresolved_failures(&register.current(), &node).contains_key(jobs::BACKUP) => {}
+            Fact::Failed(_) if is_shutting_down().await => {}
             Fact::Failed(why) => record_outcome(register, jobs::BACKUP, Err(why)),
             Fact::MaxAgeS(seconds) => register.set_value(Key::BackupMaxAge, seconds.to_string()),
         }

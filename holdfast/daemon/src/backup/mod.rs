@@ -3,6 +3,7 @@
 mod health;
 mod restore;
 
+pub(crate) use health::is_shutting_down;
 pub(crate) use health::{record_outcome, server};
 pub use holdfast_host::{RESTORE_MARKER, SET_ASIDE, SETTINGS_FILE};
 pub(crate) use restore::{RestoreGuard, refuse_during_restore, unfinished_restore};

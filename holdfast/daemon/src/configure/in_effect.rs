@@ -89,7 +89,7 @@ impl InEffect {
         for change in &mut pending {
             change.needs_restart = match settings::section(&change.key) {
                 "unit" => !reloads_units,
-                "tls" => false,
+                "tls" | "classes" => false,
                 "cluster" if settings::is_priority(&change.key) => true,
                 "cluster" => change.key == "cluster.name" || change.key.starts_with(&own),
                 _ => true,

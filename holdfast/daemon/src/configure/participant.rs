@@ -223,6 +223,13 @@ impl ParticipantService {
         Ok(backup.flatten().map(escape::path).unwrap_or_default())
     }
 
+    /// Reads the file again, and puts its classes into effect. After a failure, they stay pending, which status reports.
+    fn adopt_classes(&self) {
+        if let Err(error) = self.local.live.adopt_classes() {
+            tracing::warn!("cannot put the classes into effect: {error:#}");
+        }
+    }
+
     /// Asks vip-agent to reload its units, and waits until it has.
     async fn reload(&self) -> Result<(), String> {
         let within = (self.agent.units_stop_timeout() + RELOAD_WITHIN).min(RELOAD_WAIT_MAX);
@@ -325,7 +332,7 @@ impl Participant for ParticipantService {
         };
         let reloaded = self.reload().await;
         let described = self.blocking(|this| {
-            this.local.live.look();
+            this.adopt_classes();
             Ok(this.describe_now())
         });
         let described = described.await?.into_inner();

@@ -130,7 +130,9 @@ impl Owner {
             Ok(Err(why)) => Err(format!("its snapshot ended, because {why}")),
             Err(status) => Err(status.message().to_owned()),
         };
-        crate::backup::record_outcome(&context.register, &request.name, outcome);
+        if outcome.is_ok() || !crate::backup::is_shutting_down().await {
+            crate::backup::record_outcome(&context.register, &request.name, outcome);
+        }
         owned.map(drop)
     }
 

@@ -144,5 +144,6 @@ impl<O: OldEntries> Core<O> {
 
 /// Returns the largest difference between election timeouts, in ticks.
 pub(super) fn spread(election_ticks: usize) -> usize {
-    (election_ticks / 4).max(2)
+    // A few round trips keep two candidates apart, however long the timeout is.
+    (election_ticks / 4).clamp(2, 5)
 }

@@ -19,6 +19,7 @@ mod portsip;
 mod profiles;
 mod quick_start;
 mod starts;
+mod updates;
 mod year;
 
 use std::fs;

@@ -12,6 +12,15 @@ const DOCKER: &str = r#"{"storage-driver": "vfs", "iptables": false, "bridge": "
 const SIP: &str = r"use IO::Socket::INET; my $sip = IO::Socket::INET->new(Proto => 'udp', LocalAddr => '0.0.0.0:5060', ReuseAddr => 1);
 while ($sip->recv(my $text, 4096)) { $text =~ s/^.*/SIP\/2.0 200 OK\r/; $sip->send($text) if IO::Socket::INET->new('127.0.0.1:8080') }";
 const SIP_UNIT: &str = "[Service]\nExecStart=perl /root/sip\n[Install]\nWantedBy=multi-user.target\n";
+/// firewalld drops new connections while it reloads, which takes this long on a busy server.
+const SLOW_RELOAD: &str = r#"#!/bin/sh
+if [ "$1" = --reload ]; then
+    nft 'add table inet reload; add chain inet reload input { type filter hook input priority 0; }; add rule inet reload input ct state new drop'
+    sleep 25
+    nft delete table inet reload && touch /root/reloaded
+fi
+exec /usr/bin/firewall-cmd "$@"
+"#;
 const COUNT: &str = "docker ps --quiet | wc -l";
 
 fn install_portsip(server: &Machine) {
@@ -110,7 +119,10 @@ fn the_readme_leads_from_one_server_to_a_passed_drill_and_back() {
     );
     refused(n1, &format!("{migrate} --vip {VIP}/24 --yes"), "docker tag sha256");
     sh(n1, "docker tag old pbx:22; ! grep stop /var/lib/portsip/pbx/log");
+    write(n2, "/usr/local/bin/firewall-cmd", SLOW_RELOAD);
+    sh(n2, "chmod +x /usr/local/bin/firewall-cmd");
     let output = Terminal::start(n1, migrate, &format!("{VIP}/24\nyes\nyes\n")).finish(0);
+    sh(n2, "rm /root/reloaded /usr/local/bin/firewall-cmd");
     assert!(output.contains("n2: Copied the image pbx:22") && output.contains("/etc/network/interfaces"));
     assert_eq!(sh(n1, "grep -c stop /var/lib/portsip.before-holdfast/pbx/log"), "18");
     assert!(sh(n1, &format!("echo yes | {drill}")).contains("The drill passed"));

@@ -44,6 +44,19 @@ fn stable(text: &str) -> String {
     kept
 }
 
+/// Returns how many rows of 80 columns a terminal needs for this output. A line of progress is erased before the next one.
+fn rows_on_screen(output: &str) -> usize {
+    let rows = |line: &str| {
+        let shown = line.rsplit("\x1b[2K").next().unwrap_or_default().trim();
+        shown.chars().count().div_ceil(80).max(1)
+    };
+    output
+        .lines()
+        .filter(|line| !line.starts_with("[exit "))
+        .map(rows)
+        .sum()
+}
+
 fn transcript() -> Vec<Step> {
     let page = fs::read_to_string("../docs/quick-start.md").unwrap();
     let blocks = page.split("```console\n").skip(1);
@@ -95,7 +108,7 @@ fn the_quick_start_prints_what_it_shows() {
     // `script` provides a terminal, at which status prints its short form.
     let at_terminal = |step: &Step| {
         format!(
-            "NO_COLOR=1 script --quiet --return --command '{}' /dev/null",
+            "NO_COLOR=1 TERM=xterm script --quiet --return --command '{}' /dev/null",
             step.command
         )
     };
@@ -110,7 +123,14 @@ fn the_quick_start_prints_what_it_shows() {
         check(step, &start(step, &join).finish(0));
     }
     check(setup, &terminal.finish(0));
-    for step in [migrate, status, drill, ready] {
+    let began = holdfast_tests::clock::now();
+    let migrated = run(migrate);
+    eprintln!("The migration took {:?}.", began.elapsed());
+    let rows = rows_on_screen(&migrated);
+    assert!(rows <= 40, "the migration leaves {rows} rows on the screen");
+    check(migrate, &migrated);
+    wait_phone(&machines);
+    for step in [status, drill, ready] {
         check(step, &run(step));
         wait_phone(&machines);
     }

@@ -15,7 +15,6 @@ const TABLE: &str = "/proc/thread-self/net/route";
 const TABLE_BYTES_MAX: u64 = 32_000;
 
 /// Returns `None` if the table cannot be read or is too large.
-#[expect(clippy::disallowed_methods, reason = "the kernel provides this file")]
 pub(super) fn list() -> Option<Vec<GatewayRoute>> {
     let mut beginning = File::open(TABLE).ok()?.take(TABLE_BYTES_MAX);
     if io::copy(&mut beginning, &mut io::sink()).ok()? == TABLE_BYTES_MAX {

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_beneath::RootedPath;
-use holdfast_config::Config;
+use holdfast_config::{Config, Unit};
 use holdfast_host::migration::{self, aside};
 use holdfast_host::preflight::network::is_local;
+use holdfast_host::services;
 use holdfast_proto::control::{Account, SharedFile};
 use holdfast_proto::setup::{Equipment, MigrateRequest};
 use holdfast_status::internal::Owner;
@@ -71,6 +72,25 @@ pub(in crate::procedures) struct Job {
 
 fn met(outcome: Result<()>) -> Result<State> {
     outcome.map(|()| State::MET)
+}
+
+/// Returns how long systemd last took to start the critical units, if all of them are services that run.
+fn last_start_time(units: &[Unit]) -> Option<Duration> {
+    let mut total = Duration::ZERO;
+    for unit in units.iter().filter(|unit| unit.critical) {
+        let service = services::of(std::slice::from_ref(unit)).next()?;
+        let time_us = |property| {
+            services::properties(service, property)
+                .ok()?
+                .first()?
+                .parse::<u64>()
+                .ok()
+        };
+        let began_us = time_us("InactiveExitTimestampMonotonic").filter(|time| *time > 0)?;
+        total += Duration::from_micros(time_us("ActiveEnterTimestampMonotonic")?.checked_sub(began_us)?);
+    }
+    // systemd does not wait for a service that never reports its readiness.
+    Some(total).filter(|total| *total >= Duration::from_millis(500))
 }
 
 impl Job {
@@ -382,11 +402,33 @@ impl Job {
         Ok(())
     }
 
+    /// Returns why the future units would fail their probes although the PBX runs.
+    ///
+    /// Nothing can be learned from a PBX that does not have the VIP yet, or that must first get other settings.
+    pub(super) fn failing_probe(&self, cx: &Context<'_>) -> Result<Option<String>> {
+        let future = self.future(cx)?;
+        let has_vip = future.vip.as_ref().is_some_and(|vip| is_local(vip.address));
+        let is_set_up = |unit: &Unit| unit_check::run(&future, unit, &self.files).is_ok_and(|found| found.is_empty());
+        if !self.old.was_running() || !has_vip || !future.units.iter().all(is_set_up) {
+            if cx.is_dry_run {
+                cx.say("The probes were not tried. They need a PBX that runs at the VIP with its final settings.");
+            }
+            return Ok(None);
+        }
+        let failure = unit_check::probe(&future, &self.text, &self.files).err();
+        Ok(failure.map(|error| format!("{error:#}. The PBX runs, so check the probe's address, port or script")))
+    }
+
     fn confirm(&mut self, cx: &Context<'_>) -> Result<()> {
         self.show_consequences(cx)?;
-        let downtime = words::duration(self.estimate(cx)?.as_secs() + 1);
+        if let Some(why) = self.failing_probe(cx)? {
+            cx.say(&escape::printable(&format!("WARNING: {why}.")));
+        }
+        let start = last_start_time(&self.future(cx)?.units);
+        let downtime = words::duration((self.estimate(cx)? + start.unwrap_or_default()).as_secs() + 1);
+        let unknown = if start.is_some() { "stop" } else { "stop and start" };
         cx.say(&format!(
-            "\nThe PBX will be down for about {downtime}, plus the time that it needs to stop and start.\nIt is stopped with:"
+            "\nThe PBX will be down for about {downtime}, plus the time that it needs to {unknown}.\nIt is stopped with:"
         ));
         for line in self.old.stop_lines() {
             cx.say(&format!("  {}", escape::printable(&line)));

@@ -101,6 +101,7 @@ impl Migration<'_> {
             found = self.survey(&config, &mut job, is_begun)?;
             if cx.is_dry_run {
                 job.show_consequences(cx)?;
+                found.extend(job.failing_probe(cx)?);
             }
         }
         let nodes = cluster::observe_all(cx)?;

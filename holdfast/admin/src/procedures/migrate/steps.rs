@@ -65,6 +65,11 @@ impl Plan<'_> {
             }
         }
         steps.extend(old.into_iter().chain(new));
+        // The operator needs to see only what takes long, or what callers notice.
+        for step in &mut steps {
+            let is_import = step.actions.contains(&Action::Import);
+            step.is_minor = !is_import && !matches!(step.effect, Effect::Stops | Effect::Starts);
+        }
         Procedure::new("migrate", &[Check::NoOtherProcedure, Check::NoMaintenance], steps)
     }
 
@@ -72,24 +77,29 @@ impl Plan<'_> {
         [1, 2].map(|step| (self.this + step) % 3)
     }
 
-    /// A directory gets its class when it is created, so the classes must be in effect before the import.
+    /// A directory gets its class when it is created, so the classes must be in effect before the import. A daemon of an
+    /// older release needs a restart for that, so it is replaced first.
     fn preparation(&self) -> Vec<Step> {
         let own = self.names[self.this].to_owned();
         let mut steps = vec![Step {
             guards: vec![Check::NodesReady],
             ..Step::new("Checking the nodes", [])
         }];
-        if self.adds_classes {
-            steps.push(Step::new("Adding the classes of the profile", [Action::ApplyClasses]));
-        }
         for node in self.peers().into_iter().chain([self.this]) {
             let name = self.names[node];
             let actions = [Action::SwitchFrom(name.to_owned()), Action::Restart(node)];
-            steps.extend((self.adds_classes || self.outdated.contains(&node)).then(|| Step {
+            steps.extend(self.outdated.contains(&node).then(|| Step {
                 guards: vec![Check::FilesAgree, Check::NodesUp(Vec::new())],
                 patience_s: RESTART_WITHIN_S,
-                ..Step::until(format!("Updating {name}"), actions, Check::Restarted(node, None))
+                ..Step::until(
+                    format!("Restarting Holdfast on {name}"),
+                    actions,
+                    Check::Restarted(node, None),
+                )
             }));
+        }
+        if self.adds_classes {
+            steps.push(Step::new("Noting which directories hold what", [Action::ApplyClasses]));
         }
         steps.push(Step::new(
             "Bringing the PBX's files and images to the other servers",
@@ -120,7 +130,7 @@ impl Plan<'_> {
             Step {
                 undo: vec![Action::Release(held.clone())],
                 evidence: Some(Check::IsActive(self.names[self.this].to_owned())).filter(|_| self.begun.is_none()),
-                ..Step::new("Keeping the role on this node", [Action::Give(held)])
+                ..Step::new("Holding back the other nodes", [Action::Give(held)])
             },
             Step {
                 guards,

@@ -59,7 +59,14 @@ impl ParticipantService {
             return Ok(());
         };
         let id = decision.id;
-        let installed = self.blocking(move |this| this.install(&decision)).await;
+        let install = move |this: &Self| {
+            let backup = this.install(&decision)?;
+            if backup.is_some() {
+                this.adopt_classes();
+            }
+            Ok(backup)
+        };
+        let installed = self.blocking(install).await;
         *lock(&self.installs.fault) = installed.as_ref().err().map(|why| why.message().to_owned());
         if let Some(backup) = installed?.into_inner() {
             configuration::mark_installed(&*self.register, id);

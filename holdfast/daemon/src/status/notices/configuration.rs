@@ -19,6 +19,7 @@ impl Notices<'_> {
     pub(super) fn configuration(&mut self) {
         self.files();
         self.pending_edits();
+        self.profile();
         self.log_size();
         self.peer_settings();
         let current = self.sources.local.live.now();
@@ -73,7 +74,7 @@ impl Notices<'_> {
             ("[store]", running.store != file.store),
             ("[mount]", running.mount != file.mount),
             ("[scrub]", running.scrub != file.scrub),
-            ("[classes]", running.classes != file.classes),
+            ("[classes]", current.config.classes != file.classes),
             ("[floors]", running.floors != file.floors),
             ("[timers]", running.timers != file.timers),
             ("[vip]", running.vip != file.vip),
@@ -86,11 +87,21 @@ impl Notices<'_> {
             ["[[unit]]"] if self.sources.agent.units_config().is_some() => {
                 "run `systemctl reload vip-agent`, which restarts the units whose commands changed"
             }
+            ["[classes]"] => "run `holdfast config apply`",
             _ => "run `holdfast config apply` and `holdfast cluster restart`, which can interrupt calls",
         };
         let (path, edited) = (escape::path(&running.file), words::list(&edited));
         let what = format!("changes to {edited} are not in effect yet, in {path}");
         self.advise(Kind::ConfigPending, what, format!("Undo the edit, or {how}."));
+    }
+
+    /// All nodes have the same record, so only the active one mentions it.
+    fn profile(&mut self) {
+        let local = &self.sources.local;
+        if let Some(name) = local.live.now().changed_profile.as_ref().filter(|_| local.is_active()) {
+            let what = format!("the profile {name} has changed since this site got it");
+            self.raise(Kind::ProfileChanged, what);
+        }
     }
 
     fn log_size(&mut self) {

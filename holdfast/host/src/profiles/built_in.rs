@@ -10,7 +10,7 @@ macro_rules! directory {
 }
 
 /// Each profile's name, with the names and contents of its files. A profile comes after the one that it extends.
-pub(super) const ALL: &[(&str, &[(&str, &str)])] = &[
+pub const ALL: &[(&str, &[(&str, &str)])] = &[
     directory!("portsip"),
     directory!(
         "kamailio",

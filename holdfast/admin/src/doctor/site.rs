@@ -1,0 +1,117 @@
+//! Finds what a site with a PBX still lacks. `holdfast migrate` ends with this, and `holdfast doctor` repeats it.
+
+use std::time::Duration;
+
+use holdfast_config::{Config, Timers, monitoring};
+use holdfast_proto::control::ClusterStatus;
+use holdfast_status::internal::Key;
+use holdfast_status::jobs;
+use holdfast_status::view::Cluster;
+use holdfast_system::{Limit, Program};
+
+use super::Node;
+use super::finding::{Finding, SITE};
+use crate::profile::Profile;
+
+/// What a site lacks, and what to do about it, in whole sentences.
+pub struct Lack {
+    pub what: String,
+    pub advice: String,
+}
+
+pub(super) fn check(node: &Node) -> Vec<Finding> {
+    let Some(config) = node.config().filter(|config| !config.units.is_empty()) else {
+        return Vec::new();
+    };
+    let all = lacks(config, node.status.as_ref().ok());
+    all.into_iter()
+        .map(|lack| SITE.warning(lack.what, lack.advice))
+        .collect()
+}
+
+/// Without a status, nothing is known about backups.
+pub fn lacks(config: &Config, status: Option<&ClusterStatus>) -> Vec<Lack> {
+    let mut found = Vec::new();
+    found.extend(timers_advice(config, is_virtual_machine()));
+    let alerts = monitoring::load(config).map(|monitoring| monitoring.alerts);
+    if alerts.is_ok_and(|alerts| alerts.command.is_none() && alerts.webhook.is_none()) {
+        found.push(Lack {
+            what: "No alerts are sent.".to_owned(),
+            advice: "Set them up; see docs/monitoring.md.".to_owned(),
+        });
+    }
+    if let Some(cluster) = status.map(Cluster::of)
+        && cluster.in_force(Key::BackupsSetUp).is_none()
+        && jobs::last_success(&cluster.orders, jobs::BACKUP).is_none()
+    {
+        found.push(Lack {
+            what: "No backups are made.".to_owned(),
+            advice: "Run `holdfast backup setup`.".to_owned(),
+        });
+    }
+    found
+}
+
+/// Returns other timers if they would suit this machine and its PBX better. Timers that the operator has chosen between the
+/// usual ones are left alone.
+fn timers_advice(config: &Config, is_virtual: bool) -> Option<Lack> {
+    let restores_calls = config.units.iter().any(|unit| unit.restores_calls)
+        || Profile::of_units(&config.units).is_some_and(|profile| profile.restores_calls());
+    let present = config.timers.election_timeout();
+    let (what, advised) = if is_virtual && present <= Timers::default().election_timeout() {
+        let advised = if restores_calls {
+            Timers::FOR_RESTORED_CALLS
+        } else {
+            Timers::FOR_VIRTUAL_MACHINES
+        };
+        ("A pause of one second makes this virtual machine fail over.", advised)
+    } else if restores_calls && present == Timers::FOR_VIRTUAL_MACHINES {
+        let what =
+            "The PBX restores its calls, so waiting 8 s for a dead node does more harm than a needless failover.";
+        (what, Timers::FOR_RESTORED_CALLS)
+    } else {
+        return None;
+    };
+    Some(Lack {
+        what: what.to_owned(),
+        advice: format!("Run `holdfast config timers {}s`.", advised.as_secs()),
+    })
+}
+
+/// Returns true on a virtual machine, and false in a container, whose host may be either.
+pub fn is_virtual_machine() -> bool {
+    let detects = |kind: &str| {
+        let mut program = Program::new("systemd-detect-virt", Limit::Total(Duration::from_secs(5)));
+        program.args(["--quiet", kind]).output().is_ok()
+    };
+    detects("--vm") && !detects("--container")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pbx_that_restores_its_calls_gets_the_shorter_of_the_long_timers() {
+        let file = std::path::Path::new("../../deploy/examples/holdfast.toml");
+        let example = holdfast_config::load_without_keys(file).unwrap();
+        for (is_virtual, restores_calls, present_s, expected) in [
+            (true, false, 1, Some("8s")),
+            (true, true, 1, Some("3s")),
+            (true, true, 8, Some("3s")),
+            (true, false, 8, None),
+            (true, true, 3, None),
+            (true, false, 5, None),
+            (false, false, 1, None),
+        ] {
+            let mut config = example.clone();
+            config.units[0].restores_calls = restores_calls;
+            config.timers = config.timers.with_election_timeout(Duration::from_secs(present_s));
+            let advice = timers_advice(&config, is_virtual).map(|lack| lack.advice);
+            assert_eq!(
+                advice,
+                expected.map(|time| format!("Run `holdfast config timers {time}`."))
+            );
+        }
+    }
+}

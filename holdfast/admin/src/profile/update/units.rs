@@ -1,0 +1,184 @@
+//! Applies the rules of an update to the `[[unit]]` tables. The rest of the configuration and its comments stay.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result};
+use holdfast_host::profiles::Record;
+use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
+
+use super::{Decide, Difference, Site, Update, diff_lines};
+use crate::profile::units::PATH_LISTS;
+
+/// A unit can have only one of these keys, so they are one setting.
+const CRITICAL_SERVICES: [&str; 2] = ["critical_services", "non_critical"];
+/// The site keeps its unit's name, and a migration decides about the replicated directories.
+const KEPT: [&str; 3] = ["name", "binds", "links"];
+
+fn tables(document: &DocumentMut) -> Vec<Table> {
+    let units = document.get("unit").cloned().map(Item::into_array_of_tables);
+    units.into_iter().flatten().flatten().collect()
+}
+
+fn name_of(unit: &Table) -> &str {
+    unit.get("name").and_then(Item::as_str).unwrap_or_default()
+}
+
+fn paths<'a>(unit: &'a Table, key: &str) -> Vec<&'a str> {
+    let list = unit.get(key).and_then(Item::as_array).into_iter().flatten();
+    list.filter_map(toml_edit::Value::as_str).collect()
+}
+
+/// Returns these keys of a unit as TOML, in a form that does not depend on comments, quotes and line breaks.
+fn setting(unit: &Table, keys: &[&str]) -> Result<String> {
+    let mut document = DocumentMut::new();
+    for key in keys {
+        if let Some(item) = unit.get(key) {
+            document.insert(key, item.clone());
+        }
+    }
+    Ok(document.to_string().parse::<toml::Table>()?.to_string())
+}
+
+/// Finds the site's unit by its name, or else by what it runs, because the site may have renamed it.
+fn position_of(units: &[Table], wanted: &Table) -> Option<usize> {
+    let program = |unit: &Table| setting(unit, &["systemd", "compose", "start"]).ok();
+    let wanted_program = program(wanted).filter(|program| !program.is_empty());
+    let by_name = units.iter().position(|unit| name_of(unit) == name_of(wanted));
+    by_name.or_else(|| {
+        let runs_it = |unit: &Table| wanted_program.is_some() && program(unit) == wanted_program;
+        units.iter().position(runs_it)
+    })
+}
+
+pub(super) fn merge(site: &Site, profile: &Record, decide: Decide<'_>, update: &mut Update) -> Result<()> {
+    let mut document: DocumentMut = site.config.parse().context("reading the configuration")?;
+    let recorded = match &site.record {
+        Some(record) => Some(tables(&record.units.parse().context("reading the site's record")?)),
+        None => None,
+    };
+    let mut units = tables(&document);
+    let first_position = units.first().and_then(Table::position);
+    let mut has_added = false;
+    // A new unit follows the one that precedes it in the profile.
+    let mut next_index = 0;
+    for wanted in tables(&profile.units.parse()?) {
+        let name = name_of(&wanted).to_owned();
+        let earlier = recorded.iter().flatten().find(|unit| name_of(unit) == name);
+        if let Some(index) = position_of(&units, &wanted) {
+            merge_unit(&mut units[index], earlier, &wanted, decide, update)?;
+            next_index = next_index.max(index + 1);
+        } else if earlier.is_some() {
+            // The site has removed it.
+            continue;
+        } else {
+            let mut shown = wanted.clone();
+            shown.remove("binds");
+            let difference = Difference {
+                subject: format!("unit {name} is new"),
+                lines: diff_lines("", &shown.to_string()),
+            };
+            if recorded.is_some() {
+                update.taken.push(difference);
+            } else if !decide(&difference)? {
+                continue;
+            }
+            shown.decor_mut().set_prefix("\n");
+            units.insert(next_index, shown);
+            next_index += 1;
+            has_added = true;
+        }
+        // A bind that the record has and the site lacks was removed on purpose.
+        let known = earlier.map(|earlier| paths(earlier, "binds")).unwrap_or_default();
+        let added = paths(&wanted, "binds").into_iter().filter(|path| !known.contains(path));
+        update.binds.extend(added.map(Into::into));
+    }
+    if has_added {
+        // Tables with the same position are written in the order of their list.
+        for unit in &mut units {
+            unit.set_position(first_position.or(Some(isize::MAX)));
+            unit.iter_mut().for_each(|(_, item)| item.make_value());
+        }
+    }
+    document["unit"] = Item::ArrayOfTables(ArrayOfTables::from_iter(units));
+    update.config = document.to_string();
+    Ok(())
+}
+
+fn merge_unit(
+    unit: &mut Table,
+    earlier: Option<&Table>,
+    wanted: &Table,
+    decide: Decide<'_>,
+    update: &mut Update,
+) -> Result<()> {
+    let mut keys: Vec<String> = wanted.iter().chain(&*unit).map(|(key, _)| key.to_owned()).collect();
+    let mut seen = BTreeSet::new();
+    keys.retain(|key| {
+        let setting = if CRITICAL_SERVICES.contains(&key.as_str()) {
+            CRITICAL_SERVICES[0]
+        } else {
+            key
+        };
+        !KEPT.contains(&setting) && seen.insert(setting.to_owned())
+    });
+    for key in &keys {
+        let alone = [key.as_str()];
+        let group: &[&str] = if CRITICAL_SERVICES.contains(&key.as_str()) {
+            &CRITICAL_SERVICES
+        } else {
+            &alone
+        };
+        let is_list = PATH_LISTS.contains(&key.as_str());
+        let mut changed = unit.clone();
+        if is_list {
+            merge_list(&mut changed, earlier, wanted, key);
+        } else {
+            copy_keys(&mut changed, wanted, group);
+        }
+        let present = setting(unit, group)?;
+        let new = setting(&changed, group)?;
+        let recorded = earlier.map(|earlier| setting(earlier, group)).transpose()?;
+        if new == present || (!is_list && recorded.as_ref() == Some(&new)) {
+            continue;
+        }
+        let difference = Difference {
+            subject: format!("unit {}, {key}", name_of(unit)),
+            lines: diff_lines(&present, &new),
+        };
+        if recorded.is_some_and(|recorded| is_list || recorded == present) {
+            update.taken.push(difference);
+        } else if !decide(&difference)? {
+            continue;
+        }
+        *unit = changed;
+    }
+    Ok(())
+}
+
+/// Copies these keys with their comments, and removes those that the profile lacks.
+fn copy_keys(unit: &mut Table, wanted: &Table, keys: &[&str]) {
+    for key in keys {
+        match wanted.get_key_value(key) {
+            Some((key, value)) => drop(unit.insert_formatted(key, value.clone())),
+            None => drop(unit.remove(key)),
+        }
+    }
+}
+
+/// Adds and removes the paths that the profile has added and removed. A migration adds paths of its own to these lists, so
+/// without a record none is removed.
+fn merge_list(unit: &mut Table, earlier: Option<&Table>, wanted: &Table, key: &str) {
+    let present = paths(unit, key);
+    let earlier = earlier.map(|earlier| paths(earlier, key)).unwrap_or_default();
+    let wanted = paths(wanted, key);
+    let mut merged = present.clone();
+    merged.retain(|path| wanted.contains(path) || !earlier.contains(path));
+    merged.extend(
+        wanted
+            .iter()
+            .filter(|path| !present.contains(path) && !earlier.contains(path)),
+    );
+    if merged != present {
+        unit[key] = toml_edit::value(toml_edit::Array::from_iter(merged));
+    }
+}

@@ -1,0 +1,87 @@
+//! Installs an update's files and configuration on all nodes.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail};
+use holdfast_admin::internal::update::Site;
+use holdfast_admin::nodes::Nodes;
+use holdfast_config::Config;
+use holdfast_host::profiles::Record;
+use holdfast_proto::control::SharedFile;
+
+use crate::configure::Apply;
+use crate::escape::printable;
+use crate::local;
+use crate::output::{complain, say};
+
+/// Returns those of the files that have an entry in `contents`, with that text.
+pub(super) fn with_contents(files: &[SharedFile], contents: &BTreeMap<String, String>) -> Vec<SharedFile> {
+    let replace = |file: &SharedFile| {
+        Some(SharedFile {
+            contents: contents.get(&file.path)?.clone().into(),
+            ..file.clone()
+        })
+    };
+    files.iter().filter_map(replace).collect()
+}
+
+/// The files come first, because the nodes refuse units whose programs they lack. A failure puts the previous files back.
+///
+/// `files` has the unchanged ones too, so that a repeated command also reaches a node that has missed some.
+pub(super) fn install(config: &Config, site: &Site, files: &[SharedFile], text: Option<String>) -> Result<()> {
+    let installed = distribute(config, files).and_then(|()| match text {
+        Some(text) => {
+            stop_new_services_on_standbys(config, &text)?;
+            Ok(Apply::for_command(config, text)?)
+        }
+        None => Ok(true),
+    });
+    if matches!(installed, Ok(true)) {
+        return Ok(());
+    }
+    // A configuration that is decided stays, even if a node has yet to put it into effect.
+    let is_undecided = holdfast_config::text::read(&config.file).is_ok_and(|present| present == site.config);
+    if is_undecided && let Err(error) = distribute(config, &with_contents(files, &site.files)) {
+        complain(&printable(&format!(
+            "The previous files are not back on all nodes: {error:#}"
+        )));
+    }
+    installed?;
+    bail!("the update is not complete. Correct the cause, and repeat the command")
+}
+
+/// An agent raises an alarm if it finds a unit running on a standby.
+fn stop_new_services_on_standbys(config: &Config, text: &str) -> Result<()> {
+    let standbys = (0..config.cluster.nodes.len()).filter(|node| *node != config.this);
+    for node in standbys {
+        local::run(Nodes(config).stop_new_services(node, text.to_owned()))?;
+    }
+    Ok(())
+}
+
+/// Tries every node, so that a failure leaves as few of them different as possible.
+fn distribute(config: &Config, files: &[SharedFile]) -> Result<()> {
+    let nodes = Nodes(config);
+    let mut outcome = Ok(());
+    for node in 0..config.cluster.nodes.len() {
+        match local::run(nodes.replace_files(node, files.to_vec())) {
+            Ok(notes) => {
+                for note in notes {
+                    say(&printable(&format!("{}: {note}", nodes.name(node))))?;
+                }
+            }
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}
+
+/// This node comes last, so that the command finds the earlier record here until all nodes have the new one.
+pub(super) fn record(config: &Config, record: &Record) -> Result<()> {
+    let count = config.cluster.nodes.len();
+    for step in 1..=count {
+        let node = (config.this + step) % count;
+        local::run(Nodes(config).replace_files(node, vec![record.to_file()]))?;
+    }
+    Ok(())
+}
