@@ -102,11 +102,13 @@ impl Explanation {
             (self.known_to.iter()).map(|node| format!("No leader answers, so this is only what {node} knows."));
         let mut lines = Vec::from_iter(source.chain([self.reason(&decision), String::new()]));
         let width = self.names.iter().map(String::len).fold("NODE".len(), usize::max);
-        lines.push(format!("  {:width$}  {:6}  {:8}  REASONS", "NODE", "ROLE", "GRADE"));
+        lines.push(format!("  {:width$}  {:6}  {:12}  REASONS", "NODE", "ROLE", "GRADE"));
         for node in Node::ALL {
-            let grade = match self.is_silent(node) {
-                true => "unknown",
-                false => decision.grades[node.index()].name(),
+            let grade = match decision.grades[node.index()] {
+                _ if self.is_silent(node) => "unknown",
+                Grade::Unable => "cannot serve",
+                Grade::Barred => "excluded",
+                grade => grade.name(),
             };
             let causes = self.causes(node).join("; ");
             let role = if self.facts.holder() == Some(node) {
@@ -114,7 +116,7 @@ impl Explanation {
             } else {
                 ""
             };
-            let line = format!("  {:width$}  {role:6}  {grade:8}  {causes}", self.name(node));
+            let line = format!("  {:width$}  {role:6}  {grade:12}  {causes}", self.name(node));
             lines.push(line.trim_end().to_owned());
         }
         lines.push(String::new());
@@ -357,9 +359,10 @@ mod tests {
         let expected = "\
 n1 stays active, because maintenance is on.
 
-  n1  active  ready
-  n2          doubtful  its software differs from the active node's
-  n3          ready
+  NODE  ROLE    GRADE         REASONS
+  n1    active  ready
+  n2            doubtful      its software differs from the active node's
+  n3            ready
 
 Next: nothing moves, and a PBX that fails is not restarted.
 If n1 is lost, n3 takes over.
