@@ -23,7 +23,7 @@ fn main() -> anyhow::Result<()> {
     // This agent only talks to its own machine: a certificate that has expired must not take the address down.
     let config = vip_agent::load_config(&file).inspect_err(|_| delay_restart())?;
     if arguments.probe {
-        return Ok(tokio::runtime::Runtime::new()?.block_on(vip_agent::probe_units(&config))?);
+        return probe(config, arguments.unit.as_deref());
     }
     // A supervisor must hold nothing open on the mount, its working directory included.
     std::env::set_current_dir("/").context("changing to /")?;
@@ -37,6 +37,13 @@ fn main() -> anyhow::Result<()> {
     // A thread may be waiting for a disk that hangs.
     runtime.shutdown_timeout(Duration::from_secs(1));
     served
+}
+
+/// Runs the probes once. The error has one line, because `holdfast` quotes it.
+fn probe(mut config: holdfast_config::Config, only: Option<&str>) -> anyhow::Result<()> {
+    config.units.retain(|unit| only.is_none_or(|name| unit.name == name));
+    let probed = tokio::runtime::Runtime::new()?.block_on(vip_agent::probe_units(&config));
+    probed.map_err(|error| anyhow::anyhow!("{:#}", anyhow::Error::from(error)))
 }
 
 /// systemd starts the agent again at once and without end, so that it is never missing for long. With a file that can't be read that would fill the

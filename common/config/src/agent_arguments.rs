@@ -22,6 +22,9 @@ pub struct Arguments {
     /// Only run the critical units' probes once, and exit with 1 if one fails
     #[arg(long)]
     pub probe: bool,
+    /// Run the probes of this unit only
+    #[arg(long, value_name = "NAME", requires = "probe", hide = true)]
+    pub unit: Option<String>,
     /// Have the running agent decide whether this service may start. systemd does this before each start
     #[arg(long, value_name = "SERVICE", hide = true)]
     pub before_start: Option<String>,

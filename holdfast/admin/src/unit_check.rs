@@ -1,23 +1,35 @@
 //! Runs the units' `check_command` and probes for `holdfast migrate`, `holdfast config update` and `holdfast doctor`.
 
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use holdfast_config::{Config, Unit, defaults};
 use holdfast_host::{ANSWER_WITHIN, files};
 use holdfast_proto::control::SharedFile;
 use holdfast_system::{Limit, Program};
+use tempfile::TempDir;
 
 use crate::escape;
+
+/// Copies files that are not installed yet into a temporary directory. It is beside the configuration, where the files
+/// will run later, because a hardened server runs no program from /tmp.
+fn copy_to_run(config: &Config, future_files: &[SharedFile]) -> Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    let copy = match config.file.parent().filter(|_| !future_files.is_empty()) {
+        Some(directory) => builder.prefix(".trial").tempdir_in(directory),
+        None => builder.tempdir(),
+    };
+    let copy = copy.context("creating a temporary directory for the profile's files")?;
+    files::install(copy.path(), future_files, &mut Vec::new())?;
+    Ok(copy)
+}
 
 /// Returns the lines that the command prints. `future_files` are a profile's files that are not installed yet.
 pub(crate) fn run(config: &Config, unit: &Unit, future_files: &[SharedFile]) -> Result<Vec<String>> {
     if unit.check_command.is_empty() {
         return Ok(Vec::new());
     }
-    let copy = tempfile::tempdir()?;
-    files::install(copy.path(), future_files, &mut Vec::new())?;
+    let copy = copy_to_run(config, future_files)?;
     let in_copy = |word: &String| {
         let file = future_files
             .iter()
@@ -40,10 +52,9 @@ pub(crate) fn run(config: &Config, unit: &Unit, future_files: &[SharedFile]) -> 
         .collect())
 }
 
-/// Runs the critical units' probes against the running PBX. `text` is the future configuration.
-pub fn probe(future: &Config, text: &str, future_files: &[SharedFile]) -> Result<()> {
-    let copy = tempfile::tempdir()?;
-    files::install(copy.path(), future_files, &mut Vec::new())?;
+/// Runs a critical unit's probes against the running PBX. `text` is the future configuration.
+pub fn probe(future: &Config, text: &str, future_files: &[SharedFile], unit: &Unit) -> Result<()> {
+    let copy = copy_to_run(future, future_files)?;
     let mut text = text.to_owned();
     for file in future_files {
         let installed = Path::new(defaults::CONFIG_FILE).with_file_name(&file.path);
@@ -52,14 +63,21 @@ pub fn probe(future: &Config, text: &str, future_files: &[SharedFile]) -> Result
     }
     let config = crate::install::file("future.toml", 0o600, text);
     files::install(copy.path(), std::slice::from_ref(&config), &mut Vec::new())?;
-    let longest = future.units.iter().map(|unit| unit.health_timeout).sum::<Duration>() + ANSWER_WITHIN;
     let mut agent = Program::new(
         std::env::current_exe()?.with_file_name("vip-agent"),
-        Limit::Total(longest),
+        Limit::Total(unit.health_timeout + ANSWER_WITHIN),
     );
-    agent.named("a probe").env("RUST_BACKTRACE", "0");
-    agent.arg("--probe").arg("--config").arg(copy.path().join(&config.path));
-    Ok(agent.output().map(drop)?)
+    agent.env("RUST_BACKTRACE", "0");
+    agent.args(["--probe", "--unit", &unit.name, "--config"]);
+    let ended = agent.arg(copy.path().join(&config.path)).capture()?;
+    let complaint = String::from_utf8_lossy(&ended.errors);
+    ensure!(
+        ended.status.success(),
+        "unit {} fails its probe: {}",
+        unit.name,
+        complaint.trim().trim_start_matches("Error: ")
+    );
+    Ok(())
 }
 
 /// Describes what a migration changes in the units' services, and what the operator must change in the PBX.

@@ -126,7 +126,7 @@ fn removal_command(directories: &[&PathBuf], may_use_pattern: bool) -> Vec<Strin
         return remove.into_iter().chain(directories.iter().map(escape::path)).collect();
     }
     let parents: BTreeSet<&Path> = directories.iter().filter_map(|directory| directory.parent()).collect();
-    let pattern = format!("*{}", holdfast_host::SET_ASIDE);
+    let pattern = aside(Path::new("*")).display().to_string();
     let mut words = vec!["find".to_owned()];
     words.extend(parents.into_iter().map(escape::path));
     words.extend(["-maxdepth", "1", "-type", "d", "-name", &pattern, "-exec"].map(str::to_owned));
@@ -459,5 +459,28 @@ impl Migrate {
                 .filter_map(|rule| Some(("classes", rule.path.to_str()?, &*rule.class))),
         );
         Ok(edit::with_values(&config.file, &text::read(&config.file)?, &values)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_command_deletes_the_old_data_and_nothing_else() {
+        for count in [1, 12] {
+            let top = tempfile::tempdir().unwrap();
+            let live = Vec::from_iter((0..count).map(|number| top.path().join(format!("data {number}"))));
+            let old = Vec::from_iter(live.iter().map(|directory| aside(directory)));
+            for directory in live.iter().chain(&old) {
+                std::fs::create_dir_all(directory.join("inner")).unwrap();
+            }
+            let line = shell_line(&removal_command(&Vec::from_iter(&old), true));
+            let limit = holdfast_system::Limit::Total(holdfast_host::ANSWER_WITHIN);
+            let mut shell = holdfast_system::Program::from_words(&["sh", "-c", &line], limit);
+            shell.output().unwrap();
+            assert!(old.iter().all(|directory| !directory.exists()), "{line}");
+            assert!(live.iter().all(|directory| directory.join("inner").exists()), "{line}");
+        }
     }
 }

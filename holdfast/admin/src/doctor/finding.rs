@@ -86,10 +86,13 @@ impl Report {
         self.counted().filter(|finding| finding.status == status).count() as u64
     }
 
-    /// Like `text`, with only the warnings and the failures.
+    /// Like `text`, with only the warnings and the failures. It is empty if there are none.
     pub fn problems(&self) -> String {
         let mut report = self.clone();
         report.findings.retain(|finding| finding.status >= Status::Warning);
+        if report.findings.is_empty() {
+            return String::new();
+        }
         report.wrapped(COLUMNS_IN_COMMAND).trim_start().to_owned()
     }
 

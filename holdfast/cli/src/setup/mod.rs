@@ -73,8 +73,8 @@ impl Setup {
         })?;
         if ca.exists() {
             say(&format!(
-                "\nMove {} to a safe place outside the cluster. You need its key to replace a node or renew a\n\
-                 certificate, and anyone who has it can join the cluster.",
+                "\nMove {} to a safe place outside the cluster.\nYou need its key to replace a node or renew a \
+                 certificate.\nAnyone who has it can join the cluster.",
                 escape::path(&ca)
             ))?;
         }

@@ -87,7 +87,17 @@ fn a_site_follows_its_profile_and_keeps_its_own_edits() {
     // A probe that the running PBX fails would restart it.
     sh(n1, "echo false >>/root/office/probe");
     refused(n1, "holdfast config update --yes", "but not the new ones");
-    sh(n1, "sed -i '$d' /root/office/probe");
+    // A new unit does not excuse the others from that, and neither does a /tmp that runs no programs.
+    sh(
+        n1,
+        "cd /root/office; cp units.toml units.one; mount --types tmpfs --options noexec tmpfs /tmp
+        printf '[[unit]]\nname = \"extra\"\nstart = [\"/bin/sleep\", \"infinity\"]\n' >>units.toml",
+    );
+    refused(n1, "holdfast config update --yes", "but not the new ones");
+    sh(
+        n1,
+        "cd /root/office; mv units.one units.toml; sed -i '$d' probe; umount /tmp",
+    );
 
     // A configuration that the nodes refuse leaves the scripts as they were.
     sh(

@@ -415,7 +415,8 @@ impl Job {
             }
             return Ok(None);
         }
-        let failure = unit_check::probe(&future, &self.text, &self.files).err();
+        let mut critical = future.units.iter().filter(|unit| unit.critical);
+        let failure = critical.find_map(|unit| unit_check::probe(&future, &self.text, &self.files, unit).err());
         Ok(failure.map(|error| format!("{error:#}. The PBX runs, so check the probe's address, port or script")))
     }
 

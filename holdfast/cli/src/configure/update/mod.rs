@@ -297,22 +297,29 @@ fn with_classes(config: &Config, text: &str, profile: &internal::Profile) -> Res
 
 /// Refuses probes that the running PBX fails, because they would restart it on one node after the other.
 fn check_probes(config: &Config, site: &Site, plan: &Plan, files: &[SharedFile]) -> Result<()> {
-    let runs_already = |new: &Unit| {
-        let mut present = config.units.iter();
-        present.any(|unit| unit.name == new.name && !unit.needs_restart_for(new))
-    };
-    if !plan.future.units.iter().filter(|unit| unit.critical).all(runs_already) {
-        return Ok(());
+    let present_files = with_contents(files, &site.files);
+    for unit in plan.future.units.iter().filter(|unit| unit.critical) {
+        let runs_already = |present: &&Unit| present.name == unit.name && !present.needs_restart_for(unit);
+        let name = printable(&unit.name);
+        let Some(present) = config.units.iter().find(runs_already) else {
+            say(&format!(
+                "The probes of {name} cannot be tried before it starts with its new settings."
+            ))?;
+            continue;
+        };
+        let Err(error) = internal::probe(&plan.future, &plan.text, files, unit) else {
+            continue;
+        };
+        // If the present probes fail too, the fault may not be that of the update.
+        ensure!(
+            internal::probe(config, &site.config, &present_files, present).is_err(),
+            "the PBX passes its present probes, but not the new ones: {error:#}. Keep your own lines for that probe, or give \
+             the PBX what it needs. Nothing was changed"
+        );
+        say(&format!(
+            "WARNING: the new probes of {name} are untested, because it is stopped or fails its present ones too."
+        ))?;
     }
-    let Err(error) = internal::probe(&plan.future, &plan.text, files) else {
-        return Ok(());
-    };
-    // If the present probes fail too, the fault is not that of the update.
-    ensure!(
-        internal::probe(config, &site.config, &with_contents(files, &site.files)).is_err(),
-        "the PBX passes its present probes, but not the new ones: {error:#}. Keep your own lines for that probe, or give \
-         the PBX what it needs. Nothing was changed"
-    );
     Ok(())
 }
 
