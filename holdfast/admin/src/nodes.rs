@@ -91,6 +91,18 @@ impl Nodes<'_> {
         self.equip(node, request).await
     }
 
+    /// Fails if the node has one of these files in a version that is not among them.
+    #[doc(hidden)]
+    pub async fn ensure_known_files(&self, node: usize, versions: Vec<SharedFile>) -> Result<()> {
+        let request = MigrateRequest {
+            files: versions,
+            check_only: true,
+            only_update_profile: true,
+            ..MigrateRequest::default()
+        };
+        self.equip(node, request).await.map(drop)
+    }
+
     /// Stops and disables the node's services that become units in this future configuration.
     #[doc(hidden)]
     pub async fn stop_new_services(&self, node: usize, text: String) -> Result<()> {

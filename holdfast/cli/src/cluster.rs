@@ -67,15 +67,34 @@ impl Command {
     }
 }
 
+const WITHOUT_OPTIONS: Restart = Restart {
+    all: false,
+    when_idle: false,
+    deadline: None,
+    timeout: Duration::from_secs(600),
+};
+
 /// Does what `holdfast cluster restart` does without options.
 pub(crate) fn restart_outdated(config: &Config) -> Result<()> {
-    let restart = Restart {
-        all: false,
-        when_idle: false,
-        deadline: None,
-        timeout: Duration::from_secs(600),
+    run(&WITHOUT_OPTIONS, config, false)
+}
+
+/// Fails with whatever stands in the way of a restart of all nodes. It prints and changes nothing.
+pub(crate) fn ensure_restart_can_begin(config: &Config) -> Result<()> {
+    let screen = Screen {
+        is_quiet: true,
+        ..Screen::default()
     };
-    run(&restart, config, false)
+    let flags = Flags {
+        dry_run: true,
+        yes: false,
+    };
+    let restart = Restart {
+        all: true,
+        ..WITHOUT_OPTIONS
+    };
+    restart.run(&screen.bare_context(config.file.clone(), config.socket.clone(), flags)?)?;
+    Ok(())
 }
 
 fn run(restart: &Restart, config: &Config, dry_run: bool) -> Result<()> {

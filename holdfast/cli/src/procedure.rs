@@ -118,7 +118,7 @@ impl Screen {
         Ok(context)
     }
 
-    fn bare_context(&self, file: PathBuf, socket: PathBuf, flags: Flags) -> Result<Context<'_>> {
+    pub(crate) fn bare_context(&self, file: PathBuf, socket: PathBuf, flags: Flags) -> Result<Context<'_>> {
         Ok(Context {
             socket: std::path::absolute(socket)?,
             config_file: std::path::absolute(file)?,

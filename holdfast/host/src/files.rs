@@ -127,6 +127,32 @@ pub fn install(directory: &Path, files: &[SharedFile], written: &mut Vec<PathBuf
     Ok(())
 }
 
+/// Fails if this node has one of these files in a version that is not among them. A path may come several times.
+pub(crate) fn ensure_known(config: &Config, versions: &[SharedFile]) -> Result<()> {
+    for version in versions {
+        let path = below_configuration(config, version)?;
+        if !path.exists() {
+            continue;
+        }
+        let present = fs::read(&path).with_context(|| format!("reading {}", escape::path(&path)))?;
+        let is_present = |known: &SharedFile| known.path == version.path && known.contents == present;
+        ensure!(
+            versions.iter().any(is_present),
+            "{} has an edit that the active node lacks. Give all nodes the version that you want, and repeat the command",
+            escape::path(&path)
+        );
+    }
+    Ok(())
+}
+
+fn below_configuration(config: &Config, file: &SharedFile) -> Result<PathBuf> {
+    let is_below = Path::new(&file.path)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_)));
+    ensure!(is_below, "expected a relative path; got {:?}", file.path);
+    Ok(config.file.with_file_name(&file.path))
+}
+
 /// Writes the files below the configuration's directory, also over existing ones. Returns the directory that keeps those,
 /// if any had other contents.
 #[doc(hidden)]
@@ -134,11 +160,7 @@ pub fn replace(config: &Config, files: &[SharedFile]) -> Result<Option<PathBuf>>
     let kept = compared::place_for_replaced(config)?;
     let mut has_kept = false;
     for file in files {
-        let is_below = Path::new(&file.path)
-            .components()
-            .all(|part| matches!(part, Component::Normal(_)));
-        ensure!(is_below, "expected a relative path; got {:?}", file.path);
-        let path = config.file.with_file_name(&file.path);
+        let path = below_configuration(config, file)?;
         let writing = || format!("writing {}", escape::path(&path));
         if !path.exists() {
             install(

@@ -43,6 +43,10 @@ fn missing_links(running: &Config, future: &Config) -> Vec<PathBuf> {
 
 /// This node's part in `holdfast config update`. Returns a sentence about where it keeps the files that it has replaced.
 fn update_profile(running: &Config, request: &MigrateRequest) -> Result<Vec<String>> {
+    if request.check_only {
+        files::ensure_known(running, &request.files)?;
+        return Ok(Vec::new());
+    }
     if !request.text.is_empty() {
         let future = holdfast_config::parse_without_keys(&running.file, &request.text)?;
         // The daemon's own configuration has the units of its start.

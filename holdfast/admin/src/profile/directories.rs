@@ -14,7 +14,7 @@ use super::odbc::odbc_files;
 
 const ODBC_DRIVERS: &str = "/etc/odbcinst.ini";
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Directories {
     /// These need not exist yet.
     pub replicated: Vec<PathBuf>,

@@ -11,6 +11,7 @@ pub mod update;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_config::{ClassRule, Config, Unit, text};
@@ -63,6 +64,8 @@ struct Layer {
 pub struct Profile {
     /// The profile itself comes last, after those that it extends.
     layers: Vec<Layer>,
+    /// What the `directories_command`s have found. They take seconds, and a command needs the result several times.
+    found: OnceLock<Directories>,
 }
 
 fn is_file_name(name: &str) -> bool {
@@ -165,6 +168,7 @@ impl Profile {
             .context("profile.toml: extends")?;
         let this = Self {
             layers: base.into_iter().flat_map(|it| it.layers).chain([layer]).collect(),
+            found: OnceLock::new(),
         };
         this.units_with(&units::assume_installed).context("units.toml")?;
         Ok(this)
@@ -380,8 +384,11 @@ impl Profile {
         units::merge(self.layers.iter().map(|it| it.units.as_str()), find)
     }
 
-    /// Runs each `directories_command`. They may ask the running PBX.
+    /// Runs each `directories_command`, once for this value. They may ask the running PBX.
     pub fn directories(&self) -> Result<Directories> {
+        if let Some(found) = self.found.get() {
+            return Ok(found.clone());
+        }
         let mut found = Directories::default();
         for layer in self
             .layers
@@ -398,6 +405,6 @@ impl Profile {
                 .add_from(directories_command, name, &files)
                 .with_context(|| format!("finding the directories of {name}"))?;
         }
-        Ok(found)
+        Ok(self.found.get_or_init(|| found).clone())
     }
 }

@@ -45,21 +45,21 @@ impl Apply {
             })
         };
         let text = self.file.clone().map(read).transpose()?;
-        self.apply(text)
+        self.apply(text, true)
     }
 
     /// Applies this text for another command. Returns false if that has failed, which has then been reported.
-    pub(super) fn for_command(config: &Config, text: String) -> Result<bool> {
+    pub(super) fn for_command(config: &Config, text: String, shows_changes: bool) -> Result<bool> {
         let this = Self {
             file: None,
             dry_run: false,
             force: false,
             target: Target::of(config),
         };
-        Ok(this.apply(Some(text))? == ExitCode::SUCCESS)
+        Ok(this.apply(Some(text), shows_changes)? == ExitCode::SUCCESS)
     }
 
-    fn apply(self, text: Option<String>) -> Result<ExitCode> {
+    fn apply(self, text: Option<String>, shows_changes: bool) -> Result<ExitCode> {
         let request = ApplyRequest {
             text,
             dry_run: self.dry_run,
@@ -101,7 +101,7 @@ impl Apply {
                 complain(&format!("{}: {}", node.node, printable(finding)));
             }
         }
-        if answer.committed || problems.is_empty() {
+        if shows_changes && (answer.committed || problems.is_empty()) {
             print(&report(&answer))?;
         }
         problems.iter().for_each(|problem| complain(&printable(problem)));

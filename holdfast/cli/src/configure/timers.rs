@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use holdfast_config::{defaults, edit, text};
 
@@ -56,6 +56,7 @@ impl SetTimers {
             return Ok(say("The cluster has these timers already. Nothing was changed.")?);
         }
         let text = edit::with_timers(&config.file, &text::read(&config.file)?, &timers)?;
+        cluster::ensure_restart_can_begin(&config)?;
         say(&format!(
             "The active node will be replaced when it has been silent for {} instead of {present}.",
             humantime::format_duration(timeout)
@@ -64,7 +65,11 @@ impl SetTimers {
             self.yes || question::confirm("All nodes restart, which interrupts calls once. Continue?")?,
             "the change was not confirmed. Nothing was changed"
         );
-        ensure!(Apply::for_command(&config, text)?, "the timers are not in effect");
+        ensure!(
+            Apply::for_command(&config, text, false)?,
+            "the timers are not in effect"
+        );
         cluster::restart_outdated(&config)
+            .context("all nodes have the new timers in their files, but the restart is not done")
     }
 }

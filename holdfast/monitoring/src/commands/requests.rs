@@ -122,7 +122,14 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             DismissRequest::decode(bytes).ok().filter(|it| !it.check_only)?;
             command("leave")
         }),
-        "setup.Machine/Equip" => CommandOfAnyNode(|_| command("migrate")),
+        "setup.Machine/Equip" => CommandOfAnyNode(|bytes| {
+            let request = MigrateRequest::decode(bytes).ok().filter(|it| !it.check_only)?;
+            command(if request.only_update_profile {
+                "config update"
+            } else {
+                "migrate"
+            })
+        }),
         "setup.Host/Restart" => CommandOfAnyNode(|bytes| {
             RestartRequest::decode(bytes).ok().filter(|it| !it.in_place)?;
             command("cluster restart")

@@ -71,6 +71,14 @@ fn a_site_follows_its_profile_and_keeps_its_own_edits() {
     sh(n1, NEW_VERSION);
     refused(n2, "holdfast config update", "Run the command on the active node");
     refused(n1, "holdfast config update --yes </dev/null", "--prefer");
+    // An edit that only a standby has is not overwritten.
+    sh(n3, "echo '# Only here' >>/etc/holdfast/office/probe");
+    refused(
+        n1,
+        "holdfast config update --yes --prefer profile",
+        "has an edit that the active node lacks",
+    );
+    sh(n3, "sed -i '$d' /etc/holdfast/office/probe");
     let starts = sh(n1, "cat /var/lib/pbx/starts");
     let updated = sh(n1, "printf 'n\\ny\\n' | holdfast config update");
     assert!(updated.contains("The PBX will not restart."));
@@ -125,6 +133,11 @@ fn a_site_follows_its_profile_and_keeps_its_own_edits() {
     let status = wait_output(n1, "holdfast status", "[profile-changed]");
     assert!(status.starts_with("OK"), "{status}");
 
+    // The timers stay as they are if the restart could not follow.
+    sh(n1, "holdfast maintenance on");
+    refused(n1, "holdfast config timers 3s --yes", "maintenance is on");
+    sh(n1, "holdfast maintenance off");
+    wait_ok(n1);
     sh(n1, "holdfast config timers 3s --yes");
     assert!(sh(n2, "holdfast config timers; holdfast config diff").contains("silent for 3s"));
     sh(active(&machines), "grep one /srv/faxes/fax");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use holdfast_admin::internal::update::Site;
 use holdfast_admin::nodes::Nodes;
 use holdfast_config::Config;
@@ -25,6 +25,17 @@ pub(super) fn with_contents(files: &[SharedFile], contents: &BTreeMap<String, St
     files.iter().filter_map(replace).collect()
 }
 
+/// Refuses to overwrite an edit that only a standby has, such as one from the time when that node was active.
+pub(super) fn ensure_no_edit_is_lost(config: &Config, site: &Site, files: &[SharedFile]) -> Result<()> {
+    let mut versions = with_contents(files, &site.files);
+    versions.extend_from_slice(files);
+    for node in (0..config.cluster.nodes.len()).filter(|node| *node != config.this) {
+        let checked = local::run(Nodes(config).ensure_known_files(node, versions.clone()));
+        checked.map_err(|error| anyhow!("{error:#}. Nothing was changed"))?;
+    }
+    Ok(())
+}
+
 /// The files come first, because the nodes refuse units whose programs they lack. A failure puts the previous files back.
 ///
 /// `files` has the unchanged ones too, so that a repeated command also reaches a node that has missed some.
@@ -32,7 +43,7 @@ pub(super) fn install(config: &Config, site: &Site, files: &[SharedFile], text: 
     let installed = distribute(config, files).and_then(|()| match text {
         Some(text) => {
             stop_new_services_on_standbys(config, &text)?;
-            Ok(Apply::for_command(config, text)?)
+            Ok(Apply::for_command(config, text, true)?)
         }
         None => Ok(true),
     });

@@ -101,6 +101,7 @@ impl UpdateProfile {
 
         let plan = self.plan(&config, &site, &profile, &wanted)?;
         let files = with_contents(&profile.files(&fill), &plan.files);
+        install::ensure_no_edit_is_lost(&config, &site, &files)?;
         let changes_config = plan.future.units != config.units || plan.future.classes != config.classes;
         let has_changes = changes_config || plan.files != site.files;
         if has_changes || !plan.directories.is_empty() {
