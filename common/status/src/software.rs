@@ -36,7 +36,10 @@ pub fn differences(own: &[Software], active: &[Software]) -> Vec<String> {
         return Vec::new();
     }
     let compare = |theirs: &Software| {
+        // A service that only the active node's file has may use an image that this node has for another service.
+        let is_same_image = |item: &&Software| !theirs.content.is_empty() && item.content == theirs.content;
         let ours = own.iter().find(|item| item.key == theirs.key);
+        let ours = ours.or_else(|| own.iter().find(is_same_image));
         let (name, digest) = ours.map_or((&theirs.name, MISSING), |item| (&item.name, item.digest.as_str()));
         match (digest, theirs.digest.as_str()) {
             ("", _) | (_, "") => None,
@@ -89,6 +92,7 @@ mod tests {
         };
         let active = images("sha256:1", "same");
         assert!(differences(&images("sha256:2", "same"), &active).is_empty());
+        assert!(differences(&images("sha256:2", "same")[..2], &active).is_empty());
         // An older release reports only the id.
         assert!(differences(&images("sha256:1", ""), &active).is_empty());
         assert_eq!(

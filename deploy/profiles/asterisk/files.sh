@@ -70,6 +70,10 @@ with_variables() {
 }
 
 is_script_or_certificate() {
+    # A certificate counts even if it is missing, because another server may have it.
+    case $1 in
+    *.cer | *.crt | *.key | *.pem) [ -e "$1" ] || return 0 ;;
+    esac
     [ -f "$1" ] || return
     case $1 in
     *.agi | *.lua | *.php | *.pl | *.py | *.sh) ;;

@@ -6,6 +6,7 @@ FreeSWITCH restores a call without its recordings, and overwrites the file if th
 2. Before FreeSWITCH starts, each noted file is renamed to NAME.until-TIME.EXT, and its note moves to `interrupted`.
    An MP3 file to which the dialplan appends keeps its name, because it has no header that the kill has left incomplete.
 3. When the call is back, its recording goes on under the original name. It opens an existing file only to append to it.
+   If this unit starts an MP3 recording again, and not the dialplan, the file gets its name back and is appended to.
 4. It stays masked or paused, and the keys that do so work again, because somebody may be reading out a card number.
    FreeSWITCH cannot be asked about a mask, so a recording whose events were missed counts as masked.
 5. A file whose call has ended without a further recording gets its name back.
@@ -58,7 +59,7 @@ class Recording(NamedTuple):
     keys: str = ""
     # True if `muted_by` is assumed, because events were missed.
     is_assumed: bool = False
-    # True if the recording goes on in the same file.
+    # True if the dialplan appends to the file, and so cannot overwrite it.
     appends: bool = False
 
     def path(self) -> Path:
@@ -142,10 +143,14 @@ def with_mute(recording: Recording, muted_by: str) -> Recording:
     return recording if muted_by == recording.muted_by else recording._replace(muted_by=muted_by, is_assumed=False)
 
 
-def appends(event: dict[str, str], target: str) -> bool:
+def can_append(target: str) -> bool:
     """A target with parameters does not count, because they override the channel's variable."""
+    return target.startswith("/") and target.endswith(".mp3")
+
+
+def appends(event: dict[str, str], target: str) -> bool:
     is_set = any(name.lower() == "variable_record_append" and value == "true" for name, value in event.items())
-    return is_set and target.startswith("/") and target.endswith(".mp3")
+    return is_set and can_append(target)
 
 
 def hear(event: dict[str, str], keys: dict[str, str]) -> None:
@@ -157,7 +162,8 @@ def hear(event: dict[str, str], keys: dict[str, str]) -> None:
         target = event["Media-Bug-Target"]
         # A transfer starts the recording on the new leg, with its mask, and then stops it on the old one.
         if name == "MEDIA_BUG_START":
-            started = with_history(Recording(leg, target))._replace(appends=appends(event, target))
+            # What is noted goes first, because the variable of a resumed recording is this unit's and not the dialplan's.
+            started = with_history(Recording(leg, target, appends=appends(event, target)))
             write(with_keys(started, keys.get(leg, "")))
         elif (known := read(note_of(target))) and known.leg == leg:
             note_of(target).unlink()
@@ -207,7 +213,8 @@ def set_aside() -> None:
     """Applies rule 2. The note moves last, so the next start repeats an interrupted attempt."""
     for notes in (RUNNING, INTERRUPTED):
         notes.mkdir(parents=True, exist_ok=True)
-    for note, recording in read_all(RUNNING).items():
+    # An interrupted recording may have got its name back just before the kill.
+    for note, recording in (read_all(INTERRUPTED) | read_all(RUNNING)).items():
         path, now = recording.path(), time.time_ns() // 1_000_000
         try:
             if not recording.appends:
@@ -255,22 +262,24 @@ def resume(console: Console, recording: Recording, due: dict[Recording, float]) 
     noted = read(note_of(recording.target))
     if noted is not None:
         return noted.leg == recording.leg and restore_controls(console, recording)
-    if recording.path().exists() and not recording.appends:
+    if recording.path().exists() and not can_append(recording.target):
         return False
     # The dialplan goes first, because two starts at once would both write to the file.
     runs_dialplan, now = state == "CS_EXECUTE" or bool(on_bridge), time.monotonic()
     if now >= due.setdefault(recording, now + (RETRY_AFTER_S if runs_dialplan else 0)):
         due[recording] = now + RETRY_AFTER_S
         # FreeSWITCH restores a call without the variables that were set after its answer.
-        if recording.appends and not console.ask(f"uuid_setvar {quote(recording.leg)} record_append true").startswith("+OK"):
-            return False
+        if can_append(recording.target):
+            if not console.ask(f"uuid_setvar {quote(recording.leg)} record_append true").startswith("+OK"):
+                return False
+            give_name_back(recording.path())
         # In the background, so that no call waits for the files of the others.
         console.exchange(f"bgapi uuid_record {quote(recording.leg)} start {quote(recording.target)}")
     return False
 
 
 def give_name_back(path: Path) -> None:
-    """Applies rule 5."""
+    """Applies rules 3 and 5 to the latest part."""
     parts = path.parent.glob(f"{glob.escape(path.stem)}.until-*{glob.escape(path.suffix)}")
     # The part stays under its other name if this fails.
     with suppress(OSError):

@@ -38,7 +38,7 @@ mod unit_check;
 
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::doctor::named_files::machine_bound_files;
+    pub use crate::doctor::named_files::left_to_operator;
     pub use crate::doctor::site::{Lack, is_virtual_machine, lacks};
     pub use crate::migrate::named_files::{Common, Need, is_shared};
     pub use crate::pbx::{

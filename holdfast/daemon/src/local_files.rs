@@ -168,7 +168,10 @@ impl LocalFiles for LocalFilesService {
                 true => read_replicated(this.local.handle.store(), &full_path(&change), request.offset)?,
                 false => watched.directory.read(&change, request.offset)?,
             };
-            Ok(Chunk { data })
+            Ok(Chunk {
+                data,
+                ..Chunk::default()
+            })
         })
         .await
     }

@@ -81,7 +81,7 @@ pub fn mark(config: &Config, left: Left) -> Result<()> {
 
 /// Stops and disables Holdfast's services, detaches its mounts, and removes its empty mount points.
 pub fn stop_holdfast(config: &Config) -> Result<()> {
-    OWN_SERVICES.into_iter().try_for_each(services::disable)?;
+    services::disable(OWN_SERVICES)?;
     crate::fail2ban::keep_only_logs()?;
     remove_mounts(config)
 }
@@ -96,7 +96,7 @@ pub fn halt_holdfast(config: &Config) -> Result<()> {
 
 #[doc(hidden)]
 pub fn disable_holdfast() -> Result<()> {
-    OWN_SERVICES.into_iter().try_for_each(services::disable)?;
+    services::disable(OWN_SERVICES)?;
     crate::fail2ban::remove_settings()
 }
 
@@ -127,7 +127,7 @@ fn rename(from: &Path, to: &Path) -> Result<()> {
 pub fn retire_standby(config: &Config) -> Result<()> {
     mark(config, Left::AsStandby)?;
     stop_holdfast(config)?;
-    services::of(config.own_units()).rev().try_for_each(services::disable)?;
+    services::disable(services::of(config.own_units()).rev())?;
     services::sync()?;
     let (mount, units) = (&config.mount.path, config.own_units());
     for directory in links(units).iter().chain(&binds(units)).chain([mount]) {

@@ -199,7 +199,7 @@ pub fn prepare(running: &Config, request: &MigrateRequest) -> Result<()> {
         crate::local_changes::reset(running, path)?;
     }
     if crate::is_in_servers_network() {
-        services::disable(services::ADDRESS)?;
+        services::disable([services::ADDRESS])?;
     }
     edit::replace(file, &edited).with_context(|| format!("writing {}", escape::path(file)))
 }

@@ -81,17 +81,24 @@ pub(crate) fn remove(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Stops and disables a service with its triggers. That reloads systemd, so it is left out where it changes nothing.
-pub(crate) fn disable(service: &str) -> Result<()> {
-    if exists(service) {
+/// Stops and disables services with their triggers. One command disables them all, because each such command reloads systemd.
+pub(crate) fn disable<'a>(services: impl IntoIterator<Item = &'a str>) -> Result<()> {
+    let is_off = |state: &String| ["inactive", "failed", "disabled", "static"].contains(&state.as_str());
+    let mut names = Vec::new();
+    for service in services.into_iter().filter(|service| exists(service)) {
         for name in with_triggers(service)? {
-            let is_off = |state: &String| ["inactive", "failed", "disabled", "static"].contains(&state.as_str());
             if !properties(&name, "ActiveState,UnitFileState")?.iter().all(is_off) {
-                // `disable --now` does not stop the service of a SysV script.
-                systemctl::control(&["disable"], &[&name])?;
-                systemctl::control(&["stop"], &[&name])?;
+                names.push(name);
             }
         }
+    }
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    if !names.is_empty() {
+        systemctl::control(&["disable"], &names)?;
+    }
+    // `disable --now` does not stop the service of a SysV script.
+    for name in names {
+        systemctl::control(&["stop"], &[name])?;
     }
     Ok(())
 }
@@ -106,13 +113,11 @@ pub fn of(units: &[Unit]) -> impl DoubleEndedIterator<Item = &str> {
 
 /// Stops and disables the units' services. vip-agent enables them again when their conditions are in force.
 pub(crate) fn take_over(units: &[Unit]) -> Result<()> {
-    for service in of(units).rev() {
-        disable(service)?;
-        if service == FREEPBX {
-            disable("asterisk.service")?;
-            write_file(&path(&format!("{FREEPBX}.d/{}", DROP_INS[1])), END_ASTERISK, 0o644)?;
-            reload()?;
-        }
+    disable(of(units).rev())?;
+    if of(units).any(|service| service == FREEPBX) {
+        disable(["asterisk.service"])?;
+        write_file(&path(&format!("{FREEPBX}.d/{}", DROP_INS[1])), END_ASTERISK, 0o644)?;
+        reload()?;
     }
     Ok(())
 }

@@ -123,6 +123,16 @@ fn a_skipped_start_ends_only_the_stop_that_its_own_node_has_made() {
 }
 
 #[test]
+fn a_start_that_is_skipped_while_the_agent_ends_the_unit_is_not_reported() {
+    let mut world = World::new(1).activated();
+    world.immortal[0] = true;
+    world.hear(Role::Standby, TERM, 0);
+    assert!(["stopping", "killing"].contains(&world.state(0)), "{}", world.state(0));
+    world.step(Event::StartSkipped { unit: 0 });
+    assert!(!world.reports("start-skipped"));
+}
+
+#[test]
 fn a_stop_ends_by_hand_by_order_or_at_the_configured_limit() {
     for way in ["hand", "start", "restart", "limit"] {
         let manual_stop_limit = (way == "limit").then_some(Duration::from_secs(61));

@@ -389,6 +389,11 @@ impl Pbx {
         Some((unit.policy.name.clone(), ended))
     }
 
+    pub(super) fn is_ending(&self, id: usize) -> bool {
+        let mut units = self.units.iter();
+        units.any(|unit| unit.id == id && matches!(unit.state, State::Stopping | State::Killing))
+    }
+
     /// The daemon ends the recorded stops with the same order.
     pub(super) fn end_local_stops(&mut self) {
         self.units.iter_mut().for_each(Track::end_local_stops);

@@ -4,6 +4,7 @@
 //! 2. `holdfast pbx stop` forbids every start. During maintenance it leaves a start by hand, for the vendor's scripts.
 //! 3. A skipped start that somebody has requested by name ends the stop that was made on this node. Only the active node
 //!    changes the stops, so this node notes that in its own record. Without such a stop, the start is only reported.
+//! 4. A start that is skipped while the agent ends the unit is not reported. The service's `Restart=` can cause it.
 
 use holdfast_status::Kind;
 
@@ -52,6 +53,9 @@ impl Core {
         };
         if let Some(stop_unix_ms) = ended {
             self.ended_stops.insert(unit, stop_unix_ms);
+            return;
+        }
+        if self.pbx.is_ending(id) {
             return;
         }
         let why = match facts.active.as_str() {

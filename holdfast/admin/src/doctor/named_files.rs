@@ -80,15 +80,36 @@ fn review(config: &Config, named: &Directories) -> Vec<Finding> {
             "Add each path to the unit's `requires`, and run `holdfast config apply`. Status then names a server without it.",
         ));
     }
-    findings.extend(machine_bound_files(config, named).map(|lack| UNITS.warning(lack.what, lack.advice)));
+    findings.extend(left_to_operator(config, named).map(|lack| UNITS.warning(lack.what, lack.advice)));
     if findings.is_empty() {
         findings.push(UNITS.ok("The files that the PBX's settings name are replicated or compared."));
     }
     findings
 }
 
+/// Returns what is wrong with the files, and no command can correct.
+pub fn left_to_operator(config: &Config, named: &Directories) -> impl Iterator<Item = Lack> + use<> {
+    missing_certificates(named)
+        .into_iter()
+        .chain(machine_bound_files(config, named))
+}
+
+/// Only the server that was migrated may have such a file, if an earlier release has taken the PBX in.
+fn missing_certificates(named: &Directories) -> Option<Lack> {
+    let is_certificate = |file: &&PathBuf| {
+        let extension = file.extension().unwrap_or_default();
+        ["cer", "crt", "key", "pem"].iter().any(|known| extension == *known)
+    };
+    let missing = named.files.iter().filter(is_certificate).filter(|file| !file.exists());
+    let missing: BTreeSet<PathBuf> = missing.cloned().collect();
+    (!missing.is_empty()).then(|| Lack {
+        what: format!("The PBX's settings name {}, which this node lacks.", list(&missing)),
+        advice: "Copy each from the server that has it, and run `holdfast config update`.".into(),
+    })
+}
+
 /// Names what is replicated although each server needs its own, such as licences. Only the operator has those files.
-pub fn machine_bound_files(config: &Config, named: &Directories) -> Option<Lack> {
+fn machine_bound_files(config: &Config, named: &Directories) -> Option<Lack> {
     let bound = binds(&config.units);
     let is_replicated = |path: &&PathBuf| {
         let is_kept = config.units.iter().any(|unit| unit.keep_local.contains(path));

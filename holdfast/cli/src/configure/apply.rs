@@ -48,15 +48,15 @@ impl Apply {
         self.apply(text, true)
     }
 
-    /// Applies this text for another command. Returns false if that has failed, which has then been reported.
-    pub(super) fn for_command(config: &Config, text: String, shows_changes: bool) -> Result<bool> {
+    /// Applies changes that another command has shown. Returns false if that has failed, which has then been reported.
+    pub(super) fn for_command(config: &Config, text: String) -> Result<bool> {
         let this = Self {
             file: None,
             dry_run: false,
             force: false,
             target: Target::of(config),
         };
-        Ok(this.apply(Some(text), shows_changes)? == ExitCode::SUCCESS)
+        Ok(this.apply(Some(text), false)? == ExitCode::SUCCESS)
     }
 
     fn apply(self, text: Option<String>, shows_changes: bool) -> Result<ExitCode> {

@@ -65,10 +65,7 @@ impl SetTimers {
             self.yes || question::confirm("All nodes restart, which interrupts calls once. Continue?")?,
             "the change was not confirmed. Nothing was changed"
         );
-        ensure!(
-            Apply::for_command(&config, text, false)?,
-            "the timers are not in effect"
-        );
+        ensure!(Apply::for_command(&config, text)?, "the timers are not in effect");
         cluster::restart_outdated(&config)
             .context("all nodes have the new timers in their files, but the restart is not done")
     }

@@ -14,6 +14,7 @@ use holdfast_proto::software::{Chunk, ImageRequest};
 use holdfast_system::docker::COPY_REPOSITORY;
 use holdfast_system::program::Piped;
 use holdfast_system::{Limit, Program};
+use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -58,7 +59,12 @@ pub(super) fn save(image: RecordedImage, sending: Arc<Semaphore>) -> Chunks {
                     return anyhow::Ok(docker.finish().await?);
                 }
                 let pause = sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND));
-                chunks.send(Ok(Chunk { data })).await?;
+                chunks
+                    .send(Ok(Chunk {
+                        data,
+                        ..Chunk::default()
+                    }))
+                    .await?;
                 pause.await;
             }
         };
@@ -70,6 +76,34 @@ pub(super) fn save(image: RecordedImage, sending: Arc<Semaphore>) -> Chunks {
         }
     });
     ReceiverStream::new(stream)
+}
+
+/// Returns what Docker prints with this format, if that is JSON of the expected shape.
+async fn ask_docker<T: DeserializeOwned>(socket: &str, arguments: &[&str]) -> Option<T> {
+    let mut program = Program::new("docker", Limit::Total(holdfast_host::ANSWER_WITHIN));
+    program.arg(format!("--host=unix://{socket}")).args(arguments);
+    serde_json::from_slice(&program.capture_async().await.ok()?.success().ok()?).ok()
+}
+
+/// Returns one chunk with the digest by which this node has pulled the image.
+pub(super) async fn tell_digest(image: &RecordedImage) -> Chunks {
+    let inspect = ["image", "inspect", "--format={{json .RepoDigests}}", "--", &image.id];
+    let references: Vec<String> = ask_docker(&image.docker_socket, &inspect).await.unwrap_or_default();
+    let mut references = references.iter().filter_map(|reference| reference.split_once('@'));
+    let pulled = references.find(|(repository, _)| *repository != COPY_REPOSITORY);
+    let chunk = Chunk {
+        digest: pulled.map(|(_, digest)| digest.to_owned()).unwrap_or_default(),
+        ..Chunk::default()
+    };
+    let (chunks, stream) = mpsc::channel(1);
+    let _ = chunks.try_send(Ok(chunk));
+    ReceiverStream::new(stream)
+}
+
+async fn has_containerd_store(socket: &str) -> bool {
+    let status = ask_docker::<Vec<[String; 2]>>(socket, &["info", "--format={{json .DriverStatus}}"]).await;
+    let mut entries = status.iter().flatten();
+    entries.any(|[key, value]| key == "driver-type" && value.starts_with("io.containerd."))
 }
 
 fn lacking(agent: &AgentLink) -> Vec<RecordedImage> {
@@ -164,8 +198,12 @@ pub(crate) async fn mark_as_copy(image: &str, socket: &str) {
     }
 }
 
-/// Gives this node the image that `source` has under `name`. If `source` cannot export all of it, the same image is pulled
-/// by its digest.
+/// Gives this node the image that `source` has under `name`.
+///
+/// 1. With the containerd store, the image is pulled by its digest if possible. After the load of an archive, that store
+///    leaves the shared layers out of later pulls, and can then neither describe nor export the pulled image.
+/// 2. Otherwise the archive of `source` is loaded.
+/// 3. If that lacks the layers, the image must be pulled by its digest.
 pub(crate) async fn load_image(
     peers: &Peers,
     source: &str,
@@ -174,27 +212,49 @@ pub(crate) async fn load_image(
     socket: &str,
 ) -> Result<()> {
     // An archive of an image that is asked for by its name sets that name, which a pull by digest does not.
-    let is_named = !request.name.is_empty();
+    let is_named = !request.name.is_empty() && !name.contains('@');
+    let reference_of = |digest: String| format!("{}@{digest}", without_version(name));
+    let pull = async |reference: &str| {
+        docker(socket, &["pull", "--quiet", "--", reference])?.finish().await?;
+        if is_named {
+            docker(socket, &["tag", "--", reference, name])?.finish().await?;
+        }
+        anyhow::Ok(())
+    };
+    if has_containerd_store(socket).await
+        && let Some(reference) = digest_on(peers, source, request.clone()).await?.map(reference_of)
+    {
+        match pull(&reference).await {
+            Ok(()) => return Ok(()),
+            Err(error) => tracing::info!("{reference} cannot be pulled, so it is copied from {source}: {error:#}"),
+        }
+    }
     let Contents::Incomplete { digest } = load_archive(peers, source, request, socket).await? else {
         return Ok(());
     };
     let problem = format!("`docker save` on {source} leaves out the image's layers");
-    let Some(digest) = digest.filter(|digest| is_digest(digest)) else {
+    let Some(reference) = digest.filter(|digest| is_digest(digest)).map(reference_of) else {
         bail!("{problem}. Pull the same version of {name} on this node");
     };
-    let reference = format!("{}@{digest}", without_version(name));
     tracing::info!("{problem}, so {reference} is pulled");
-    let pulled = async { anyhow::Ok(docker(socket, &["pull", "--quiet", "--", &reference])?.finish().await?) };
-    pulled.await.with_context(|| {
+    pull(&reference).await.with_context(|| {
         format!(
             "{problem}, and the image could not be pulled. Give this node the same access to the registry as {source} \
              has, and run `docker pull {reference}` here"
         )
-    })?;
-    if is_named && !name.contains('@') {
-        docker(socket, &["tag", "--", &reference, name])?.finish().await?;
-    }
-    Ok(())
+    })
+}
+
+/// Returns the digest by which `source` has pulled the image. An older release begins the archive instead.
+async fn digest_on(peers: &Peers, source: &str, request: ImageRequest) -> Result<Option<String>> {
+    let request = ImageRequest {
+        only_digest: true,
+        ..request
+    };
+    let mut client = SoftwareClient::new(peers.client.bulk_channel(source)?);
+    let mut chunks = within(PROGRESS_WITHIN, client.save_image(request)).await?.into_inner();
+    let first = within(PROGRESS_WITHIN, chunks.message()).await?;
+    Ok(first.map(|chunk| chunk.digest).filter(|digest| is_digest(digest)))
 }
 
 /// Passes a peer's archive to `docker load`, which never gets the end of an incomplete one.

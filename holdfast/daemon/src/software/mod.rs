@@ -81,6 +81,7 @@ impl Software for SoftwareService {
             content,
             name,
             docker_socket,
+            only_digest,
         } = request.into_inner();
         let image = match name.is_empty() {
             true => images.find(|it| it.content == content && !it.id.is_empty()),
@@ -91,6 +92,9 @@ impl Software for SoftwareService {
             }),
         };
         let image = image.ok_or_else(|| Status::not_found("it no longer has the image"))?;
+        if only_digest {
+            return Ok(Response::new(images::tell_digest(&image).await));
+        }
         Ok(Response::new(images::save(image, self.sending.clone())))
     }
 

@@ -323,6 +323,43 @@ fn an_archive_without_layers_is_no_copy_and_the_old_image_does_not_start() {
 }
 
 #[test]
+fn a_node_with_the_containerd_store_pulls_by_digest_and_copies_if_it_cannot() {
+    let Some((cluster, first)) = up() else {
+        return skip(containers::NO_COMPOSE);
+    };
+    wait_ok(&first);
+    let reference = format!("pbx@sha256:{}", "ab".repeat(32));
+    let tell_digest = format!(r#"case $4 in *RepoDigests*) exec echo '["{reference}"]';; esac"#);
+    wrap_docker(&cluster, &first, &tell_digest);
+    let requests = |node: &Node| cluster.files.path().join(format!("requests-{}", node.name()));
+    let standbys = cluster.lab.others(first.name());
+    let registry = format!("docker --host=unix://{}/docker/docker.sock", first.dir().display());
+    let pulls = [format!("{registry} save pbx:22 | docker $1 load"), "false".to_owned()];
+    for (standby, pull) in standbys.iter().zip(pulls) {
+        let script = format!(
+            r#"{tell_digest}
+            case $2 in
+            info) exec echo '[["driver-type", "io.containerd.snapshotter.v1"]]';;
+            pull) echo pull $5 >>{0}; {pull}; exit;;
+            load) echo load >>{0};;
+            esac"#,
+            requests(standby).display()
+        );
+        wrap_docker(&cluster, standby, &script);
+    }
+    for step in STEPS {
+        upgrade(&cluster, &first, step, "pbx:22", "new");
+    }
+    let expected = [format!("pull {reference}\n"), format!("pull {reference}\nload\n")];
+    for (standby, expected) in standbys.iter().zip(expected) {
+        wait(standby, "the requests for the image", || {
+            fs::read_to_string(requests(standby)).is_ok_and(|requests| requests == expected)
+        });
+    }
+    wait_ok(&first);
+}
+
+#[test]
 fn stops_and_restarts_by_hand_are_no_faults_and_pruned_images_return() {
     let Some((cluster, first)) = up() else {
         return skip(containers::NO_COMPOSE);

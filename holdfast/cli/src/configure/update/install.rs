@@ -43,7 +43,7 @@ pub(super) fn install(config: &Config, site: &Site, files: &[SharedFile], text: 
     let installed = distribute(config, files).and_then(|()| match text {
         Some(text) => {
             stop_new_services_on_standbys(config, &text)?;
-            Ok(Apply::for_command(config, text, true)?)
+            Ok(Apply::for_command(config, text)?)
         }
         None => Ok(true),
     });

@@ -95,9 +95,6 @@ impl UpdateProfile {
         let fill = |text: &str| placeholders.fill(text);
         let wanted = profile.record(&profile.units()?, &fill);
         let nothing = format!("There is nothing to take from the profile {}.", profile.name());
-        if site.record.as_ref() == Some(&wanted) {
-            return Ok(say(&nothing)?);
-        }
 
         let plan = self.plan(&config, &site, &profile, &wanted)?;
         let files = with_contents(&profile.files(&fill), &plan.files);
@@ -153,10 +150,10 @@ impl UpdateProfile {
             ))?;
         }
 
-        // Without a record, the site may have left out on purpose what is found below.
-        let mut offer = |difference: Difference| match site.record {
-            Some(_) => show(&difference).map(|()| true),
-            None => decide(&difference),
+        // Unless the profile has changed, the site may have left out on purpose what is found below.
+        let mut offer = |difference: Difference| match &site.record {
+            Some(record) if record != wanted => show(&difference).map(|()| true),
+            _ => decide(&difference),
         };
         let mut directories = Vec::new();
         for directory in paths::new_directories(&future, profile, &update.binds)? {
@@ -363,7 +360,7 @@ fn describe_remainder(config: &Config, profile: &internal::Profile, plan: &Plan)
     if compared(&plan.future) > compared(config) {
         say("The servers compare more files now. If status reports a difference, run `holdfast pbx sync`.")?;
     }
-    if let Some(lack) = internal::machine_bound_files(&plan.future, &profile.directories()?) {
+    for lack in internal::left_to_operator(&plan.future, &profile.directories()?) {
         say(&format!("WARNING: {} {}", lack.what, lack.advice))?;
     }
     Ok(())

@@ -29,8 +29,8 @@ nightly_job() {
 nightly_job backup 'pg_dump >/var/backups/fusionpbx.sql'
 nightly_job maintenance 'find /var/log/freeswitch -name "*.old" -delete; psql --command "DELETE FROM v_fax_queue WHERE false"'
 
-# It records MP3.
-sed --in-place 's/\.wav/.mp3/g' /etc/freeswitch/record.xml
+# It records MP3. For a call to an extension, its dialplan for voicemail has turned appending off by then.
+sed --in-place 's/\.wav/.mp3/g; 0,/record_append=true/s//record_append=false/' /etc/freeswitch/record.xml
 sed --in-place 's,<load module="mod_sndfile"/>,&<load module="mod_shout"/>,' /etc/freeswitch/freeswitch.xml
 # Its service for Ubuntu names the user without variables.
 # shellcheck disable=SC2016 # These are systemd's variables.

@@ -10,6 +10,7 @@
 //! 6. The compose files with which an image has changed belong to the data too, and so do later edits of them.
 //! 7. The images that a conversion has replaced are *outdated*. No container may start from one, until an operator
 //!    accepts it again.
+//! 8. A non-critical unit that has such an image under the same name is not started until it is upgraded too.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -196,6 +197,11 @@ impl Pins {
         self.outdated.contains(content)
     }
 
+    /// Returns true if a conversion has replaced this image of another unit with one of the same name.
+    pub(super) fn has_replaced(&self, image: &Pin) -> bool {
+        self.is_outdated(&image.content) && self.services.values().any(|pin| pin.name == image.name)
+    }
+
     /// Returns true for the content of a recorded image, or of a previous one.
     pub(super) fn keeps(&self, content: &String) -> bool {
         let pinned = self
@@ -317,6 +323,12 @@ mod tests {
         }
         assert_eq!(learn(pins, Converted, &new, &[]), ("new new new".into(), Known));
         assert!(pins.admits(Known, &pin("new")) && !pins.admits(Known, &pin("old")));
+        let of_other_unit = Pin {
+            name: pin("new").name,
+            ..pin("old")
+        };
+        assert!(pins.has_replaced(&of_other_unit));
+        assert!(!pins.has_replaced(&pin("old")) && !pins.has_replaced(&pin("new")));
 
         // The operator restores the old data, and accepts its image.
         pins.change_to(pins.other_services(), 8);

@@ -121,6 +121,19 @@ impl Owner {
         Ok(step.is_upgrading())
     }
 
+    /// Applies rule 8. The service's container stays, because an upgrade script may read its settings.
+    pub(super) fn ensure_image_is_current(&mut self, step: &Step<'_>, service: &str) -> Poll {
+        let pins = self.pins(step);
+        let Some(pin) = pins.services.get(service).filter(|_| !step.settings.unit.critical) else {
+            return Ok(());
+        };
+        if all_pins(&step.records).values().any(|other| other.has_replaced(pin)) {
+            let name = &pin.name;
+            return Err(format!("the PBX's data was converted for a newer {name}, so upgrade this unit too").into());
+        }
+        Ok(())
+    }
+
     pub(super) fn poll_images(&mut self, step: &mut Step<'_>) {
         if step.mandate.goal == Goal::Kill {
             self.images.arrivals.clear();

@@ -269,6 +269,7 @@ impl Owner {
         if self.is_data_in_doubt(step, since)? {
             return Ok(Phase::AwaitingDependencies);
         }
+        self.ensure_image_is_current(step, name)?;
         let ids = Vec::from_iter(of_service(&self.listed(step, since)?, name).map(|it| it.id.clone()));
         // An earlier request could otherwise end the new run, or delay its start beyond these checks.
         let is_in_the_way = |call: &Call| matches!(call, Call::Docker(Request::Kill(id) | Request::Stop(id, _) | Request::Start(id)) if ids.contains(id));
