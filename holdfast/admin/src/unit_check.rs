@@ -61,7 +61,11 @@ pub fn probe(future: &Config, text: &str, future_files: &[SharedFile], unit: &Un
         let in_copy = copy.path().join(&file.path);
         text = text.replace(&*installed.to_string_lossy(), &in_copy.to_string_lossy());
     }
-    let config = crate::install::file("future.toml", 0o600, text);
+    let config = SharedFile {
+        path: "future.toml".to_owned(),
+        mode: 0o600,
+        contents: text.into(),
+    };
     files::install(copy.path(), std::slice::from_ref(&config), &mut Vec::new())?;
     let mut agent = Program::new(
         std::env::current_exe()?.with_file_name("vip-agent"),

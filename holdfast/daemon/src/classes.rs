@@ -1,29 +1,15 @@
 //! Lists the directories that have their own class in this node's replica.
 
+use crate::live::class_rules;
 use crate::local::LocalNode;
 use crate::paths::path;
 use bytes::Bytes;
 use holdfast_config::Config;
-use holdfast_fuse_mount::ClassRule;
 use holdfast_proto::control::{Classes, ConfiguredClass, GivenClass};
 use holdfast_storage::RealStore;
 use holdfast_storage::meta::class::Class;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::{Ino, Time};
-use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
-
-pub(crate) fn rules(config: &Config) -> Arc<[ClassRule]> {
-    let rule = |rule: &holdfast_config::ClassRule| ClassRule {
-        path: rule
-            .path
-            .components()
-            .map(|part| Bytes::copy_from_slice(part.as_os_str().as_bytes()))
-            .collect(),
-        class: Class::named(&rule.class).expect("the configuration knows the same classes"),
-    };
-    config.classes.iter().map(rule).collect()
-}
 
 pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
     let store = local.handle.store();
@@ -45,7 +31,7 @@ pub(crate) fn list(local: &LocalNode) -> Result<Classes, ReadError> {
     given.sort_by(|one, other| one.path.cmp(&other.path));
     let mut configured = Vec::new();
     let current = local.live.now();
-    for (rule, found) in current.config.classes.iter().zip(rules(&current.config).iter()) {
+    for (rule, found) in current.config.classes.iter().zip(class_rules(&current.config).iter()) {
         let is = match at(store, &found.path) {
             Ok(class) => class.name().to_owned(),
             Err(ReadError::Refused(_)) => String::new(),

@@ -4,9 +4,10 @@
 //! them once.
 
 use anyhow::{Context as _, bail};
+use bytes::Bytes;
 use holdfast_config::tls_files::{End, first_end};
 use holdfast_config::{Cluster, Config, Node, edit, settings, text};
-use holdfast_fuse_mount::SharedClasses;
+use holdfast_fuse_mount::{ClassRule, SharedClasses};
 use holdfast_host::profiles;
 use holdfast_proto::control::{Member, Members};
 use holdfast_replicator::NodeId;
@@ -16,7 +17,9 @@ use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::net::reach::Reach;
 use holdfast_replicator::runtime::net::tls::Tls;
 use holdfast_replicator::runtime::register_file;
+use holdfast_storage::meta::class::Class;
 use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -67,6 +70,19 @@ pub(crate) struct Current {
     pub(crate) fingerprints: Vec<(String, String)>,
     /// The site's profile, if this program has another version of it.
     pub(crate) changed_profile: Option<String>,
+}
+
+/// Returns the configuration's classes in the form that the mount uses.
+pub(crate) fn class_rules(config: &Config) -> Arc<[ClassRule]> {
+    let rule = |rule: &holdfast_config::ClassRule| ClassRule {
+        path: rule
+            .path
+            .components()
+            .map(|part| Bytes::copy_from_slice(part.as_os_str().as_bytes()))
+            .collect(),
+        class: Class::named(&rule.class).expect("the configuration knows the same classes"),
+    };
+    config.classes.iter().map(rule).collect()
 }
 
 /// Returns a name and a fingerprint for each of `[alerts]`, `[recordings]` and `[archive]`. Each name includes the
@@ -183,7 +199,7 @@ impl Live {
         let seen = Mutex::new(stamp(&config));
         let cluster = config.cluster.clone();
         let classes = SharedClasses::default();
-        classes.set(crate::classes::rules(&config));
+        classes.set(class_rules(&config));
         let retired = RetiredKeys::default();
         retired.set(register_file::retired_keys(&config.store.path));
         let (now, _) = watch::channel(Arc::new(Current::load(config, cluster, retired)?));
@@ -243,7 +259,7 @@ impl Live {
         };
         let mut next = Current::load(config, before.cluster.clone(), before.tls.retired.clone())?;
         next.edited = Some(file.clone());
-        self.classes.set(crate::classes::rules(&next.config));
+        self.classes.set(class_rules(&next.config));
         self.now.send_replace(Arc::new(next));
         Ok(())
     }

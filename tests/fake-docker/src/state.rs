@@ -72,6 +72,8 @@ pub struct State {
     pub requested_starts: Vec<(u64, Container)>,
     /// Grows whenever something passes through the socket.
     pub traffic: u64,
+    /// Whether the streams of events were ever ended, so that a client may have missed some.
+    pub has_ended_streams: bool,
     pub(crate) random: StdRng,
     /// The container, the command and the exit code of each exec.
     pub(crate) execs: Vec<(String, String, Option<u8>)>,
@@ -94,6 +96,7 @@ impl State {
             list_takes_ms: 0,
             requested_starts: Vec::new(),
             traffic: 0,
+            has_ended_streams: false,
             random,
             execs: Vec::new(),
             down_until: 0,
@@ -261,6 +264,7 @@ impl State {
 
     pub fn end_streams(&mut self) {
         self.streams.clear();
+        self.has_ended_streams = true;
         self.traffic += 1;
     }
 

@@ -58,6 +58,8 @@ pub struct Imported {
     pub has_problems: bool,
     /// The problems and notes of `summary`, without its advice.
     pub findings: String,
+    /// The findings without the files that have changed during the pass, which is normal while the PBX runs.
+    pub lasting_findings: String,
 }
 
 impl Import<'_> {
@@ -137,6 +139,7 @@ impl Import<'_> {
             is_whole: whole,
             has_problems: report.has_problems(),
             findings: report.found(self.report),
+            lasting_findings: report.lasting(),
             summary: report.text(self.last, self.accept, &source.path(), self.report),
         })
     }

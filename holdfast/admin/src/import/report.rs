@@ -145,10 +145,10 @@ impl Report {
         out
     }
 
-    /// What an operator should know of, also of a pass that ended early.
-    pub(super) fn found(&self, file: Option<&Path>) -> String {
+    /// Returns the findings that a further pass would have too.
+    pub(super) fn lasting(&self) -> String {
         let mut out = String::new();
-        let (problems, changing, notes) = (locked(&self.problems), locked(&self.changing), locked(&self.notes));
+        let (problems, notes) = (locked(&self.problems), locked(&self.notes));
         for (what, list) in [("not imported", &problems), ("note", &notes)] {
             for line in list.iter().take(SHOWN) {
                 out.push_str(&format!("{what}: {line}\n"));
@@ -157,6 +157,13 @@ impl Report {
                 out.push_str(&format!("{what}: {} more\n", list.len() - SHOWN));
             }
         }
+        out
+    }
+
+    /// What an operator should know of, also of a pass that ended early.
+    pub(super) fn found(&self, file: Option<&Path>) -> String {
+        let mut out = self.lasting();
+        let changing = locked(&self.changing);
         if !changing.is_empty() {
             out.push_str(&format!(
                 "changed during the import: {}, such as {}\n",

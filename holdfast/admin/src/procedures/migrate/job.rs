@@ -362,7 +362,7 @@ impl Job {
                     "{}Fix these files, or leave them out with --accept.",
                     imported.findings
                 );
-                findings += &imported.findings;
+                findings += &imported.lasting_findings;
             }
             self.pass_time = began.elapsed();
         }

@@ -169,20 +169,33 @@ class Recordings(Site):
         self.assertEqual([part.read_text() for part in self.file.parent.glob("call.until-*.wav")], ["first part"])
         self.assertEqual(self.freeswitch.masked, set())
 
-    def test_only_an_mp3_file_to_which_the_dialplan_appends_goes_on_in_one_piece(self):
-        self.freeswitch.start_recording("leg", str(self.file.with_name("replaced.mp3")))
-        self.freeswitch.appending.add("leg")
-        whole = self.file.with_name("whole.mp3")
-        for file in (whole, self.file):
+    def test_an_mp3_file_goes_on_in_one_piece_whether_or_not_the_dialplan_appends(self):
+        files = [self.file.with_name("replacing.mp3"), self.file.with_name("appending.mp3")]
+        for file in files:
             self.freeswitch.start_recording("leg", str(file))
-        whole.write_text("first part")
-        self.freeswitch.ask(f"uuid_record leg mask {whole}")
+            self.freeswitch.appending.add("leg")
+            file.write_text("first part")
+        self.freeswitch.ask(f"uuid_record leg mask {files[0]}")
         for _ in range(2):
             self.kill_and_prepare()
             recordings.resume_all(self.clock)
-            self.assertEqual(whole.read_text(), "first part")
-            self.assertIn(str(whole), self.freeswitch.masked)
-        self.assertEqual({part.name.split(".")[0] for part in whole.parent.glob("*.until-*")}, {"call", "replaced"})
+            self.assertEqual([file.read_text() for file in files], ["first part"] * 2)
+            self.assertIn(str(files[0]), self.freeswitch.masked)
+        self.assertEqual({part.name.split(".")[0] for part in self.file.parent.glob("*.until-*")}, {"call"})
+
+    def test_a_dialplan_that_starts_an_mp3_file_again_never_overwrites_it(self):
+        file = self.file.with_name("replacing.mp3")
+        self.freeswitch.start_recording("leg", str(file))
+        file.write_text("first part")
+        self.kill_and_prepare()
+        recordings.resume_all(self.clock)
+        # The next kill comes between the return of the name and the start of the recording.
+        self.kill_and_prepare()
+        recordings.give_name_back(file)
+        self.kill_and_prepare()
+        self.freeswitch.start_recording("leg", str(file))
+        recordings.resume_all(self.clock)
+        self.assertEqual([part.read_text() for part in file.parent.glob("replacing.until-*")], ["first part"])
 
     def test_a_console_that_times_out_is_replaced_and_the_recording_resumes(self):
         self.kill_and_prepare()

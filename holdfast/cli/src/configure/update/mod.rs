@@ -107,6 +107,9 @@ impl UpdateProfile {
         } else if plan.declined == 0 {
             say(&nothing)?;
         }
+        for lack in internal::left_to_operator(&plan.future, &profile.directories()?) {
+            say(&format!("WARNING: {} {}", lack.what, lack.advice))?;
+        }
         if self.dry_run {
             return Ok(say("Nothing was changed, because this was a dry run.")?);
         }
@@ -127,7 +130,7 @@ impl UpdateProfile {
                 profile.name()
             ))?;
         }
-        describe_remainder(&config, &profile, &plan)
+        describe_remainder(&config, &plan)
     }
 
     /// Shows each difference, and has the operator decide where that is needed.
@@ -348,7 +351,7 @@ fn describe_effect(config: &Config, future: &Config, directories: &[PathBuf]) ->
 }
 
 /// Says what is left for the operator.
-fn describe_remainder(config: &Config, profile: &internal::Profile, plan: &Plan) -> Result<()> {
+fn describe_remainder(config: &Config, plan: &Plan) -> Result<()> {
     if plan.declined > 0 {
         say(&format!(
             "You have kept your side of {}. To decide again, delete {} and repeat the command.",
@@ -359,9 +362,6 @@ fn describe_remainder(config: &Config, profile: &internal::Profile, plan: &Plan)
     let compared = |config: &Config| config.units.iter().map(|unit| unit.compare.len()).sum::<usize>();
     if compared(&plan.future) > compared(config) {
         say("The servers compare more files now. If status reports a difference, run `holdfast pbx sync`.")?;
-    }
-    for lack in internal::left_to_operator(&plan.future, &profile.directories()?) {
-        say(&format!("WARNING: {} {}", lack.what, lack.advice))?;
     }
     Ok(())
 }

@@ -99,7 +99,7 @@ impl Notices<'_> {
     fn profile(&mut self) {
         let local = &self.sources.local;
         if let Some(name) = local.live.now().changed_profile.as_ref().filter(|_| local.is_active()) {
-            let what = format!("the profile {name} has changed since this site got it");
+            let what = format!("the profile {name} has changed");
             self.raise(Kind::ProfileChanged, what);
         }
     }

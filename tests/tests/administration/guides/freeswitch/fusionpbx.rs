@@ -68,6 +68,7 @@ fn a_stand_in_for_fusionpbx_moves_with_its_database_and_its_services() {
             n1,
             "touch /var/cache/fusionpbx/n1.configuration.sofia.conf /var/lib/php/sessions/sess_1",
         );
+        sh(n1, "iptables --append sip-auth-ip --source 192.0.2.77 --jump DROP");
     });
     survive(&calls, "start", || {
         sh(n1, &format!("cp {RECORDINGS}/101.mp3 /var/lib/freeswitch/beginning"))
@@ -96,6 +97,11 @@ fn a_stand_in_for_fusionpbx_moves_with_its_database_and_its_services() {
         survive(&calls, "failback", || sh(n1, "holdfast switchover n1; holdfast wait"));
     }
     assert_eq!(sh(n1, "ls /var/cache/fusionpbx"), "");
+    wait_output(
+        n1,
+        "iptables --list-rules sip-auth-ip | grep DROP || echo lifted",
+        "lifted",
+    );
     assert_owns_calls_and_registrations(n1);
 
     // The call record links to one file, so that file must have the whole call.

@@ -44,7 +44,13 @@ Restart=always
 [Install]
 WantedBy=multi-user.target
 END
-systemctl enable --now postgresql nginx email_queue
+cat >/etc/systemd/system/event_guard.service <<'END'
+[Service]
+ExecStart=/bin/sh -c 'iptables --new-chain sip-auth-ip; exec sleep infinity'
+[Install]
+WantedBy=multi-user.target
+END
+systemctl enable --now postgresql nginx email_queue event_guard
 runuser --user postgres -- psql --quiet <<END
 CREATE ROLE fusionpbx SUPERUSER LOGIN PASSWORD '$password';
 CREATE DATABASE fusionpbx;

@@ -61,8 +61,10 @@ impl Owner {
             services.any(|container| container.state == State::Created && container.definition.is_none());
         // The image of a container that has just started must be recorded before it is stopped.
         let awaits_record = !self.images.arrivals.is_empty();
+        // An earlier list does not show what Compose has created since.
+        let is_list_late = self.containers(step, since).is_err();
         let is_recent = |arrived_at: BootMs| step.now.boot.since(arrived_at) < step.settings.unit.start_timeout;
-        Ok((awaits_start || awaits_record) && self.images.last_arrival.is_some_and(is_recent))
+        Ok((awaits_start || awaits_record || is_list_late) && self.images.last_arrival.is_some_and(is_recent))
     }
 
     pub(super) fn poll_check(&mut self, step: &mut Step<'_>, checking: &mut Checking) -> Poll<Check> {

@@ -32,15 +32,24 @@ impl World {
 
 #[test]
 fn an_upgrade_of_a_stopped_pbx_is_recorded_and_leaves_it_stopped() {
-    let cases = [Faults::None, Faults::Delays, Faults::Delays, Faults::Delays];
+    let cases = [[Faults::None].as_slice(), &[Faults::Delays; 11]].concat();
     play_seeds(&cases, async |seed, faults| {
         let mut world = World::stopped(seed).await;
         world.set_faults(faults);
-        assert!(world.run_script("2", UPGRADE).await, "the script has failed");
+        let has_succeeded = world.run_script("2", UPGRADE).await;
         world.set_faults(Faults::None);
+        assert_eq!(lock(&world.data).version, "2", "the converter was ended");
         assert!(world.pass_until(15_000, World::is_idle).await, "the PBX keeps running");
         world.pass(10_000).await;
-        assert!(world.is_idle() && world.recorded("upgrade/pbx").is_none());
+        assert!(world.is_idle());
+        // A conversion whose events may have been missed is left to the operator, as with a PBX that runs.
+        if world.recorded("upgrade/pbx").is_some() {
+            assert!(world.nodes[world.active].machine.docker.state().has_ended_streams);
+            world.start_pbx();
+            world.operate().await;
+            return;
+        }
+        assert!(has_succeeded, "the script has failed");
         world.start_pbx();
         assert!(world.pass_until(20_000, World::serves).await);
         assert_eq!(lock(&world.data).version, "2");
