@@ -160,6 +160,9 @@ impl State {
             }
             ("GET", [name, "json"]) => {
                 let it = self.image(name)?;
+                if it.is_described_as_empty {
+                    return Ok((200, json!({"Id": it.id, "Config": {}, "RootFS": {}})));
+                }
                 (
                     200,
                     json!({"Id": it.id, "Config": {"Labels": {"version": it.version}}, "RootFS": {"Type": "layers"}}),

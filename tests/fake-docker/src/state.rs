@@ -28,6 +28,8 @@ pub struct Image {
     pub version: String,
     /// No container can be created from an image that the engine could not unpack.
     pub is_unpacked: bool,
+    /// The containerd store cannot describe an image whose pull has skipped a layer.
+    pub is_described_as_empty: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -140,6 +142,7 @@ impl State {
             names: vec![name.to_owned()],
             version: version.to_owned(),
             is_unpacked,
+            is_described_as_empty: false,
         });
         id
     }

@@ -100,6 +100,12 @@ pub(super) async fn tell_digest(image: &RecordedImage) -> Chunks {
     ReceiverStream::new(stream)
 }
 
+async fn is_described_as_empty(socket: &str, image: &str) -> bool {
+    let inspect = ["image", "inspect", "--format={{json .RootFS}}", "--", image];
+    let root = ask_docker::<serde_json::Value>(socket, &inspect).await;
+    root.is_some_and(|root| root["Layers"].is_null())
+}
+
 async fn has_containerd_store(socket: &str) -> bool {
     let status = ask_docker::<Vec<[String; 2]>>(socket, &["info", "--format={{json .DriverStatus}}"]).await;
     let mut entries = status.iter().flatten();
@@ -201,7 +207,8 @@ pub(crate) async fn mark_as_copy(image: &str, socket: &str) {
 /// Gives this node the image that `source` has under `name`.
 ///
 /// 1. With the containerd store, the image is pulled by its digest if possible. After the load of an archive, that store
-///    leaves the shared layers out of later pulls, and can then neither describe nor export the pulled image.
+///    leaves the shared layers out of later pulls, and can then neither describe nor export the pulled image. A pull with
+///    that result is undone.
 /// 2. Otherwise the archive of `source` is loaded.
 /// 3. If that lacks the layers, the image must be pulled by its digest.
 pub(crate) async fn load_image(
@@ -216,6 +223,10 @@ pub(crate) async fn load_image(
     let reference_of = |digest: String| format!("{}@{digest}", without_version(name));
     let pull = async |reference: &str| {
         docker(socket, &["pull", "--quiet", "--", reference])?.finish().await?;
+        if is_described_as_empty(socket, reference).await {
+            docker(socket, &["rmi", "--", reference])?.finish().await?;
+            bail!("Docker describes the pulled image as empty, which its version 29.1.2 corrects");
+        }
         if is_named {
             docker(socket, &["tag", "--", reference, name])?.finish().await?;
         }

@@ -171,6 +171,8 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
         }
         Request::Image(name) => match docker.inspect_image(&name).await {
             Err(error) if status_of(&error) == Some(NOT_FOUND) => Answer::Image(None),
+            // Docker before 29.1.2 describes an image whose pull has skipped a layer as empty. Nothing can be told about it.
+            Err(ApiError::JsonDataError { .. }) => Answer::Image(None),
             found => Answer::Image(Some(image(found?))),
         },
         Request::HasNetwork(name) => match docker.inspect_network(&name, None).await {

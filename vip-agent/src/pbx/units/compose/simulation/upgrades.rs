@@ -98,3 +98,22 @@ async fn a_node_without_the_new_image_has_no_old_container_and_ends_one_that_is_
     world.operate().await;
     assert_eq!(lock(&world.data).version, "2");
 }
+
+#[tokio::test]
+async fn an_image_that_docker_describes_as_empty_counts_as_missing_and_hides_no_other() {
+    let mut world = World::serving(0).await;
+    world.nodes[1].gets_no_images = true;
+    assert!(world.run_script("2", UPGRADE).await);
+    {
+        let mut standby = world.nodes[1].machine.docker.state();
+        standby.load("pbx:22", "2", true);
+        standby.images.last_mut().unwrap().is_described_as_empty = true;
+    }
+    world.pass(11_000).await;
+    assert!(!world.agent(1).could_take_over());
+    let images = lock(&world.agent(1).surveyed).images.clone();
+    assert!(images.iter().any(|image| image.name == "pbx:22" && image.id.is_empty()));
+
+    world.nodes[1].gets_no_images = false;
+    assert!(world.pass_until(40_000, |world| world.agent(1).could_take_over()).await);
+}

@@ -280,7 +280,11 @@ impl World {
                 .unwrap()
                 .version
                 .clone();
-            if own.images.iter().all(|it| it.version != *version) {
+            if own
+                .images
+                .iter()
+                .all(|it| it.version != *version || it.is_described_as_empty)
+            {
                 own.load(
                     &format!("{COPY_REPOSITORY}:{version}"),
                     version,
