@@ -4,7 +4,6 @@ use crate::live::class_rules;
 use crate::local::LocalNode;
 use crate::paths::path;
 use bytes::Bytes;
-use holdfast_config::Config;
 use holdfast_proto::control::{Classes, ConfiguredClass, GivenClass};
 use holdfast_storage::RealStore;
 use holdfast_storage::meta::class::Class;
