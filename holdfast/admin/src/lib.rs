@@ -42,7 +42,8 @@ pub mod internal {
     pub use crate::doctor::site::{Lack, is_virtual_machine, lacks};
     pub use crate::migrate::named_files::{Common, Need, is_shared};
     pub use crate::pbx::{
-        is_working, obstacle_to_start, obstacle_to_start_of, surveyed_status, wait_until_running, wait_until_stopped,
+        is_working, obstacle_to_start, obstacle_to_start_of, settled_status, surveyed_status, wait_until_running,
+        wait_until_stopped,
     };
     pub use crate::profile::{CERTBOT, Directories, Profile, update};
     pub use crate::recover::{Dialogue, Recovery, describe_last_heard};

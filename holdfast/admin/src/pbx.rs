@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_config::Config;
 use holdfast_proto::control::{AgentReport, ClusterStatus, Notice};
 use holdfast_status::Kind;
 use holdfast_status::internal::{Finding, Findings, Key, UnitState};
@@ -11,6 +12,7 @@ use holdfast_status::view::Cluster;
 use crate::client::Daemon;
 use crate::clock::Stopwatch;
 use crate::error::{Error, Result};
+use crate::nodes::Nodes;
 use crate::outcome::{POLL, Show, State, Waiter, is_healthy, service};
 use crate::runner::Step;
 
@@ -24,6 +26,8 @@ const PREVENTS_START: [Finding; 4] = [
 
 /// vip-agent checks its software every five seconds. If a check hangs, the last result must do.
 const SURVEYED_WITHIN: Duration = Duration::from_secs(15);
+/// A node that needs longer than this to become ready is worth a line in the status.
+const SETTLED_WITHIN: Duration = Duration::from_secs(30);
 
 fn agent<'a>(cluster: &'a Cluster<'_>) -> Option<&'a AgentReport> {
     cluster.active()?.agent()
@@ -46,6 +50,22 @@ pub async fn surveyed_status(daemon: &Daemon) -> Result<ClusterStatus> {
                 .is_some_and(|it| !it.units.is_empty() && is_healthy(it) && earlier.contains(&it.surveyed_unix_ms))
         });
         if !is_stale || began.elapsed() >= SURVEYED_WITHIN {
+            return Ok(status);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Returns the status once no node is still starting or catching up, which is expected after a command has restarted it.
+pub async fn settled_status(config: &Config) -> anyhow::Result<ClusterStatus> {
+    let began = Stopwatch::start();
+    loop {
+        let status = Nodes(config).status(config.this).await?;
+        let is_arriving = Cluster::of(&status).nodes.iter().any(|node| {
+            let findings = Findings::from_bits(node.status.findings.unwrap_or(0));
+            node.reachable && (findings.contains(Finding::Starting) || findings.contains(Finding::CatchingUp))
+        });
+        if !is_arriving || began.elapsed() >= SETTLED_WITHIN {
             return Ok(status);
         }
         tokio::time::sleep(POLL).await;

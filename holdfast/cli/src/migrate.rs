@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use holdfast_admin::migrate::{Data, jobs, projects};
-use holdfast_admin::nodes::Nodes;
 use holdfast_admin::procedures::Ended;
 use holdfast_admin::procedures::migrate::{Migration, NAME, add_directories, convert_links};
 use holdfast_admin::{import, internal};
@@ -272,7 +271,7 @@ impl Migrate {
             .iter()
             .try_for_each(|line| say(line))?;
         let config = holdfast_config::load(&self.config)?;
-        let status = local::run(Nodes(&config).status(config.this))?;
+        let status = local::run(internal::settled_status(&config))?;
         for lack in internal::lacks(&config, Some(&status)) {
             say(&format!("{} {}", lack.what, lack.advice))?;
         }

@@ -6,7 +6,7 @@ cp --archive "$1" "$2"
 printf '#!/bin/sh\nexit 101\n' >"$2/usr/sbin/policy-rc.d"
 chmod +x "$2/usr/sbin/policy-rc.d"
 chroot "$2" apt-get update
-DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends python3 sqlite3 postgresql nginx
+DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends python3 sqlite3 postgresql nginx iptables
 chroot "$2" systemctl disable postgresql nginx
 chroot "$2" useradd --system --user-group freeswitch
 rm "$2/usr/sbin/policy-rc.d"

@@ -123,6 +123,7 @@ fn the_readme_leads_from_one_server_to_a_passed_drill_and_back() {
     sh(n2, "chmod +x /usr/local/bin/firewall-cmd");
     let output = Terminal::start(n1, migrate, &format!("{VIP}/24\nyes\nyes\n")).finish(0);
     sh(n2, "rm /root/reloaded /usr/local/bin/firewall-cmd");
+    assert!(!output.contains("[node-not-ready]"), "{output}");
     assert!(output.contains("n2: Copied the image pbx:22") && output.contains("/etc/network/interfaces"));
     assert_eq!(sh(n1, "grep -c stop /var/lib/portsip.before-holdfast/pbx/log"), "18");
     assert!(sh(n1, &format!("echo yes | {drill}")).contains("The drill passed"));

@@ -40,7 +40,7 @@ fn a_site_follows_its_profile_and_keeps_its_own_edits() {
     set_up(
         &machines,
         &format!("{QUICK_SETUP} --phones-use {VIP} --no-vip --no-drill"),
-        "",
+        "10.0.0.131\n",
     );
     sh(n1, PROFILE);
     let migrate = format!("holdfast migrate --profile /root/office --vip {VIP}/24");
