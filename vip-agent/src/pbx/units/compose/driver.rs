@@ -97,6 +97,7 @@ impl Driver {
                 host,
                 messages: sender,
                 published: this.published.subscribe(),
+                cluster: this.cluster.clone(),
             },
             this,
         )

@@ -34,8 +34,8 @@ use self::engine::Engine;
 use self::host::{Host, Server};
 pub(crate) use self::owner::Mode;
 use self::owner::{Command, Reply};
-use super::{Environment, UnitContext};
-use crate::core::{Check, Intervention, ServiceSeen};
+use super::{ClusterView, Environment, UnitContext};
+use crate::core::{Check, Goal, Intervention, ServiceSeen};
 use crate::error::{Error, Result};
 use crate::pbx::software::Surveyed;
 
@@ -44,6 +44,7 @@ pub(crate) struct Compose {
     host: Arc<dyn Host>,
     messages: mpsc::UnboundedSender<Message>,
     published: watch::Receiver<Published>,
+    cluster: Arc<ClusterView>,
 }
 
 impl Compose {
@@ -148,7 +149,9 @@ impl Compose {
 
     /// Returns true if the PBX should be stopped, but a stop would interrupt a vendor's script.
     pub(crate) async fn is_script_at_work(&self) -> bool {
-        matches!(self.ask(Command::IsScriptAtWork).await, Ok(Reply::IsScriptAtWork(true)))
+        // Only a stop can wait for a script. A hold or a kill must not even wait for the task's answer.
+        self.cluster.mandate().goal == Goal::Stop
+            && matches!(self.ask(Command::IsScriptAtWork).await, Ok(Reply::IsScriptAtWork(true)))
     }
 
     /// Returns none while Docker is down.

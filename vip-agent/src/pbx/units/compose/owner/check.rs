@@ -46,7 +46,7 @@ impl Owner {
     /// is then a container of another file, such as a converter. It is also so while Compose starts the services that it
     /// has just created, for at most the start timeout.
     pub(super) fn is_script_at_work(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
-        // Nothing else asks for a stop that could wait.
+        // The goal may have changed since the question.
         if step.mandate.goal != Goal::Stop {
             return Ok(false);
         }
