@@ -89,6 +89,10 @@ fn wait_ok(node: &Node) {
 }
 
 fn accept_version(active: &Node, description: &str) {
+    // The record of an upgrade may arrive late from the former active node, and the agent then lists the versions anew.
+    wait(active, "the offer of this version", || {
+        try_holdfast(active, "pbx accept").is_ok_and(|commands| commands.contains(description))
+    });
     let commands = try_holdfast(active, "pbx accept").unwrap();
     let line = commands.lines().find(|line| line.contains(description)).unwrap();
     holdfast(active, &Vec::from_iter(line.split(' ').skip(1).take(3)));
