@@ -665,9 +665,10 @@ catalog! {
         }
     }
     ImageCopyFailed, IMAGE_COPY_FAILED = "image-copy-failed", Pbx, Alarm {
-        text: "A node lacks an image that belongs to the data, and could not copy it from another node.",
+        text: "A node lacks an image that belongs to the data, and could not copy it from another node. Or its \
+            Docker is too old for the copy.",
         advice: "It is tried again. Check Docker and its free space on both nodes. If no node has the image, load it on \
-            one.",
+            one. If the message names a version of Docker, update to it.",
         findings: {
             ImageMissing = 24: Broken, STANDBY, [RefusesForce, NoDetails], "it lacks an image that the PBX needs";
         }

@@ -1,4 +1,4 @@
-//! Checks that the output of `docker save` holds a whole image.
+//! Checks that the output of `docker save` holds a whole image, and whether its layers are compressed.
 //!
 //! With the containerd store, a pull does not download the layers that are already unpacked. `docker save` then leaves
 //! the image's layers out and still exits with 0, and `docker load` may accept the result (moby issue 49473).
@@ -15,9 +15,22 @@ use tokio::task::JoinHandle;
 /// The two lists in an archive have a few hundred bytes.
 const LIST_BYTES_MAX: u64 = 1 << 20;
 
+/// Every tar archive has this text at this offset, and an uncompressed layer is a tar archive.
+const TAR_MAGIC: &[u8] = b"ustar";
+const TAR_MAGIC_OFFSET: usize = 257;
+
+/// The layers that an archive may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Layers {
+    Any,
+    CompressedOnly,
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Contents {
     Whole,
+    /// The inspection has ended at the first uncompressed layer, because only compressed ones were allowed.
+    Uncompressed,
     /// The digest is the one under which a registry has the image, if the archive names it.
     Incomplete {
         digest: Option<String>,
@@ -50,19 +63,19 @@ pub(super) struct Inspection {
 }
 
 impl Inspection {
-    pub(super) fn begin() -> Self {
+    pub(super) fn begin(allowed: Layers) -> Self {
         let (chunks, receiver) = mpsc::channel(2);
         let reader = ChunkReader {
             receiver,
             rest: Bytes::new(),
         };
-        let result = tokio::task::spawn_blocking(move || inspect(reader));
+        let result = tokio::task::spawn_blocking(move || inspect(reader, allowed));
         Self { chunks, result }
     }
 
-    pub(super) async fn add(&self, chunk: Bytes) {
-        // The thread stops reading at the archive's end, or at an error that `finish` returns.
-        let _ = self.chunks.send(chunk).await;
+    /// Returns false once the result is known, which is at the archive's end at the latest.
+    pub(super) async fn add(&self, chunk: Bytes) -> bool {
+        self.chunks.send(chunk).await.is_ok()
     }
 
     pub(super) async fn finish(self) -> io::Result<Contents> {
@@ -90,7 +103,14 @@ impl Read for ChunkReader {
     }
 }
 
-fn inspect(archive: impl Read) -> io::Result<Contents> {
+fn is_tar_archive(file: impl Read) -> io::Result<bool> {
+    let mut start = Vec::new();
+    let length = TAR_MAGIC_OFFSET + TAR_MAGIC.len();
+    file.take(length as u64).read_to_end(&mut start)?;
+    Ok(start.get(TAR_MAGIC_OFFSET..) == Some(TAR_MAGIC))
+}
+
+fn inspect(archive: impl Read, allowed: Layers) -> io::Result<Contents> {
     let mut files = BTreeSet::new();
     let mut images: Vec<Image> = Vec::new();
     let mut index: Option<Index> = None;
@@ -102,6 +122,8 @@ fn inspect(archive: impl Read) -> io::Result<Contents> {
             images = listed.unwrap_or_default();
         } else if path == Path::new("index.json") {
             index = serde_json::from_reader(entry.take(LIST_BYTES_MAX)).ok();
+        } else if allowed == Layers::CompressedOnly && is_tar_archive(entry)? {
+            return Ok(Contents::Uncompressed);
         }
         files.insert(path);
     }
@@ -129,13 +151,17 @@ mod tests {
     const INDEX: (&str, &str) = ("index.json", r#"{"manifests": [{"digest": "sha256:ab"}]}"#);
 
     async fn contents_of(files: &[(&str, &str)]) -> Contents {
+        contents_with(Layers::Any, files).await
+    }
+
+    async fn contents_with(allowed: Layers, files: &[(&str, &str)]) -> Contents {
         let mut archive = tar::Builder::new(Vec::new());
         for (path, text) in files {
             let mut header = tar::Header::new_gnu();
             header.set_size(text.len() as u64);
             archive.append_data(&mut header, path, text.as_bytes()).unwrap();
         }
-        let inspection = Inspection::begin();
+        let inspection = Inspection::begin(allowed);
         for chunk in archive.into_inner().unwrap().chunks(700) {
             inspection.add(Bytes::copy_from_slice(chunk)).await;
         }
@@ -153,5 +179,18 @@ mod tests {
         assert_eq!(contents_of(&[INDEX, ("manifest.json", "null")]).await, incomplete);
         assert_eq!(contents_of(&[INDEX]).await, incomplete);
         assert_eq!(contents_of(&[]).await, Contents::Incomplete { digest: None });
+    }
+
+    #[tokio::test]
+    async fn an_uncompressed_layer_is_reported_only_where_it_is_not_allowed() {
+        let layer = format!("{}ustar{}", "x".repeat(257), "x".repeat(900));
+        let mut files = [("blobs/c", "{}"), ("blobs/1", "gzip"), ("blobs/2", &layer), MANIFEST];
+        assert_eq!(contents_with(Layers::Any, &files).await, Contents::Whole);
+        assert_eq!(
+            contents_with(Layers::CompressedOnly, &files).await,
+            Contents::Uncompressed
+        );
+        files[2].1 = "gzip";
+        assert_eq!(contents_with(Layers::CompressedOnly, &files).await, Contents::Whole);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! TLS and Docker's own digests protect the transfer. vip-agent uses an image only if its contents match the record.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,38 +12,27 @@ use holdfast_proto::control::{RecordedImage, Role};
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{Chunk, ImageRequest};
 use holdfast_system::docker::COPY_REPOSITORY;
-use holdfast_system::program::Piped;
-use holdfast_system::{Limit, Program};
-use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::archive::{Contents, Inspection};
+use super::archive::{Contents, Inspection, Layers};
+use super::engine::{CHUNK_BYTES, Engine, PROGRESS_WITHIN, ask_docker, docker, is_harmful_copy};
 use crate::agent::AgentLink;
 use crate::peers::{Peers, within};
 
 /// The rate limit is a quarter of a gigabit link, which leaves the rest to replication and calls.
 const BYTES_PER_SECOND: f64 = 30e6;
-const CHUNK_BYTES: u64 = 256 << 10;
-/// The timeout for each step of a transfer. It is long because Docker assembles a whole image before it sends the first
-/// byte, and the peer may be sending another image first.
-const PROGRESS_WITHIN: Duration = Duration::from_secs(900);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// vip-agent reports a newly loaded image within this time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(20);
 const RETRY_FIRST: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(300);
+/// An alarm about a harmful copy ends at most this long after Docker's update.
+const RECHECK_EVERY: Duration = Duration::from_secs(30);
 
 pub(crate) type Chunks = ReceiverStream<Result<Chunk, Status>>;
-
-fn docker(socket: &str, arguments: &[&str]) -> Result<Piped> {
-    let mut program = Program::new("docker", Limit::Idle(PROGRESS_WITHIN));
-    program.named(format!("docker {}", arguments[0]));
-    program.arg(format!("--host=unix://{socket}")).args(arguments);
-    Ok(program.pipe()?)
-}
 
 /// Streams the output of `docker save`. Loading that output moves a tag on the receiver only if `image.id` is a name.
 pub(super) fn save(image: RecordedImage, sending: Arc<Semaphore>) -> Chunks {
@@ -78,13 +67,6 @@ pub(super) fn save(image: RecordedImage, sending: Arc<Semaphore>) -> Chunks {
     ReceiverStream::new(stream)
 }
 
-/// Returns what Docker prints with this format, if that is JSON of the expected shape.
-async fn ask_docker<T: DeserializeOwned>(socket: &str, arguments: &[&str]) -> Option<T> {
-    let mut program = Program::new("docker", Limit::Total(holdfast_host::ANSWER_WITHIN));
-    program.arg(format!("--host=unix://{socket}")).args(arguments);
-    serde_json::from_slice(&program.capture_async().await.ok()?.success().ok()?).ok()
-}
-
 /// Returns one chunk with the digest by which this node has pulled the image.
 pub(super) async fn tell_digest(image: &RecordedImage) -> Chunks {
     let inspect = ["image", "inspect", "--format={{json .RepoDigests}}", "--", &image.id];
@@ -106,12 +88,6 @@ async fn is_described_as_empty(socket: &str, image: &str) -> bool {
     root.is_some_and(|root| root["Layers"].is_null())
 }
 
-async fn has_containerd_store(socket: &str) -> bool {
-    let status = ask_docker::<Vec<[String; 2]>>(socket, &["info", "--format={{json .DriverStatus}}"]).await;
-    let mut entries = status.iter().flatten();
-    entries.any(|[key, value]| key == "driver-type" && value.starts_with("io.containerd."))
-}
-
 fn lacking(agent: &AgentLink) -> Vec<RecordedImage> {
     let state = agent.state();
     let images = state.agent.iter().flat_map(|report| &report.images);
@@ -120,6 +96,7 @@ fn lacking(agent: &AgentLink) -> Vec<RecordedImage> {
 
 pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
     let (mut retry, mut unmarked) = (RETRY_FIRST, Vec::<RecordedImage>::new());
+    let mut copies = CheckedCopies::default();
     loop {
         let mut failure = None;
         for image in lacking(&agent) {
@@ -143,7 +120,8 @@ pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
                 mark_as_copy(&image.id, &image.docker_socket).await;
             }
         }
-        agent.state().image_failure.clone_from(&failure);
+        let harmful_copy = copies.find_harmful(&reported).await;
+        agent.state().image_failure = failure.clone().or(harmful_copy);
         // The wait ends early if the operator loads the image meanwhile.
         let _ = timeout(retry, until(|| failure.is_none() || lacking(&agent).is_empty())).await;
         retry = if failure.is_some() {
@@ -151,6 +129,38 @@ pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
         } else {
             RETRY_FIRST
         };
+    }
+}
+
+/// Finds the copies that this release refuses to load, but that the node may have from another release.
+#[derive(Default)]
+struct CheckedCopies {
+    /// The last result for each image's id, and its time.
+    results: BTreeMap<String, (Option<bool>, Instant)>,
+}
+
+impl CheckedCopies {
+    /// Returns the alarm's text if one of these images is harmful. A harmless image is checked only once.
+    async fn find_harmful(&mut self, images: &[RecordedImage]) -> Option<String> {
+        for image in images.iter().filter(|image| !image.id.is_empty()) {
+            let is_harmful = match self.results.get(&image.id) {
+                Some((Some(false), _)) => Some(false),
+                Some((result, checked)) if checked.elapsed() < RECHECK_EVERY => *result,
+                _ => {
+                    let result = is_harmful_copy(&image.docker_socket, &image.id).await.ok();
+                    self.results.insert(image.id.clone(), (result, Instant::now()));
+                    result
+                }
+            };
+            if is_harmful == Some(true) {
+                return Some(format!(
+                    "the copy of the image {} has uncompressed layers, so this node's Docker could not read the next \
+                     version that it pulls, and an upgrade of the PBX would fail here. Update Docker to 29.1.2 or later",
+                    image.name
+                ));
+            }
+        }
+        None
     }
 }
 
@@ -209,7 +219,7 @@ pub(crate) async fn mark_as_copy(image: &str, socket: &str) {
 /// 1. With the containerd store, the image is pulled by its digest if possible. After the load of an archive, that store
 ///    leaves the shared layers out of later pulls, and can then neither describe nor export the pulled image. A pull with
 ///    that result is undone.
-/// 2. Otherwise the archive of `source` is loaded.
+/// 2. Otherwise the archive of `source` is loaded, unless its layers would break this Docker's later pulls.
 /// 3. If that lacks the layers, the image must be pulled by its digest.
 pub(crate) async fn load_image(
     peers: &Peers,
@@ -232,16 +242,26 @@ pub(crate) async fn load_image(
         }
         anyhow::Ok(())
     };
-    if has_containerd_store(socket).await
+    let engine = Engine::at(socket).await?;
+    let mut pull_failure = format!("{source} has not pulled it from a registry");
+    if engine.has_containerd_store()
         && let Some(reference) = digest_on(peers, source, request.clone()).await?.map(reference_of)
     {
         match pull(&reference).await {
             Ok(()) => return Ok(()),
-            Err(error) => tracing::info!("{reference} cannot be pulled, so it is copied from {source}: {error:#}"),
+            Err(error) => pull_failure = format!("{reference} cannot be pulled: {error:#}"),
         }
+        tracing::info!("trying a copy from {source}, because {pull_failure}");
     }
-    let Contents::Incomplete { digest } = load_archive(peers, source, request, socket).await? else {
-        return Ok(());
+    let digest = match load_archive(peers, source, request, socket, engine.harmless_layers()).await? {
+        Contents::Whole => return Ok(()),
+        Contents::Uncompressed => bail!(
+            "its layers are uncompressed, and after loading them, Docker {} with the containerd store could not read the \
+             next version that it pulls. Update Docker on this node to 29.1.2 or later, or let this node pull the image \
+             ({pull_failure})",
+            engine.server_version
+        ),
+        Contents::Incomplete { digest } => digest,
     };
     let problem = format!("`docker save` on {source} leaves out the image's layers");
     let Some(reference) = digest.filter(|digest| is_digest(digest)).map(reference_of) else {
@@ -268,18 +288,27 @@ async fn digest_on(peers: &Peers, source: &str, request: ImageRequest) -> Result
     Ok(first.map(|chunk| chunk.digest).filter(|digest| is_digest(digest)))
 }
 
-/// Passes a peer's archive to `docker load`, which never gets the end of an incomplete one.
-async fn load_archive(peers: &Peers, source: &str, request: ImageRequest, socket: &str) -> Result<Contents> {
+/// Passes a peer's archive to `docker load`, which gets the end only of a whole archive with the `allowed` layers.
+async fn load_archive(
+    peers: &Peers,
+    source: &str,
+    request: ImageRequest,
+    socket: &str,
+    allowed: Layers,
+) -> Result<Contents> {
     let mut client = SoftwareClient::new(peers.client.bulk_channel(source)?);
     let mut chunks = within(PROGRESS_WITHIN, client.save_image(request)).await?.into_inner();
     let mut docker = docker(socket, &["load", "--quiet"])?;
-    let inspection = Inspection::begin();
+    let inspection = Inspection::begin(allowed);
     // The lists of the files are at the archive's end, which the last two chunks hold.
     let mut held_back = VecDeque::new();
     while let Some(chunk) = within(PROGRESS_WITHIN, chunks.message()).await? {
         let data = Bytes::from(chunk.data);
-        inspection.add(data.clone()).await;
+        let is_undecided = inspection.add(data.clone()).await;
         held_back.push_back(data);
+        if !is_undecided {
+            break;
+        }
         if held_back.len() > 2
             && let Some(oldest) = held_back.pop_front()
             && let Err(error) = docker.write(&oldest).await

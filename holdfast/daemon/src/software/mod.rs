@@ -3,6 +3,7 @@
 //! daemon transfers the images and files between the nodes.
 
 mod archive;
+mod engine;
 mod images;
 
 use std::collections::HashMap;

@@ -326,6 +326,44 @@ fn an_archive_without_layers_is_no_copy_and_the_old_image_does_not_start() {
     assert_eq!(starts(&ready(&cluster.lab)).last().unwrap(), "new on new");
 }
 
+/// Returns what `docker info` prints for this version with the containerd store.
+fn containerd_store(version: &str) -> String {
+    format!(r#"{{"ServerVersion": "{version}", "DriverStatus": [["driver-type", "io.containerd.snapshotter.v1"]]}}"#)
+}
+
+#[test]
+fn uncompressed_layers_are_refused_and_reported_where_they_would_break_the_next_pull() {
+    let Some((cluster, first)) = up() else {
+        return skip(containers::NO_COMPOSE);
+    };
+    wait_ok(&first);
+    let standby = cluster.lab.others(first.name())[0];
+    let run_docker = |version: &str| {
+        let script = format!("[ $2 != info ] || exec echo '{}'", containerd_store(version));
+        wrap_docker(&cluster, standby, &script);
+    };
+    let has_image = || !cluster.engine(standby).docker("images --quiet pbx:22").is_empty();
+    run_docker("28.5.2");
+    cluster.engine(standby).docker("system prune --all --force");
+    wait_problem(
+        &first,
+        "image-copy-failed",
+        &["its layers are uncompressed", "Docker 28.5.2"],
+    );
+    assert!(!has_image());
+    run_docker("29.1.2");
+    wait(standby, "the image", has_image);
+    wait_ok(&first);
+
+    // The node now has the kind of copy that an older release loads with any version of Docker.
+    run_docker("28.5.2");
+    standby.kill_daemon("holdfast").unwrap();
+    standby.start().unwrap();
+    wait_problem(&first, "image-copy-failed", &["an upgrade of the PBX would fail here"]);
+    run_docker("29.1.2");
+    wait_ok(&first);
+}
+
 #[test]
 fn a_node_with_the_containerd_store_pulls_by_digest_and_copies_if_it_cannot() {
     let Some((cluster, first)) = up() else {
@@ -343,11 +381,12 @@ fn a_node_with_the_containerd_store_pulls_by_digest_and_copies_if_it_cannot() {
         let script = format!(
             r#"{tell_digest}
             case $2 in
-            info) exec echo '[["driver-type", "io.containerd.snapshotter.v1"]]';;
+            info) exec echo '{1}';;
             pull) echo pull $5 >>{0}; {pull}; exit;;
             load) echo load >>{0};;
             esac"#,
-            requests(standby).display()
+            requests(standby).display(),
+            containerd_store("29.1.2")
         );
         wrap_docker(&cluster, standby, &script);
     }
