@@ -46,9 +46,16 @@ pub mod internal {
     pub use crate::node::lineage_files::{never_rejoins, record_confirmation};
     pub use crate::node::relation::Relation;
     pub use crate::node::service::Period;
+    pub use crate::resync::begin::begin_receiving;
     pub use crate::runtime::net::pacing::{RateLimit, set_rate};
     pub use crate::runtime::net::retired::{RetiredKeys, key_fingerprint, retirement};
     pub use crate::runtime::resident::{lock_code, lock_stack};
+    pub use crate::runtime::resync_progress::show_kept_state;
+
+    /// Returns a count that grows by the space that each write takes in the log.
+    pub fn log_bytes_written(handle: &crate::runtime::handle::Handle) -> u64 {
+        handle.shared().log_written.load(std::sync::atomic::Ordering::Relaxed)
+    }
 
     /// The rules by which the key of a replaced machine is retired.
     pub mod keys {

@@ -26,6 +26,8 @@ pub mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod integrity;
+#[doc(hidden)]
+pub mod internal;
 pub mod log;
 pub mod meta;
 pub mod open;

@@ -26,6 +26,7 @@ mod store_copy;
 mod store_crash;
 mod store_damage;
 mod store_digest;
+mod store_kept;
 mod store_mend;
 mod store_readers;
 mod store_recover;

@@ -17,7 +17,7 @@ use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::meta::{Change, Meta};
 use holdfast_storage::open;
 use holdfast_storage::plan::op::{Caller, Op, Reply, SetXattr};
-use holdfast_storage::store::identity::{FORMAT, Identity};
+use holdfast_storage::store::identity::Identity;
 use holdfast_storage::types::{Ino, Time};
 use std::collections::BTreeMap;
 
@@ -312,17 +312,14 @@ fn identity_of(format: u32) -> String {
 #[test]
 fn other_formats_are_refused_with_a_way() {
     for (format, way) in [
-        (
-            FORMAT + 1,
-            "install the release of Holdfast that wrote it, or a later one",
-        ),
+        (5, "install the release of Holdfast that wrote it, or a later one"),
         (0, "no release supports that format"),
     ] {
         let (disk, _) = restored();
         let text = identity_of(format);
         put(&disk, "identity", text.as_bytes(), text.len() as u64);
         let why = Identity::read(&disk).unwrap_err().to_string();
-        let formats = format!("has format {format}, but this release reads formats 1 to {FORMAT}");
+        let formats = format!("has format {format}, but this release reads formats 1 to 4");
         assert!(why.contains(&formats) && why.contains(way), "{why}");
     }
 }

@@ -26,9 +26,9 @@ const TERM: Term = Term(3);
 const LEADER: u64 = 1;
 
 /// The running source, which performs one step of `during` for each request of the target.
-struct Alive<'l, 's> {
-    life: &'l mut Life<SimDisk>,
-    during: &'s [Step],
+pub(crate) struct Alive<'l, 's> {
+    pub(crate) life: &'l mut Life<SimDisk>,
+    pub(crate) during: &'s [Step],
 }
 
 impl Alive<'_, '_> {
@@ -41,7 +41,7 @@ impl Alive<'_, '_> {
 }
 
 /// Makes one pass over all keys. Returns false if the number of requests in `questions` is used up first.
-fn pass(
+pub(crate) fn pass(
     target: &mut Target<SimDisk, SimMeta>,
     source: &Source<SimDisk, SimMeta>,
     alive: &mut Alive<'_, '_>,
@@ -215,7 +215,7 @@ fn files(node: &Node<SimDisk>) -> Vec<String> {
     found
 }
 
-fn life(all: &[Step]) -> Life<SimDisk> {
+pub(crate) fn life(all: &[Step]) -> Life<SimDisk> {
     let mut life = Life::begin(SimDisk::new());
     life.run(all).expect("nothing fails here");
     life

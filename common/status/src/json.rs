@@ -96,6 +96,7 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
         "first_index": known(status.first_index),
         "lag_bytes": known(status.lag_bytes),
         "lag_ms": known(status.lag_ms),
+        "behind_ms": cluster.behind_ms(node).unwrap_or(0),
         "lag_left_ms": known(status.lag_left_ms),
         "lag_still_ms": known(status.lag_still_ms),
         "lag_silent_ms": known(status.lag_silent_ms),

@@ -2,6 +2,7 @@
 //!
 //! Everything here is a pure function of a `ClusterStatus`, so all views of the cluster agree.
 
+mod absence;
 mod agent_report;
 mod assess;
 #[doc(hidden)]
@@ -50,6 +51,7 @@ pub mod internal {
     pub use holdfast_catalog::{Alarm, Fault, Finding, Findings, Mark};
     pub use holdfast_proto::internal::UnitState;
 
+    pub use crate::absence::{Absence, DISTANT_FROM, Obstacle, Outlook};
     pub use crate::agent_report::{findings_of, report_of, sentences_of};
     pub use crate::keys::{Key, Pair, Record};
     pub use crate::ownership::{End, Owner, leaving_node};

@@ -143,14 +143,14 @@ fn of_replication(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> 
         }
         // The notice of an unclean shutdown explains a node that lacks nothing.
         Role::CatchingUp if status.forgetful && status.lag_bytes == 0 => None,
-        Role::CatchingUp => Some(lag(node)),
+        Role::CatchingUp => Some(lag(cluster, node)),
         _ => None,
     }
 }
 
-fn lag(node: &Node<'_>) -> Problem {
+fn lag(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
     let (name, status) = (node.name, &node.status);
-    let behind = format!("{name} is catching up: {} behind", node.lag());
+    let behind = format!("{name} is catching up: {} behind", cluster.lag_of(node));
     let risk = "If another node fails first, the PBX waits until this one has caught up.";
     if status.lag_still_ms >= STALLED_MS && status.lag_silent_ms == 0 {
         let summary = format!(

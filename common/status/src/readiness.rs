@@ -6,6 +6,10 @@ use holdfast_placement::{self as placement, Finding, Findings};
 use holdfast_proto::control::{ClusterStatus, Link, NodeStatus, Role};
 
 use super::view::{Cluster, LAG_UNKNOWN};
+use crate::words;
+
+/// A standby that is this far behind is catching up, however few bytes it lacks.
+const FAR_BEHIND_MS: u64 = 5_000;
 
 pub fn correct_readiness(status: &mut ClusterStatus) {
     let cluster = Cluster::of(status);
@@ -43,6 +47,15 @@ pub fn correct_readiness(status: &mut ClusterStatus) {
             if node.role() == Role::Standby && node.lag_bytes > 0 {
                 node.set_role(Role::CatchingUp);
             }
+        }
+        if let Some(link) = inbound.filter(|link| link.behind_ms >= FAR_BEHIND_MS && node.role() == Role::Standby) {
+            let time = words::duration(link.behind_ms / 1000);
+            add(
+                node,
+                Finding::CatchingUp,
+                format!("it lacks the changes of the last {time}"),
+            );
+            node.set_role(Role::CatchingUp);
         }
         // The leader decides, so a standby is ready only if the leader knows that.
         let findings = facts.as_ref().map(|facts| facts.findings(member));

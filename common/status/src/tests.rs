@@ -300,6 +300,51 @@ fn a_standby_that_receives_nothing_is_behind_and_not_ready_whatever_it_believes(
 }
 
 #[test]
+fn a_small_lag_counts_once_it_is_some_seconds_old() {
+    let mut scene = Scene::asked_on("n1");
+    scene.node("n3").lag_bytes = 3 << 20;
+    scene.link("n1", "n3").behind_ms = 28_000;
+    let problem = scene.gives(Health::Degraded, &[REPLICATION_LAG]);
+    assert_eq!(problem.summary, "n3 is catching up: 3.0 MiB and 28 s behind");
+    assert!(!scene.node("n3").could_take_over);
+}
+
+#[test]
+fn the_cost_of_an_absence_depends_on_the_other_two_nodes() {
+    let cost = |change: fn(&mut Scene), node| {
+        let mut scene = Scene::asked_on("n1");
+        scene.link("n1", "n3").round_trip_us = 30_400;
+        scene.link("n1", "n2").round_trip_us = 200;
+        change(&mut scene);
+        let absence = crate::absence::Absence::of(&crate::view::Cluster::of(&scene.0), node);
+        Vec::from_iter(absence.stop().into_iter().chain(absence.delay())).join(" ")
+    };
+    let lag: fn(&mut Scene) = |scene| {
+        let n3 = scene.node("n3");
+        n3.set_role(Role::CatchingUp);
+        n3.lag_bytes = 30 << 20;
+        n3.lag_left_ms = 50_000;
+    };
+    let slow = "Without n2, every write takes a round trip between n1 and n3, which is about 30 ms.";
+    assert_eq!(cost(|_| {}, "n2"), slow);
+    assert_eq!(cost(lag, "n3"), "");
+    assert_eq!(
+        cost(lag, "n2"),
+        format!(
+            "Without n2, all writes would stop until a catch-up ends: n3 is 30.0 MiB behind and needs about 50 s to catch \
+             up. {slow}"
+        )
+    );
+    assert!(cost(|scene| scene.unplug("n3"), "n2").contains("would stop: n3 is unreachable."));
+    assert!(cost(|scene| scene.cut("n2", "n3"), "n1").contains("would stop: n2 and n3 cannot reach each other."));
+    let full: fn(&mut Scene) = |scene| {
+        let findings = holdfast_placement::Findings::NONE.with(holdfast_placement::Finding::DiskFull);
+        scene.node("n3").findings = Some(findings.bits());
+    };
+    assert!(cost(full, "n2").contains("n3 cannot confirm writes, because its disk is full"));
+}
+
+#[test]
 fn a_standby_that_is_not_ready_is_never_ok() {
     let mut scene = Scene::asked_on("n1");
     scene.node("n2").could_take_over = false;

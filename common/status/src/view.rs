@@ -8,6 +8,9 @@ use holdfast_proto::control::{AgentReport, ClusterStatus, Failover, Link, NodeSt
 /// The value of `lag_bytes` for a node that is behind by an unknown amount. No log entry is this small.
 pub const LAG_UNKNOWN: u64 = 1;
 
+/// A standby reports its log only a few times a second, so a shorter lag than this cannot be told from none.
+const LAG_MEASURABLE_MS: u64 = 2_000;
+
 pub struct Cluster<'a> {
     pub status: &'a ClusterStatus,
     pub nodes: Vec<Node<'a>>,
@@ -83,6 +86,23 @@ impl<'a> Cluster<'a> {
             .filter(|node| node.reachable && !node.status.leader.is_empty());
         let newest = led.max_by_key(|node| node.status.term)?;
         self.nodes.iter().find(|node| node.name == newest.status.leader)
+    }
+
+    /// Returns the age of the oldest change that a node lacks, if the leader knows of a measurable one. The node may be
+    /// unreachable.
+    #[doc(hidden)]
+    pub fn behind_ms(&self, node: &Node<'_>) -> Option<u64> {
+        let link = self.leader().filter(|leader| leader.reachable)?.link(node.name)?;
+        (link.behind_ms >= LAG_MEASURABLE_MS).then_some(link.behind_ms)
+    }
+
+    /// Returns how much a node lacks, in bytes and in time, for use in a sentence.
+    pub(crate) fn lag_of(&self, node: &Node<'_>) -> String {
+        match self.behind_ms(node).map(|ms| words::duration(ms / 1000)) {
+            Some(time) if node.status.lag_bytes > LAG_UNKNOWN => format!("{} and {time}", node.lag()),
+            Some(time) => time,
+            None => node.lag(),
+        }
     }
 
     /// Returns the node that was asked, if it has no lease and cannot tell whether the other two serve without it.

@@ -8,6 +8,7 @@ use holdfast_proto::control::UnitStatus;
 use holdfast_proto::internal::UnitState;
 use serde_json::{Value, json};
 
+use crate::absence::Absence;
 use crate::view::Cluster;
 use crate::words;
 
@@ -25,6 +26,10 @@ pub struct Explanation {
     is_isolated: bool,
     /// The active node, if one of its critical units is not healthy.
     unhealthy: Option<String>,
+    /// What the absence of each node would cost now. An earlier event has none.
+    absences: Option<[Absence; 3]>,
+    /// The nodes that are supposed to be down.
+    absent: BTreeSet<Node>,
 }
 
 impl Explanation {
@@ -34,9 +39,12 @@ impl Explanation {
         let (mut facts, source) = cluster.placement_with_source()?;
         facts.orders.is_waiting = cluster.waiting().is_some();
         let is_needed_and_unhealthy = |it: &UnitStatus| !it.non_critical && it.state() != UnitState::Healthy;
+        let names: [String; 3] = names.try_into().ok()?;
         Some(Self {
             facts,
-            names: names.try_into().ok()?,
+            absences: Some(names.each_ref().map(|name| Absence::of(cluster, name))),
+            absent: BTreeSet::new(),
+            names,
             waiting: cluster.waiting().map(|order| order.value.clone()),
             known_to: (source.status.leader != source.name).then(|| source.name.to_owned()),
             is_isolated: cluster.isolated().is_some(),
@@ -58,6 +66,8 @@ impl Explanation {
             known_to: None,
             is_isolated: false,
             unhealthy: None,
+            absences: None,
+            absent: BTreeSet::new(),
         })
     }
 
@@ -76,6 +86,7 @@ impl Explanation {
             }
             (_, "down", Some(node)) => {
                 *facts = facts.without(node);
+                self.absent.insert(node);
                 return Ok(());
             }
             (_, "drained", Some(node)) => (node, Finding::Drained),
@@ -121,6 +132,9 @@ impl Explanation {
         }
         lines.push(String::new());
         lines.push(format!("Next: {}", self.next(&decision)));
+        if let Some(absence) = self.absence() {
+            lines.extend(absence.stop().into_iter().chain(absence.delay()));
+        }
         lines.extend(self.successor(&decision));
         lines.extend(self.facts.calls.map(|calls| format!("Calls in progress: {calls}.")));
         lines.iter().map(|line| printable(line) + "\n").collect()
@@ -159,10 +173,17 @@ impl Explanation {
                 Some(_) => self.names_of(&decision.successors),
                 None => self.names_of(&self.after_loss().map(|it| it.successors).unwrap_or_default()),
             },
+            "absence": self.absence().map(Absence::json),
             "known_to": self.known_to,
             "calls": self.facts.calls,
             "nodes": Node::ALL.map(node),
         })
+    }
+
+    /// Returns the cost if exactly one node is supposed to be down. Without two, there is no quorum anyway.
+    fn absence(&self) -> Option<&Absence> {
+        let node = self.absent.first().filter(|_| self.absent.len() == 1)?;
+        Some(&self.absences.as_ref()?[node.index()])
     }
 
     fn name(&self, node: Node) -> &str {

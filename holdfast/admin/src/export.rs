@@ -2,8 +2,8 @@
 //!
 //! The store is left as it is but for one thing: entries of its log that are committed for sure and not applied
 //! yet are applied, as its daemon would do at the next start. Nothing is appended, trimmed or checkpointed, and the
-//! mark of a clean stop stays. Of a store that can't be opened so (its log is damaged, it is half a copy) comes out what was
-//! applied.
+//! mark of a clean stop stays. A store whose resync is unfinished gives the state that it has kept from before. Any
+//! other store that cannot be opened gives its files as they are on the disk, with a warning that they are no state.
 
 mod tree;
 
@@ -29,6 +29,7 @@ use holdfast_storage::types::{Ino, LogIndex};
 pub use tree::Done;
 use tree::Tree;
 
+use crate::kept::{self, KeptStore};
 use crate::{Observer, escape};
 
 /// Bytes of the log that are applied at once.
@@ -47,15 +48,21 @@ pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer
         last,
         unsettled,
         problems,
+        is_mixture,
     } = match found {
         Found::Whole(opened) => settle(&opened, observer),
+        Found::Kept(kept) => Content::kept(*kept, observer),
         Found::AsItLies(content, at) => Content::as_it_lies(content, at),
     };
-    observer.note(&format!(
-        "exporting {} as of log entry {at} to {}",
-        escape::path(store),
-        escape::path(out)
-    ));
+    let (from, to) = (escape::path(store), escape::path(out));
+    observer.note(&if is_mixture {
+        format!(
+            "exporting {from} to {to}. WARNING: this is not a consistent state. It mixes data of different times, files \
+             may be missing or incomplete, and a database in it must not be trusted"
+        )
+    } else {
+        format!("exporting {from} as of log entry {at} to {to}")
+    });
     if at < last && problems == 0 {
         observer.note(&format!(
             "log entries {} to {last} are omitted, because this node does not know that they were committed. They \
@@ -67,6 +74,7 @@ pub fn run(config: &holdfast_config::Config, out: &Path, observer: &dyn Observer
     let mut done = Tree::new(&content, &root, unsettled, observer).export()?;
     rustix::fs::syncfs(&target).with_context(|| format!("syncing {}", escape::path(out)))?;
     done.problems += problems;
+    done.is_mixture = is_mixture;
     Ok((done, at))
 }
 
@@ -92,6 +100,7 @@ pub fn lock(store: &Path) -> anyhow::Result<Option<StoreLock>> {
 
 enum Found {
     Whole(Box<Opened<RealDisk, Rocks>>),
+    Kept(Box<KeptStore>),
     /// What the metadata store holds, which is at this entry.
     AsItLies(Arc<RealStore>, LogIndex),
 }
@@ -104,9 +113,26 @@ struct Content {
     last: LogIndex,
     unsettled: HashSet<Ino>,
     problems: u64,
+    is_mixture: bool,
 }
 
 impl Content {
+    fn kept(kept: KeptStore, observer: &dyn Observer) -> Self {
+        observer.note(&format!(
+            "the resync of this store is unfinished, so the export has the consistent state from before it. That state {}",
+            kept::describe(&kept.record)
+        ));
+        let last = kept.record.last;
+        Self {
+            store: kept.into_view(),
+            at: last,
+            last,
+            unsettled: HashSet::new(),
+            problems: 0,
+            is_mixture: false,
+        }
+    }
+
     fn as_it_lies(store: Arc<RealStore>, at: LogIndex) -> Self {
         Self {
             store,
@@ -114,6 +140,7 @@ impl Content {
             last: at,
             unsettled: HashSet::new(),
             problems: 1,
+            is_mixture: true,
         }
     }
 }
@@ -129,7 +156,19 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
     };
     identity.must_be(cluster, node)?;
     let meta = || Rocks::open(&store.join("meta"));
-    let why = match open::open_to_read(disk.clone(), meta()?, identity) {
+    let open = || anyhow::Ok(open::open_to_read(disk.clone(), meta()?, identity.clone()));
+    // The store is closed again unless it is consistent, because the kept state needs its metadata database.
+    if let Ok(opened) = open()?
+        && known_committed(&opened).map_or(true, |known| known >= identity.joined)
+    {
+        return Ok(Found::Whole(Box::new(opened)));
+    }
+    match kept::open(store, disk.clone(), identity.clone()) {
+        Ok(Some(kept)) => return Ok(Found::Kept(Box::new(kept))),
+        Ok(None) => {}
+        Err(error) => observer.note(&format!("the state from before the resync cannot be read: {error:#}")),
+    }
+    let why = match open()? {
         Ok(opened) => return Ok(Found::Whole(Box::new(opened))),
         Err(why) => why,
     };
@@ -144,6 +183,7 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
 
 fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content {
     let mut problems = 0;
+    let stored = open::stored(&opened.store).unwrap_or_default();
     let without_hashes = |error: StoreError| {
         observer.note(&format!(
             "the hashes of the log entries cannot be read; the export does not need them: {}",
@@ -167,11 +207,13 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
         HashSet::new()
     });
     let whole = opened.identity.joined;
+    // If redo has ended early, the files still have changes of the later entries that were applied before the stop.
+    let is_mixture = at < whole.max(stored);
     if at < whole {
         problems += 1;
         observer.note(&format!(
             "this store was resynced and is consistent only from log entry {whole}, but its log is committed only up \
-             to {at}. The export may be inconsistent; prefer another node's store"
+             to {at}. Prefer another node's store"
         ));
     }
     Content {
@@ -180,7 +222,18 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
         last: opened.recovered.last,
         unsettled,
         problems,
+        is_mixture,
     }
+}
+
+/// Returns the last entry that this node knows to be committed.
+fn known_committed(opened: &Opened<RealDisk, Rocks>) -> Result<LogIndex, StoreError> {
+    let committed = if never_rejoins(opened.store.data.disk(), &opened.identity)? {
+        opened.recovered.last
+    } else {
+        opened.recovered.hard_state.commit
+    };
+    Ok(committed.max(open::stored(&opened.store)?).max(opened.checkpoint))
 }
 
 /// Applies what this node knows to be committed; it may have been applied before the stop, in part.
@@ -189,20 +242,8 @@ pub(crate) fn redo(
     opened: &Opened<RealDisk, Rocks>,
     without_hashes: impl FnOnce(StoreError) -> Result<(), StoreError>,
 ) -> anyhow::Result<LogIndex> {
-    let Opened {
-        store,
-        log,
-        recovered,
-        checkpoint,
-        redo,
-        ..
-    } = opened;
-    let committed = if never_rejoins(store.data.disk(), &opened.identity)? {
-        recovered.last
-    } else {
-        recovered.hard_state.commit
-    };
-    let known = committed.max(open::stored(store)?).max(*checkpoint);
+    let Opened { store, log, redo, .. } = opened;
+    let known = known_committed(opened)?;
     let mut applier = Applier::new(store.clone(), *redo)?;
     // Applying may publish a checkpoint, which stores the hashes.
     store.begin_ancestry(&log.reader()).or_else(without_hashes)?;

@@ -21,6 +21,7 @@ pub mod history;
 pub mod idle;
 pub mod import;
 pub mod install;
+mod kept;
 #[doc(hidden)]
 pub mod local_files;
 pub mod migrate;

@@ -9,8 +9,13 @@ use crate::output::{Terminal, print};
 
 pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
     let (done, at) = holdfast_admin::export::run(config, out, &Terminal)?;
+    let state = if done.is_mixture {
+        "which are NOT a consistent state".to_owned()
+    } else {
+        format!("as of log entry {at}")
+    };
     print(&format!(
-        "{} holds {} directories, {} other inodes and {} bytes of data, as of log entry {at}\n",
+        "{} holds {} directories, {} other inodes and {} bytes of data, {state}\n",
         escape::path(out),
         done.directories,
         done.others,

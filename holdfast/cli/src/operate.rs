@@ -1,5 +1,6 @@
 //! The commands that give standing orders: `pbx`, `maintenance`, `node drain`, `node undrain` and `clear`.
 
+mod absence;
 mod local_files;
 mod restart_part;
 mod sync;
@@ -242,7 +243,8 @@ impl Drain {
         })?;
         say(&format!(
             "{node} is drained. It keeps replicating, but does not become active until `holdfast node undrain {node}`."
-        ))
+        ))?;
+        block_on(absence::report(&socket, node, wait.limit_or(absence::CATCH_UP_WITHIN)))
     }
 
     pub fn undrain(self) -> Result<()> {

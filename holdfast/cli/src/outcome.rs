@@ -29,6 +29,14 @@ pub struct WaitForPbx {
 }
 
 impl WaitForPbx {
+    /// Returns how long the operator wants to wait.
+    pub(crate) fn limit_or(&self, default: Duration) -> Duration {
+        match self.no_wait {
+            true => Duration::ZERO,
+            false => self.timeout.unwrap_or(default),
+        }
+    }
+
     /// Waits for the PBX on a node that has just taken over. Scripts take the node from the last line.
     pub(crate) async fn on(&self, socket: &Path, node: &str) -> Result<()> {
         if !self.no_wait {

@@ -52,8 +52,11 @@ pub(crate) struct Live {
 #[derive(Default)]
 pub(crate) struct RemoteLink {
     pub(crate) limit: watch::Sender<Option<holdfast_replicator::internal::RateLimit>>,
-    /// The id of the distant standby for which writes wait, and the round trip to it.
-    pub(crate) awaited: watch::Sender<Option<(u64, Duration)>>,
+    /// The id of the standby for which all writes wait, because the other does not carry them.
+    pub(crate) awaited: watch::Sender<Option<u64>>,
+    /// The last measured round trip to each peer.
+    pub(crate) round_trips: Mutex<BTreeMap<u64, Duration>>,
+    pub(crate) timeline: Mutex<crate::remote::Timeline>,
 }
 
 /// The configuration and the certificates that the daemon currently uses.

@@ -251,7 +251,8 @@ impl Tasks {
         tasks.keep(&parts.integrity, integrity::keep_trust);
         tasks.keep(&parts.local, last_heard::follow);
         tasks.keep(&parts.local, crate::remote::limit_rate);
-        tasks.keep(&parts.local, crate::remote::measure_wait);
+        tasks.keep(&parts.local, crate::remote::watch_writes);
+        tasks.keep(&parts.local, crate::remote::measure_round_trips);
         tasks.keep(&parts.local, recovery::record);
         tasks.keep(replacements, Replacements::follow);
         tasks.keep(&parts.register, orders::persist);

@@ -11,6 +11,7 @@ use super::stranded::{Unshared, unix_ms};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::state_file::{self, Contents};
 use holdfast_storage::error::StoreError;
+use holdfast_storage::internal::last_change_of;
 use holdfast_storage::log::LogReader;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::open::{Opened, recover};
@@ -75,11 +76,10 @@ pub fn record_confirmation<D: Disk, M: Meta>(
     store_id: [u8; 16],
     confirmed_ms: u64,
 ) -> Result<(), StoreError> {
-    let last_change = recover::last_change(&opened.log.reader(), opened.recovered.last);
     let confirmation = Confirmation {
         store: print(&hex(&store_id)),
         confirmed_ms,
-        separated_ms: last_change.map_or(0, unix_ms),
+        separated_ms: last_change_of(opened).map_or(0, unix_ms),
     };
     write(opened.store.data.disk(), CONFIRMED, confirmation)
 }

@@ -63,7 +63,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Role::Promoting { term } => self.promote(term, start),
             Role::Suspended { .. } if matches!(was, Role::Suspended { .. }) => {}
             Role::Suspended { .. } if facts.stalled => {
-                tracing::warn!("suspended: the disks do not respond or cannot be reached; requests wait");
+                tracing::warn!(
+                    "suspended: nothing is committed, because disks stall or a peer must catch up; requests wait"
+                );
             }
             Role::Suspended { .. } => {
                 tracing::warn!("suspended: there is no quorum; requests wait");

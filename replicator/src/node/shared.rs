@@ -47,6 +47,8 @@ pub struct Shared<D: Disk, M: Meta> {
     pub(super) fsync_cache: Arc<FsyncCache>,
     /// The bytes of the log that are in use.
     pub(super) log_used: AtomicU64,
+    /// `Log::written`, as of the last batch.
+    pub(crate) log_written: AtomicU64,
     /// The bytes that were handed to the apply worker and are not applied yet.
     pub(super) apply_queued: AtomicU64,
     /// True while the node wants a report after each applied batch.

@@ -11,6 +11,7 @@
 
 mod ancestry;
 mod answers;
+pub(crate) mod begin;
 mod error;
 mod finish;
 mod offer;

@@ -14,6 +14,7 @@ use holdfast_proto::copy::{
 };
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
+use holdfast_storage::internal::make_room_for_resync;
 use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{Blocks, Joint, Origin, Piece, Target, Wanted, is_copied};
 use holdfast_storage::store::entry_hashes;
@@ -427,6 +428,8 @@ impl<D: Disk> Receiver<D> {
 }
 
 fn has_room<D: Disk>(target: &Target<D, impl Meta>, kept: u64) -> Result<bool, StoreError> {
+    // The kept state gives way before the resync would have to wait.
+    make_room_for_resync(target)?;
     Ok(target.space()?.above(kept) > 0)
 }
 

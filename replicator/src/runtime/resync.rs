@@ -3,6 +3,7 @@
 use crate::NodeId;
 use crate::error::ReplicaError;
 use crate::node::view::View;
+use crate::resync::begin::begin_receiving;
 use crate::resync::{EndStep, Ending, ResyncError, Session, Source, begin_request, finish};
 use crate::runtime::clock::boottime_ms;
 use crate::runtime::handle::Handle;
@@ -12,6 +13,7 @@ use holdfast_storage::disk::lock::StoreLock;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::error::StoreError;
 use holdfast_storage::integrity::repair::Since;
+use holdfast_storage::internal::is_recovery_begun;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::resync::{Joint, Target, is_copying};
 use holdfast_storage::store::identity::{Identity, hex};
@@ -129,7 +131,9 @@ impl Receiver {
         if !options.store.exists() {
             return Ok(false);
         }
-        Ok(is_copying(&own_store::open_disk(options)?)?)
+        let disk = own_store::open_disk(options)?;
+        // If a forced recovery was interrupted, the ordinary start says what to do.
+        Ok(is_copying(&disk)? && !is_recovery_begun(&disk)?)
     }
 
     /// `sound` is `Handle::is_sound` of the replica that ran on the store. For `told`, see `Target::begin`.
@@ -142,8 +146,9 @@ impl Receiver {
         })?;
         identity.must_be(&options.cluster_id, &options.node)?;
         let meta = Rocks::create(&options.store.join("meta"))?;
+        let (store, own) = ((disk.clone(), meta), options.own().0);
         Ok(Self {
-            target: Target::begin(disk.clone(), meta, &identity, sound, told)?,
+            target: begin_receiving(store, &identity, own, options.log_bytes, sound, told)?,
             disk,
             identity,
             options: options.clone(),

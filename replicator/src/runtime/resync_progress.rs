@@ -6,7 +6,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use holdfast_status::Kind;
 use holdfast_status::words;
-use holdfast_storage::meta::key;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::internal::{KeptRecord, kept_by};
+use holdfast_storage::meta::{Meta, key};
+use holdfast_storage::resync::Target;
 
 /// Nothing came for so long: status says so.
 const STALLED_MS: u64 = 5_000;
@@ -14,6 +17,19 @@ const STALLED_MS: u64 = 5_000;
 const MANY_PASSES: u32 = 4;
 /// The rest is reckoned from the pace of so long, twice at most: what is here already is passed in no time.
 const PACE_MS: u64 = 15_000;
+
+/// What this node could offer if the other two were lost during the resync.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Fallback {
+    /// The store was empty, or has not been opened yet.
+    #[default]
+    NotApplicable,
+    /// The state from before the resync, which last changed at this time, in seconds since 1970.
+    Kept {
+        changed_unix_s: u64,
+    },
+    Nothing,
+}
 
 #[derive(Clone, Default)]
 pub struct Progress {
@@ -35,6 +51,7 @@ pub struct Progress {
     pub trouble: Option<String>,
     /// This node's mount point couldn't be taken.
     pub unmounted: bool,
+    fallback: Fallback,
     moved_ms: u64,
     began_unix_ms: u64,
     /// How far it was at two moments (CLOCK_BOOTTIME), the earlier one first.
@@ -97,6 +114,16 @@ impl Shown {
     pub fn trouble(&self, why: String) {
         self.inner().trouble = Some(why);
     }
+}
+
+/// Updates what status says about the state from before the resync. Call it after each step, which may drop that state.
+#[doc(hidden)]
+pub fn show_kept_state<D: Disk, M: Meta>(shown: &Shown, target: &Target<D, M>) {
+    shown.inner().fallback = match kept_by(target) {
+        Some(KeptRecord { changed_unix_s, .. }) => Fallback::Kept { changed_unix_s },
+        None if matches!(target.history(), Ok(0)) => Fallback::NotApplicable,
+        None => Fallback::Nothing,
+    };
 }
 
 /// The length of a whole pass over the key space.
@@ -232,6 +259,17 @@ impl Progress {
                 );
                 (what, still_ms >= STALLED_MS)
             }
+        };
+        let what = match self.fallback {
+            Fallback::NotApplicable => what,
+            Fallback::Kept { changed_unix_s } => {
+                let age = words::duration((unix_ms() / 1000).saturating_sub(changed_unix_s));
+                format!("{what}; meanwhile it keeps its consistent state of {age} ago")
+            }
+            Fallback::Nothing => format!(
+                "{what}; meanwhile it has no consistent state, because its earlier one was divergent or its disk could \
+                 not keep it"
+            ),
         };
         let advice = if self.passes >= MANY_PASSES {
             format!(
@@ -378,6 +416,21 @@ mod tests {
             notice.what.contains("pass 4") && notice.advice.contains("log_mib"),
             "{notice:?}"
         );
+    }
+
+    #[test]
+    fn it_says_whether_a_consistent_state_is_kept() {
+        let what = |fallback| {
+            let progress = Progress {
+                fallback,
+                ..Progress::default()
+            };
+            progress.notice().what
+        };
+        let changed_unix_s = unix_ms() / 1000 - 7200;
+        assert!(what(Fallback::Kept { changed_unix_s }).ends_with("keeps its consistent state of 2 h 0 min ago"));
+        assert!(what(Fallback::Nothing).contains("it has no consistent state"));
+        assert!(!what(Fallback::NotApplicable).contains("consistent"));
     }
 
     #[test]

@@ -65,7 +65,7 @@ pub struct Options {
 }
 
 impl Options {
-    fn own(&self) -> (NodeId, SocketAddr) {
+    pub(super) fn own(&self) -> (NodeId, SocketAddr) {
         let own = self.nodes.iter().find(|(_, name, _)| *name == self.node);
         let (id, _, address) = own.expect("the configuration names this node");
         (NodeId(*id), *address)

@@ -18,6 +18,7 @@ use crate::data::{LARGE, split_blocks};
 use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::integrity::check::{self, Part, Question};
+use crate::log::LogReader;
 use crate::log::effects::{self, Effect, Entry};
 use crate::meta::digest::Digest;
 use crate::meta::{Change, Meta};
@@ -43,6 +44,8 @@ pub struct Committed {
 /// The most checks that one batch answers; no requester waits for more at a time. A node that catches up after an
 /// absence answers the older ones with `BEHIND`.
 const CHECKS_MAX: usize = 128;
+/// The number of bytes of log entries that `replay` applies at once.
+const REPLAY_BYTES: usize = 4 << 20;
 
 /// The answer to a check that this replica reaches long after it was requested.
 pub const BEHIND: &str = "it has fallen behind, and many more were asked since";
@@ -107,6 +110,20 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         let mut parts = Vec::new();
         self.apply_answering(entries, |part| parts.push(part))?;
         Ok(parts)
+    }
+
+    /// Applies the entries of a log up to `last`.
+    pub(crate) fn replay(&mut self, log: &LogReader<D>, last: LogIndex) -> Result<(), StoreError> {
+        while self.store.applied() < last {
+            let read = log.read_to_apply(self.store.applied().next(), last.next(), REPLAY_BYTES)?;
+            let entries = read.into_iter().map(|entry| Committed {
+                index: entry.index,
+                term: entry.term,
+                data: entry.data,
+            });
+            self.apply(&entries.collect::<Vec<_>>())?;
+        }
+        Ok(())
     }
 
     /// Works like `apply`, but passes each answer to `answer` as soon as it is known.

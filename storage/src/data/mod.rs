@@ -20,8 +20,9 @@ use cache::HandleCache;
 use handle::Handle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// The number of directories that hold data files. The low bits of the inode number select the directory.
 const FOLDERS: u64 = 256;
@@ -33,8 +34,15 @@ const WRITE_DEPTH: usize = 4;
 /// With more dirty files than this a checkpoint syncs the whole file system at once.
 const SYNC_ONE_BY_ONE: usize = 64;
 
+/// Sets old data aside before it is destroyed.
+pub(crate) trait Preserver: Send + Sync {
+    /// These blocks of the file may be changed once this has succeeded.
+    fn preserve(&self, ino: Ino, blocks: Range<u64>) -> Result<(), StoreError>;
+}
+
 pub struct DataFiles<D: Disk> {
     disk: D,
+    preserver: OnceLock<Arc<dyn Preserver>>,
     open: Arc<HandleCache<D::File>>,
     dirty: Mutex<Dirty<D>>,
     /// True after a failed sync. The kernel may have dropped the pages that it could not write, and it reports that
@@ -97,9 +105,22 @@ impl<D: Disk> DataFiles<D> {
     pub fn new(disk: D) -> Self {
         Self {
             disk,
+            preserver: OnceLock::new(),
             open: HandleCache::new(),
             dirty: Mutex::default(),
             failed: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes every later change of a data file ask `preserver` first.
+    pub(crate) fn preserve_with(&self, preserver: Arc<dyn Preserver>) {
+        self.preserver.get_or_init(|| preserver);
+    }
+
+    fn before_change(&self, ino: Ino, blocks: Range<u64>) -> Result<(), StoreError> {
+        match self.preserver.get() {
+            Some(preserver) => preserver.preserve(ino, blocks),
+            None => Ok(()),
         }
     }
 
@@ -215,6 +236,7 @@ impl<D: Disk> DataFiles<D> {
     }
 
     fn write_cached(&self, ino: Ino, data: &[u8], offset: u64) -> Result<(), StoreError> {
+        self.before_change(ino, blocks(offset, data.len() as u64))?;
         let handle = self.handle(ino, true)?.expect("the file was created if it was missing");
         let written = handle.cached.write_at(data, offset);
         written.map_err(|error| StoreError::disk("writing", &path(ino))(error))?;
@@ -233,6 +255,7 @@ impl<D: Disk> DataFiles<D> {
         let (mut direct, mut changed) = (Vec::new(), Vec::new());
         for (ino, offset, data) in writes {
             let (ino, offset, data) = (*ino, *offset, data.as_ref());
+            self.before_change(ino, blocks(offset, data.len() as u64))?;
             let failed = |error| StoreError::disk("writing", &path(ino))(error);
             let handle = self.handle(ino, true)?.expect("the file was created if it was missing");
             changed.push((ino, handle.cached.clone()));
@@ -271,6 +294,7 @@ impl<D: Disk> DataFiles<D> {
         let Some(file) = self.file(ino, false)? else {
             return Ok(());
         };
+        self.before_change(ino, len / BLOCK..u64::MAX)?;
         let path = path(ino);
         // Truncate even if the file already has this length. After a failed sync, redo may see a truncation that never
         // reached the disk.
@@ -289,6 +313,7 @@ impl<D: Disk> DataFiles<D> {
         let end = file.len().map_err(StoreError::disk("reading the length of", &path))?;
         let len = offset.saturating_add(len).min(end).saturating_sub(offset);
         if len > 0 {
+            self.before_change(ino, blocks(offset, len))?;
             file.punch(offset, len)
                 .map_err(StoreError::disk("punching a hole in", &path))?;
             self.changed(ino, file);
@@ -297,6 +322,7 @@ impl<D: Disk> DataFiles<D> {
     }
 
     pub fn remove(&self, ino: Ino) -> Result<(), StoreError> {
+        self.before_change(ino, 0..u64::MAX)?;
         self.open.remove(ino);
         let path = path(ino);
         match self.disk.remove(&path) {
@@ -378,6 +404,7 @@ impl<D: Disk> DataFiles<D> {
     /// failure, and a later sync still sees any error of the earlier writes to the file. The block is durable after
     /// `sync_through`.
     pub(crate) fn write_through(&self, ino: Ino, block: &AlignedBuf, offset: u64) -> Result<(), StoreError> {
+        self.before_change(ino, blocks(offset, block.len() as u64))?;
         let (path, is_new) = (path(ino), self.file(ino, false)?.is_none());
         let how = OpenHow {
             create: true,
@@ -422,7 +449,7 @@ pub(crate) fn split_blocks(data: &[u8], offset: u64) -> (&[u8], &[u8], &[u8]) {
 }
 
 /// Returns the numbers of the blocks that a byte range touches.
-pub fn blocks(offset: u64, len: u64) -> std::ops::Range<u64> {
+pub fn blocks(offset: u64, len: u64) -> Range<u64> {
     if len == 0 {
         return 0..0;
     }

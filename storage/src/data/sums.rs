@@ -54,6 +54,31 @@ pub fn of_each(bytes: &[u8]) -> impl Iterator<Item = Sum> {
     together.chain(rest.iter().map(|block| of(block)))
 }
 
+/// True if the checksum shows that the block is a hole or all zeros.
+pub(crate) fn is_zeros(sum: &Sum) -> bool {
+    static ZEROS: OnceLock<Sum> = OnceLock::new();
+    *sum == HOLE || sum == ZEROS.get_or_init(|| of(&[0; BLOCK as usize]))
+}
+
+/// One bit for each block of a group.
+pub(crate) type Mask = u128;
+const _: () = assert!(Mask::BITS as u64 == GROUP);
+
+/// Returns a mask with these bits set. The range must not be empty.
+pub(crate) fn mask(bits: Range<u64>) -> Mask {
+    Mask::MAX >> (GROUP - (bits.end - bits.start)) << bits.start
+}
+
+/// Returns the runs of consecutive bits that are set in a mask.
+pub(crate) fn runs(mut bits: Mask) -> impl Iterator<Item = Range<u64>> {
+    std::iter::from_fn(move || {
+        let start = u64::from(bits.trailing_zeros());
+        let run = start..start + u64::from(bits.checked_shr(bits.trailing_zeros())?.trailing_ones());
+        bits &= !mask(run.clone());
+        Some(run)
+    })
+}
+
 fn shortened(hash: [u8; blake3::OUT_LEN]) -> Sum {
     *hash.first_chunk().expect("a hash is longer")
 }
@@ -78,6 +103,12 @@ impl Group {
     pub(crate) fn load(meta: &impl Meta, ino: Ino, group: u64) -> Result<Self, StoreError> {
         let value = meta.get(&key::sums(ino, group))?;
         Ok(value.map_or_else(Self::empty, |value| Self::decode(&value)))
+    }
+
+    /// Returns the blocks that are neither holes nor all zeros.
+    pub(crate) fn with_data(&self) -> Mask {
+        let with_data = self.0.iter().enumerate().filter(|(_, sum)| !is_zeros(sum));
+        with_data.fold(0, |all, (bit, _)| all | 1 << bit)
     }
 
     /// Returns the metadata change that stores this group. A group that has only holes is deleted.

@@ -40,6 +40,7 @@ mod format;
 pub(crate) mod fuzzing;
 mod grow;
 mod index;
+pub(crate) mod last_change;
 mod older;
 mod reader;
 mod recover;

@@ -39,6 +39,27 @@ pub trait Meta: Send + Sync + 'static {
     {
         None
     }
+    /// Stores a copy of the current state next to the database, which must have none yet. A crash leaves the whole copy
+    /// or none.
+    #[doc(hidden)]
+    fn save_copy(&self) -> Result<(), StoreError> {
+        Err(StoreError::disk("copying", "meta")(
+            std::io::ErrorKind::Unsupported.into(),
+        ))
+    }
+    /// Returns a read-only handle to that copy, if there is one.
+    #[doc(hidden)]
+    fn open_copy(&self) -> Result<Option<Self>, StoreError>
+    where
+        Self: Sized,
+    {
+        Ok(None)
+    }
+    /// Removes that copy, if there is one. This works through the database's handle and through the copy's.
+    #[doc(hidden)]
+    fn remove_copy(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
 }
 
 /// The index of the last entry that the metadata database holds. It may be ahead of the checkpoint.

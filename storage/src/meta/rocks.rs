@@ -6,8 +6,9 @@ use crate::disk::resources::{descriptor_limit, wait_for_descriptors};
 use crate::error::StoreError;
 use bytes::Bytes;
 use std::fs::Permissions;
+use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub struct Rocks {
@@ -15,6 +16,8 @@ pub struct Rocks {
     as_of: Option<rocksdb::Snapshot<'static>>,
     db: Arc<rocksdb::DB>,
     unlogged: rocksdb::WriteOptions,
+    /// The directory of the copy that [`Meta::save_copy`] makes.
+    copy: PathBuf,
 }
 
 /// The size of the cache for data blocks, indexes and filters. It bounds their memory, however many files there are.
@@ -22,6 +25,8 @@ const CACHE: usize = 32 << 20;
 const PIECE: usize = 4096;
 /// The size limit of RocksDB's diagnostic log file. Two such files are kept.
 const LOG: usize = 4 << 20;
+/// The name of the copy's directory, inside the database's own.
+const COPY: &str = "kept";
 
 fn failed(what: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
     move |source| StoreError::Meta {
@@ -60,6 +65,12 @@ impl Rocks {
     }
 
     fn open_or(folder: &Path, create: bool) -> Result<Self, StoreError> {
+        let mut options = Self::options();
+        options.create_if_missing(create);
+        Self::new(rocksdb::DB::open(&options, folder), folder, folder.join(COPY))
+    }
+
+    fn options() -> rocksdb::Options {
         let mut table = rocksdb::BlockBasedOptions::default();
         let cache = rocksdb::Cache::new_lru_cache(CACHE);
         table.set_block_cache(&cache);
@@ -72,7 +83,6 @@ impl Rocks {
         table.set_metadata_block_size(PIECE);
         table.set_pin_top_level_index_and_filter(true);
         let mut options = rocksdb::Options::default();
-        options.create_if_missing(create);
         options.set_atomic_flush(true);
         options.set_block_based_table_factory(&table);
         options.set_compression_type(rocksdb::DBCompressionType::Lz4);
@@ -84,7 +94,11 @@ impl Rocks {
         // Without a limit, the diagnostic log is one file until the next start, and grows by a few KiB per checkpoint.
         options.set_max_log_file_size(LOG);
         options.set_paranoid_checks(true);
-        let db = rocksdb::DB::open(&options, folder).map_err(|source| StoreError::Unopened {
+        options
+    }
+
+    fn new(opened: Result<rocksdb::DB, rocksdb::Error>, folder: &Path, copy: PathBuf) -> Result<Self, StoreError> {
+        let db = opened.map_err(|source| StoreError::Unopened {
             path: folder.display().to_string(),
             source: Box::new(source),
         })?;
@@ -94,6 +108,7 @@ impl Rocks {
             as_of: None,
             db: Arc::new(db),
             unlogged,
+            copy,
         })
     }
 }
@@ -165,6 +180,33 @@ impl Meta for Rocks {
             as_of: Some(db.snapshot()),
             db: Arc::clone(&self.db),
             unlogged: rocksdb::WriteOptions::default(),
+            copy: self.copy.clone(),
         })
+    }
+
+    /// The copy is a RocksDB checkpoint, which shares the database's files through hard links.
+    fn save_copy(&self) -> Result<(), StoreError> {
+        let checkpoint = rocksdb::checkpoint::Checkpoint::new(&*self.db).map_err(failed("copying"))?;
+        checkpoint.create_checkpoint(&self.copy).map_err(failed("copying"))
+    }
+
+    fn open_copy(&self) -> Result<Option<Self>, StoreError> {
+        let exists = self.copy.try_exists();
+        if !exists.map_err(StoreError::disk("looking for", "meta/kept"))? {
+            return Ok(None);
+        }
+        let opened = rocksdb::DB::open_for_read_only(&Self::options(), &self.copy, false);
+        Self::new(opened, &self.copy, self.copy.clone()).map(Some)
+    }
+
+    fn remove_copy(&self) -> Result<(), StoreError> {
+        // RocksDB builds a checkpoint under the second name, which a crash leaves behind.
+        for folder in [self.copy.clone(), self.copy.with_extension("tmp")] {
+            match std::fs::remove_dir_all(folder) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                removed => removed.map_err(StoreError::disk("removing", "meta/kept"))?,
+            }
+        }
+        Ok(())
     }
 }

@@ -14,6 +14,14 @@ struct State {
     now: Map,
     /// The states to which a crash can revert: that of the last explicit flush, and one for each batch since then.
     flushable: Vec<Map>,
+    /// What [`Meta::save_copy`] has stored. The database shares it with the handles of the copy.
+    copy: Arc<Mutex<Option<Map>>>,
+}
+
+impl State {
+    fn copy(&self) -> std::sync::MutexGuard<'_, Option<Map>> {
+        self.copy.lock().expect("the simulation doesn't panic inside")
+    }
 }
 
 #[derive(Clone, Default)]
@@ -33,7 +41,10 @@ impl SimMeta {
     /// Returns an independent database with the same contents, including the unflushed ones.
     #[must_use]
     pub fn fork(&self) -> Self {
-        Self(Arc::new(Mutex::new(self.state().clone())))
+        let mut state = self.state().clone();
+        let copy = state.copy().clone();
+        state.copy = Arc::new(Mutex::new(copy));
+        Self(Arc::new(Mutex::new(state)))
     }
 
     /// Simulates a crash. `pick` chooses how many of the unflushed batches survive.
@@ -97,5 +108,28 @@ impl Meta for SimMeta {
         let frozen = Self::new();
         frozen.state().now = self.state().now.clone();
         Some(frozen)
+    }
+
+    fn save_copy(&self) -> Result<(), StoreError> {
+        let state = self.state();
+        *state.copy() = Some(state.now.clone());
+        Ok(())
+    }
+
+    fn open_copy(&self) -> Result<Option<Self>, StoreError> {
+        let state = self.state();
+        let contents = state.copy().clone();
+        Ok(contents.map(|now| {
+            Self(Arc::new(Mutex::new(State {
+                flushable: vec![now.clone()],
+                now,
+                copy: state.copy.clone(),
+            })))
+        }))
+    }
+
+    fn remove_copy(&self) -> Result<(), StoreError> {
+        *self.state().copy() = None;
+        Ok(())
     }
 }

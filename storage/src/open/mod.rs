@@ -1,5 +1,6 @@
 //! Formatting, opening and recovering a replica's store.
 
+pub(crate) mod kept;
 pub mod recover;
 
 pub use crate::store::clean_stop::mark_clean;
@@ -17,6 +18,7 @@ use crate::store::Store;
 use crate::store::checkpoint;
 use crate::store::clean_stop::{read_clean, unmark_clean};
 use crate::store::identity::{Identity, WITHOUT_BYPASS};
+use crate::store::kept::{KeptState, discard};
 use crate::types::LogIndex;
 use std::sync::Arc;
 
@@ -96,6 +98,9 @@ pub fn open_with_log<D: Disk, M: Meta>(
         });
     }
     let mut opened = open_to(disk, meta, identity, Extent::Recent)?;
+    if opened.store.kept.is_none() {
+        discard(opened.store.data.disk(), &opened.store.meta)?;
+    }
     // Do not spend time on growing the log after a crash, because other nodes may be waiting for this one.
     if opened.clean {
         grow(&mut opened.log, opened.store.data.disk(), log_bytes);
@@ -184,6 +189,13 @@ fn open_to<D: Disk, M: Meta>(disk: D, meta: M, identity: Identity, extent: Exten
     }
     let mut store = Store::new(disk, meta, checkpoint);
     store.placements = log.placements().clone();
+    // Redo changes the data files too, so the earlier state is maintained until redo has made the new one consistent.
+    if let Some(record) = kept::record_in_force(store.data.disk(), &identity)?
+        && let Some(kept) = KeptState::open(store.data.disk(), &store.meta, record)?
+    {
+        store.data.preserve_with(kept.clone());
+        store.kept = Some((kept, identity.joined));
+    }
     reclaim::after_start(&store.data, &store.meta, &store.placements)?;
     log.bypass_only_after(identity.joined);
     let store = Arc::new(store);

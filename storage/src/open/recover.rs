@@ -2,22 +2,22 @@
 //! committed. This replica and all replicas that are resynced from it refuse any store with another history, including
 //! the old stores of the lost nodes.
 
-use crate::apply::{Applier, Committed, Redo};
+pub use crate::log::last_change::last_change;
+
+use crate::apply::{Applier, Redo};
 use crate::disk::state_file;
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::integrity::repair::{Key, Since};
-use crate::log::effects::{Effect, Entry};
-use crate::log::{HardState, Log, LogReader};
+use crate::log::{HardState, Log};
 use crate::meta::Meta;
 use crate::meta::key;
-use crate::meta::record::Inode;
 use crate::open::{self, Opened};
 use crate::resync;
 use crate::store::Store;
-use crate::store::checkpoint;
 use crate::store::identity::{Identity, hex, unhex};
-use crate::types::{LogIndex, Term, Time};
+use crate::store::{checkpoint, kept};
+use crate::types::{LogIndex, Term};
 use bytes::Bytes;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -35,10 +35,6 @@ const OUTLIVED: &str = "outlived";
 const ELSEWHERE: &str = "data-elsewhere";
 /// The file with the store ids of the peers. A recovery removes it, because those stores are lost.
 const PEERS: &str = "peers";
-/// The number of bytes of log entries that are applied at once.
-const BATCH: usize = 4 << 20;
-/// How many entries at the end of the log `last_change` searches.
-const LAST: u64 = 64;
 
 pub fn is_recovering<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     is_there(disk, MARK)
@@ -97,6 +93,11 @@ pub(crate) fn was_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     is_there(disk, BEGUN)
 }
 
+/// Keeps the daemon from using the store until a recovery has finished.
+pub(super) fn begin<D: Disk>(disk: &D) -> Result<(), StoreError> {
+    write(disk, BEGUN, "\n")
+}
+
 fn is_there<D: Disk>(disk: &D, path: &str) -> Result<bool, StoreError> {
     match disk.open(path, OpenHow::default()) {
         Ok(_) => Ok(true),
@@ -144,21 +145,6 @@ pub fn check<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<(), StoreError> 
             opened.identity.joined, opened.recovered.last
         ),
     })
-}
-
-/// Returns the time of the last change in this log, according to the clock of the node that was active.
-pub fn last_change<D: Disk>(log: &LogReader<D>, last: LogIndex) -> Option<Time> {
-    let first = log.first_index().0.max(last.0.saturating_sub(LAST));
-    let entries = log.read_outlines(LogIndex(first), last.next(), usize::MAX).ok()?;
-    let effects = entries
-        .iter()
-        .filter_map(|entry| Entry::decode(entry.index, &entry.data).ok())
-        .flat_map(|entry| entry.effects);
-    let times = effects.filter_map(|effect| match effect {
-        Effect::Put { key, value } if key.first() == Some(&b'i') => Some(Inode::decode(&value).ok()?.ctime),
-        _ => None,
-    });
-    times.max()
 }
 
 /// The information for the steps of a recovery that remain after the whole log is applied. These steps start an empty
@@ -265,20 +251,13 @@ pub fn force<D: Disk, M: Meta>(opened: Opened<D, M>, epoch: u64, store_id: [u8; 
     let disk = store.data.disk();
     disk.sync_all()
         .map_err(StoreError::disk("syncing", "the store's file system"))?;
-    write(disk, BEGUN, "\n")?;
+    begin(disk)?;
     let last = recovered.last;
     let mut applier = Applier::new(store.clone(), redo)?;
-    while store.applied() < last {
-        let read = log.reader().read_to_apply(store.applied().next(), last.next(), BATCH)?;
-        let entries = read.into_iter().map(|entry| Committed {
-            index: entry.index,
-            term: entry.term,
-            data: entry.data,
-        });
-        applier.apply(&entries.collect::<Vec<_>>())?;
-    }
+    applier.replay(&log.reader(), last)?;
     let last_term = log.reader().term(last).unwrap_or(recovered.hard_state.term);
     checkpoint::run(&store)?;
+    kept::discard(disk, &store.meta)?;
     // Flush the metadata even if there was nothing to apply.
     store.meta.flush()?;
     drop(log);

@@ -118,7 +118,7 @@ pub(crate) fn write<D: Disk>(disk: &D, voted: &Voted) -> Result<(), StoreError> 
         .map_err(StoreError::disk("syncing", "the store directory"))
 }
 
-pub(super) fn remove<D: Disk>(disk: &D) -> Result<(), StoreError> {
+pub(crate) fn remove<D: Disk>(disk: &D) -> Result<(), StoreError> {
     crate::disk::state_file::remove(disk, FILE)
 }
 

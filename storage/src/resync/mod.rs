@@ -15,8 +15,11 @@
 //! From `Target::begin` to the end of `finish`, a marker file ensures that only a resync can open the store. If the
 //! target crashes during that time, its data files and checksums may no longer match. The next `begin` then recomputes
 //! the checksums from the files, and the resync continues with the remaining differences.
+//!
+//! Until the new state is consistent, the target can keep its previous one; see `store::kept`.
 
 mod finish;
+pub(crate) mod keep;
 pub(crate) mod mark;
 mod rebuild;
 mod source;

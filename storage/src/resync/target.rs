@@ -2,11 +2,12 @@
 //! are about to get. A resync that is interrupted and restarted therefore still finds every difference, however the
 //! source has changed.
 
+use super::keep::{self, Preparation};
 use super::mark::{self, GivenUp, Origin, Voted};
 use super::source::{Blocks, has_bytes};
 use super::{BLOCKS_MAX, PIECE_KEYS, Piece, hash_pair, history, rebuild, walk};
 use crate::data::DataFiles;
-use crate::data::sums::{self, GROUP, GROUP_MAX, Group};
+use crate::data::sums::{self, GROUP, GROUP_MAX, Group, Mask};
 use crate::disk::{Disk, Space};
 use crate::error::StoreError;
 use crate::log::bypass::{Bypasses, reclaim};
@@ -18,10 +19,12 @@ use crate::store::ancestry::Ancestry;
 use crate::store::checkpoint;
 use crate::store::entry_hashes::EntryHashes;
 use crate::store::identity::{Identity, hex};
+use crate::store::kept::KeptState;
 use crate::types::{BLOCK, Ino, LogIndex};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 /// When more files than this have unsynced changes, they are synced. This bounds the work that is left for `finish`.
 const DIRTY_FILES: usize = 4096;
@@ -50,6 +53,7 @@ pub struct Target<D: Disk, M: Meta> {
     pub(super) data: DataFiles<D>,
     pub(super) meta: M,
     pub(super) voted: Voted,
+    pub(crate) kept: Option<Arc<KeptState<D, M>>>,
     /// This node's current checksums, for the groups in which blocks are being fetched. A group is a run of `GROUP`
     /// blocks whose checksums share one metadata key.
     groups: BTreeMap<(Ino, u64), Group>,
@@ -76,6 +80,19 @@ impl<D: Disk, M: Meta> Target<D, M> {
         meta: M,
         identity: &Identity,
         sound: bool,
+        told: &mut dyn FnMut(u64, u64),
+    ) -> Result<Self, StoreError> {
+        Self::begin_keeping(disk, meta, identity, sound, None, told)
+    }
+
+    /// Works like `begin`. With a `reserve`, the store's current state is kept while more than that many bytes are free.
+    /// A state that an earlier attempt has kept is maintained in any case.
+    pub(crate) fn begin_keeping(
+        disk: D,
+        meta: M,
+        identity: &Identity,
+        sound: bool,
+        reserve: Option<u64>,
         told: &mut dyn FnMut(u64, u64),
     ) -> Result<Self, StoreError> {
         let again = mark::is_copying(&disk)?;
@@ -105,13 +122,22 @@ impl<D: Disk, M: Meta> Target<D, M> {
             hashes.save(&meta, published, committed)?;
             meta.write(vec![ancestry.change(), Ancestry::maintained_at(applied)])?;
             meta.flush()?;
+            keep::plan(&disk, &meta, identity, (&log, &recovered), committed, reserve)?;
             // After a crash here the store opens as before, and applies the entries that the ancestry already names.
             mark::write(&disk, &voted)?;
             voted
         };
+        let (meta, preparation) = keep::prepare(&disk, meta, identity)?;
         let data = DataFiles::new(disk.clone());
+        let mut kept = None;
+        if let Preparation::Ready(record) = preparation {
+            kept = KeptState::open(&disk, &meta, record)?;
+        }
+        if let Some(kept) = &kept {
+            data.preserve_with(kept.clone());
+        }
         meta.write(vec![digest::forget()])?;
-        if again || !sound {
+        if again || !sound || matches!(preparation, Preparation::Failed) {
             rebuild::checksums(&disk, &data, &meta, told)?;
         } else {
             // The resync discards the log, so remove the bypassed blocks of entries that were never applied.
@@ -122,6 +148,7 @@ impl<D: Disk, M: Meta> Target<D, M> {
             data,
             meta,
             voted,
+            kept,
             groups: BTreeMap::new(),
             emptied: BTreeSet::new(),
             counts: Counts::default(),
@@ -269,6 +296,11 @@ impl<D: Disk, M: Meta> Target<D, M> {
     ) -> Result<(), StoreError> {
         let theirs = Group::decode(theirs);
         let mut own = old.map_or_else(Group::empty, |value| Group::decode(value));
+        if let Some(kept) = &self.kept {
+            let pairs = theirs.0.iter().zip(own.0.iter()).enumerate();
+            let differing = pairs.filter(|(_, (theirs, own))| theirs != own);
+            kept.preserve_group(ino, group, differing.fold(0, |all: Mask, (bit, _)| all | 1 << bit))?;
+        }
         for (at, block) in (0..).zip(group * GROUP..(group + 1) * GROUP) {
             if theirs.0[at] == own.0[at] {
                 continue;

@@ -11,11 +11,10 @@ mod read;
 
 pub(crate) use preserve::Snapshots;
 
-use crate::data::sums::{self, Sum};
 use crate::disk::Disk;
 use crate::meta::Meta;
 use crate::store::Store;
-use crate::types::{BLOCK, Ino, LogIndex};
+use crate::types::{Ino, LogIndex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -98,10 +97,4 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
     fn deleted_path(&self, ino: Ino) -> String {
         format!("{}/{:016x}.deleted", self.directory, ino.0)
     }
-}
-
-/// True if the checksum shows that the block is a hole or all zeros. Such a block is neither preserved nor read.
-fn is_zeros(sum: &Sum) -> bool {
-    static ZEROS: OnceLock<Sum> = OnceLock::new();
-    *sum == sums::HOLE || sum == ZEROS.get_or_init(|| sums::of(&[0; BLOCK as usize]))
 }

@@ -1,7 +1,7 @@
 //! Copy-on-write: saves what a snapshot still needs before an effect destroys it. It runs in the apply thread.
 
-use super::{End, Snapshot, is_zeros};
-use crate::data::sums::{self, GROUP};
+use super::{End, Snapshot};
+use crate::data::sums::{self, GROUP, Group, Mask, mask};
 use crate::data::{self, blocks};
 use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::{StoreError, chain};
@@ -19,10 +19,6 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 /// The free space is measured each time this much has been copied.
 const CHECK_SPACE_EVERY: u64 = 1 << 20;
-
-/// One bit for each block of a group of checksums.
-type Mask = u128;
-const _: () = assert!(Mask::BITS as u64 == GROUP);
 
 /// The snapshots of one applier. Each lasts as long as its owner holds it.
 pub(crate) struct Snapshots<D: Disk, M: Meta>(Vec<Weak<Snapshot<D, M>>>);
@@ -172,7 +168,7 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
             let first = group * GROUP;
             let shared = match file.shared.entry(group) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(unknown) => unknown.insert(self.blocks_with_data(ino, group)?),
+                Entry::Vacant(unknown) => unknown.insert(Group::load(&self.meta, ino, group)?.with_data()),
             };
             let lost = *shared & mask(block - first..GROUP.min(end - first));
             if lost != 0 {
@@ -192,15 +188,9 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         Ok(())
     }
 
-    fn blocks_with_data(&self, ino: Ino, group: u64) -> Result<Mask, StoreError> {
-        let sums = sums::read(&self.meta, ino, group * GROUP..(group + 1) * GROUP)?;
-        let with_data = sums.iter().enumerate().filter(|(_, sum)| !is_zeros(sum));
-        Ok(with_data.fold(0, |all, (bit, _)| all | 1 << bit))
-    }
-
     /// Copies the blocks in `lost`, from the group that begins at block `first`, and returns their size in bytes. They
     /// are not verified here, because every reader does that.
-    fn copy_blocks(&self, ino: Ino, first: u64, mut lost: Mask) -> Result<u64, StoreError> {
+    fn copy_blocks(&self, ino: Ino, first: u64, lost: Mask) -> Result<u64, StoreError> {
         let bytes = u64::from(lost.count_ones()) * BLOCK;
         let path = self.overwritten_path(ino);
         let how = OpenHow {
@@ -209,21 +199,14 @@ impl<D: Disk, M: Meta> Snapshot<D, M> {
         };
         let copy = self.store.data.disk().open(&path, how);
         let copy = copy.map_err(StoreError::disk("creating", &path))?;
-        while lost != 0 {
-            let start = u64::from(lost.trailing_zeros());
-            let count = u64::from((lost >> start).trailing_ones());
-            let (offset, mut buffer) = ((first + start) * BLOCK, vec![0; (count * BLOCK) as usize]);
+        for run in sums::runs(lost) {
+            let offset = (first + run.start) * BLOCK;
+            let mut buffer = vec![0; ((run.end - run.start) * BLOCK) as usize];
             self.store.data.read(ino, &mut buffer, offset)?;
             copy.write_at(&buffer, offset)
                 .map_err(StoreError::disk("writing", &path))?;
-            lost &= !mask(start..start + count);
         }
         self.held_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(bytes)
     }
-}
-
-/// Returns a mask with these bits set. The range must not be empty.
-fn mask(bits: Range<u64>) -> Mask {
-    Mask::MAX >> (GROUP - (bits.end - bits.start)) << bits.start
 }

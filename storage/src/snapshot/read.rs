@@ -1,7 +1,7 @@
 //! Reads a snapshot. Every public function except `taken` fails once the snapshot has ended.
 
-use super::{Snapshot, is_zeros};
-use crate::data::sums::{self, GROUP, Sum};
+use super::Snapshot;
+use crate::data::sums::{self, GROUP, Sum, is_zeros};
 use crate::data::{self, blocks};
 use crate::disk::aligned::AlignedBuf;
 use crate::disk::{Disk, DiskFile, OpenHow, Space};

@@ -162,6 +162,11 @@ pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError
         return Ok(store.checkpointed());
     }
     let outcome = run_alone(store);
+    if let (Ok(index), Some((kept, joined))) = (&outcome, &store.kept)
+        && index >= joined
+    {
+        kept.release();
+    }
     IS_RUNNING.set(false);
     outcome
 }

@@ -5,11 +5,17 @@ use crate::disk::{Disk, DiskFile, OpenHow};
 use crate::error::StoreError;
 use crate::types::LogIndex;
 use std::io::ErrorKind;
+use std::sync::{Mutex, PoisonError};
 
 const FILE: &str = "identity";
 const NEW: &str = "identity.new";
-/// The newest store format. The number covers everything in the store's directory.
+/// The newest lasting store format. The number covers everything in the store's directory.
 pub const FORMAT: u32 = 3;
+/// The format of a store while it has a kept state, which an older release would destroy without noticing. The store
+/// returns to its lasting format afterwards.
+const WITH_KEPT_STATE: u32 = 4;
+/// The line of format 4 that holds the lasting format.
+const LASTING: &str = "lasting format ";
 /// The format of a store whose log has never used the log bypass. The first release reads it too.
 pub(crate) const WITHOUT_BYPASS: u32 = 2;
 /// The oldest format that can be opened. It must never exceed 2, the first released one (docs/adr/0016-versions.md).
@@ -46,17 +52,53 @@ fn format_of(text: &str) -> Option<u32> {
     text.lines().next()?.strip_prefix(HEAD)?.parse().ok()
 }
 
+/// What the file says about the store's format.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Format {
+    lasting: u32,
+    has_kept_state: bool,
+}
+
+impl Format {
+    fn of(text: &str) -> Option<Self> {
+        let number = format_of(text)?;
+        let has_kept_state = number == WITH_KEPT_STATE;
+        let named = text.lines().find_map(|line| line.strip_prefix(LASTING)?.parse().ok());
+        Some(Self {
+            lasting: if has_kept_state {
+                named.unwrap_or(FORMAT)
+            } else {
+                number
+            },
+            has_kept_state,
+        })
+    }
+}
+
 fn refusal(format: u32) -> String {
     let then = if format > FORMAT {
         "install the release of Holdfast that wrote it, or a later one"
     } else {
         "no release supports that format; see \"Resync a node\" in docs/operations.md"
     };
-    format!("the store has format {format}, but this release reads formats {OLDEST} to {FORMAT}; {then}")
+    format!("the store has format {format}, but this release reads formats {OLDEST} to {WITH_KEPT_STATE}; {then}")
 }
 
 impl Identity {
-    pub(crate) fn encode(&self, format: u32) -> String {
+    #[cfg(any(test, fuzzing))]
+    pub(crate) fn encode(&self, lasting: u32) -> String {
+        let has_kept_state = false;
+        self.encode_as(Format {
+            lasting,
+            has_kept_state,
+        })
+    }
+
+    fn encode_as(&self, format: Format) -> String {
+        let format = match format.has_kept_state {
+            true => format!("{WITH_KEPT_STATE}\n{LASTING}{}", format.lasting),
+            false => format.lasting.to_string(),
+        };
         let joined = match self.joined {
             LogIndex::ZERO => String::new(),
             index => format!("joined {index}\n"),
@@ -75,7 +117,7 @@ impl Identity {
         let (body, sum) = text.rsplit_once("blake3 ").ok_or("the file is incomplete")?;
         match format_of(body) {
             None => return Err("the file is not the identity of a Holdfast store".into()),
-            Some(OLDEST..=FORMAT) => {}
+            Some(OLDEST..=WITH_KEPT_STATE) => {}
             Some(other) => return Err(refusal(other)),
         }
         if blake3::hash(body.as_bytes()).to_hex().as_str() != sum.trim_end() {
@@ -118,14 +160,40 @@ impl Identity {
 
     /// Marks the store as having at least this format, before anything is written that older releases cannot read.
     pub fn upgrade_to<D: Disk>(disk: &D, format: u32) -> Result<(), StoreError> {
-        let found = Self::text(disk)?.and_then(|text| format_of(&text));
-        match (found, Self::read(disk)?) {
-            (Some(older), Some(identity)) if older < format => {
-                tracing::info!(from = older, to = format, "upgraded the store's format");
-                identity.write_as(disk, format)
+        Self::change_format(disk, |found| {
+            if found.lasting < format {
+                tracing::info!(from = found.lasting, to = format, "upgraded the store's format");
+                found.lasting = format;
             }
-            _ => Ok(()),
+        })
+    }
+
+    /// Returns true if the store may have a kept state, or what is left of one.
+    pub(crate) fn has_kept_state<D: Disk>(disk: &D) -> Result<bool, StoreError> {
+        Ok(Self::format(disk)?.is_some_and(|format| format.has_kept_state))
+    }
+
+    pub(crate) fn set_has_kept_state<D: Disk>(disk: &D, has_kept_state: bool) -> Result<(), StoreError> {
+        Self::change_format(disk, |format| format.has_kept_state = has_kept_state)
+    }
+
+    fn format<D: Disk>(disk: &D) -> Result<Option<Format>, StoreError> {
+        Ok(Self::text(disk)?.and_then(|text| Format::of(&text)))
+    }
+
+    fn change_format<D: Disk>(disk: &D, change: impl FnOnce(&mut Format)) -> Result<(), StoreError> {
+        // The log's thread may upgrade the format while another thread drops the kept state.
+        static CHANGING: Mutex<()> = Mutex::new(());
+        let _turn = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let (Some(found), Some(identity)) = (Self::format(disk)?, Self::read(disk)?) else {
+            return Ok(());
+        };
+        let mut format = found;
+        change(&mut format);
+        if format == found {
+            return Ok(());
         }
+        identity.write_as(disk, format)
     }
 
     fn text<D: Disk>(disk: &D) -> Result<Option<String>, StoreError> {
@@ -146,10 +214,14 @@ impl Identity {
     ///
     /// The log is always empty when this is called, so the format without the log bypass is sufficient.
     pub(crate) fn write<D: Disk>(&self, disk: &D) -> Result<(), StoreError> {
-        self.write_as(disk, WITHOUT_BYPASS)
+        let format = Format {
+            lasting: WITHOUT_BYPASS,
+            has_kept_state: Self::has_kept_state(disk)?,
+        };
+        self.write_as(disk, format)
     }
 
-    fn write_as<D: Disk>(&self, disk: &D, format: u32) -> Result<(), StoreError> {
+    fn write_as<D: Disk>(&self, disk: &D, format: Format) -> Result<(), StoreError> {
         let file = disk
             .open(
                 NEW,
@@ -160,7 +232,7 @@ impl Identity {
             )
             .map_err(StoreError::disk("making", NEW))?;
         file.set_len(0).map_err(StoreError::disk("emptying", NEW))?;
-        file.write_at(self.encode(format).as_bytes(), 0)
+        file.write_at(self.encode_as(format).as_bytes(), 0)
             .map_err(StoreError::disk("writing", NEW))?;
         file.sync_data().map_err(StoreError::disk("syncing", NEW))?;
         disk.rename(NEW, FILE).map_err(StoreError::disk("renaming", NEW))?;

@@ -9,6 +9,7 @@ pub mod checkpoint;
 pub(crate) mod clean_stop;
 pub mod entry_hashes;
 pub mod identity;
+pub(crate) mod kept;
 mod own_values;
 pub mod unverified;
 
@@ -23,6 +24,7 @@ use crate::meta::record::{Child, ClassRoot, Dirent, Inode, Xattrs};
 use crate::overlay::{Known, Overlay, Piece};
 use crate::plan::op::Refusal;
 use crate::plan::view::{Seen, View};
+use crate::store::kept::KeptState;
 use crate::store::unverified::Unverified;
 use crate::types::{BLOCK, Ino, LogIndex};
 use bytes::Bytes;
@@ -52,6 +54,10 @@ pub struct Store<D: Disk, M: Meta> {
     pub overlay: Overlay,
     /// The bypassed blocks, which the log has written straight to their data files.
     pub placements: Arc<Bypasses>,
+    /// The state from before the last resync, and the index from which a checkpoint makes it unnecessary.
+    pub(crate) kept: Option<(Arc<KeptState<D, M>>, LogIndex)>,
+    /// True if `meta` is the metadata of a kept state, whose blocks may have been set aside.
+    pub(crate) shows_kept_state: bool,
     /// Held during a checkpoint, because the apply thread can start one while the checkpoint thread runs another.
     checkpointing: Mutex<()>,
     applied: AtomicU64,
@@ -113,6 +119,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
             data: DataFiles::new(disk),
             overlay: Overlay::default(),
             placements: Arc::default(),
+            kept: None,
+            shows_kept_state: false,
             checkpointing: Mutex::default(),
             applied: AtomicU64::new(checkpointed.0),
             checkpointed: AtomicU64::new(checkpointed.0),
@@ -380,6 +388,9 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }
         if let Some(number) = self.read_blocks(ino, buffer, range.start * BLOCK, from_disk)? {
             return Ok(Some((number, sums::DAMAGED)));
+        }
+        if self.shows_kept_state {
+            kept::blocks::substitute(self.data.disk(), ino, range.start, &sums, buffer)?;
         }
         let found: Vec<_> = sums::of_each(buffer).collect();
         let mut blocks = sums

@@ -19,6 +19,8 @@ pub struct Figures {
     pub checks: u64,
     pub roles: u64,
     pub copies: u64,
+    /// How often a node was recovered from the state that its unfinished resync had kept.
+    pub kept_states: u64,
     /// Corrupt blocks that were repaired with data from a peer.
     pub mended: u64,
     /// How often the periodic comparison of the replicas' digests has reported a new or changed difference.
@@ -51,6 +53,7 @@ impl Figures {
         self.checks += other.checks;
         self.roles += other.roles;
         self.copies += other.copies;
+        self.kept_states += other.kept_states;
         self.mended += other.mended;
         self.alarms += other.alarms;
         self.divergences_repaired += other.divergences_repaired;
@@ -75,7 +78,7 @@ impl fmt::Display for Figures {
             .collect();
         write!(
             out,
-            "acknowledged {} (durable {}, received {}, sequenced {}), reads {}, trees compared {}, parts compared {}, roles {}, copies {}, blocks mended at once {}, divergence alarms {}, divergent replicas repaired {}, nodes moved {}, starts cut short {}, received and lost with all who had it {}, well again after at most {} s, faults {faults} ({})",
+            "acknowledged {} (durable {}, received {}, sequenced {}), reads {}, trees compared {}, parts compared {}, roles {}, copies {}, kept states recovered {}, blocks mended at once {}, divergence alarms {}, divergent replicas repaired {}, nodes moved {}, starts cut short {}, received and lost with all who had it {}, well again after at most {} s, faults {faults} ({})",
             self.acknowledged(),
             self.durable,
             self.received,
@@ -85,6 +88,7 @@ impl fmt::Display for Figures {
             self.checks,
             self.roles,
             self.copies,
+            self.kept_states,
             self.mended,
             self.alarms,
             self.divergences_repaired,

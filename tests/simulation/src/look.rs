@@ -5,6 +5,7 @@ use super::model::Files;
 use super::promises::Rot;
 use bytes::Bytes;
 use holdfast_storage::error::StoreError;
+use holdfast_storage::meta::{Meta as _, key};
 use holdfast_storage::resync::Source;
 use holdfast_storage::store::ReadError;
 use holdfast_storage::types::Ino;
@@ -127,6 +128,23 @@ pub fn orphans(store: &Store, model: &Files) -> Result<(), String> {
         .collect();
     if found != model.orphans {
         return Err(format!("{found:?} are without a name, {:?} should be", model.orphans));
+    }
+    Ok(())
+}
+
+/// Reads every block that has a checksum, which verifies it.
+pub fn all_blocks(store: &Store) -> Result<(), String> {
+    let mut files = BTreeSet::new();
+    let scanned = store.meta.scan(b"b", b"b", &mut |key, _| {
+        files.extend(key::owner(key));
+        true
+    });
+    scanned.map_err(|error| error.to_string())?;
+    for ino in files {
+        let read = store
+            .inode(ino)
+            .and_then(|inode| store.read(ino, 0, inode.size as usize));
+        read.map_err(|error| format!("inode {ino}: {error}"))?;
     }
     Ok(())
 }

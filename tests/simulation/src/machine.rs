@@ -5,7 +5,7 @@ use super::agent::{Agent, Kernel};
 use super::clock::Clock;
 use super::disk::FaultyDisk;
 use super::model::Files;
-use super::promises::{Rot, Shadow};
+use super::promises::{Rot, Shadow, StateBefore};
 use super::random::Random;
 use super::replica::Replica;
 use super::resync::Receiving;
@@ -139,6 +139,8 @@ pub struct Machine {
     pub committed: u64,
     /// The last entry that the node had applied when it stopped for a resync, or 0 if that stop failed.
     pub given_up: u64,
+    /// What the store held before its last resync, until the new state is complete.
+    pub state_before_resync: Option<StateBefore>,
     /// The log may lack entries that the node has synced, because the machine was reverted or its log was damaged.
     pub may_have_forgotten: bool,
     /// The node has recorded that its cluster has a file system. The record is stored next to the configuration, so it
@@ -197,6 +199,7 @@ impl Machine {
             is_blank: false,
             committed: 0,
             given_up: 0,
+            state_before_resync: None,
             may_have_forgotten: false,
             was_member: false,
             has_hung_disk: false,
@@ -333,6 +336,7 @@ impl Machine {
         self.stored.clear();
         self.whole = false;
         self.is_blank = true;
+        self.state_before_resync = None;
         (
             self.committed,
             self.given_up,

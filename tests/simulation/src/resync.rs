@@ -10,6 +10,7 @@ use super::world::{What, Whom, World};
 use holdfast_proto::copy::{BeginRequest, Begun};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::integrity::BlockId;
+use holdfast_replicator::internal::begin_receiving;
 use holdfast_replicator::resync::{
     self, Action, BlockAnswers, BlockStep, EndStep, Ending, Event, PieceAnswers, Receiver, ResyncError, Session,
 };
@@ -18,7 +19,7 @@ use holdfast_storage::error::StoreError;
 use holdfast_storage::meta::sim::SimMeta;
 use holdfast_storage::resync::{self as store_resync, Joint, Target};
 use holdfast_storage::store::identity::Identity;
-use holdfast_storage::types::Ino;
+use holdfast_storage::types::{Ino, LogIndex};
 use std::collections::BTreeSet;
 
 /// A daemon that receives a resync.
@@ -51,8 +52,9 @@ impl Receiving {
         let identity = Identity::read(disk)?.expect("it is formatted");
         let mut receiver = Receiver::new(NodeId(id), disk.clone(), reserve);
         receiver.peers = (1..=3).filter(|peer| *peer != id).map(NodeId).collect();
+        let store = (disk.clone(), meta.clone());
         Ok(Self {
-            target: Target::begin(disk.clone(), meta.clone(), &identity, sound, &mut |_, _| {})?,
+            target: begin_receiving(store, &identity, NodeId(id), reserve, sound, &mut |_, _| {})?,
             identity,
             receiver,
             action: Action::Wait(0),
@@ -159,7 +161,10 @@ impl World {
     fn begin_receiving(&mut self, id: u64) {
         self.tell(&format!("n{id} stops to be resynced"));
         let given_up = self.replica(id).store.applied().0;
+        let log = self.replica(id).shared.log.clone();
         let sound = self.stop_replica(id);
+        let shared = self.shared_with_log(id, log.last_index().0, |index| log.term(LogIndex(index)));
+        self.note_state_before_resync(id, shared);
         let machine = &mut self.machines[id as usize - 1];
         // A stop that fails may forget what was applied last.
         machine.given_up = if sound { given_up } else { 0 };
@@ -182,11 +187,13 @@ impl World {
         self.tell(&format!("n{id}: the resync fails: {error}"));
         let power = self.machines[id as usize - 1].disk.is_dead() && self.fate.chance(500);
         self.end(id, power);
+        self.maybe_lose_peers_of_copy(id, 1000);
         self.schedule(500_000, Whom::World, What::Start(id));
     }
 
     /// Delivers the pending request and, if the source has answered, lets the receiver take its next step.
     pub(super) fn copy_step(&mut self, id: u64) {
+        self.maybe_lose_peers_of_copy(id, 40);
         let machine = &mut self.machines[id as usize - 1];
         if !self.calm && self.fate.chance(10) {
             machine.disk.dies_after(self.fate.between(0, 10));

@@ -98,6 +98,7 @@ impl World {
         machine.meta.crash(self.fate.next());
         (machine.applied_before, machine.given_up, machine.may_have_forgotten) = (0, 0, true);
         machine.stored.clear();
+        machine.state_before_resync = None;
         self.enter(id, image.timeline);
         let has_store = on(image.timeline, &self.machines).any(|other| other.id != id && !other.is_blank);
         self.timeline_mut(id).is_lost |= !has_store;

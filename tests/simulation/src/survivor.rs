@@ -131,6 +131,7 @@ impl World {
         let opened = open::open_with_log(disk, meta.clone(), identity, 0)?;
         recover::check(&opened)?;
         self.tell(&format!("n{id} is recovered to serve alone"));
+        self.machines[id as usize - 1].state_before_resync = None;
         let (log, last) = (opened.log.reader(), opened.recovered.last.0);
         let kept = self.shared_with_log(id, last, |index| log.term(LogIndex(index)));
         self.fork(&[id], kept, true);

@@ -438,6 +438,9 @@ impl World {
     }
 
     pub(super) fn committed(&mut self, id: u64, entries: &[holdfast_storage::apply::Committed]) {
+        if !entries.is_empty() {
+            self.maybe_lose_peers_of_copy(id, 300);
+        }
         for entry in if self.has_model { entries } else { &[] } {
             let now_us = self.now_us;
             self.follow_timeline(id, entry);

@@ -75,3 +75,38 @@ pub(super) fn record(prefix: &str, dir: &Path, length: Duration) -> Result<Vec<F
     }
     Ok(figures)
 }
+
+/// Records ten calls, and returns the share of their audio that was written in time.
+pub(super) fn share_of_pace(prefix: &str, dir: &Path, length: Duration) -> Result<Vec<Figure>> {
+    const CALLS: u32 = 10;
+    let mut figures = Vec::new();
+    for (threads, period_ms) in [(CALLS, 20_u32), (CALLS, 200), (1, 200)] {
+        let (audio, period) = (
+            noise(period_ms as usize * BYTES_PER_MS),
+            Duration::from_millis(period_ms.into()),
+        );
+        let files = (0..CALLS).map(|call| File::create_new(dir.join(format!("{threads}-{period_ms}-{call}.raw"))));
+        let files = files.collect::<Result<Vec<_>, _>>()?;
+        let start = now();
+        let recorder = |own: &[File]| {
+            let mut writes = 0;
+            while start.elapsed() < length {
+                let mut file = &own[writes as usize % own.len()];
+                file.write_all(&audio)?;
+                writes += 1;
+                pause((start + period * writes / own.len() as u32).saturating_duration_since(now()));
+            }
+            anyhow::Ok(writes)
+        };
+        let writes = thread::scope(|scope| {
+            let shares = files.chunks((CALLS / threads) as usize);
+            let all = Vec::from_iter(shares.map(|own| scope.spawn(|| recorder(own))));
+            let counts = all.into_iter().map(|thread| thread.join().expect("it does not panic"));
+            counts.sum::<Result<u32>>()
+        })?;
+        let percent = 100.0 * (period * writes / CALLS).div_duration_f64(length);
+        let row = format!("{prefix}: {threads} threads, every {period_ms} ms: pace").leak();
+        figures.push(Figure::more(row, "%", percent.min(100.0)));
+    }
+    Ok(figures)
+}

@@ -59,6 +59,8 @@ pub enum Load {
     PacedWriteBehind,
     /// Recordings and PostgreSQL with one standby 30 ms away, against the same standby nearby.
     Remote,
+    /// How much of their pace recorders keep while every write takes 30 or 80 ms, with and without write-behind.
+    Distant,
 }
 
 /// A system that Holdfast is compared with.
@@ -102,7 +104,14 @@ impl Load {
             Self::Paced => paced::record("", dir, length),
             Self::PacedWriteBehind => paced::record("write-behind, ", dir, length),
             Self::Postgresql => database::postgresql(dir, length),
-            Self::Budget | Self::Delay | Self::Remote | Self::Loss | Self::Idle | Self::IoUring | Self::Growth => {
+            Self::Budget
+            | Self::Delay
+            | Self::Remote
+            | Self::Distant
+            | Self::Loss
+            | Self::Idle
+            | Self::IoUring
+            | Self::Growth => {
                 bail!("{self:?} is measured on Holdfast alone")
             }
         }
@@ -123,6 +132,7 @@ impl Load {
                 | Self::Budget
                 | Self::Delay
                 | Self::Remote
+                | Self::Distant
         )
     }
 
@@ -134,7 +144,8 @@ impl Load {
             | Self::WriteBehind
             | Self::Permissions
             | Self::Paced
-            | Self::PacedWriteBehind => Some("recordings"),
+            | Self::PacedWriteBehind
+            | Self::Distant => Some("recordings"),
             Self::Postgresql => Some("database"),
             _ => None,
         }
@@ -340,6 +351,9 @@ fn on_build(load: Load, place: &str, lab: &Lab, settings: &Settings) -> Result<V
     if load == Load::Remote {
         return with_remote_node(place, lab, settings);
     }
+    if load == Load::Distant {
+        return with_distant_standbys(lab, settings);
+    }
     if load == Load::Delay {
         return with_delay(place, lab, settings);
     }
@@ -413,6 +427,23 @@ fn with_remote_node(place: &str, lab: &Lab, settings: &Settings) -> Result<Vec<F
             value: far.value / near.value,
             ..near
         }));
+    }
+    Ok(all)
+}
+
+fn with_distant_standbys(lab: &Lab, settings: &Settings) -> Result<Vec<Figure>> {
+    let (active, mut all) = (active(lab)?, Vec::new());
+    for (is_on, mode) in [(true, ", write-behind"), (false, "")] {
+        write_behind::set(active, "write_behind", is_on)?;
+        for round_trip_ms in [30, 80] {
+            let prefix = format!("{round_trip_ms} ms away{mode}");
+            let record = |dir: &Path| paced::share_of_pace(&prefix, dir, settings.length);
+            let delays = [Duration::from_millis(round_trip_ms / 2); 3];
+            let (figures, _) = delay::during(lab.id(), delays, || {
+                in_directory(Load::Distant, &active.mnt(), true, record)
+            })?;
+            all.extend(figures);
+        }
     }
     Ok(all)
 }

@@ -8,7 +8,7 @@ sed --in-place '/ubuntu/s/ main$/ main universe/' "$2/etc/apt/sources.list"
 chroot "$2" apt-get update
 DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends \
     docker.io kamailio kamailio-postgres-modules rtpengine-daemon redis-server postgresql \
-    firewalld ufw ifupdown pacemaker pacemaker-cli-utils corosync resource-agents psmisc kmod bird2 curl nftables
+    firewalld ufw ifupdown pacemaker pacemaker-cli-utils corosync resource-agents psmisc kmod bird2 curl nftables wireguard-tools wireguard-go
 # Debian 13 has a separate package for Docker's client.
 [ -e "$2/usr/bin/docker" ] || DEBIAN_FRONTEND=noninteractive chroot "$2" apt-get install --yes --no-install-recommends docker-cli
 chroot "$2" systemctl mask kamailio rtpengine-daemon redis-server postgresql

@@ -21,6 +21,7 @@ use super::figures::Figures;
 use super::ledger::Ledger;
 use super::load::{UNITS, units};
 use super::look::Seen;
+use super::site_loss::SiteLoss;
 use crate::clock::{now, pause, wait_for};
 use crate::demo::client::{Client, Endpoint, psql};
 use crate::demo::postgresql::programs;
@@ -38,6 +39,8 @@ const UP_TO_DATE_LIMIT: Duration = Duration::from_secs(120);
 /// The time limit for reading all files of the workload.
 const LOOK_LIMIT: Duration = Duration::from_secs(120);
 const CHECK_EVERY: u32 = 5;
+/// After so many cuts, one more hits a node during its resync.
+const SITE_LOSS_EVERY: u32 = 3;
 /// The number of files of each kind to keep. Older files are removed after they have been verified.
 const KEPT_FILES: usize = 60;
 /// An acknowledgement that was in flight when the power failed reaches the client within this time.
@@ -166,8 +169,39 @@ impl Run<'_> {
     fn all(&mut self) -> Result<()> {
         for number in 1..=self.course.cuts {
             self.cut(number).with_context(|| format!("cut {number}"))?;
+            if number.is_multiple_of(SITE_LOSS_EVERY) {
+                self.lose_site()
+                    .with_context(|| format!("the cut during a resync after cut {number}"))?;
+            }
         }
         self.check()
+    }
+
+    fn lose_site(&mut self) -> Result<()> {
+        let active = self.lab.node(&self.lab.wait_active(BACK_LIMIT)?);
+        let loss = SiteLoss {
+            lab: self.lab,
+            interrupt: self.interrupt,
+            program: &self.course.program,
+            active,
+            standby: self.lab.others(active.name())[self.random.random_range(0..2)],
+        };
+        loss.prepare()?;
+        self.put_in_order()?;
+        let mut confirmed = self.ledger.clone();
+        confirmed.excuse_received();
+        self.lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)?;
+        let moment = match loss.run(&confirmed, &mut self.random)? {
+            true => "during",
+            false => "just after",
+        };
+        let told = format!("{} lost power {moment} its resync", loss.standby.name());
+        say(
+            self.began,
+            &format!("{told}; a recovery from it alone has all that it had confirmed"),
+        );
+        self.story.push(told);
+        self.lab.wait_all_up_to_date(UP_TO_DATE_LIMIT)
     }
 
     fn cut(&mut self, number: u32) -> Result<()> {

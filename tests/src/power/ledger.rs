@@ -57,7 +57,7 @@ pub struct Totals {
     pub settings: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Ledger {
     received: BTreeMap<String, u64>,
     /// The lengths that were received before a change that is now durable. All changes are in one ordered log, so these

@@ -4,6 +4,7 @@
 //!
 //! `load` writes and notes each acknowledgement, `cut` cuts and restores the power, `look` reads the files, and
 //! `ledger` compares them with the notes. `course` repeats these steps, and `figures` collects the statistics.
+//! `site_loss` cuts the power of a node during its resync, and recovers from that node alone.
 
 pub mod course;
 pub mod cut;
@@ -11,3 +12,4 @@ pub mod figures;
 pub mod ledger;
 pub mod load;
 pub mod look;
+mod site_loss;

@@ -220,6 +220,51 @@ fn a_copy_that_is_broken_off_goes_on() {
 
 /// An interrupted resync must keep its progress. Otherwise a large store would never arrive over an unreliable link.
 #[test]
+fn a_node_that_loses_both_peers_during_its_resync_has_its_earlier_state() {
+    let (lab, active, remote) = with_tree();
+    lab.wait_all_up_to_date(PATIENCE).unwrap();
+    remote.kill().unwrap();
+    let mnt = active.mnt();
+    let changed = apart(move || {
+        File::options()
+            .write(true)
+            .open(mnt.join("large"))?
+            .write_all_at(&bytes(2, 40 * MIB), 0)?;
+        fs::remove_dir_all(mnt.join("small"))
+    });
+    changed.within(seconds(120)).unwrap().unwrap();
+    outrun_the_log(active.mnt());
+    lab.slow_down(20).unwrap();
+    remote.start().unwrap();
+    wait_status(&active, &["MiB received", "keeps its consistent state of"]);
+    lab.nodes().iter().for_each(|node| node.kill().unwrap());
+
+    let run = |script: &str| {
+        let script = format!("config={}; exec 2>&1; {script}", remote.files().config().display());
+        run_ok(remote.command("sh").unwrap().args(["-ec", &script]), PATIENCE).unwrap()
+    };
+    let export = |name: &str| {
+        let out = lab.dir().join(name);
+        let said = run(&format!("holdfast export --config $config --out {}", out.display()));
+        assert!(content(&out.join("large")) == bytes(1, 40 * MIB), "{name}");
+        assert_eq!(content(&out.join("small/399")), bytes(399, 100 + 40 * 399));
+        assert!(!out.join("churned").exists());
+        said
+    };
+    assert!(export("kept").contains("the consistent state from before it"));
+    let name = run(r#"sed -n '/^\[cluster\]/,$ s/^name = "\(.*\)"/\1/p' $config | head -1"#);
+    let said = run(&format!(
+        "echo {} | holdfast recover --force --config $config",
+        name.trim()
+    ));
+    assert!(
+        said.contains("has kept from before it") && said.contains(" ago"),
+        "{said}"
+    );
+    assert!(!export("recovered").contains("resync"));
+}
+
+#[test]
 fn what_has_come_of_a_copy_is_not_sent_again() {
     let (lab, _, lost) = with_tree();
     lab.wait_all_up_to_date(PATIENCE).unwrap();

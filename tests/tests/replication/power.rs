@@ -136,7 +136,7 @@ fn what_was_acknowledged_survives_power_cuts_of_one_two_and_all_three_nodes() {
     let (said, problem) = (String::from_utf8_lossy(&said), String::from_utf8_lossy(&problem));
     println!("{said}");
     assert!(output.status.success(), "{problem}");
-    for kind in ["all three", "two nodes", "lost: 0"] {
+    for kind in ["all three", "two nodes", "its resync", "lost: 0"] {
         assert!(said.contains(kind), "no word of {kind}");
     }
 }

@@ -113,6 +113,68 @@ fn a_firewall_that_rejects_a_port_causes_a_failover_once_maintenance_is_over() {
 }
 
 #[test]
+fn the_probes_of_a_routed_vip_ignore_icmp_redirects() {
+    const VIP: &str = "198.51.100.130";
+    let options = LabOptions {
+        units: UNITS.into(),
+        ..LabOptions::default()
+    };
+    let lab = Lab::up_without_waiting(&options.set("vip.address", format!("{VIP}/32"))).unwrap();
+    let address_of = |node: &Node| {
+        let address = sh(
+            &lab,
+            node.name(),
+            "ip -4 -o address show scope global | awk -F'[ /]+' '{ print $4; exit }'",
+        );
+        address.trim().to_owned()
+    };
+    let route_to = |node: &Node| {
+        sh(
+            &lab,
+            "switch",
+            &format!("ip route replace {VIP} via {}", address_of(node)),
+        )
+    };
+    sh(
+        &lab,
+        "switch",
+        "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.send_redirects=1",
+    );
+    for node in lab.nodes() {
+        sh(
+            &lab,
+            node.name(),
+            "sysctl -qw net.ipv4.ip_forward=0 net.ipv4.conf.all.accept_redirects=1",
+        );
+    }
+    route_to(&ready(&lab));
+    let [first, second, third] = settled(&lab);
+    wait_for("a redirect", PATIENCE, || {
+        let route = sh(&lab, third.name(), &format!("ip route get {VIP}"));
+        Ok(route.contains("redirected").then_some(()))
+    })
+    .unwrap();
+    let doctor = first.exec_within(&["holdfast", "doctor"], PATIENCE).unwrap();
+    assert!(
+        String::from_utf8_lossy(&doctor.stdout).contains("send_redirects"),
+        "{doctor:?}"
+    );
+
+    holdfast(&first, &["switchover", second.name(), "--no-wait"]);
+    route_to(&second);
+    assert_stays(&lab, &second);
+    wait_status(&second, &["OK"]);
+    // The third node's kernel still has the redirect to the first.
+    let probes = format!("ip saddr {} tcp dport 8080 counter", address_of(&third));
+    filter(&lab, second.name(), "input", &probes);
+    wait_for("a probe of the third node", seconds(20), || {
+        let rules = sh(&lab, second.name(), "nft list table inet wall");
+        Ok((!rules.contains("packets 0 ")).then_some(()))
+    })
+    .unwrap();
+}
+
+#[test]
 fn a_firewall_that_admits_only_the_phones_moves_nothing() {
     let lab = lab_with_units();
     let [first, ..] = settled(&lab);

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteType};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
 
 use super::address::host_prefix;
 use super::route::{has_gateway, output_interface};
@@ -47,7 +47,17 @@ impl Netlink {
 
     /// The inner error is the kernel's answer that it has no usable route.
     async fn look_up(&self, to: IpAddr, from: Option<IpAddr>) -> Result<std::io::Result<RouteMessage>> {
+        self.look_up_with(to, from, RouteFlags::empty()).await
+    }
+
+    pub(super) async fn look_up_with(
+        &self,
+        to: IpAddr,
+        from: Option<IpAddr>,
+        flags: RouteFlags,
+    ) -> Result<std::io::Result<RouteMessage>> {
         let mut question = RouteMessage::default();
+        question.header.flags = flags;
         question.header.address_family = self.family();
         question.header.destination_prefix_length = host_prefix(to);
         question.attributes.push(RouteAttribute::Destination(to.into()));

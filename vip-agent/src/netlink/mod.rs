@@ -6,6 +6,7 @@ mod interface;
 mod listing;
 mod lookup;
 mod monitor;
+mod redirects;
 mod route;
 mod route_memory;
 mod source;

@@ -10,6 +10,8 @@ use super::Attachment;
 
 pub(super) const MAIN: u32 = 254;
 pub(super) const LOCAL: u32 = 255;
+pub(super) const LINK_LOCAL: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 0);
+pub(super) const LINK_LOCAL_PREFIX: u8 = 16;
 
 /// The protocol that marks a route as ours, as `ip route` shows it (`proto 74`). Nobody has registered it.
 pub const PROTOCOL: u8 = 74;
@@ -158,7 +160,9 @@ pub(super) fn leaves_by(route: &RouteMessage, interface: u32) -> bool {
 pub(super) fn is_link_local(route: &RouteMessage) -> bool {
     route.attributes.iter().any(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet6(address)) => address.is_unicast_link_local(),
-        RouteAttribute::Destination(RouteAddress::Inet(address)) => *address == Ipv4Addr::new(169, 254, 0, 0),
+        RouteAttribute::Destination(RouteAddress::Inet(address)) => {
+            address.is_link_local() && route.header.destination_prefix_length >= LINK_LOCAL_PREFIX
+        }
         _ => false,
     })
 }

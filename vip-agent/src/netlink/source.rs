@@ -9,7 +9,10 @@
 //!    VIP's `peers` for as long as they exist. A route there keeps a source that belongs to a tunnel.
 //! 4. Several VIPs of one family may share an interface. A route then gets the first VIP whose network contains its
 //!    gateway or its destination, and otherwise the first VIP.
+//! 5. Link-local destinations keep the node's own source, because a cloud's metadata service answers only that. A route
+//!    to them gets no copy, and a wider route gets a further copy for them alone, which names no source.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -28,8 +31,8 @@ use super::interface::same_network;
 use super::listing::{COPIED_MAX, Listing};
 use super::lookup::bounds;
 use super::route::{
-    MAIN, PROTOCOL, gateways, has_gateway, ip_of, is_direct, is_kept, is_link_local, is_ours, is_same, is_tunnelled,
-    key, leaves_by, metric, selector, set, source, table, usable,
+    LINK_LOCAL, LINK_LOCAL_PREFIX, MAIN, PROTOCOL, gateways, has_gateway, ip_of, is_direct, is_kept, is_link_local,
+    is_ours, is_same, is_tunnelled, key, leaves_by, metric, selector, set, source, table, usable,
 };
 use super::{Attachment, Netlink, ask, list};
 use crate::error::{Error, Result};
@@ -156,7 +159,7 @@ impl Netlink {
         let own = routes.iter().filter(|it| {
             !is_ours(it) && !it.header.flags.contains(RouteFlags::Dead) && it.header.source_prefix_length == 0
         });
-        let (mut copies, mut peers) = (Vec::new(), BTreeSet::new());
+        let (mut copies, mut peers) = (self.link_local_copies(own.clone(), tables, link), BTreeSet::new());
         for route in network.iter().chain(own).filter(|it| seen.insert(key(it))) {
             let Some((mut copy, suppressed)) = self.copy(route, link).zip(tables.get(&table(route))) else {
                 continue;
@@ -179,6 +182,36 @@ impl Netlink {
         }
         self.peers.send_replace(peers);
         copies
+    }
+
+    /// Applies rule 5 to the best route to the IPv4 link-local network in each table.
+    fn link_local_copies<'a>(
+        &self,
+        own: impl Iterator<Item = &'a RouteMessage>,
+        tables: &Tables,
+        link: &Attachment,
+    ) -> Vec<RouteMessage> {
+        let (network, length) = (IpAddr::from(LINK_LOCAL), LINK_LOCAL_PREFIX);
+        let mut covering = Vec::from_iter(own.filter(|route| {
+            let (table, prefix, destination, _) = key(route);
+            let is_suppressed = |suppressed: &Vec<u32>| suppressed.iter().any(|up_to| u32::from(prefix) <= *up_to);
+            self.vip.is_ipv4()
+                && prefix <= length
+                && destination.is_none_or(|destination| same_network(destination, network, prefix))
+                && tables.get(&table).is_some_and(|suppressed| !is_suppressed(suppressed))
+        }));
+        covering.sort_by_key(|route| (table(route), Reverse(route.header.destination_prefix_length)));
+        covering.dedup_by_key(|route| table(route));
+        let narrowed = |mut copy: RouteMessage| {
+            copy.header.destination_prefix_length = length;
+            copy.attributes
+                .retain(|it| !matches!(it, RouteAttribute::PrefSource(_)));
+            set(&mut copy, RouteAttribute::Destination(network.into()));
+            set(&mut copy, RouteAttribute::Priority(HALF_METRIC));
+            copy
+        };
+        let copies = covering.into_iter().filter_map(|route| self.copy(route, link));
+        copies.map(narrowed).filter(|copy| self.owns(copy)).collect()
     }
 
     /// Applies rule 3. Returns `None` where the VIP has nothing to do with the traffic.
@@ -303,7 +336,7 @@ impl Netlink {
         let best = routes
             .iter()
             .filter(covers)
-            .min_by_key(|route| std::cmp::Reverse(route.header.destination_prefix_length));
+            .min_by_key(|route| Reverse(route.header.destination_prefix_length));
         if best.is_some_and(|route| is_direct(route, link)) {
             return None;
         }
@@ -355,13 +388,13 @@ impl Netlink {
     }
 
     /// The kernel may have removed the route together with the VIP.
-    async fn remove(&self, route: &RouteMessage) -> Result<()> {
+    pub(super) async fn remove(&self, route: &RouteMessage) -> Result<()> {
         let request = self.handle.route().del(route.clone()).execute();
         unless(libc::ESRCH, ask("removing a route of the VIP", request).await)
     }
 
     /// Neither exclusive nor as a replacement nor appended, which to the kernel means: before those that are there.
-    async fn put_in_front(&self, copy: RouteMessage) -> Result<()> {
+    pub(super) async fn put_in_front(&self, copy: RouteMessage) -> Result<()> {
         let mut handle = self.handle.clone();
         let request = async move {
             let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewRoute(copy));

@@ -108,8 +108,8 @@ fn our_copies_follow_the_nodes_routes_and_are_left_alone_when_they_are_right() {
         let first = ours().await;
         assert_eq!(
             first.lines().count(),
-            4,
-            "the halves of the default route and of the network's: {first}"
+            5,
+            "the halves of the default route and of the network's, and the link-local network: {first}"
         );
         netlink.put_address().await.expect("renewed");
         netlink.set_source().await.expect("set twice is the same");
@@ -124,7 +124,7 @@ fn our_copies_follow_the_nodes_routes_and_are_left_alone_when_they_are_right() {
         assert!(second.contains("0.0.0.0/1 via 10.99.0.253"), "{second}");
         assert!(second.contains("192.0.2.128/25 via 10.99.0.9"), "{second}");
         assert!(!second.contains("10.99.0.254") && !second.contains("w0"), "{second}");
-        assert_eq!(second.lines().count(), 6, "{second}");
+        assert_eq!(second.lines().count(), 7, "{second}");
         assert_eq!(source_towards("192.0.2.1").await.to_string(), VIP);
         netlink.clear_source().await.expect("source cleared");
         assert_eq!(ours().await, "");
@@ -155,6 +155,27 @@ fn a_way_that_is_gone_keeps_no_source_away() {
         netlink.set_source().await.expect("set twice is the same");
         assert_eq!(ours().await, first);
         netlink.clear_source().await.expect("source cleared");
+    });
+}
+
+/// Only the kernel's choice of a source is examined. No packet is sent.
+#[test]
+fn link_local_destinations_keep_the_nodes_own_source() {
+    in_namespace(|| async {
+        ip("route add 169.254.7.7 via 10.99.0.9").await;
+        for (vip, prefix) in [(VIP, 24), ("10.77.0.1", 32)] {
+            let mut netlink = open(vip, prefix);
+            for _ in 0..2 {
+                netlink.put_address().await.expect("added");
+                netlink.set_source().await.expect("source set");
+            }
+            for (to, source) in [("169.254.1.1", STATIC), ("169.254.7.7", STATIC), ("169.255.0.1", vip)] {
+                assert_eq!(source_towards(to).await.to_string(), source, "{to}");
+            }
+            netlink.clear_source().await.expect("source cleared");
+            netlink.drop_address().await.expect("dropped");
+            assert_eq!(ip(format!("route show proto {PROTOCOL}")).await, "");
+        }
     });
 }
 

@@ -76,7 +76,8 @@ catalog! {
         }
     }
     PbxHeld, PBX_HELD = "pbx-held", Roles, Outage {
-        text: "There is no quorum and the PBX is [frozen](units.md#holds), or the disks stall and its writes wait.",
+        text: "There is no quorum and the PBX is [frozen](units.md#holds), or its writes wait for stalled disks or for a \
+            standby that is catching up.",
         advice: "Fix the network or the storage, or start a standby. `holdfast pbx stop` on that node ends the hold.",
         marks: [Derived, Isolation],
     }

@@ -7,6 +7,7 @@ mod bundle;
 mod disk;
 mod docker;
 mod finding;
+mod log;
 mod mtu;
 pub(crate) mod named_files;
 mod network;
@@ -35,16 +36,21 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
     report.findings.extend(security::check_ca_key(node));
     report.findings.extend(site::check(node));
     report
+        .findings
+        .extend(node.config().and_then(network::redirects::check));
+    report
 }
 
 /// Runs the checks that `holdfast setup` has not made before it began, and leaves out the advice that it gives itself.
 #[doc(hidden)]
 pub async fn examine_after_setup(node: &Node) -> Report {
+    let mut findings = examine_in_cluster(node, Duration::ZERO).await;
+    findings.extend(node.config().and_then(network::redirects::check));
     Report {
         node: node
             .config()
             .map(|config| config.cluster.nodes[config.this].name.clone()),
-        findings: examine_in_cluster(node, Duration::ZERO).await,
+        findings,
     }
 }
 
@@ -58,6 +64,7 @@ async fn examine_in_cluster(node: &Node, wait: Duration) -> Vec<finding::Finding
     findings.extend(docker::check(config).await);
     findings.extend(archive::check(config).await);
     findings.extend(timers::check(node).await);
+    findings.extend(log::check(node));
     findings.extend(units::check(node));
     findings.extend(named_files::check(node));
     findings.extend(node.cluster_findings());

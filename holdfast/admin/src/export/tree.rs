@@ -32,6 +32,8 @@ pub struct Done {
     pub bytes: u64,
     /// Things that aren't as they were in the store.
     pub problems: u64,
+    /// True if the files are of different times, so that they correspond to no log entry.
+    pub is_mixture: bool,
 }
 
 /// Blocks of a file that aren't what was stored, by their first byte.

@@ -10,8 +10,8 @@ use holdfast_proto::configure::{ApplyAnswer, ApplyRequest, DiffRequest};
 use holdfast_proto::control::{OrderRequest, Orders, Role, SwitchoverRequest};
 use holdfast_proto::setup::RestartRequest;
 use holdfast_status::Kind;
-use holdfast_status::internal::{Key, Owner};
-use holdfast_status::view::{Cluster, is_up};
+use holdfast_status::internal::{Absence, Key, Obstacle, Owner};
+use holdfast_status::view::Cluster;
 
 use super::Context;
 use crate::client::block_on;
@@ -230,6 +230,8 @@ pub(super) async fn apply(cx: &Context<'_>, text: &str, dry_run: bool) -> Result
 pub(super) struct Observed {
     /// Why the node cannot count for the quorum, or is active and does not serve.
     pub unavailable: Option<String>,
+    /// Says that writes are slow while the node is away, if they are.
+    delay: Option<String>,
     /// Why this standby could not take over, unless it is drained.
     pub not_ready: Option<String>,
     /// Why the node needs a restart.
@@ -262,11 +264,11 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
             .then(|| format!("{name} has not been restarted"))
     };
     Observed {
-        unavailable: match () {
-            () if restart.under_way => Some(format!("{name} is restarting")),
-            () if !is_up(&node.status) => Some(format!("{name} is not up; its role is {}", node.role_word())),
-            () => notice(&[Kind::ConfigInvalid]).or(lacking.clone().filter(|_| is_active)),
+        unavailable: match Obstacle::of(&cluster, node) {
+            Some(obstacle) => Some(obstacle.why),
+            None => notice(&[Kind::ConfigInvalid]).or(lacking.clone().filter(|_| is_active)),
         },
+        delay: Absence::of(&cluster, name).delay(),
         not_ready: lacking.filter(|_| cluster.in_force(Key::Drain(name)).is_none()),
         outdated: notice(&[Kind::RestartPending, Kind::ConfigPending]).or_else(is_older),
         is_active,
@@ -317,6 +319,9 @@ pub(super) fn restart(cx: &Context<'_>, node: usize, in_place: bool) -> Result<(
     let seen = observe_one(cx, node)?;
     if let Some(why) = seen.unavailable.filter(|_| seen.instance == 0) {
         bail!(why);
+    }
+    if let Some(delay) = seen.delay.filter(|_| !in_place) {
+        cx.say(&delay);
     }
     if !seen.is_automatic {
         cx.say(&format!(

@@ -14,7 +14,9 @@ use holdfast_replicator::internal::record_confirmation;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{self, Opened, recover};
+use holdfast_storage::resync::is_copying;
 use holdfast_storage::store::identity::Identity;
+use holdfast_storage::types::LogIndex;
 use rand::RngExt as _;
 use serde_json::{Value, json};
 
@@ -23,6 +25,7 @@ use self::statement::{next_steps, others, statement};
 use crate::clock::Clock;
 use crate::escape;
 use crate::export::lock;
+use crate::kept::{self, KeptStore};
 
 /// This file in the store's directory has one line for the beginning of a recovery, and one for its end.
 const RECORD: &str = "recovered.jsonl";
@@ -58,13 +61,12 @@ impl Recovery<'_> {
             self.dialogue.report(&next_steps(config, false))?;
             return Ok(());
         }
-        let opened = open_store(config)?;
-        recover::check(&opened)?;
+        let found = open_store(config)?;
         ensure!(
-            !alone || opened.recovered.last.0 > 0,
+            !alone || found.last().0 > 0,
             "this node's store is empty, so there is nothing to serve. Check `store.path` and that its volume is mounted"
         );
-        self.dialogue.explain(&(statement(config, &opened, alone)? + &warnings));
+        self.dialogue.explain(&(statement(config, &found, alone)? + &warnings));
         if !force && !alone {
             self.dialogue.explain(
                 "Nothing was changed. To recover, repeat the command with --force, or with --alone to serve at once.",
@@ -85,16 +87,24 @@ impl Recovery<'_> {
             alone::check(config)?;
         }
         let epoch: u64 = rand::rng().random_range(1..=u64::MAX);
+        let term = match &found {
+            Found::Current(opened) => opened.recovered.hard_state.term,
+            Found::Kept(kept) => kept.record.term,
+        };
         // This comes before any change, so that an interrupted recovery has its line too.
         let begun = json!({
             "recovery": "begun",
             "alone": alone,
-            "last_index": opened.recovered.last.0,
-            "term": opened.recovered.hard_state.term.0,
-            "stopped_in_order": opened.clean,
+            "last_index": found.last().0,
+            "term": term.0,
+            "stopped_in_order": matches!(&found, Found::Current(opened) if opened.clean),
             "epoch": format!("{epoch:016x}"),
         });
         record(config, begun)?;
+        let opened = match found {
+            Found::Current(opened) => *opened,
+            Found::Kept(kept) => kept.restore(rand::rng().random())?,
+        };
         open::unmark(&opened)?;
         let store_id = rand::rng().random();
         record_confirmation(&opened, store_id, Clock::read().now_unix_ms)?;
@@ -148,7 +158,23 @@ impl Recovery<'_> {
     }
 }
 
-fn open_store(config: &Config) -> Result<Opened<RealDisk, Rocks>> {
+/// The state from which the cluster would continue.
+enum Found {
+    Current(Box<Opened<RealDisk, Rocks>>),
+    /// The store's resync is unfinished, and it has kept the state from before.
+    Kept(Box<KeptStore>),
+}
+
+impl Found {
+    fn last(&self) -> LogIndex {
+        match self {
+            Self::Current(opened) => opened.recovered.last,
+            Self::Kept(kept) => kept.record.last,
+        }
+    }
+}
+
+fn open_store(config: &Config) -> Result<Found> {
     let store = &config.store.path;
     let disk = RealDisk::open(store).with_context(|| format!("opening the store directory {}", escape::path(store)))?;
     let Some(identity) = Identity::read(&disk)? else {
@@ -159,7 +185,20 @@ fn open_store(config: &Config) -> Result<Opened<RealDisk, Rocks>> {
     };
     identity.must_be(&config.cluster.id, &config.cluster.nodes[config.this].name)?;
     let meta = Rocks::open(&store.join("meta"))?;
-    Ok(open::open_to_read(disk, meta, identity)?)
+    let opened = open::open_to_read(disk.clone(), meta, identity.clone());
+    let refusal = match opened.and_then(|opened| recover::check(&opened).map(|()| opened)) {
+        Ok(opened) => return Ok(Found::Current(Box::new(opened))),
+        Err(refusal) => refusal,
+    };
+    if let Some(kept) = kept::open(store, disk.clone(), identity)? {
+        return Ok(Found::Kept(Box::new(kept)));
+    }
+    ensure!(
+        !is_copying(&disk)?,
+        "the resync of this store is unfinished, and it has kept no earlier state, so it holds a mixture of old and new \
+         data. Recover from another node's store or from a backup. `holdfast export` extracts the files that it has"
+    );
+    Err(refusal.into())
 }
 
 /// Appends a line that tells a later reader what was done here, and when.

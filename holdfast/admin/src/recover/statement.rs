@@ -4,13 +4,15 @@ use holdfast_config::Config;
 use holdfast_host::internal::LastHeard;
 use holdfast_replicator::node::last_changed::last_changed;
 use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::internal::last_change_of;
 use holdfast_storage::meta::rocks::Rocks;
 use holdfast_storage::open::{Opened, recover};
 use holdfast_storage::types::Ino;
 
+use super::Found;
 use crate::clock::Clock;
 use crate::paths::path;
-use crate::{escape, words};
+use crate::{escape, kept, words};
 
 const FILES_NAMED: usize = 20;
 
@@ -20,11 +22,44 @@ pub(super) fn others(config: &Config) -> [&str; 2] {
     [one.min(two), one.max(two)].map(|node| config.cluster.nodes[node].name.as_str())
 }
 
-pub(super) fn statement(config: &Config, opened: &Opened<RealDisk, Rocks>, is_alone: bool) -> anyhow::Result<String> {
+pub(super) fn statement(config: &Config, found: &Found, is_alone: bool) -> anyhow::Result<String> {
+    let node = &config.cluster.nodes[config.this].name;
+    let [one, two] = others(config);
+    let loss = match found {
+        Found::Current(opened) => loss_with_current_state(config, opened)?,
+        Found::Kept(kept) => format!(
+            "The resync of {node}'s replica of cluster {} is unfinished, so the cluster would continue from the consistent \
+             state that {node} has kept from before it. That state {}.\n\nAll later changes will be lost permanently, \
+             including those that the resync has already transferred.",
+            config.cluster.name,
+            kept::describe(&kept.record)
+        ),
+    };
+    let instead = match found {
+        Found::Current(_) => {
+            "Bring that node back instead: two nodes form a quorum automatically, and nothing is lost."
+        }
+        Found::Kept(_) => "That store is newer: bring its node back and start this one, so that the resync can finish.",
+    };
+    let then = if is_alone {
+        consequences(node, one, two)
+    } else {
+        format!(
+            "With --force, the cluster continues from this replica and refuses the old stores of {one} and {two}. Erase \
+             both: if they start together and reach no new node, they serve their outdated data. Service resumes when \
+             one new node has been resynced, so that every commit is on two disks again."
+        )
+    };
+    Ok(format!(
+        "{loss}\n\nIf the store of {one} or of {two} still exists, do not continue. {instead}\n\n{then}"
+    ))
+}
+
+fn loss_with_current_state(config: &Config, opened: &Opened<RealDisk, Rocks>) -> anyhow::Result<String> {
     let node = &config.cluster.nodes[config.this].name;
     let [one, two] = others(config);
     let last = opened.recovered.last;
-    let changed = recover::last_change(&opened.log.reader(), last).map_or_else(
+    let changed = last_change_of(opened).map_or_else(
         || "written at an unknown time".to_owned(),
         |time| {
             let unix_ms = u64::try_from(time.secs).unwrap_or(0) * 1000;
@@ -40,15 +75,6 @@ pub(super) fn statement(config: &Config, opened: &Opened<RealDisk, Rocks>, is_al
     } else {
         "It had an unclean shutdown, so changes that it received but had not synced may be missing."
     };
-    let then = if is_alone {
-        consequences(node, one, two)
-    } else {
-        format!(
-            "With --force, the cluster continues from this replica and refuses the old stores of {one} and {two}. Erase \
-             both: if they start together and reach no new node, they serve their outdated data. Service resumes when \
-             one new node has been resynced, so that every commit is on two disks again."
-        )
-    };
     let heard = match recover::outlived(opened.store.data.disk())? {
         Some(by) => format!(
             "WARNING: this store is obsolete. {} has served since an earlier recovery, and all that it wrote would be lost.",
@@ -59,8 +85,7 @@ pub(super) fn statement(config: &Config, opened: &Opened<RealDisk, Rocks>, is_al
     Ok(format!(
         "{node}'s replica of cluster {} ends at log entry {last}, {changed}.\n{end}\n\nChanges that {one} and {two} \
          acknowledged but {node} did not receive will be lost permanently. This affects new files and the ends of \
-         files that were being written.\n{files}{heard}\n\nIf the store of {one} or of {two} still exists, do not \
-         continue. Bring that node back instead: two nodes form a quorum automatically, and nothing is lost.\n\n{then}",
+         files that were being written.\n{files}{heard}",
         config.cluster.name
     ))
 }

@@ -34,6 +34,9 @@ pub enum Node {
     /// Keep a node from being active. If it is active, this causes a switchover, which interrupts calls briefly
     ///
     /// The command then waits until the PBX is healthy on the node that takes over, and exits with 1 if it fails there.
+    ///
+    /// It warns if the other two nodes could not go on without this one. While one of them is catching up, it waits for up to
+    /// five minutes, or as `--timeout` and `--no-wait` say. That warning does not change the exit code.
     #[command(name = "drain", after_help = "Example:\n  holdfast node drain n2")]
     DrainWhen {
         #[command(flatten)]

@@ -30,7 +30,12 @@ const OPTIONAL: [&str; 5] = ["TERM", "APPLIED", "DURABLE", "COMMITTED", "ADDRESS
 pub(super) fn lines(cluster: &Cluster<'_>) -> Vec<String> {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(HEAD);
-    table.add_rows(cluster.nodes.iter().map(|node| row(node).map(|cell| printable(&cell))));
+    table.add_rows(
+        cluster
+            .nodes
+            .iter()
+            .map(|node| row(cluster, node).map(|cell| printable(&cell))),
+    );
     let mut lines = Vec::new();
     for left_out in 0..=OPTIONAL.len() {
         for (column, name) in table.column_iter_mut().zip(HEAD) {
@@ -50,17 +55,24 @@ pub(super) fn lines(cluster: &Cluster<'_>) -> Vec<String> {
     lines
 }
 
-fn row(node: &Node<'_>) -> [String; 11] {
+fn row(cluster: &Cluster<'_>, node: &Node<'_>) -> [String; 11] {
     let status = &node.status;
     let heard = node.reachable || node.last_heard_unix_ms > 0;
     let number = |number: u64| if heard { number.to_string() } else { "-".to_owned() };
     // The last known state of an unreachable node is not shown as its current one.
     let current = |text: &str| if node.reachable { text } else { "-" }.to_owned();
-    let behind = match (node.role, &status.copy) {
+    let amount = match (node.role, &status.copy) {
         (Role::Active | Role::Handover, _) => "-".to_owned(),
         (_, Some(resync)) => format!("resync {} %", percent(resync)),
         _ if status.lag_bytes == LAG_UNKNOWN => "?".to_owned(),
         _ => words::bytes(status.lag_bytes),
+    };
+    // The leader knows the time even for a node that is unreachable.
+    let time = cluster.behind_ms(node).filter(|_| status.copy.is_none());
+    let behind = match time.map(|ms| words::duration(ms / 1000)) {
+        Some(time) if node.reachable && status.lag_bytes > LAG_UNKNOWN => format!("{amount}, {time}"),
+        Some(time) => time,
+        None => current(&amount),
     };
     let mount = match (status.mounted, status.writable) {
         (_, true) => "serving",
@@ -75,7 +87,7 @@ fn row(node: &Node<'_>) -> [String; 11] {
         number(status.committed),
         number(status.durable),
         number(status.applied),
-        current(&behind),
+        behind,
         current(if node.holds_vip() { "yes" } else { "no" }),
         current(mount),
         current(&units(node)),

@@ -3,28 +3,34 @@
 //! 1. A standby carries the writes if it answers, and has what this leader had committed a moment ago.
 //! 2. `cluster.remote_mbit_s` applies while the other standby carries the writes, and commits and the lease are on time.
 //! 3. Status names the round trip to a distant standby while the other does not carry the writes.
+//! 4. The round trip to each peer is measured now and then, so that status can say what the loss of a node would cost.
 
 mod paced;
+mod timeline;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_config::Timers;
 use holdfast_host::preflight::network::round_trip;
-use holdfast_replicator::internal::RateLimit;
+use holdfast_replicator::internal::{RateLimit, log_bytes_written};
 use holdfast_replicator::node::view::View;
+use holdfast_replicator::runtime::clock::boottime_ms;
 use tokio::time::sleep;
 
 pub(crate) use self::paced::Paced;
+pub(crate) use self::timeline::Timeline;
 use crate::local::LocalNode;
+use crate::sync::lock;
 
 /// The limit must end well before the lease, which may depend on the heartbeats that it delays.
 const LIMIT_EVERY: Duration = Duration::from_millis(50);
 /// The moment of rule 1.
 const MOMENT: Duration = Duration::from_secs(1);
-const MEASURE_EVERY_MS: u64 = 30_000;
-const DISTANT_FROM: Duration = Duration::from_millis(5);
+const MEASURE_EVERY_MS: u64 = 300_000;
+/// A round trip is measured this often while writes wait for it, and after a failed measurement.
+const MEASURE_AWAITED_EVERY_MS: u64 = 30_000;
 
 /// Applies rule 1 to the standby other than `remote`.
 fn other_carries_writes(remote: u64, view: &View, earlier: &View) -> bool {
@@ -89,37 +95,47 @@ pub(crate) async fn limit_rate(local: Arc<LocalNode>) {
     }
 }
 
-/// Applies rule 3.
-pub(crate) async fn measure_wait(local: Arc<LocalNode>) {
-    let mut measured = None;
+/// Keeps the timeline of the log, and finds the standby of rule 3.
+pub(crate) async fn watch_writes(local: Arc<LocalNode>) {
+    let remote = &local.live.remote;
     loop {
         let earlier = local.view();
+        let written = log_bytes_written(&local.handle);
+        lock(&remote.timeline).observe(boottime_ms(), earlier.sequenced, written);
+        sleep(MOMENT).await;
+        let view = local.view();
+        let is_awaited = |id: &u64| view.peers[id].up && !other_carries_writes(*id, &view, &earlier);
+        let awaited = view.peers.keys().copied().find(is_awaited);
+        remote
+            .awaited
+            .send_replace(awaited.filter(|_| view.role.accepts() && !view.alone));
+    }
+}
+
+/// Applies rule 4.
+pub(crate) async fn measure_round_trips(local: Arc<LocalNode>) {
+    let remote = &local.live.remote;
+    // For each connected peer, the time of the last measurement and whether it has succeeded.
+    let mut measured: BTreeMap<u64, (u64, bool)> = BTreeMap::new();
+    loop {
         sleep(MOMENT).await;
         let (view, current) = (local.view(), local.live.now());
-        let is_awaited = |id: &u64| view.peers[id].up && !other_carries_writes(*id, &view, &earlier);
-        let awaited = view
-            .peers
-            .keys()
-            .copied()
-            .find(is_awaited)
-            .filter(|_| view.role.accepts() && !view.alone);
-        let wanted = awaited.map(|id| (id, view.at_ms / MEASURE_EVERY_MS));
-        if std::mem::replace(&mut measured, wanted) != wanted {
-            let time = match awaited {
-                Some(id) => {
-                    round_trip(
-                        current.own().address,
-                        current.config.cluster.nodes[id as usize - 1].control(),
-                    )
-                    .await
-                }
-                None => None,
-            };
-            local
-                .live
-                .remote
-                .awaited
-                .send_replace(awaited.zip(time.filter(|it| *it >= DISTANT_FROM)));
+        measured.retain(|id, _| view.peers.get(id).is_some_and(|peer| peer.up));
+        for id in view.peers.iter().filter(|(_, peer)| peer.up).map(|(id, _)| *id) {
+            let is_awaited = *remote.awaited.borrow() == Some(id);
+            let is_due = measured.get(&id).is_none_or(|(at_ms, has_succeeded)| {
+                let every_ms = match is_awaited || !has_succeeded {
+                    true => MEASURE_AWAITED_EVERY_MS,
+                    false => MEASURE_EVERY_MS,
+                };
+                view.at_ms >= at_ms + every_ms
+            });
+            if is_due {
+                let peer = &current.config.cluster.nodes[id as usize - 1];
+                let time = round_trip(current.own().address, peer.control()).await;
+                measured.insert(id, (view.at_ms, time.is_some()));
+                lock(&remote.round_trips).extend(time.map(|time| (id, time)));
+            }
         }
     }
 }

@@ -16,6 +16,7 @@ use holdfast_proto::control::control_server::{Control as _, ControlServer};
 use holdfast_proto::control::places_server::PlacesServer;
 use holdfast_proto::copy::copy_client::CopyClient;
 use holdfast_proto::copy::{BeginRequest, Begun, BlocksAnswer, Piece};
+use holdfast_replicator::internal::show_kept_state;
 use holdfast_replicator::resync::{Action, Event, Failure, Progress, Receiver, ResyncError};
 use holdfast_replicator::runtime::clock::unix_ms;
 use holdfast_replicator::runtime::resync;
@@ -136,6 +137,7 @@ fn resync(
         receiver.peers.retain(|node| *node != own);
         let action = receiver.step(&mut store.target, event);
         let action = action.context("writing the resynced data to this node's disk")?;
+        show_kept_state(shown, &store.target);
         for progress in receiver.take_progress() {
             show(shown, &current.config, progress);
         }

@@ -4,12 +4,14 @@ use holdfast_proto::control::{Connection, Link};
 use holdfast_replicator::node::view::View;
 
 use crate::status::Sources;
+use crate::sync::lock;
 
 /// A peer that has been silent on both ports for this long counts as no longer heard.
 const HEARD_MS: u64 = 3_000;
 
 pub(crate) fn of(sources: &Sources, view: &View, now_ms: u64) -> Vec<Link> {
     let current = sources.local.live.now();
+    let (remote, is_leader) = (&sources.local.live.remote, view.leader == Some(sources.local.id().0));
     let state = sources.peers.state();
     let peers = (1..).zip(&current.config.cluster.nodes);
     let peers = peers.filter(|(_, peer)| !peer.removed && peer.name != sources.local.node().name);
@@ -19,7 +21,14 @@ pub(crate) fn of(sources: &Sources, view: &View, now_ms: u64) -> Vec<Link> {
         let answered_ms = state.peers.get(&peer.name).map(|heard| heard.at_ms);
         let heard_ms = stream.map(|it| it.heard_ms).filter(|at| *at > 0).max(answered_ms);
         let stall = stream.and_then(|it| it.stall);
+        // A peer that has never reported its log has the index 0.
+        let behind_ms = stream
+            .filter(|stream| is_leader && stream.last_index > 0 && !stream.other_history)
+            .map_or(0, |stream| lock(&remote.timeline).age_after(stream.last_index, now_ms));
+        let round_trip = lock(&remote.round_trips).get(&id).copied().unwrap_or_default();
         Link {
+            behind_ms,
+            round_trip_us: round_trip.as_micros() as u64,
             peer: peer.name.clone(),
             replication: Some(Connection {
                 port: peer.replication_port.into(),

@@ -102,8 +102,11 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let trust = sources.integrity.trust();
     // This is read before the notices, so that a status in which the ports have been compared also has their alarm.
     let awaits_ports = crate::readiness::awaits_ports(&sources.local, agent.as_ref(), &sources.register);
+    let log_lasts_s =
+        crate::sync::lock(&sources.local.live.remote.timeline).log_lasts_s(sources.local.handle.log_bytes());
     let mut status = NodeStatus {
         awaits_ports,
+        log_lasts_s,
         term: view.term,
         sequenced: view.sequenced,
         durable: view.durable,

@@ -2,6 +2,7 @@
 
 mod configuration;
 mod conflicts;
+mod hold;
 mod readiness;
 mod recorders;
 mod replica;
@@ -12,10 +13,11 @@ use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_replicator::node::role::Role;
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::runtime::clock::unix_ms;
-use std::time::{Duration, UNIX_EPOCH};
 
 use crate::report::Kind;
+use crate::report::internal::DISTANT_FROM;
 use crate::status::Sources;
+use crate::sync::lock;
 use crate::{escape, words};
 
 pub(crate) use readiness::{cannot_take_over, findings};
@@ -95,30 +97,6 @@ impl Notices<'_> {
         }
     }
 
-    fn suspension(&mut self, until_ms: u64) {
-        let left_ms = until_ms.saturating_sub(self.now_ms);
-        let left = format!("{} s", left_ms.div_ceil(1000));
-        let until = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms() + left_ms));
-        if self.view.stalled {
-            let what = format!(
-                "writes are held because the disks do not respond or cannot be reached, until {until} ({left} from now)"
-            );
-            let advice = "Check the storage of all nodes and the network between them, and start any node that is down. \
-                          The PBX keeps running and the VIP stays. At the end of the hold the PBX is killed.";
-            self.advise(Kind::PbxHeld, what, advice);
-            return;
-        }
-        if left_ms < self.view.hold_ms {
-            let what = format!("the PBX is held because there is no quorum, until {until} ({left} from now)");
-            let advice = "Start a standby or fix the network. The same PBX then continues, unless another node has taken \
-                          over. At the end of the hold it is killed.";
-            self.advise(Kind::PbxHeld, what, advice);
-        }
-        let what =
-            format!("there is no quorum: requests wait, the VIP is released, and the PBX is kept for {left} more");
-        self.raise(Kind::LeaseExpired, what);
-    }
-
     fn agent(&mut self, agent: Option<&AgentReport>, gone_unix_ms: Option<u64>) {
         if agent.is_none() && self.sources.local.needs_agent() {
             let notice = self.raise(Kind::AgentDisconnected, "vip-agent is not connected");
@@ -192,7 +170,10 @@ impl Notices<'_> {
                 (notice.subject, notice.since_unix_ms, notice.serious) = (name, since, false);
             }
         }
-        if let Some((id, time)) = *sources.local.live.remote.awaited.borrow() {
+        let remote = &sources.local.live.remote;
+        if let Some(id) = *remote.awaited.borrow()
+            && let Some(time) = lock(&remote.round_trips).get(&id).filter(|time| **time >= DISTANT_FROM)
+        {
             let (name, ms) = (sources.local.name_of(id), time.as_millis());
             self.raise(
                 Kind::WritesWaitForRemote,
@@ -253,7 +234,7 @@ pub(crate) fn of(
     notices.snapshots();
     notices.configuration();
     notices.version(agent);
-    notices.found.extend(crate::sync::lock(&sources.server).notices.clone());
+    notices.found.extend(lock(&sources.server).notices.clone());
     notices.found.extend(sources.local_files.notice());
     notices.panics();
     notices.dropped_log_lines(agent);

@@ -7,6 +7,7 @@ use crate::write::apply_buffer::{LARGE, batch_bytes};
 use holdfast_storage::apply::{Applier, Committed};
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::StoreError;
+use holdfast_storage::internal::make_room_for_redo;
 use holdfast_storage::log::effects;
 use holdfast_storage::log::{LogEntry, LogReader};
 use holdfast_storage::meta::Meta;
@@ -175,6 +176,7 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
     /// Returns false if there is no room for even one entry.
     fn apply_batch(&mut self, report: &mut dyn FnMut(Report), pause: &mut dyn FnMut()) -> Result<bool, StoreError> {
         let Shared { store, health, .. } = &*self.shared;
+        make_room_for_redo(store)?;
         // A metadata store that runs out of space has to be reopened, so applying stops well before that. If the free
         // space cannot be read, the next write reports what is wrong.
         let floor = self.shared.log_bytes / 4;

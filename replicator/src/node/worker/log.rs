@@ -123,6 +123,7 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
             Ok(synced) => {
                 health.end(Work::Room);
                 self.shared.log_used.store(self.log.used(), Ordering::Relaxed);
+                self.shared.log_written.store(self.log.written(), Ordering::Relaxed);
                 LogOutcome::Report(Report::Persisted(Persisted::new(batch.number, synced)))
             }
             Err(LogError::Full) if self.checkpoints_at_end < CHECKPOINTS_AT_END => {

@@ -22,6 +22,7 @@ pub mod one_writer;
 mod orders_keep_to_their_history;
 mod received_stays;
 mod replicas_agree;
+mod resync_keeps_a_state;
 mod rot_is_not_served;
 mod timeline;
 
@@ -32,6 +33,7 @@ pub use files_have_their_history::Shadow;
 pub use one_order::OneOrder;
 pub use received_stays::ReceivedStays;
 pub use replicas_agree::ReplicasAgree;
+pub use resync_keeps_a_state::StateBefore;
 pub use rot_is_not_served::Rot;
 pub use timeline::{ONE_HISTORY, Timeline, on};
 

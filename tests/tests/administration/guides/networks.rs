@@ -125,6 +125,14 @@ fn a_remote_third_node_gives_the_quorum_and_outlasts_the_site() {
         )
         .unwrap();
         sh(first, "dd if=/dev/urandom of=/var/lib/pbx/backlog bs=32k count=700");
+        let drained = sh(
+            first,
+            &format!(
+                "holdfast node drain --no-wait {0}; holdfast node undrain {0}",
+                second.name()
+            ),
+        );
+        assert!(drained.contains("until a catch-up ends: n3 is") && drained.contains("round trip"));
         machines.set_link(second.name(), false).unwrap();
         sh(
             first,
@@ -180,6 +188,56 @@ fn a_remote_third_node_gives_the_quorum_and_outlasts_the_site() {
     assert!(sh(n3, &format!("printf 'yes\\npbx\\n' | {recover}")).contains("Both n1 and n2 must be off"));
     wait_output(n3, "holdfast health || true", "n3 is serving");
     assert_eq!(sh(n3, &format!("cd /var/lib/pbx; {checksums}")), confirmed);
+}
+
+#[test]
+fn wireguard_connects_a_remote_node_to_servers_behind_nat() {
+    const PUBLIC: &str = "10.0.2.133";
+    let machines = &Machines::boot_with_pbx(["10.0.0.131", "10.0.0.132", PUBLIC], VIP).unwrap();
+    let [n1, n2, n3] = install(machines);
+    // The site's router translates addresses, admits no connection from outside, and has a line with the MTU of PPPoE.
+    let nft = format!("chroot {}/root nft", n3.directory().display());
+    let rules = "add table ip site; add chain ip site out { type nat hook postrouting priority 100; oif port2 masquerade; }; \
+                 add chain ip site wall { type filter hook forward priority 0; iif port2 ct state new drop; }";
+    on_router(
+        &machines.switch_netns(),
+        &format!("{nft} '{rules}'; ip link set port2 mtu 1492"),
+    )
+    .unwrap();
+    sh(n3, "ip link set eth0 mtu 1492");
+
+    let [make_key, start, setup] = blocks("networks", "A tunnel with WireGuard");
+    let keys = [n1, n2, n3].map(|machine| sh(machine, &make_key));
+    let page = fs::read_to_string("../docs/networks.md").unwrap();
+    let files = Vec::from_iter(
+        page.split("```ini\n")
+            .skip(1)
+            .filter_map(|rest| rest.split("```").next()),
+    );
+    for (machine, file) in [(n3, files[1]), (n1, files[0]), (n2, files[0])] {
+        let mut text = file.replace("203.0.113.7", PUBLIC);
+        for (name, key) in ["N1_KEY", "N2_KEY", "N3_KEY"].into_iter().zip(&keys) {
+            text = text.replace(name, key);
+        }
+        write(machine, "/etc/wireguard/wg0.conf", &text);
+        sh(machine, &start);
+    }
+    set_up(machines, &format!("{setup} --log-mib 256"), "");
+    let (calls, first) = (Calls::begin(machines), active(machines));
+    let second = if first.name() == "n1" { n2 } else { n1 };
+    sh(n3, "holdfast wait; holdfast doctor");
+
+    // The active node's end of the tunnel changes its source address in each move.
+    calls.survive("switchover", || sh(first, "holdfast switchover; holdfast wait"));
+    calls.survive("cut", || machines.set_link(second.name(), false).unwrap());
+    sh(
+        first,
+        "dd if=/dev/urandom of=/var/lib/pbx/large bs=1M count=8 conv=fsync",
+    );
+    machines.set_link(second.name(), true).unwrap();
+    calls.end();
+    machines.power_cycle("n3").unwrap();
+    sh(first, "holdfast wait --node n3; holdfast wait");
 }
 
 struct Router(Child);
@@ -246,6 +304,38 @@ fn bird_moves_a_routed_vip_between_three_networks() {
     }
     wait_output(n3, STATUS, "n2 could take over");
     calls.end();
+
+    // Without BFD, only the example's hold time makes the router withdraw the route before BIRD's default of 240 s.
+    write(
+        n3,
+        "/router.conf",
+        &settings
+            .replace(" bfd; ", " ")
+            .replace("protocol bfd {", "protocol bfd { disabled;"),
+    );
+    let birdc = format!("chroot {}/root birdc -s /router.ctl", n3.directory().display());
+    on_router(&machines.switch_netns(), &format!("{birdc} configure")).unwrap();
+    sh(n3, "sleep 10");
+    let serving = active(machines);
+    let number = machines
+        .all()
+        .iter()
+        .position(|it| it.name() == serving.name())
+        .unwrap();
+    let is_routed = format!("ip route show {ROUTED_VIP} | grep --quiet {}", THREE_NETWORKS[number]);
+    on_router(
+        &machines.switch_netns(),
+        &format!("until {is_routed}; do sleep 0.1; done"),
+    )
+    .unwrap();
+    let began = now();
+    machines.set_link(serving.name(), false).unwrap();
+    on_router(
+        &machines.switch_netns(),
+        &format!("while {is_routed}; do sleep 0.02; done"),
+    )
+    .unwrap();
+    eprintln!("without BFD, the route was withdrawn after {:.1?}", began.elapsed());
 }
 
 /// A stand-in for a cloud's API. `/acquire` routes the VIP to the caller, and `/check` tells whether it is.

@@ -17,7 +17,7 @@ use holdfast_config::{Config, Health, ReachTarget, Unit, Vip};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
-use tracing::warn;
+use tracing::{debug, warn};
 use vip_agent_core::internal::ProbeCause;
 use vip_agent_core::internal::reach::{Gateway, Input, Job, Subject, UnitProbe, VIP_SILENT_AFTER};
 
@@ -43,6 +43,10 @@ pub(crate) struct Checker {
     gateways: Gateways,
     /// Absent on a node that never has a VIP.
     route_memory: Option<Mutex<RouteMemory>>,
+    /// A socket for each routed VIP.
+    routed_vips: Vec<Netlink>,
+    /// The number of rounds of checks that are probing the VIPs from outside.
+    outside_rounds: Mutex<usize>,
     environment: Environment,
     runtime: Handle,
 }
@@ -56,7 +60,11 @@ impl Checker {
             let file = config.socket.with_extension("units").join("routes.json");
             route_memory = Some(Mutex::new(RouteMemory::open(open_sockets(config)?, file)));
         }
+        let routed = (vips.clone().zip(open_sockets(config)?))
+            .filter(|(vip, _)| holdfast_config::is_routed(vip.address, vip.prefix));
         let checker = Arc::new(Self {
+            routed_vips: routed.map(|(_, socket)| socket).collect(),
+            outside_rounds: Mutex::new(0),
             inputs,
             route_memory,
             network_changed: Notify::new(),
@@ -96,8 +104,43 @@ impl Checker {
         }
         let this = self.clone();
         self.runtime.spawn(async move {
+            let is_outside = |job: &Job| matches!(job.subject, Subject::OutsideProbe { .. } | Subject::OtherPbx(_));
+            let probes_vips = jobs.iter().any(is_outside);
+            if probes_vips {
+                this.begin_outside_round().await;
+            }
             futures::future::join_all(jobs.into_iter().map(|job| this.run(job))).await;
+            if probes_vips {
+                this.end_outside_round().await;
+            }
         });
+    }
+
+    /// Makes the probes take the path through the router, whatever ICMP redirects it has sent.
+    async fn begin_outside_round(&self) {
+        let mut rounds = self.outside_rounds.lock().await;
+        *rounds += 1;
+        for vip in &self.routed_vips {
+            if let Err(error) = vip.bypass_redirect().await {
+                debug!("the probes may follow an ICMP redirect: {}", error.sentence());
+            }
+        }
+    }
+
+    async fn end_outside_round(&self) {
+        let mut rounds = self.outside_rounds.lock().await;
+        *rounds -= 1;
+        if *rounds > 0 {
+            return;
+        }
+        for vip in &self.routed_vips {
+            if let Err(error) = vip.end_bypass().await {
+                debug!(
+                    "the route of the probes stays until the next ones: {}",
+                    error.sentence()
+                );
+            }
+        }
     }
 
     async fn run(&self, Job { id, subject, within }: Job) {

@@ -3,6 +3,7 @@
 mod distance;
 mod listener;
 mod peer;
+pub(super) mod redirects;
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;

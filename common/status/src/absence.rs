@@ -1,0 +1,151 @@
+//! What it costs to take one node away: whether the other two can commit, when they can, and how fast.
+//!
+//! `node drain`, `why --if` and `cluster restart` all use this judgement.
+
+use std::time::Duration;
+
+use holdfast_catalog::Rule;
+use holdfast_placement::{Finding, Findings};
+use holdfast_proto::control::Role;
+use serde_json::{Value, json};
+
+use crate::view::{Cluster, Node, is_up};
+use crate::words;
+
+/// From this round trip on, a node counts as far away.
+pub const DISTANT_FROM: Duration = Duration::from_millis(5);
+
+/// Why a node could not confirm a new write now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    /// A clause that begins with the node's name.
+    pub why: String,
+    pub outlook: Outlook,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outlook {
+    /// The node is catching up, and needs about this long. It is 0 until there is an estimate.
+    CatchesUp { left_ms: u64 },
+    /// Nothing shows that waiting helps.
+    Open,
+}
+
+impl Obstacle {
+    /// Returns `None` if the node could be one of the two that commit.
+    pub fn of(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Self> {
+        let (name, status) = (node.name, &node.status);
+        let findings = status.findings.map_or(Findings::NONE, Findings::from_bits);
+        let stores_nothing = |finding: &Finding| finding.has(Rule::NoQuorum) || *finding == Finding::NotReceiving;
+        let why = if node.removed {
+            format!("{name} was removed")
+        } else if !node.reachable {
+            format!("{name} is unreachable")
+        } else if status.restart.is_some_and(|restart| restart.under_way) {
+            format!("{name} is restarting")
+        } else if status.copy.is_some() {
+            format!("{name} is being resynced")
+        } else if let Some(finding) = findings.iter().find(stores_nothing) {
+            format!("{name} cannot confirm writes, because {}", finding.clause())
+        } else if node.role == Role::CatchingUp {
+            return Some(Self::of_catch_up(cluster, node));
+        } else if is_up(status) {
+            return None;
+        } else {
+            format!("{name} is not up; its role is {}", node.role_word())
+        };
+        let outlook = Outlook::Open;
+        Some(Self { why, outlook })
+    }
+
+    fn of_catch_up(cluster: &Cluster<'_>, node: &Node<'_>) -> Self {
+        let behind = format!("{} is {} behind", node.name, cluster.lag_of(node));
+        let left_ms = node.status.lag_left_ms;
+        let why = match left_ms {
+            _ if node.status.lag_still_ms > 0 => {
+                let (why, outlook) = (format!("{behind}, and that is not shrinking"), Outlook::Open);
+                return Self { why, outlook };
+            }
+            0 => format!("{behind} and is catching up"),
+            _ => format!(
+                "{behind} and needs about {} to catch up",
+                words::duration(left_ms.div_ceil(1000))
+            ),
+        };
+        let outlook = Outlook::CatchesUp { left_ms };
+        Self { why, outlook }
+    }
+}
+
+/// The cost of the absence of one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Absence {
+    node: String,
+    others: String,
+    /// Why the other two could not commit now.
+    pub obstacle: Option<Obstacle>,
+    /// The round trip between the other two, if they are far apart.
+    round_trip: Option<Duration>,
+}
+
+impl Absence {
+    pub fn of(cluster: &Cluster<'_>, absent: &str) -> Self {
+        let others = Vec::from_iter(cluster.nodes.iter().filter(|node| node.name != absent));
+        let links = others.iter().flat_map(|node| &node.status.links);
+        let between = Vec::from_iter(links.filter(|link| link.peer != absent));
+        let names = words::list(&Vec::from_iter(others.iter().map(|node| node.name)));
+        let is_cut = between.iter().any(|link| {
+            let connection = link.replication.as_ref();
+            connection.is_some_and(|connection| !connection.error.is_empty())
+        });
+        let cut = is_cut.then(|| Obstacle {
+            why: format!("{names} cannot reach each other"),
+            outlook: Outlook::Open,
+        });
+        let of_nodes = others.iter().filter_map(|node| Obstacle::of(cluster, node));
+        let measured = between
+            .iter()
+            .map(|link| link.round_trip_us)
+            .filter(|micros| *micros > 0);
+        Self {
+            node: absent.to_owned(),
+            obstacle: of_nodes.max_by_key(|obstacle| obstacle.outlook).or(cut),
+            round_trip: measured
+                .min()
+                .map(Duration::from_micros)
+                .filter(|time| *time >= DISTANT_FROM),
+            others: names,
+        }
+    }
+
+    /// Says that writes would stop, if they would.
+    pub fn stop(&self) -> Option<String> {
+        let (node, Obstacle { why, outlook }) = (&self.node, self.obstacle.as_ref()?);
+        Some(match outlook {
+            Outlook::CatchesUp { .. } => format!("Without {node}, all writes would stop until a catch-up ends: {why}."),
+            Outlook::Open => format!("Without {node}, all writes would stop: {why}."),
+        })
+    }
+
+    /// Says that writes would be slow, if they would.
+    pub fn delay(&self) -> Option<String> {
+        let (node, others, ms) = (&self.node, &self.others, self.round_trip?.as_millis());
+        Some(format!(
+            "Without {node}, every write takes a round trip between {others}, which is about {ms} ms."
+        ))
+    }
+
+    pub fn json(&self) -> Value {
+        let catch_up_ms = match self.obstacle.as_ref().map(|obstacle| obstacle.outlook) {
+            Some(Outlook::CatchesUp { left_ms }) if left_ms > 0 => Some(left_ms),
+            _ => None,
+        };
+        json!({
+            "node": self.node,
+            "others_can_commit": self.obstacle.is_none(),
+            "obstacle": self.obstacle.as_ref().map(|obstacle| &obstacle.why),
+            "catch_up_ms": catch_up_ms,
+            "round_trip_ms": self.round_trip.map(|time| time.as_millis() as u64),
+        })
+    }
+}

@@ -1,0 +1,30 @@
+//! The state that a node has kept from before an unfinished resync, as `export` and `recover` use it.
+
+use std::path::Path;
+
+use anyhow::Result;
+use holdfast_storage::disk::real::RealDisk;
+use holdfast_storage::internal::{Kept, KeptRecord};
+use holdfast_storage::meta::rocks::Rocks;
+use holdfast_storage::store::identity::Identity;
+
+use crate::clock::Clock;
+use crate::words;
+
+pub(crate) type KeptStore = Kept<RealDisk, Rocks>;
+
+/// The store's metadata database must not be open.
+pub(crate) fn open(store: &Path, disk: RealDisk, identity: Identity) -> Result<Option<KeptStore>> {
+    Ok(Kept::open(disk, Rocks::open(&store.join("meta"))?, identity)?)
+}
+
+/// Says where the state ends and how old it is.
+pub(crate) fn describe(record: &KeptRecord) -> String {
+    let (clock, changed_unix_s) = (Clock::read(), record.changed_unix_s);
+    format!(
+        "ends at log entry {}, and its last change was at {} by the active node's clock, {} ago",
+        record.last,
+        clock.at(changed_unix_s.saturating_mul(1000)),
+        words::duration((clock.now_unix_ms / 1000).saturating_sub(changed_unix_s))
+    )
+}

@@ -1,0 +1,26 @@
+//! Opens the receiver's store before the first pass.
+
+use crate::NodeId;
+use crate::integrity::Trust;
+use holdfast_storage::disk::Disk;
+use holdfast_storage::error::StoreError;
+use holdfast_storage::internal::begin_resync;
+use holdfast_storage::meta::Meta;
+use holdfast_storage::resync::{Target, history};
+use holdfast_storage::store::identity::Identity;
+
+/// Begins or continues the resync of the store of the node `own`. See `Target::begin` for `sound` and `told`.
+///
+/// The store keeps its last consistent state while more than `reserve` bytes are free. A divergent store keeps nothing,
+/// because its state is known to be wrong.
+pub fn begin_receiving<D: Disk, M: Meta>(
+    (disk, meta): (D, M),
+    identity: &Identity,
+    own: NodeId,
+    reserve: u64,
+    sound: bool,
+    told: &mut dyn FnMut(u64, u64),
+) -> Result<Target<D, M>, StoreError> {
+    let is_divergent = Trust::load(&disk, history(&meta)?, own)?.divergent.node == Some(own);
+    begin_resync(disk, meta, identity, sound, (!is_divergent).then_some(reserve), told)
+}

@@ -1,0 +1,45 @@
+//! What the other crates of Holdfast need, without a promise to keep it.
+
+pub use crate::open::kept::{Kept, last_change_of};
+pub use crate::store::kept::KeptRecord;
+
+use crate::disk::Disk;
+use crate::error::StoreError;
+use crate::meta::Meta;
+use crate::open::recover;
+use crate::resync::Target;
+use crate::store::Store;
+use crate::store::identity::Identity;
+
+/// Works like `Target::begin`. With a `reserve`, the store keeps its current state while more than that many bytes are
+/// free.
+pub fn begin_resync<D: Disk, M: Meta>(
+    disk: D,
+    meta: M,
+    identity: &Identity,
+    sound: bool,
+    reserve: Option<u64>,
+    told: &mut dyn FnMut(u64, u64),
+) -> Result<Target<D, M>, StoreError> {
+    Target::begin_keeping(disk, meta, identity, sound, reserve, told)
+}
+
+/// Returns the record of the state that this resync keeps, if it keeps one.
+pub fn kept_by<D: Disk, M: Meta>(target: &Target<D, M>) -> Option<KeptRecord> {
+    target.kept.as_ref()?.record()
+}
+
+/// Drops the state that this resync keeps if the disk is close to its reserve.
+pub fn make_room_for_resync<D: Disk, M: Meta>(target: &Target<D, M>) -> Result<(), StoreError> {
+    target.kept.as_ref().map_or(Ok(()), |kept| kept.check_space())
+}
+
+/// Does the same for a store whose redo after a resync has not ended yet.
+pub fn make_room_for_redo<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<(), StoreError> {
+    store.kept.as_ref().map_or(Ok(()), |(kept, _)| kept.check_space())
+}
+
+/// Returns true if a forced recovery has begun to change the store, so that no resync may continue on it.
+pub fn is_recovery_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
+    recover::was_begun(disk)
+}

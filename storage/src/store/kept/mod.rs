@@ -1,0 +1,199 @@
+//! The kept state: what a store held before its resync, for as long as the new state is incomplete.
+//!
+//! A resync changes the store in place, which leaves a mixture of old and new data until it ends. If the other two nodes
+//! are lost meanwhile, the kept state is the only consistent copy. It consists of a record, a copy of the metadata
+//! database, and the blocks that were set aside. All its other blocks are still in the data files.
+//!
+//! 1. A block of the kept state is set aside, durably, before its data file is changed.
+//! 2. If that fails, or the disk comes close to its reserve, the state is dropped, durably, before the change.
+//! 3. The state is dropped once a checkpoint has made the new state complete and durable.
+//! 4. Only an export reads the state, and only a forced recovery brings it back.
+//!
+//! `resync::keep` prepares the state, and `open::kept` uses it.
+
+pub(crate) mod blocks;
+mod record;
+
+pub use record::KeptRecord;
+
+use crate::data::sums::{self, GROUP, Group, Mask};
+use crate::data::{self, Preserver};
+use crate::disk::{Disk, state_file};
+use crate::error::{StoreError, chain};
+use crate::meta::Meta;
+use crate::store::identity::Identity;
+use crate::types::Ino;
+use blocks::BlockFile;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The state is dropped while the free space still exceeds the reserve by this share of it.
+const MARGIN_SHARE: u64 = 4;
+/// The most groups for which `Contents::safe` is remembered.
+const GROUPS_MAX: usize = 1 << 16;
+
+/// Keeps the state intact while the data files change.
+pub(crate) struct KeptState<D, M> {
+    disk: D,
+    record: KeptRecord,
+    /// `None` once the state is dropped.
+    contents: Mutex<Option<Contents<M>>>,
+}
+
+struct Contents<M> {
+    meta: M,
+    /// For each group, the blocks that are known to need no further copy. This only saves reads.
+    safe: HashMap<(Ino, u64), Mask>,
+}
+
+/// Returns true if the disk has enough free space to keep a state.
+pub(crate) fn has_room<D: Disk>(disk: &D, reserve: u64) -> Result<bool, StoreError> {
+    let space = disk.space();
+    let space = space.map_err(StoreError::disk("reading the free space of", "the store's file system"))?;
+    Ok(space.above(reserve.saturating_add(reserve / MARGIN_SHARE)) > 0)
+}
+
+/// Removes the kept state, or whatever a crash has left of one. `meta` is the metadata database or its copy.
+pub(crate) fn discard<D: Disk>(disk: &D, meta: &impl Meta) -> Result<(), StoreError> {
+    if !Identity::has_kept_state(disk)? {
+        return Ok(());
+    }
+    // The state ends with its record. This step needs no free space.
+    state_file::remove(disk, record::FILE)?;
+    meta.remove_copy()?;
+    for path in blocks::list(disk)?.into_iter().map(blocks::path) {
+        disk.remove(&path).map_err(StoreError::disk("removing", &path))?;
+    }
+    // The next resync must not find the old copy of the metadata again after a power failure.
+    disk.sync_all()
+        .map_err(StoreError::disk("syncing", "the store's file system"))?;
+    Identity::set_has_kept_state(disk, false)
+}
+
+impl<D: Disk, M: Meta> KeptState<D, M> {
+    /// Opens a prepared state. If its metadata cannot be read, the state is dropped and the result is `None`.
+    pub(crate) fn open(disk: &D, meta: &M, record: KeptRecord) -> Result<Option<Arc<Self>>, StoreError> {
+        let copy = meta.open_copy().unwrap_or_else(|error| {
+            tracing::warn!(why = chain(&error), "the state from before the resync is unreadable");
+            None
+        });
+        let Some(copy) = copy else {
+            return discard(disk, meta).map(|()| None);
+        };
+        // An earlier process may have been killed between setting a block aside and syncing it.
+        disk.sync_all()
+            .map_err(StoreError::disk("syncing", "the store's file system"))?;
+        let contents = Contents {
+            meta: copy,
+            safe: HashMap::new(),
+        };
+        Ok(Some(Arc::new(Self {
+            disk: disk.clone(),
+            record,
+            contents: Mutex::new(Some(contents)),
+        })))
+    }
+
+    fn contents(&self) -> MutexGuard<'_, Option<Contents<M>>> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the record, unless the state was dropped.
+    pub(crate) fn record(&self) -> Option<KeptRecord> {
+        self.contents().is_some().then_some(self.record)
+    }
+
+    /// Drops the state if the disk is close to its reserve. Call this regularly, because new data takes space too.
+    pub(crate) fn check_space(&self) -> Result<(), StoreError> {
+        self.do_or_drop(|_| self.require_room())
+    }
+
+    /// Sets aside these blocks of a group with a single sync, so that changing them one by one needs none.
+    pub(crate) fn preserve_group(&self, ino: Ino, group: u64, blocks: Mask) -> Result<(), StoreError> {
+        self.do_or_drop(|contents| self.set_aside(contents, ino, group, blocks))
+    }
+
+    /// Drops the state because the new one is complete. If another thread is using it, a later call does that.
+    pub(crate) fn release(&self) {
+        let Ok(mut contents) = self.contents.try_lock() else {
+            return;
+        };
+        let Some(Contents { meta, .. }) = contents.take() else {
+            return;
+        };
+        match discard(&self.disk, &meta) {
+            Ok(()) => tracing::info!("the resynced store is consistent; its earlier state was removed"),
+            // The checkpoint already shows that the record is obsolete, and the next start removes the rest.
+            Err(error) => tracing::warn!(why = chain(&error), "the state from before the resync was not removed"),
+        }
+    }
+
+    /// Does `work` unless the state was dropped, and drops the state if that fails. An error means that the state
+    /// could not be dropped either, so the data files must not be changed.
+    fn do_or_drop(&self, work: impl FnOnce(&mut Contents<M>) -> Result<(), StoreError>) -> Result<(), StoreError> {
+        let mut guard = self.contents();
+        let Some(contents) = guard.as_mut() else {
+            return Ok(());
+        };
+        let Err(error) = work(contents) else {
+            return Ok(());
+        };
+        tracing::warn!(
+            why = chain(&error),
+            "dropping the state from before the resync; this node has no consistent copy until the resync ends"
+        );
+        discard(&self.disk, &contents.meta)?;
+        *guard = None;
+        Ok(())
+    }
+
+    fn require_room(&self) -> Result<(), StoreError> {
+        match has_room(&self.disk, self.record.reserve)? {
+            true => Ok(()),
+            false => Err(StoreError::NoRoom),
+        }
+    }
+
+    fn set_aside(&self, contents: &mut Contents<M>, ino: Ino, group: u64, blocks: Mask) -> Result<(), StoreError> {
+        let safe = contents.safe.get(&(ino, group)).copied().unwrap_or(0);
+        if blocks & !safe == 0 {
+            return Ok(());
+        }
+        let sums = Group::load(&contents.meta, ino, group)?;
+        let mut needed = blocks & !safe & sums.with_data();
+        if needed != 0 {
+            let mut aside = BlockFile::open(&self.disk, blocks::path(ino))?;
+            needed &= !aside.read_intact(group, &sums, needed)?.blocks;
+            // A block that fails its checksum was corrupt before the resync, so it is not worth keeping.
+            let intact = BlockFile::open(&self.disk, data::path(ino))?.read_intact(group, &sums, needed)?;
+            if intact.blocks != 0 {
+                self.require_room()?;
+                aside.add(&self.disk, &intact)?;
+            }
+        }
+        if contents.safe.len() >= GROUPS_MAX {
+            contents.safe.clear();
+        }
+        contents.safe.insert((ino, group), safe | blocks);
+        Ok(())
+    }
+}
+
+impl<D: Disk, M: Meta> Preserver for KeptState<D, M> {
+    fn preserve(&self, ino: Ino, blocks: Range<u64>) -> Result<(), StoreError> {
+        self.do_or_drop(|contents| {
+            let mut from = blocks.start;
+            // The kept checksums lead from group to group, because the range may have no end.
+            while from < blocks.end
+                && let Some(block) = sums::next(&contents.meta, ino, from)?.filter(|block| *block < blocks.end)
+            {
+                let (group, first) = (block / GROUP, block / GROUP * GROUP);
+                let inside = block - first..GROUP.min(blocks.end - first);
+                self.set_aside(contents, ino, group, sums::mask(inside))?;
+                from = first + GROUP;
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,300 @@
+//! A store that is being resynced can be exported and recovered with everything that its log had, wherever the resync,
+//! the redo after it or the recovery itself is interrupted.
+
+use crate::model::fs::Model;
+use crate::model::{at, ops};
+use crate::node::script::{Life, Step, borders, steps};
+use crate::node::{Node, identity, look};
+use crate::store_copy::{Alive, life, pass};
+use holdfast_storage::disk::Disk;
+use holdfast_storage::disk::sim::SimDisk;
+use holdfast_storage::error::StoreError;
+use holdfast_storage::internal::{Kept, begin_resync, kept_by, make_room_for_resync};
+use holdfast_storage::meta::sim::SimMeta;
+use holdfast_storage::open::{self, recover};
+use holdfast_storage::plan::op::Op;
+use holdfast_storage::resync::{Joint, Source, Target};
+use holdfast_storage::store::identity::Identity;
+use holdfast_storage::types::{Ino, Term};
+use proptest::prelude::*;
+
+const RESERVE: u64 = 1 << 20;
+const NEVER: u64 = 1 << 60;
+
+/// A stopped store, and the model of all entries in its log.
+struct Stopped {
+    disk: SimDisk,
+    meta: SimMeta,
+    model: Model,
+}
+
+impl Stopped {
+    fn after(life: Life<SimDisk>) -> Self {
+        let model = life.models[life.node.logged().0 as usize].clone();
+        let Node { disk, meta, .. } = life.node;
+        Self { disk, meta, model }
+    }
+
+    fn identity(&self) -> Result<Identity, StoreError> {
+        Identity::read(&self.disk).map(|identity| identity.expect("it is formatted"))
+    }
+
+    fn format_line(&self) -> String {
+        let text = holdfast_storage::disk::state_file::read_plain(&self.disk, "identity").unwrap();
+        text.unwrap().lines().next().unwrap().to_owned()
+    }
+
+    fn begin(&self, reserve: Option<u64>) -> Result<Target<SimDisk, SimMeta>, StoreError> {
+        let (disk, meta) = (self.disk.clone(), self.meta.clone());
+        begin_resync(disk, meta, &self.identity()?, false, reserve, &mut |_, _| {})
+    }
+
+    fn crash(&self, seed: u64) {
+        self.disk.crash(seed);
+        self.meta.crash(seed / 3);
+        self.disk.fail_after(NEVER);
+    }
+
+    /// Resyncs the store, and applies the source's log until just before the new state would be complete.
+    fn resync(&self, alive: &mut Alive<'_, '_>) -> Result<Node<SimDisk>, StoreError> {
+        let mut target = self.begin(Some(RESERVE))?;
+        let checkpoint = alive.life.node.store.checkpointed();
+        let source = Source::with_pieces_of(alive.life.node.store.clone(), 7);
+        pass(&mut target, &source, alive, &mut { u32::MAX })?;
+        alive.life.settle().unwrap();
+        let (log, last) = (alive.life.node.log.reader(), alive.life.node.logged());
+        let joint = Joint {
+            checkpoint,
+            checkpoint_term: log.term(checkpoint).unwrap_or_default(),
+            joined: last.next(),
+            term: Term(3),
+            leader: 1,
+            source_tip: None,
+            before_tip: None,
+        };
+        let identity = target.finish(&self.identity()?, [8; 16], joint)?;
+        let mut node = Node::open_as(self.disk.clone(), self.meta.clone(), identity)?;
+        // The source's log may have been trimmed meanwhile.
+        for entries in log
+            .read(checkpoint.next(), last.next(), usize::MAX)
+            .unwrap_or_default()
+            .chunks(3)
+        {
+            node.waiting = entries.to_vec();
+            node.append()?;
+            node.apply(usize::MAX)?;
+        }
+        node.checkpoint()?;
+        Ok(node)
+    }
+
+    fn kept(&self) -> Result<Option<Kept<SimDisk, SimMeta>>, StoreError> {
+        Kept::open(self.disk.clone(), self.meta.clone(), self.identity()?)
+    }
+
+    /// Does what `holdfast recover --force` does.
+    fn recover(&self) -> Result<(), StoreError> {
+        if recover::is_under_way(&self.disk)? {
+            return recover::go_on(&self.disk, self.meta.clone(), &self.identity()?).map(drop);
+        }
+        let current = open::open_to_read(self.disk.clone(), self.meta.clone(), self.identity()?);
+        let opened = match current.and_then(|opened| recover::check(&opened).map(|()| opened)) {
+            Ok(opened) => opened,
+            Err(refusal) => self.kept()?.ok_or(refusal)?.restore([9; 16])?,
+        };
+        recover::force(opened, 5, [10; 16]).map(drop)
+    }
+
+    fn assert_exports_model(&self) {
+        if let Some(kept) = self.kept().unwrap() {
+            let shown = look::tree(&kept.into_view(), &self.model.orphans());
+            assert_eq!(shown.unwrap(), self.model.tree());
+        }
+    }
+
+    fn assert_is_recovered(&self) {
+        let mut node = Node::open_as(self.disk.clone(), self.meta.clone(), self.identity().unwrap()).unwrap();
+        assert_eq!(
+            look::tree(&node.store, &self.model.orphans()).unwrap(),
+            self.model.tree()
+        );
+        assert_eq!(self.format_line(), "holdfast store, format 2");
+        assert!(self.disk.list("kept").unwrap_or_default().is_empty());
+        // A small write into a hole fails its checksum if data of the resync has stayed there.
+        let mut model = self.model.clone();
+        for (ino, block) in (2..8).flat_map(|ino| [0, 1, 2, 127, 128, 129].map(|block| (ino, block))) {
+            let write = write(ino, block * 4096 + 9, 1);
+            if node.store.inode(Ino(ino)).is_ok_and(|inode| inode.is_file()) && model.apply(at(1 << 20), &write).is_ok()
+            {
+                node.propose(at(1 << 20), &write).unwrap();
+            }
+        }
+        node.append().unwrap();
+        node.apply(usize::MAX).unwrap();
+        assert_eq!(look::tree(&node.store, &model.orphans()).unwrap(), model.tree());
+    }
+}
+
+fn write(ino: u64, offset: u64, len: usize) -> Op {
+    Op::Write {
+        ino: Ino(ino),
+        offset,
+        data: vec![0xee; len].into(),
+        clear_setid: false,
+    }
+}
+
+fn lose_the_site(before: &[Step], missed: &[Step], during: &[Step], crashes: &[u64], seed: u64) {
+    let store = Stopped::after(life(before));
+    let mut source = life(before);
+    source.run(missed).unwrap();
+    let mut alive = Alive {
+        life: &mut source,
+        during,
+    };
+    for (calls, attempt) in crashes.iter().zip(0..) {
+        store.disk.fail_after(*calls);
+        drop(store.resync(&mut alive));
+        store.crash(seed + attempt);
+    }
+    store.assert_exports_model();
+    for (calls, attempt) in crashes.iter().zip(0..) {
+        store.disk.fail_after(calls / 2);
+        let _ = store.recover();
+        store.crash(seed + attempt);
+        store.assert_exports_model();
+    }
+    store.recover().unwrap();
+    store.assert_is_recovered();
+}
+
+fn crashes() -> impl Strategy<Value = Vec<u64>> {
+    prop::collection::vec(prop_oneof![3 => 0..120_u64, 1 => Just(NEVER)], 1..4)
+}
+
+proptest! {
+    #![proptest_config(crate::model::config(200, "tests/regressions/store_kept.txt"))]
+
+    #[test]
+    fn any_tree_survives_its_resync(
+        before in steps(ops::op(), 40),
+        missed in steps(ops::op(), 40),
+        during in steps(ops::op(), 20),
+        crashes in crashes(),
+        seed in 0..1_000_000_u64,
+    ) {
+        lose_the_site(&before, &missed, &during, &crashes, seed);
+    }
+
+    #[test]
+    fn any_data_survives_its_resync(
+        before in steps(borders(), 40),
+        missed in steps(borders(), 40),
+        during in steps(borders(), 20),
+        crashes in crashes(),
+        seed in 0..1_000_000_u64,
+    ) {
+        lose_the_site(&before, &missed, &during, &crashes, seed);
+    }
+}
+
+/// Returns a store with one file of 64 blocks, and a source on which `changed` of them differ.
+fn store_and_source(changed: usize) -> (Stopped, Life<SimDisk>) {
+    let [store, mut source] = [(); 2].map(|()| {
+        let mut life = Life::begin(SimDisk::new());
+        life.node.make_file(at(1), 64 * 4096);
+        life.node.append().unwrap();
+        life.node.apply(usize::MAX).unwrap();
+        life
+    });
+    source.node.propose(at(2), &write(2, 0, changed * 4096)).unwrap();
+    source.node.append().unwrap();
+    source.node.apply(usize::MAX).unwrap();
+    source.node.checkpoint().unwrap();
+    let Node { disk, meta, .. } = store.node;
+    let model = store.models[0].clone();
+    (Stopped { disk, meta, model }, source)
+}
+
+fn transfer(target: &mut Target<SimDisk, SimMeta>, source: &mut Life<SimDisk>) {
+    let reader = Source::new(source.node.store.clone());
+    let mut alive = Alive {
+        life: source,
+        during: &[],
+    };
+    assert!(pass(target, &reader, &mut alive, &mut { u32::MAX }).unwrap());
+}
+
+#[test]
+fn only_changed_blocks_are_set_aside_and_only_until_the_new_state_is_complete() {
+    let (store, mut source) = store_and_source(3);
+    let mut target = store.begin(Some(RESERVE)).unwrap();
+    transfer(&mut target, &mut source);
+    assert_eq!(store.disk.allocated("kept/0000000000000002").unwrap(), 3 * 4096);
+    assert_eq!(store.format_line(), "holdfast store, format 4");
+    let checkpoint = source.node.logged();
+    let joint = Joint {
+        checkpoint,
+        checkpoint_term: Term(3),
+        joined: checkpoint.next(),
+        term: Term(3),
+        leader: 1,
+        source_tip: None,
+        before_tip: None,
+    };
+    let identity = target.finish(&identity(), [8; 16], joint).unwrap();
+    let mut node = Node::open_as(store.disk.clone(), store.meta.clone(), identity).unwrap();
+    Identity::upgrade_to(&store.disk, 3).unwrap();
+    node.checkpoint().unwrap();
+    assert!(store.kept().unwrap().is_some());
+    node.propose(at(3), &write(2, 0, 1)).unwrap();
+    node.append().unwrap();
+    node.apply(usize::MAX).unwrap();
+    node.checkpoint().unwrap();
+    assert!(store.kept().unwrap().is_none());
+    assert!(store.disk.list("kept").unwrap().is_empty());
+    assert_eq!(store.format_line(), "holdfast store, format 3");
+}
+
+#[test]
+fn the_state_is_dropped_before_the_disk_reaches_its_reserve() {
+    for is_dropped_by_receiver in [false, true] {
+        let (store, mut source) = store_and_source(64);
+        let mut target = store.begin(Some(RESERVE)).unwrap();
+        assert!(kept_by(&target).is_some());
+        let space = store.disk.space().unwrap();
+        store.disk.full(space.total - space.free + RESERVE + 4096);
+        if is_dropped_by_receiver {
+            make_room_for_resync(&target).unwrap();
+            assert_eq!(kept_by(&target), None);
+        }
+        transfer(&mut target, &mut source);
+        assert_eq!(kept_by(&target), None);
+        assert!(store.disk.space().unwrap().free > RESERVE);
+        assert!(store.recover().is_err());
+        assert_eq!(store.format_line(), "holdfast store, format 2");
+    }
+}
+
+#[test]
+fn nothing_is_kept_of_an_empty_store_or_against_the_callers_wish() {
+    let (store, _) = store_and_source(1);
+    assert_eq!(kept_by(&store.begin(None).unwrap()), None);
+    let (disk, meta) = (SimDisk::new(), SimMeta::new());
+    open::format_as(&disk, &identity(), crate::node::SMALL).unwrap();
+    let target = begin_resync(disk, meta, &identity(), true, Some(RESERVE), &mut |_, _| {});
+    assert_eq!(kept_by(&target.unwrap()), None);
+}
+
+/// A source may lack the entries that this node has only logged, and must not be refused for that.
+#[test]
+fn entries_that_are_kept_do_not_count_as_committed() {
+    let mut node = Life::begin(SimDisk::new()).node;
+    let committed = node.logged();
+    node.make_file(at(1), 10);
+    node.append().unwrap();
+    let (last, Node { disk, meta, .. }) = (node.logged(), node);
+    let target = begin_resync(disk, meta, &identity(), true, Some(RESERVE), &mut |_, _| {}).unwrap();
+    assert_eq!(kept_by(&target).unwrap().last, last);
+    assert_eq!(target.ancestry().unwrap().tip().unwrap().last, committed);
+}
