@@ -76,8 +76,9 @@ pub struct Handshake {
     pub features: u64,
 }
 
-/// The feature level of this release. Level 2 reads store format 3, whose log has bypass entries.
-pub const FEATURES: u64 = 2;
+/// The feature level of this release. Level 2 reads store format 3, whose log has bypass entries. Level 3 reads
+/// frames that arrive in parts.
+pub const FEATURES: u64 = 3;
 
 /// A request from the rest of the daemon. Those with an epoch fail if that role has ended.
 pub enum Command {

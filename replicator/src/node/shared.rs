@@ -47,7 +47,7 @@ pub struct Shared<D: Disk, M: Meta> {
     pub(super) fsync_cache: Arc<FsyncCache>,
     /// The bytes of the log that are in use.
     pub(super) log_used: AtomicU64,
-    /// `Log::written`, as of the last batch.
+    /// The space that all batches since the start would have taken without the log bypass, which ends when a peer is away.
     pub(crate) log_written: AtomicU64,
     /// The bytes that were handed to the apply worker and are not applied yet.
     pub(super) apply_queued: AtomicU64,

@@ -184,7 +184,7 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Resul
         before_crash: BeforeCrash::new(&opened.log, interrupted_until),
         fsync_cache: Arc::default(),
         log_used: AtomicU64::new(opened.log.used()),
-        log_written: AtomicU64::new(opened.log.written()),
+        log_written: AtomicU64::new(0),
         apply_queued: AtomicU64::new(0),
         apply_awaited: AtomicBool::new(false),
         may_bypass_log: AtomicBool::new(false),

@@ -153,6 +153,7 @@ pub fn decode(frame: stream::Frame, payload: Bytes) -> Result<PeerMessage, BadFr
         Body::CheckPart(part) => PeerMessage::CheckPart(part),
         Body::SyncNow(sync) => PeerMessage::SyncNow(sync),
         Body::Hello(_) => return Err(BadFrame::Unexpected("a second handshake")),
+        Body::Part(_) => return Err(BadFrame::Unexpected("a part inside a part")),
         Body::Refused(_) => return Err(BadFrame::Unexpected("a refusal after the handshake")),
     })
 }

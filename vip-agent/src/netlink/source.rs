@@ -194,7 +194,7 @@ impl Netlink {
         let (network, length) = (IpAddr::from(LINK_LOCAL), LINK_LOCAL_PREFIX);
         let mut covering = Vec::from_iter(own.filter(|route| {
             let (table, prefix, destination, _) = key(route);
-            let is_suppressed = |suppressed: &Vec<u32>| suppressed.iter().any(|up_to| u32::from(prefix) <= *up_to);
+            let is_suppressed = |suppressed: &Vec<u32>| suppressed.contains(&prefix.into());
             self.vip.is_ipv4()
                 && prefix <= length
                 && destination.is_none_or(|destination| same_network(destination, network, prefix))

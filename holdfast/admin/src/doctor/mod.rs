@@ -37,7 +37,7 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
     report.findings.extend(site::check(node));
     report
         .findings
-        .extend(node.config().and_then(network::redirects::check));
+        .extend(node.config().into_iter().flat_map(network::redirects::check));
     report
 }
 
@@ -45,7 +45,7 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
 #[doc(hidden)]
 pub async fn examine_after_setup(node: &Node) -> Report {
     let mut findings = examine_in_cluster(node, Duration::ZERO).await;
-    findings.extend(node.config().and_then(network::redirects::check));
+    findings.extend(node.config().into_iter().flat_map(network::redirects::check));
     Report {
         node: node
             .config()

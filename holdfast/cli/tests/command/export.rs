@@ -455,7 +455,7 @@ fn what_can_t_be_opened_comes_out_as_it_lies_there() {
             complaint.contains("without replaying the log"),
             "{damage:?}: {complaint}"
         );
-        assert!(said.contains(&format!("as of log entry {applied}")), "{said}");
+        assert!(said.contains("NOT a consistent state") && !(said + &complaint).contains("as of log entry"));
         assert_eq!(fs::read(folder.path().join("out/file")).unwrap(), vec![b'a'; 5000]);
         assert!(!folder.path().join("out/later").exists());
     }

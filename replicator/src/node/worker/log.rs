@@ -119,11 +119,14 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
         let batch = self.batch.take().expect("`begin` has prepared a batch");
         let thresholds = self.may_bypass_log().then_some(self.thresholds);
         let health = &self.shared.health;
+        let written_before = self.log.written();
         match self.log.append_placing(batch.hard_state, &batch.entries, thresholds) {
             Ok(synced) => {
                 health.end(Work::Room);
                 self.shared.log_used.store(self.log.used(), Ordering::Relaxed);
-                self.shared.log_written.store(self.log.written(), Ordering::Relaxed);
+                let data_bytes = batch.entries.iter().map(|entry| entry.data.len() as u64).sum();
+                let bytes = (self.log.written() - written_before).max(data_bytes);
+                self.shared.log_written.fetch_add(bytes, Ordering::Relaxed);
                 LogOutcome::Report(Report::Persisted(Persisted::new(batch.number, synced)))
             }
             Err(LogError::Full) if self.checkpoints_at_end < CHECKPOINTS_AT_END => {

@@ -1,7 +1,7 @@
 //! Accepts peers' connections and reads what they send.
 
 use super::tls::node_name;
-use super::{Local, ToLoop, frames, greeting, in_words};
+use super::{Local, ToLoop, frames, greeting, in_words, parts};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::node::lineage::Lineage;
@@ -130,8 +130,9 @@ async fn serve(
 }
 
 async fn read_all(mut stream: impl AsyncRead + Unpin, from: u64, lineage: &Lineage, to_loop: ToLoop) -> io::Result<()> {
+    let mut reader = parts::Reader::default();
     loop {
-        let (frame, payload) = match frames::read(&mut stream).await {
+        let (frame, payload) = match reader.read(&mut stream).await {
             Ok(read) => read,
             // The peer is stopping or restarting, which the outgoing connection reports, or has replaced this connection.
             Err(error)

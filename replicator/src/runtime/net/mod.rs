@@ -11,6 +11,7 @@ mod incoming;
 mod neighbours;
 mod outgoing;
 pub(crate) mod pacing;
+mod parts;
 pub mod reach;
 pub(crate) mod retired;
 pub mod tls;

@@ -8,12 +8,15 @@
 //! only at its next retransmission, up to twice as late.
 
 use super::frames::Batch;
+use super::parts::{self, PART_BYTES, PARTS_LEVEL};
 use super::reach::Reachable;
 use super::{Local, Remote, ToLoop, dial, greeting, in_words, pacing};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::raft::wire::{self, PeerMessage};
 use crate::runtime::clock::boottime_ms;
+use bytes::Bytes;
+use holdfast_proto::stream::Frame;
 use raft::eraftpb::MessageType;
 use rustls::pki_types::ServerName;
 use socket2::TcpKeepalive;
@@ -69,6 +72,7 @@ impl Outgoing {
                 local,
                 to_loop,
                 called: called.clone(),
+                features: Cell::new(0),
             }),
             messages,
             urgent_messages,
@@ -137,6 +141,8 @@ struct Dialer {
     local: Arc<Local>,
     to_loop: ToLoop,
     called: Rc<Notify>,
+    /// The peer's feature level, as of the last handshake.
+    features: Cell<u64>,
 }
 
 impl Dialer {
@@ -162,6 +168,7 @@ impl Dialer {
         let mut stream = connector.connect(name, stream).await?;
         stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
         let hello = greeting::open(&mut stream, &self.local, &self.remote.name).await?;
+        self.features.set(hello.features);
         self.tell(super::handshake(hello)).await;
         Ok(stream)
     }
@@ -352,7 +359,11 @@ impl Link {
             }
             if !self.is_stale(&message) {
                 let (frame, payload) = wire::encode(&message);
-                self.batch.put(stream, &frame, &payload).await?;
+                if is_remote && message.size() > 2 * PART_BYTES && self.dialer.features.get() >= PARTS_LEVEL {
+                    self.write_parts(stream, parts::split(&frame, &payload)).await?;
+                } else {
+                    self.batch.put(stream, &frame, &payload).await?;
+                }
             }
             if is_remote {
                 self.batch.flush(stream).await?;
@@ -360,5 +371,24 @@ impl Link {
             next = self.next();
         }
         self.batch.flush(stream).await
+    }
+
+    /// Writes the parts of one frame, and the urgent messages that come up meanwhile.
+    async fn write_parts(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        parts: impl Iterator<Item = (Frame, Bytes)>,
+    ) -> io::Result<()> {
+        for (part, piece) in parts {
+            while let Ok(urgent) = self.urgent_messages.try_recv() {
+                if !self.is_stale(&urgent) {
+                    let (frame, payload) = wire::encode(&urgent);
+                    self.batch.put(stream, &frame, &payload).await?;
+                }
+            }
+            self.batch.put(stream, &part, &[piece]).await?;
+            self.batch.flush(stream).await?;
+        }
+        Ok(())
     }
 }

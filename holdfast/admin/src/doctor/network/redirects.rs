@@ -2,13 +2,22 @@
 
 use std::net::IpAddr;
 
-use holdfast_config::{Config, is_routed, same_network};
+use holdfast_config::{Config, Vip, is_routed, same_network};
 
 use crate::doctor::finding::{Finding, SITE};
 
-pub(in crate::doctor) fn check(config: &Config) -> Option<Finding> {
-    let mut vips = config.vip.as_ref()?.addresses().into_iter();
-    let vip = vips.find(|vip| is_routed(vip.address, vip.prefix))?.address;
+pub(in crate::doctor) fn check(config: &Config) -> Vec<Finding> {
+    let vips = config.vip.iter().flat_map(Vip::addresses);
+    let routed = vips.filter(|vip| is_routed(vip.address, vip.prefix));
+    let own = &config.cluster.nodes[config.this].name;
+    let Some(neighbour) = neighbour(config) else {
+        return Vec::new();
+    };
+    routed.map(|vip| warning(vip.address, own, neighbour)).collect()
+}
+
+/// Returns the name of a node on this node's network.
+fn neighbour(config: &Config) -> Option<&str> {
     let own = &config.cluster.nodes[config.this];
     let links = holdfast_system::interfaces::list().ok()?;
     let mut networks = links
@@ -21,17 +30,25 @@ pub(in crate::doctor) fn check(config: &Config) -> Option<Finding> {
         .iter()
         .filter(|peer| peer.name != own.name && !peer.removed);
     let neighbour = peers.find(|peer| same_network(own.address, prefix, peer.address))?;
-    Some(warning(vip, &own.name, &neighbour.name))
+    Some(&neighbour.name)
 }
 
 /// A warning about the site does not count in the verdict, so a site that has the setting still passes.
 fn warning(vip: IpAddr, own: &str, neighbour: &str) -> Finding {
+    let setting = match vip {
+        IpAddr::V4(_) => "`send_redirects = 0` for `all` and for the interface on Linux, or `no ip redirects` on Cisco",
+        IpAddr::V6(_) => {
+            "`icmpv6 type nd-redirect drop` in nftables' output chain on Linux, or `no ipv6 redirects` on Cisco"
+        }
+    };
     SITE.warning(
         format!(
             "The VIP {vip} is routed, and {own} shares a network with {neighbour}. If the router sends ICMP redirects \
              there, phones on that network keep sending to the old node for minutes after a failover."
         ),
-        "Make sure that redirects are off on the router's interface for that network: `send_redirects = 0` for `all` and \
-         for the interface on Linux, or `no ip redirects` on Cisco. See \"A routed address\" in docs/networks.md.",
+        format!(
+            "Make sure that redirects are off on the router's interface for that network: {setting}. See \"A routed \
+             address\" in docs/networks.md."
+        ),
     )
 }
