@@ -88,6 +88,11 @@ impl Stopped {
         Ok(node)
     }
 
+    fn leave_free(&self, bytes: u64) {
+        let space = self.disk.space().unwrap();
+        self.disk.full(space.total - space.free + bytes);
+    }
+
     fn kept(&self) -> Result<Option<Kept<SimDisk, SimMeta>>, StoreError> {
         Kept::open(self.disk.clone(), self.meta.clone(), self.identity()?)
     }
@@ -158,6 +163,10 @@ fn lose_the_site(before: &[Step], missed: &[Step], during: &[Step], crashes: &[u
         store.crash(seed + attempt);
     }
     store.assert_exports_model();
+    if seed.is_multiple_of(2) {
+        // The recovery then frees each copy at once.
+        store.leave_free(24 << 20);
+    }
     for (calls, attempt) in crashes.iter().zip(0..) {
         store.disk.fail_after(calls / 2);
         let _ = store.recover();
@@ -262,8 +271,7 @@ fn the_state_is_dropped_before_the_disk_reaches_its_reserve() {
         let (store, mut source) = store_and_source(64);
         let mut target = store.begin(Some(RESERVE)).unwrap();
         assert!(kept_by(&target).is_some());
-        let space = store.disk.space().unwrap();
-        store.disk.full(space.total - space.free + RESERVE + 4096);
+        store.leave_free(RESERVE + 4096);
         if is_dropped_by_receiver {
             make_room_for_resync(&target).unwrap();
             assert_eq!(kept_by(&target), None);
@@ -274,6 +282,38 @@ fn the_state_is_dropped_before_the_disk_reaches_its_reserve() {
         assert!(store.recover().is_err());
         assert_eq!(store.format_line(), "holdfast store, format 2");
     }
+}
+
+#[test]
+fn a_recovery_needs_little_space_for_a_large_file_and_never_fills_the_disk() {
+    const PIECE: usize = 64 << 10;
+    const PIECES: u64 = 256;
+    let [mut own, mut source] = [(); 2].map(|()| Life::begin(SimDisk::new()));
+    own.node.make_file(at(1), 1);
+    for piece in 0..PIECES {
+        own.node.propose(at(2), &write(2, piece * PIECE as u64, PIECE)).unwrap();
+        own.node.append().unwrap();
+        own.node.apply(usize::MAX).unwrap();
+        own.node.checkpoint().unwrap();
+    }
+    let (model, Node { disk, meta, .. }) = (own.models[0].clone(), own.node);
+    let store = Stopped { disk, meta, model };
+    source.node.checkpoint().unwrap();
+    transfer(&mut store.begin(Some(RESERVE)).unwrap(), &mut source);
+    assert_eq!(
+        store.disk.allocated("kept/0000000000000002").unwrap(),
+        PIECES * PIECE as u64
+    );
+
+    store.leave_free(4 << 20);
+    assert!(matches!(store.recover(), Err(StoreError::NoRoom)));
+    assert!(store.disk.space().unwrap().free > 3 << 20);
+    store.leave_free(10 << 20);
+    store.recover().unwrap();
+    assert_eq!(
+        store.disk.allocated("data/02/0000000000000002").unwrap(),
+        PIECES * PIECE as u64
+    );
 }
 
 #[test]

@@ -391,6 +391,7 @@ impl<D: Disk> Receiver<D> {
     ) -> Result<(), Stop> {
         let (sums, rest) = answer.sums.as_chunks::<16>();
         require(rest.is_empty() && pass.missing.take(answer.ino, answer.first, sums.len() as u64))?;
+        make_room_for_resync(target)?;
         target.put(&Blocks {
             ino: Ino(answer.ino),
             first: answer.first,

@@ -22,8 +22,11 @@ use std::sync::Arc;
 
 /// The number of keys that are compared at once.
 const PAGE_KEYS: usize = 4096;
-/// After this many bytes have been written back, their copies are removed to make room for the next ones.
-const BATCH_BYTES: usize = 64 << 20;
+/// Blocks that were written back exist twice. Their copies are removed once they take this much space, and sooner if
+/// less than this is free.
+const BATCH_BYTES: u64 = 32 << 20;
+/// A recovery stops before less than this is free, because even an export needs some space to open the metadata.
+const MIN_FREE_BYTES: u64 = 8 << 20;
 
 /// Returns the record of the kept state, unless the store has none or has become consistent since.
 pub(super) fn record_in_force<D: Disk>(disk: &D, identity: &Identity) -> Result<Option<KeptRecord>, StoreError> {
@@ -141,28 +144,45 @@ impl<D: Disk, M: Meta> Kept<D, M> {
     }
 
     fn write_blocks_back(&self, files: &DataFiles<D>) -> Result<(), StoreError> {
-        let (mut done, mut bytes) = (Vec::new(), 0);
+        // For each file, the offset up to which its blocks were written back since the last batch.
+        let (mut written, mut bytes) = (BTreeMap::new(), 0);
         for ino in blocks::list(&self.disk)? {
             let aside = BlockFile::open(&self.disk, blocks::path(ino))?;
             let mut next_group = 0;
             while let Some(group) = aside.next_group(next_group)? {
+                if bytes >= BATCH_BYTES || self.free_bytes()? < BATCH_BYTES {
+                    self.remove_copies(files, std::mem::take(&mut written))?;
+                    bytes = 0;
+                }
                 let sums = Group::load(&self.copy, ino, group)?;
                 for (offset, data) in aside.read_intact(group, &sums, sums.with_data())?.runs() {
                     files.write_any(ino, data, offset)?;
-                    bytes += data.len();
+                    bytes += data.len() as u64;
                 }
                 next_group = group + 1;
-            }
-            done.push(blocks::path(ino));
-            if bytes >= BATCH_BYTES {
-                files.sync()?;
-                for path in done.drain(..) {
-                    self.disk.remove(&path).map_err(StoreError::disk("removing", &path))?;
-                }
-                bytes = 0;
+                written.insert(ino, next_group * GROUP * BLOCK);
             }
         }
-        Ok(())
+        self.remove_copies(files, written)
+    }
+
+    /// Frees the copies of blocks that were written back. The kept state stays intact, because a block counts wherever
+    /// it matches its checksum.
+    fn remove_copies(&self, files: &DataFiles<D>, written: BTreeMap<Ino, u64>) -> Result<(), StoreError> {
+        files.sync()?;
+        for (ino, end) in written {
+            BlockFile::open(&self.disk, blocks::path(ino))?.clear_up_to(end)?;
+        }
+        match self.free_bytes()? >= MIN_FREE_BYTES {
+            true => Ok(()),
+            false => Err(StoreError::NoRoom),
+        }
+    }
+
+    fn free_bytes(&self) -> Result<u64, StoreError> {
+        let space = self.disk.space();
+        let space = space.map_err(StoreError::disk("reading the free space of", "the store's file system"))?;
+        Ok(space.free)
     }
 
     /// Makes the metadata database equal to the copy, by writing the keys that differ.

@@ -103,7 +103,10 @@ impl Recovery<'_> {
         record(config, begun)?;
         let opened = match found {
             Found::Current(opened) => *opened,
-            Found::Kept(kept) => kept.restore(rand::rng().random())?,
+            Found::Kept(kept) => kept.restore(rand::rng().random()).context(
+                "the kept state was not brought back. Remove nothing from the store's directory. If its disk is full, \
+                 free 64 MiB elsewhere on it, and repeat the command",
+            )?,
         };
         open::unmark(&opened)?;
         let store_id = rand::rng().random();

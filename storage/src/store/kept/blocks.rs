@@ -99,6 +99,15 @@ impl<F: DiskFile> BlockFile<F> {
         Ok(offset.map(|offset| offset / BLOCK / GROUP))
     }
 
+    /// Frees the blocks before the offset `end`.
+    pub(crate) fn clear_up_to(&self, end: u64) -> Result<(), StoreError> {
+        let Some(file) = &self.file else { return Ok(()) };
+        file.punch(0, end)
+            .map_err(StoreError::disk("punching a hole in", &self.path))?;
+        // Some file systems count the space as free only after a sync.
+        file.sync_data().map_err(StoreError::disk("syncing", &self.path))
+    }
+
     /// Adds blocks to the file, which is created if needed. They are durable on return.
     pub(super) fn add(&mut self, disk: &impl Disk<File = F>, intact: &Intact) -> Result<(), StoreError> {
         let file = match &mut self.file {
