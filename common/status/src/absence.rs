@@ -68,7 +68,7 @@ impl Obstacle {
             }
             0 => format!("{behind} and is catching up"),
             _ => format!(
-                "{behind} and needs about {} to catch up",
+                "{behind} and needs about {} to catch up at the current load",
                 words::duration(left_ms.div_ceil(1000))
             ),
         };

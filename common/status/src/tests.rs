@@ -332,7 +332,7 @@ fn the_cost_of_an_absence_depends_on_the_other_two_nodes() {
         cost(lag, "n2"),
         format!(
             "Without n2, all writes would stop until a catch-up ends: n3 is 30.0 MiB behind and needs about 50 s to catch \
-             up. {slow}"
+             up at the current load. {slow}"
         )
     );
     assert!(cost(|scene| scene.unplug("n3"), "n2").contains("would stop: n3 is unreachable."));

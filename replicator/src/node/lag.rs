@@ -6,6 +6,8 @@ const STILL_MS: u64 = 5_000;
 const DOUBT_MS: (u64, u64) = (3_000, 30_000);
 /// A lag of up to this many bytes is normal under load.
 const NEAR: u64 = 4 << 20;
+/// Writes count as stopped once the leader's log has not grown for this long.
+const STOPPED_MS: u64 = 2_000;
 
 /// The lag, for status reports. Sizes are bytes of the log, and times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,6 +23,15 @@ pub struct Lag {
     doubt_ms: u64,
     /// The end of this node's log, and the time at which it last changed.
     came: (u64, u64),
+    leader_end: LeaderEnd,
+}
+
+/// The end of the leader's log, with the time and the lag at which it was first seen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct LeaderEnd {
+    index: u64,
+    since_ms: u64,
+    lag_bytes: u64,
 }
 
 impl Lag {
@@ -52,6 +63,25 @@ impl Lag {
         } else if bytes > self.least.0.saturating_mul(2) {
             // Much has been written in the meantime, so the estimate restarts from here.
             (self.most, self.least.0) = ((bytes, now_ms), bytes);
+        }
+    }
+
+    /// Records the last index of the leader's log. Call this after `look`.
+    ///
+    /// When writes stop, as in a hold, the catch-up has the line to itself. Its earlier speed then says nothing, so the
+    /// estimate restarts from that moment.
+    pub(crate) fn note_leader_end(&mut self, now_ms: u64, index: u64) {
+        let end = self.leader_end;
+        if index != end.index {
+            self.leader_end = LeaderEnd {
+                index,
+                since_ms: now_ms,
+                lag_bytes: self.bytes,
+            };
+        } else if now_ms >= end.since_ms + STOPPED_MS && self.most.1 <= end.since_ms {
+            self.most = (end.lag_bytes, end.since_ms);
+            self.least.0 = self.bytes;
+            self.doubt_ms = 0;
         }
     }
 
@@ -105,6 +135,21 @@ mod tests {
         assert_eq!((lag.left_ms(2000), lag.still_ms(2000)), (3000, 0));
         lag.look(3000, 0, 5);
         assert_eq!(lag, Lag::default());
+    }
+
+    #[test]
+    fn the_estimate_restarts_when_writes_stop() {
+        let mut lag = Lag::default();
+        let mut look = |second: u64, bytes, leader_end| {
+            lag.look(second * 1000, bytes, second);
+            lag.note_leader_end(second * 1000, leader_end);
+            lag.left_ms(second * 1000) / 1000
+        };
+        // The line carries 60 bytes a second, of which new writes take 50 during the first minute.
+        let under_load = (0..=60).map(|second| look(second, 1800 - 10 * second, 100 + second));
+        assert_eq!(under_load.max(), Some(179));
+        let in_a_hold = [61, 62, 63, 70].map(|second| look(second, 1200 - 60 * (second - 60), 160));
+        assert_eq!(in_a_hold[1..], [18, 17, 10]);
     }
 
     #[test]

@@ -69,6 +69,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let ahead = leader.filter(|leader| leader.last_index > last);
         self.lag
             .look(now_ms, ahead.map_or(0, |leader| leader.lag_bytes.max(1)), last);
+        if let Some(leader) = ahead {
+            self.lag.note_leader_end(now_ms, leader.last_index);
+        }
         if let Some(leader) = leader.filter(|_| self.lag.is_far()) {
             self.apply_buffer.missed_up_to(LogIndex(leader.last_index));
         }

@@ -55,6 +55,8 @@ impl Wait {
             );
         }
         let lines = match self.told_at {
+            // The command ends with the warning in a moment.
+            _ if self.open_since.is_some() => return (Vec::new(), false),
             None => Vec::from_iter(warning),
             Some(at) if now >= at + PROGRESS_EVERY => vec![format!("Waiting: {why}")],
             Some(_) => return (Vec::new(), false),
@@ -144,6 +146,8 @@ mod tests {
             "{said}"
         );
         assert!(said.ends_with("can now go on without n2.") && end == 40, "{said}");
+        let (said, _) = drain(|second| (if second < 1 { Role::CatchingUp } else { Role::Down }, 0));
+        assert_eq!(said.matches("WARNING").count(), 1, "{said}");
         for (n3, why, expected_end) in [
             ((Role::CatchingUp, 0), "is catching up. Do not stop n2 yet.", 100),
             (

@@ -28,9 +28,8 @@ use crate::sync::lock;
 const LIMIT_EVERY: Duration = Duration::from_millis(50);
 /// The moment of rule 1.
 const MOMENT: Duration = Duration::from_secs(1);
-const MEASURE_EVERY_MS: u64 = 300_000;
-/// A round trip is measured this often while writes wait for it, and after a failed measurement.
-const MEASURE_AWAITED_EVERY_MS: u64 = 30_000;
+/// A catch-up lengthens the round trip while it lasts, so an old measurement says little.
+const MEASURE_EVERY_MS: u64 = 30_000;
 
 /// Applies rule 1 to the standby other than `remote`.
 fn other_carries_writes(remote: u64, view: &View, earlier: &View) -> bool {
@@ -115,7 +114,7 @@ pub(crate) async fn watch_writes(local: Arc<LocalNode>) {
 /// Applies rule 4.
 pub(crate) async fn measure_round_trips(local: Arc<LocalNode>) {
     let remote = &local.live.remote;
-    // For each connected peer, the time of the last measurement and whether it has succeeded.
+    // For each connected peer, the time of the last measurement and whether writes waited for that peer.
     let mut measured: BTreeMap<u64, (u64, bool)> = BTreeMap::new();
     loop {
         sleep(MOMENT).await;
@@ -123,17 +122,13 @@ pub(crate) async fn measure_round_trips(local: Arc<LocalNode>) {
         measured.retain(|id, _| view.peers.get(id).is_some_and(|peer| peer.up));
         for id in view.peers.iter().filter(|(_, peer)| peer.up).map(|(id, _)| *id) {
             let is_awaited = *remote.awaited.borrow() == Some(id);
-            let is_due = measured.get(&id).is_none_or(|(at_ms, has_succeeded)| {
-                let every_ms = match is_awaited || !has_succeeded {
-                    true => MEASURE_AWAITED_EVERY_MS,
-                    false => MEASURE_EVERY_MS,
-                };
-                view.at_ms >= at_ms + every_ms
+            let is_due = measured.get(&id).is_none_or(|(at_ms, was_awaited)| {
+                view.at_ms >= at_ms + MEASURE_EVERY_MS || (is_awaited && !was_awaited)
             });
             if is_due {
                 let peer = &current.config.cluster.nodes[id as usize - 1];
                 let time = round_trip(current.own().address, peer.control()).await;
-                measured.insert(id, (view.at_ms, time.is_some()));
+                measured.insert(id, (view.at_ms, is_awaited));
                 lock(&remote.round_trips).extend(time.map(|time| (id, time)));
             }
         }
