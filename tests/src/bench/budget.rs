@@ -18,6 +18,8 @@ use crate::lab::{Lab, Node, usage};
 
 /// Commits overwrite a file of this size page by page, as PostgreSQL does with a WAL segment.
 const SEGMENT: usize = 16 << 20;
+const RECEIVED: &str = "received write";
+pub(super) const RECEIVED_MEDIAN_ROW: &str = "received write: median latency";
 
 #[derive(Clone, Copy, PartialEq)]
 enum Operation {
@@ -29,7 +31,7 @@ enum Operation {
 /// Each operation with its name and its class.
 const OPERATIONS: [(Operation, &str, &str); 3] = [
     (Operation::Sequenced, "sequenced write", "database"),
-    (Operation::Received, "received write", "recordings"),
+    (Operation::Received, RECEIVED, "recordings"),
     (Operation::Commit, "commit", "database"),
 ];
 
@@ -63,6 +65,14 @@ pub(super) fn of_floor(lab: &Lab, dir: &Path, length: Duration) -> Result<Vec<Fi
             figures.extend(operation.measure(name, &file, processes, length, || Ok(()))?);
         }
         Ok(figures)
+    })
+}
+
+/// Measures a received write on the replicated floor, which has Holdfast's threads and sockets and nothing else.
+pub(super) fn of_replicated_floor(lab: &Lab, dir: &Path, length: Duration) -> Result<Vec<Figure>> {
+    floor::with_replicated_writes(lab, dir, |mount, processes| {
+        let file = Operation::Received.create(&mount.join("file"))?;
+        Operation::Received.measure(RECEIVED, &file, processes, length, || Ok(()))
     })
 }
 

@@ -21,6 +21,7 @@ pub const GLUSTER: &str = "GlusterFS";
 pub(super) const POSTGRESQL: &str = "own replication";
 pub const FLOOR: &str = "floor";
 pub const FUSE: &str = "floor + FUSE";
+pub(super) const REPLICATED_FLOOR: &str = "replicated floor";
 pub const HOLDFAST: &str = "Holdfast";
 pub(super) const OTHER: &str = "other build";
 
@@ -85,9 +86,18 @@ impl Report {
 
     pub fn table(&self) -> String {
         let is_measured = |place: &&str| self.values.keys().any(|(_, known)| known == place);
-        let places = [LOCAL, GLUSTER, POSTGRESQL, FLOOR, FUSE, OTHER, HOLDFAST]
-            .into_iter()
-            .filter(is_measured);
+        let places = [
+            LOCAL,
+            GLUSTER,
+            POSTGRESQL,
+            FLOOR,
+            FUSE,
+            REPLICATED_FLOOR,
+            OTHER,
+            HOLDFAST,
+        ]
+        .into_iter()
+        .filter(is_measured);
         let rivals = [GLUSTER, OTHER].into_iter().filter(is_measured);
         let mut heads: Vec<String> = places.clone().map(str::to_owned).collect();
         heads.extend(rivals.clone().map(|place| format!("against {place}")));

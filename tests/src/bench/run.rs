@@ -9,7 +9,7 @@ use clap::ValueEnum;
 
 use super::figures::Figure;
 use super::gluster::{self, Gluster};
-use super::report::{FLOOR, FUSE, GLUSTER, HOLDFAST, LOCAL, OTHER, POSTGRESQL, Report};
+use super::report::{FLOOR, FUSE, GLUSTER, HOLDFAST, LOCAL, OTHER, POSTGRESQL, REPLICATED_FLOOR, Report};
 use super::{budget, database, files, floor, grown, growth, paced, usage, variants, write_behind};
 use crate::lab::{Lab, LabOptions, Node, delay};
 
@@ -302,6 +302,8 @@ fn compare(dir: &Path, lab: &Lab, settings: &Settings, report: &mut Report) -> R
             }
             if *load == Load::Budget {
                 add_all(FUSE, budget::of_floor(lab, &local, settings.length)?, report);
+                let figures = budget::of_replicated_floor(lab, &local, settings.length)?;
+                add_all(REPLICATED_FLOOR, figures, report);
             }
             if let Some((size, at_once)) = load.floor() {
                 let mean =
@@ -459,7 +461,7 @@ fn add(place: &'static str, figure: Figure, report: &mut Report) {
 
 pub(super) fn say(place: &str, figure: &Figure) {
     println!(
-        "  {place:<12} {:<64} {:>12.2} {}",
+        "  {place:<16} {:<64} {:>12.2} {}",
         figure.row, figure.value, figure.unit
     );
 }

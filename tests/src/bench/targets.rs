@@ -1,8 +1,9 @@
 //! The target of each measured row. A report prints it beside the result; missing a target fails nothing.
 //! The targets relative to another build are meant for the release 5a04c3b.
 
+use super::budget::RECEIVED_MEDIAN_ROW;
 use super::files::{APPEND_ROW, OVERWRITE_ROW, RECORD_DEFAULT_ROW, RECORD_ROW, WRITE_BEHIND_ROW};
-use super::report::{GLUSTER, LOCAL, OTHER, POSTGRESQL};
+use super::report::{GLUSTER, LOCAL, OTHER, POSTGRESQL, REPLICATED_FLOOR};
 use super::run::AMPLIFICATION_ROW;
 use super::usage::{IDLE_ROW, MEMORY_ROWS};
 use super::write_behind::SYNCHRONOUS_PREFIX;
@@ -40,6 +41,7 @@ pub(super) fn of(row: &str) -> Option<Target> {
         "resync after 1 % of the store changed: data sent" => AtMost(5.0),
         "check rate relative to huge-page reads" => AtLeast(0.8),
         RECORD_ROW | RECORD_DEFAULT_ROW | WRITE_BEHIND_ROW => Speedup(1.0, OTHER),
+        RECEIVED_MEDIAN_ROW => Speedup(0.333, REPLICATED_FLOOR),
         AMPLIFICATION_ROW => AtMost(3.3),
         IDLE_ROW => AtMost(1.0),
         _ if row.starts_with(SYNCHRONOUS_PREFIX) => AtMost(0.0),

@@ -1,13 +1,13 @@
 //! A minimal FUSE file system that shows the least overhead that FUSE adds to a replicated write. It keeps only file
-//! names and lengths, in memory, and its `fsync` syncs one record on two of three disks. It stores no file contents,
-//! does not order changes, has no log to replay and handles no failures.
+//! names and lengths, in memory, and replicates either its syncs or its writes. It stores no file contents, does not
+//! order changes, has no log to replay and handles no failures.
 
 use std::collections::HashMap;
 use std::ffi::{CString, OsStr, OsString};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
@@ -20,14 +20,25 @@ use rustix::fs::{Mode, OFlags, open};
 use rustix::mount::{MountFlags, mount};
 
 use super::hosts::Hosts;
+use super::relay::Relay;
 
 /// The number of FUSE threads. Each `fsync` blocks one here, whereas in Holdfast a waiting `fsync` needs no thread.
 const THREADS: usize = 32;
+/// The number of FUSE threads if none of them blocks. Holdfast has as many.
+const THREADS_WITHOUT_SYNCS: usize = 10;
 const KEPT: Duration = Duration::from_secs(3600);
 const MAX_WRITE: u32 = 1 << 20;
 
+/// The operation that waits for other hosts. The other one is answered at once.
+pub(super) enum Replicated {
+    /// An `fsync` syncs one record on two of three disks.
+    Syncs(Hosts),
+    /// A write waits until a standby has received it.
+    Writes(Arc<Relay>),
+}
+
 /// Mounts the file system at `path` and serves it until it is unmounted.
-pub(super) fn serve(path: &Path, hosts: Hosts) -> Result<()> {
+pub(super) fn serve(path: &Path, replicated: Replicated) -> Result<()> {
     let device = open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()).context("opening /dev/fuse")?;
     let options = format!(
         "fd={},rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other",
@@ -43,14 +54,17 @@ pub(super) fn serve(path: &Path, hosts: Hosts) -> Result<()> {
     )
     .with_context(|| format!("mounting on {}", path.display()))?;
     let mut config = Config::default();
-    config.n_threads = Some(THREADS);
+    config.n_threads = Some(match replicated {
+        Replicated::Syncs(_) => THREADS,
+        Replicated::Writes(_) => THREADS_WITHOUT_SYNCS,
+    });
     config.clone_fd = true;
     let files = Names {
         known: Mutex::new(Known {
             last: INodeNo::ROOT.0,
             ..Known::default()
         }),
-        hosts,
+        replicated,
     };
     let session = Session::from_fd(files, device, SessionACL::All, config)?;
     println!("ready");
@@ -59,7 +73,7 @@ pub(super) fn serve(path: &Path, hosts: Hosts) -> Result<()> {
 
 struct Names {
     known: Mutex<Known>,
-    hosts: Hosts,
+    replicated: Replicated,
 }
 
 /// The names and lengths of all files. There is only one directory.
@@ -169,11 +183,17 @@ impl Filesystem for Names {
             let length = known.lengths.entry(ino.0).or_default();
             *length = (*length).max(offset + data.len() as u64);
         });
-        reply.written(data.len() as u32);
+        match &self.replicated {
+            Replicated::Syncs(_) => reply.written(data.len() as u32),
+            Replicated::Writes(relay) => relay.submit(data, reply),
+        }
     }
 
     fn fsync(&self, _req: &Request, _ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        match self.hosts.sync() {
+        let Replicated::Syncs(hosts) = &self.replicated else {
+            return reply.ok();
+        };
+        match hosts.sync() {
             Ok(()) => reply.ok(),
             Err(_) => reply.error(Errno::EIO),
         }

@@ -3,6 +3,7 @@
 
 mod fuse;
 mod hosts;
+mod relay;
 
 use std::fs;
 use std::io::Read;
@@ -17,7 +18,9 @@ use clap::Subcommand;
 use crate::clock::wait_for;
 use crate::lab::{Lab, Node, mounts};
 use crate::process::run_ok;
+use fuse::Replicated;
 use hosts::Hosts;
+use relay::Relay;
 
 /// The time limit for a helper process to start or to exit.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -42,6 +45,10 @@ pub enum Part {
         size: usize,
         peers: Vec<Ipv4Addr>,
     },
+    /// Answers each write that arrives, without storing it.
+    Standby { listen: Ipv4Addr },
+    /// Serves a FUSE file system whose writes wait until the standby has received them.
+    ReplicatedMount { path: PathBuf, standby: Ipv4Addr },
 }
 
 impl Part {
@@ -59,7 +66,11 @@ impl Part {
                 println!("{}", Hosts::reach(log, *size, peers)?.pace(*at_once, length)?);
                 Ok(())
             }
-            Self::Mount { path, log, size, peers } => fuse::serve(path, Hosts::reach(log, *size, peers)?),
+            Self::Mount { path, log, size, peers } => {
+                fuse::serve(path, Replicated::Syncs(Hosts::reach(log, *size, peers)?))
+            }
+            Self::Standby { listen } => relay::standby(*listen),
+            Self::ReplicatedMount { path, standby } => fuse::serve(path, Replicated::Writes(Relay::start(*standby)?)),
         }
     }
 }
@@ -177,12 +188,43 @@ pub(super) fn behind_fuse_with_processes<T>(
     words.extend([peers.own_log.display().to_string(), size.to_string()]);
     words.extend(peers.addresses.iter().cloned());
     let mount = Running::start(peers.host, &words)?;
-    let processes = [&mount].into_iter().chain(&peers.running);
-    let processes: Vec<_> = processes.map(|running| format!("/proc/{}", running.0.id())).collect();
-    let outcome = load(&path, &processes);
-    mounts::remove_below(&path, LIMIT)?;
-    mount.ended()?;
+    let outcome = run_and_unmount(mount, &path, &peers.running, load);
     peers.end()?;
-    fs::remove_dir(&path)?;
+    outcome
+}
+
+/// Runs `load` on a FUSE file system whose writes wait for one standby. `load` also gets the directories in `/proc` of
+/// the FUSE server and of that standby.
+pub(super) fn with_replicated_writes<T>(
+    lab: &Lab,
+    dir: &Path,
+    load: impl FnOnce(&Path, &[String]) -> Result<T>,
+) -> Result<T> {
+    let [active, standby, ..] = lab.nodes() else {
+        bail!("a lab has three nodes")
+    };
+    let address = lab.id().address(standby.name()).to_string();
+    let standby = Running::start(standby, &["standby".to_owned(), address.clone()])?;
+    let path = dir.join("floor-mount");
+    fs::create_dir(&path)?;
+    let words = ["replicated-mount".to_owned(), path.display().to_string(), address];
+    let mount = Running::start(active, &words)?;
+    let outcome = run_and_unmount(mount, &path, std::slice::from_ref(&standby), load);
+    standby.ended()?;
+    outcome
+}
+
+fn run_and_unmount<T>(
+    mount: Running,
+    path: &Path,
+    peers: &[Running],
+    load: impl FnOnce(&Path, &[String]) -> Result<T>,
+) -> Result<T> {
+    let processes = [&mount].into_iter().chain(peers);
+    let processes: Vec<_> = processes.map(|running| format!("/proc/{}", running.0.id())).collect();
+    let outcome = load(path, &processes);
+    mounts::remove_below(path, LIMIT)?;
+    mount.ended()?;
+    fs::remove_dir(path)?;
     outcome
 }
