@@ -6,6 +6,7 @@ pub use crate::store::kept::KeptRecord;
 use crate::disk::Disk;
 use crate::error::StoreError;
 use crate::meta::Meta;
+use crate::meta::record::Inode;
 use crate::open::recover;
 use crate::resync::Target;
 use crate::store::Store;
@@ -42,4 +43,9 @@ pub fn make_room_for_redo<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<(), S
 /// Returns true if a forced recovery has begun to change the store, so that no resync may continue on it.
 pub fn is_recovery_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
     recover::was_begun(disk)
+}
+
+/// Returns the history of the file system that begins with this root directory.
+pub fn history_of_new_root(root: &Inode) -> u64 {
+    crate::resync::history_of_root(root, 0)
 }

@@ -37,6 +37,8 @@ const SPANS_MAX: usize = 300;
 pub struct Lineage {
     /// The store's `resync::history`. It is zero if nothing was ever applied here.
     history: AtomicU64,
+    /// The history that an empty store will have once it has applied its committed entries.
+    coming_history: AtomicU64,
     /// The store's `resync::succeeds`.
     ancestors: Vec<u64>,
     pub(super) origin: Origin,
@@ -150,6 +152,18 @@ impl Lineage {
     /// Returns the fingerprint of this store's id.
     pub(crate) fn store(&self) -> u64 {
         self.state().own.store
+    }
+
+    pub(super) fn root_is_committed(&self, history: u64) {
+        self.coming_history.store(history, Ordering::Relaxed);
+    }
+
+    /// Works like `history`, but knows a new file system before its first entry is applied.
+    pub(crate) fn committed_history(&self) -> u64 {
+        match self.history() {
+            0 => self.coming_history.load(Ordering::Relaxed),
+            history => history,
+        }
     }
 
     /// Records the history once the first entry is applied.

@@ -10,10 +10,12 @@ use crate::write::epoch::RoleEpoch;
 use holdfast_placement::{self as placement, Claim, Reason};
 use holdfast_storage::apply::Committed;
 use holdfast_storage::disk::Disk;
+use holdfast_storage::internal::history_of_new_root;
 use holdfast_storage::log::admission;
 use holdfast_storage::log::effects::{Effect, Entry};
 use holdfast_storage::meta::Meta;
 use holdfast_storage::meta::key;
+use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan;
 use holdfast_storage::types::{Ino, LogIndex, Term};
 use std::sync::Arc;
@@ -129,11 +131,20 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Watches the committed entries for the creation of the root directory, so that a promotion need not ask the disk.
     /// A node is promoted only after all earlier entries have passed here or were in its store at the start.
     pub(super) fn look_for_root(&mut self, committed: &[Committed]) {
-        let puts_root = |effect: &Effect| matches!(effect, Effect::Put { key, .. } if *key == key::inode(Ino::ROOT));
-        let creates_root = |entry: &Committed| {
-            Entry::decode(entry.index, &entry.data).is_ok_and(|entry| entry.effects.iter().any(puts_root))
-        };
-        self.has_root = self.has_root || committed.iter().any(creates_root);
+        if self.has_root {
+            return;
+        }
+        let entries = committed
+            .iter()
+            .filter_map(|entry| Entry::decode(entry.index, &entry.data).ok());
+        let root = entries.flat_map(|entry| entry.effects).find_map(|effect| match effect {
+            Effect::Put { key, value } if key == key::inode(Ino::ROOT) => Some(value),
+            _ => None,
+        });
+        self.has_root = root.is_some();
+        if let Some(root) = root.and_then(|value| Inode::decode(&value).ok()) {
+            self.shared.lineage.root_is_committed(history_of_new_root(&root));
+        }
     }
 
     /// Returns true for a leader with a current replica that does not serve, such as one with priority 0.

@@ -4,8 +4,8 @@
 //! 2. The history that begins when the quorum returns keeps the orders of the time alone. From then on it refuses those
 //!    of a lone node, which can only be a restored copy.
 //! 3. A forced recovery keeps the orders of its own node.
-//! 4. A node with an empty store takes the orders of the first history that it hears. It drops them if it then gets the
-//!    data of another.
+//! 4. A node with an empty store takes the orders of the first history that it hears. It drops them as soon as it
+//!    commits an entry of another, or gets its data.
 //! 5. An obsolete node neither sends nor takes orders.
 //! 6. A node takes orders only from a peer that `Lineage::may_adopt` allows.
 
@@ -16,7 +16,7 @@ use holdfast_proto::history::Stage;
 /// Brings the copy in line with the store's history, by rules 3 and 4.
 pub fn settle(node: &impl Environment) {
     let Some(lineage) = node.lineage() else { return };
-    let (history, known) = (lineage.history(), node.copy().history);
+    let (history, known) = (lineage.committed_history(), node.copy().history);
     if history != 0 && known != history {
         let is_recovered = matches!(lineage.stage(), Stage::Waiting | Stage::Alone);
         node.assign_history(history, known == 0 || is_recovered);

@@ -65,13 +65,17 @@ pub fn history(meta: &impl Meta) -> Result<u64, StoreError> {
     let Some(root) = meta.get(&key::inode(Ino::ROOT))? else {
         return Ok(0);
     };
-    let born = Inode::decode(&root)?.btime;
-    let nanos = (born.secs as u64)
-        .wrapping_mul(1_000_000_000)
-        .wrapping_add(born.nanos.into());
     let epoch = meta.get(&key::own(key::EPOCH))?.unwrap_or_default();
     let epoch = epoch.as_ref().try_into().map_or(0, u64::from_le_bytes);
-    Ok((nanos ^ epoch).max(1))
+    Ok(history_of_root(&Inode::decode(&root)?, epoch))
+}
+
+/// `epoch` is 0 unless the file system was recovered by force.
+pub(crate) fn history_of_root(root: &Inode, epoch: u64) -> u64 {
+    let nanos = (root.btime.secs as u64)
+        .wrapping_mul(1_000_000_000)
+        .wrapping_add(root.btime.nanos.into());
+    (nanos ^ epoch).max(1)
 }
 
 /// Returns true if a store with the history `own` may start a resync from one with the history `source`. The source

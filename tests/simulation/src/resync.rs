@@ -314,7 +314,9 @@ impl World {
         store[..8].copy_from_slice(&self.fate.next().to_le_bytes());
         let given_up = self.machines[id as usize - 1].given_up;
         let is_same_family = self.has_model && self.timeline(id).family == self.timeline(source).family;
-        if is_same_family && !self.has_entries_of(source, id, given_up) {
+        // Two uses of a term differ only from their first change on, and nothing is lost with the entries before it.
+        let last_change = self.timeline(id).order.last_with_effect(given_up);
+        if is_same_family && !self.has_entries_of(source, id, last_change) {
             let facts = format!("n{id} is resynced from n{source}, which lacks some of its entries up to {given_up}");
             self.judge.blame(self.now_us, ONE_HISTORY, facts);
         }

@@ -83,6 +83,18 @@ fn every_scenario_comes_out_as_it_must_with_three_more_seeds() {
     on_all_cores(count..4 * count, assert_scenario_holds);
 }
 
+/// A restored survivor commits only an empty entry and a check in a term that it has used before, and is then resynced.
+#[test]
+fn a_resync_may_replace_entries_that_change_nothing() {
+    must_be_kept(&outcome_of(119_351));
+}
+
+/// Empty nodes take an order from a survivor, which is then lost, and go on to create a file system.
+#[test]
+fn a_new_file_system_has_no_orders_of_an_earlier_one() {
+    must_be_kept(&outcome_of(119_648));
+}
+
 /// `holdfast-sim --scenarios` plays the same scenario for the same seed.
 fn assert_scenario_holds(seed: u64) {
     let scenario = &SCENARIOS[seed as usize % SCENARIOS.len()];

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Entry {
     pub term: u64,
     hash: blake3::Hash,
+    /// False for an empty entry and for a check, which leave the store as it is.
+    has_effect: bool,
     /// The client's change, or `None` for an entry that a node created for its own purposes.
     pub change: Option<Change>,
 }
@@ -43,6 +45,13 @@ fn fingerprint(entry: &Committed) -> blake3::Hash {
         }
     }
     blake3::hash(&decoded.encode())
+}
+
+fn has_effect(entry: &Committed) -> bool {
+    let is_check = |effect: &Effect| matches!(effect, Effect::Check { .. });
+    let only_checks =
+        effects::Entry::decode(entry.index, &entry.data).is_ok_and(|entry| entry.effects.iter().all(is_check));
+    !entry.data.is_empty() && !only_checks
 }
 
 impl OneOrder {
@@ -101,6 +110,12 @@ impl OneOrder {
             .count() as u64
     }
 
+    /// Returns the last entry up to `index` that changes the store, or 0 if there is none.
+    pub fn last_with_effect(&self, index: u64) -> u64 {
+        let has_effect = |index: &u64| self.truth.get(*index as usize - 1).is_none_or(|entry| entry.has_effect);
+        (1..=index).rev().find(has_effect).unwrap_or(0)
+    }
+
     pub fn proposed(&self, index: u64, term: u64) -> Option<&Change> {
         self.proposed.get(&(index, term))
     }
@@ -111,7 +126,12 @@ impl OneOrder {
         let (index, term, hash) = (entry.index.0, entry.term.0, fingerprint(entry));
         if index == self.last() + 1 {
             let change = self.proposed.get(&(index, term)).cloned();
-            self.truth.push(Entry { term, hash, change });
+            self.truth.push(Entry {
+                term,
+                hash,
+                has_effect: has_effect(entry),
+                change,
+            });
             return Ok(true);
         }
         let Some(known) = index.checked_sub(1).and_then(|at| self.truth.get(at as usize)) else {
