@@ -57,6 +57,12 @@ pub mod internal {
         handle.shared().log_written.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    /// Returns the value of `NodeStatus::kept_state_unix_s`. This may wait for the disk.
+    pub fn kept_state_unix_s(handle: &crate::runtime::handle::Handle, view: &crate::node::view::View) -> Option<u64> {
+        let kept = || holdfast_storage::internal::kept_during_redo(handle.store());
+        (view.durable < handle.shared().joined.0).then(|| kept().map_or(0, |record| record.changed_unix_s))
+    }
+
     /// The rules by which the key of a replaced machine is retired.
     pub mod keys {
         pub use crate::register::keys::*;

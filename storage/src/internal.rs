@@ -49,3 +49,8 @@ pub fn is_recovery_begun<D: Disk>(disk: &D) -> Result<bool, StoreError> {
 pub fn history_of_new_root(root: &Inode) -> u64 {
     crate::resync::history_of_root(root, 0)
 }
+
+/// Returns the record of the state that is kept during the redo after a resync, if there is one.
+pub fn kept_during_redo<D: Disk, M: Meta>(store: &Store<D, M>) -> Option<KeptRecord> {
+    store.kept.as_ref()?.0.record()
+}

@@ -13,7 +13,7 @@ pub(crate) enum Quantity {
 impl Quantity {
     pub(crate) fn of(key: &str) -> Self {
         match key.rsplit('_').next() {
-            _ if key.ends_with("mib_s") => Self::Count,
+            _ if key.ends_with("mib_s") || key.ends_with("mbit_s") => Self::Count,
             Some("ms") => Self::Time(Duration::from_millis(1), " ms", "milliseconds"),
             Some("s" | "for") => Self::Time(Duration::from_secs(1), " s", "seconds"),
             Some("h") => Self::Time(Duration::from_secs(3600), " h", "hours"),

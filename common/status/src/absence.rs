@@ -58,12 +58,28 @@ impl Obstacle {
         Some(Self { why, outlook })
     }
 
+    /// Returns a reason that does not change with every look, for a command that prints each new one while it waits.
+    pub fn lasting_reason(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<String> {
+        let (name, Self { why, outlook }) = (node.name, Self::of(cluster, node)?);
+        Some(match outlook {
+            Outlook::CatchesUp { left_ms: 0 } => format!("{name} is catching up"),
+            Outlook::CatchesUp { left_ms } => {
+                let minutes = left_ms.div_ceil(60_000);
+                format!("{name} is catching up, which takes up to {minutes} min at the current load")
+            }
+            Outlook::Open => why,
+        })
+    }
+
     fn of_catch_up(cluster: &Cluster<'_>, node: &Node<'_>) -> Self {
         let behind = format!("{} is {} behind", node.name, cluster.lag_of(node));
         let left_ms = node.status.lag_left_ms;
         let why = match left_ms {
             _ if node.status.lag_still_ms > 0 => {
-                let (why, outlook) = (format!("{behind}, and that is not shrinking"), Outlook::Open);
+                let (why, outlook) = (
+                    format!("{} is behind, and its lag is not shrinking", node.name),
+                    Outlook::Open,
+                );
                 return Self { why, outlook };
             }
             0 => format!("{behind} and is catching up"),

@@ -152,9 +152,17 @@ fn lag(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
     let (name, status) = (node.name, &node.status);
     let behind = format!("{name} is catching up: {} behind", cluster.lag_of(node));
     let risk = "If another node fails first, the PBX waits until this one has caught up.";
+    let resync = match status.kept_state_unix_s {
+        None => String::new(),
+        Some(0) => "; it has no consistent state until that ends its resync".to_owned(),
+        Some(unix_s) => {
+            let age = words::duration((status.unix_ms / 1000).saturating_sub(unix_s));
+            format!("; until that ends its resync, it keeps its consistent state of {age} ago")
+        }
+    };
     if status.lag_still_ms >= STALLED_MS && status.lag_silent_ms == 0 {
         let summary = format!(
-            "{behind}, and the lag has not shrunk for {}",
+            "{behind}, and the lag has not shrunk for {}{resync}",
             words::duration(status.lag_still_ms / 1000)
         );
         let advice =
@@ -162,8 +170,8 @@ fn lag(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
         return Problem::new(Kind::ReplicationLag, summary).advice(advice);
     }
     let summary = match status.lag_left_ms {
-        0 => behind,
-        ms => format!("{behind}, about {} left", words::seconds(ms)),
+        0 => format!("{behind}{resync}"),
+        ms => format!("{behind}, about {} left{resync}", words::seconds(ms)),
     };
     let advice = format!("It catches up automatically. If the lag grows, check its disk and its network. {risk}");
     Problem::new(Kind::ReplicationLag, summary).advice(advice).passing()

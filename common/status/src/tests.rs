@@ -310,6 +310,26 @@ fn a_small_lag_counts_once_it_is_some_seconds_old() {
 }
 
 #[test]
+fn the_lag_after_a_resync_names_the_state_that_is_kept() {
+    let summary = |age_s: Option<u64>| {
+        let mut scene = Scene::asked_on("n1");
+        let link = scene.link("n1", "n3");
+        link.behind_ms = 28_000;
+        link.is_further_behind = true;
+        let n3 = scene.node("n3");
+        n3.lag_bytes = 3 << 20;
+        n3.unix_ms = NOW;
+        n3.kept_state_unix_s = Some(age_s.map_or(0, |age_s| NOW / 1000 - age_s));
+        scene.gives(Health::Degraded, &[REPLICATION_LAG]).summary
+    };
+    assert_eq!(
+        summary(Some(40)),
+        "n3 is catching up: 3.0 MiB and over 28 s behind; until that ends its resync, it keeps its consistent state of 40 s ago"
+    );
+    assert!(summary(None).ends_with("it has no consistent state until that ends its resync"));
+}
+
+#[test]
 fn the_cost_of_an_absence_depends_on_the_other_two_nodes() {
     let cost = |change: fn(&mut Scene), node| {
         let mut scene = Scene::asked_on("n1");
@@ -334,6 +354,13 @@ fn the_cost_of_an_absence_depends_on_the_other_two_nodes() {
             "Without n2, all writes would stop until a catch-up ends: n3 is 30.0 MiB behind and needs about 50 s to catch \
              up at the current load. {slow}"
         )
+    );
+    let mut scene = Scene::asked_on("n1");
+    lag(&mut scene);
+    let cluster = crate::view::Cluster::of(&scene.0);
+    assert_eq!(
+        crate::absence::Obstacle::lasting_reason(&cluster, &cluster.nodes[2]).unwrap(),
+        "n3 is catching up, which takes up to 1 min at the current load"
     );
     assert!(cost(|scene| scene.unplug("n3"), "n2").contains("would stop: n3 is unreachable."));
     assert!(cost(|scene| scene.cut("n2", "n3"), "n1").contains("would stop: n2 and n3 cannot reach each other."));

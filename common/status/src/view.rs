@@ -90,15 +90,26 @@ impl<'a> Cluster<'a> {
 
     /// Returns the age of the oldest change that a node lacks, if the leader knows of a measurable one. The node may be
     /// unreachable.
+    pub(crate) fn behind_ms(&self, node: &Node<'_>) -> Option<u64> {
+        self.lagging_link(node).map(|link| link.behind_ms)
+    }
+
+    /// Returns that age as text.
     #[doc(hidden)]
-    pub fn behind_ms(&self, node: &Node<'_>) -> Option<u64> {
+    pub fn time_behind(&self, node: &Node<'_>) -> Option<String> {
+        let link = self.lagging_link(node)?;
+        let bound = if link.is_further_behind { "over " } else { "" };
+        Some(format!("{bound}{}", words::duration(link.behind_ms / 1000)))
+    }
+
+    fn lagging_link(&self, node: &Node<'_>) -> Option<&Link> {
         let link = self.leader().filter(|leader| leader.reachable)?.link(node.name)?;
-        (link.behind_ms >= LAG_MEASURABLE_MS).then_some(link.behind_ms)
+        (link.behind_ms >= LAG_MEASURABLE_MS).then_some(link)
     }
 
     /// Returns how much a node lacks, in bytes and in time, for use in a sentence.
     pub(crate) fn lag_of(&self, node: &Node<'_>) -> String {
-        match self.behind_ms(node).map(|ms| words::duration(ms / 1000)) {
+        match self.time_behind(node) {
             Some(time) if node.status.lag_bytes > LAG_UNKNOWN => format!("{} and {time}", node.lag()),
             Some(time) => time,
             None => node.lag(),

@@ -35,6 +35,8 @@ pub struct Shared<D: Disk, M: Meta> {
     pub kept: Kept,
     /// Entries up to this index may have been applied before this start.
     pub last_before: LogIndex,
+    /// The index from which the store is consistent after its last resync.
+    pub(crate) joined: LogIndex,
     /// A crash before this start may have interrupted applying up to this index. It is zero after a clean stop.
     pub(crate) interrupted_until: LogIndex,
     /// True from a forced recovery until a second node has the data.

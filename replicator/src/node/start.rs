@@ -176,6 +176,7 @@ fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Resul
         health: DiskHealth::default(),
         kept: Kept::default(),
         last_before: last.max(opened.identity.joined),
+        joined: opened.identity.joined,
         interrupted_until,
         recovering: AtomicBool::new(is_recovering),
         names_survivor: AtomicBool::new(names_survivor),

@@ -4,7 +4,7 @@
 //! standby had confirmed before it went away, and no mixture of old and new data.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -48,7 +48,8 @@ impl SiteLoss<'_> {
 
     /// `confirmed` has what the standby is known to hold. Returns true if the cut has interrupted the transfer.
     pub(super) fn run(&self, confirmed: &Ledger, random: &mut StdRng) -> Result<bool> {
-        let store = self.standby.files().store();
+        let config = self.config()?;
+        let store = PathBuf::from(config["store"]["path"].as_str().context("the store has no path")?);
         let identity = || fs::read_to_string(store.join("identity"));
         let first = self.cut_power(random)?;
         NEW.into_iter().try_for_each(|letter| self.write_ballast(letter))?;
@@ -102,8 +103,12 @@ impl SiteLoss<'_> {
         Ok(cut)
     }
 
+    fn config(&self) -> Result<Table> {
+        Ok(fs::read_to_string(self.standby.files().config())?.parse()?)
+    }
+
     fn recover_and_export(&self, store: &Path, out: &Path) -> Result<()> {
-        let mut config: Table = fs::read_to_string(self.standby.files().config())?.parse()?;
+        let mut config = self.config()?;
         config["store"]["path"] = store.to_string_lossy().as_ref().into();
         let file = self.standby.dir().join("lost-site.toml");
         fs::write(&file, config.to_string())?;

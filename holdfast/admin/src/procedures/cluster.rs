@@ -247,7 +247,7 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
     let cluster = Cluster::of(&status);
     let Some(node) = cluster.asked() else {
         return Observed {
-            unavailable: Some(format!("{name} does not answer")),
+            unavailable: Some(format!("{name} does not answer, or is being resynced")),
             ..Observed::default()
         };
     };
@@ -264,10 +264,9 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
             .then(|| format!("{name} has not been restarted"))
     };
     Observed {
-        unavailable: match Obstacle::of(&cluster, node) {
-            Some(obstacle) => Some(obstacle.why),
-            None => notice(&[Kind::ConfigInvalid]).or(lacking.clone().filter(|_| is_active)),
-        },
+        unavailable: Obstacle::lasting_reason(&cluster, node)
+            .or_else(|| notice(&[Kind::ConfigInvalid]))
+            .or_else(|| lacking.clone().filter(|_| is_active)),
         delay: Absence::of(&cluster, name).delay(),
         not_ready: lacking.filter(|_| cluster.in_force(Key::Drain(name)).is_none()),
         outdated: notice(&[Kind::RestartPending, Kind::ConfigPending]).or_else(is_older),

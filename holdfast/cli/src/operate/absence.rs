@@ -152,7 +152,7 @@ mod tests {
             ((Role::CatchingUp, 0), "is catching up. Do not stop n2 yet.", 100),
             (
                 (Role::CatchingUp, 6000),
-                "that is not shrinking. Do not stop n2 yet.",
+                "its lag is not shrinking. Do not stop n2 yet.",
                 3,
             ),
             ((Role::Down, 0), "n3 is unreachable. Do not stop n2 yet.", 3),

@@ -68,8 +68,8 @@ fn row(cluster: &Cluster<'_>, node: &Node<'_>) -> [String; 11] {
         _ => words::bytes(status.lag_bytes),
     };
     // The leader knows the time even for a node that is unreachable.
-    let time = cluster.behind_ms(node).filter(|_| status.copy.is_none());
-    let behind = match time.map(|ms| words::duration(ms / 1000)) {
+    let time = cluster.time_behind(node).filter(|_| status.copy.is_none());
+    let behind = match time {
         Some(time) if node.reachable && status.lag_bytes > LAG_UNKNOWN => format!("{amount}, {time}"),
         Some(time) => time,
         None => current(&amount),

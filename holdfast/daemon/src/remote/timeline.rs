@@ -64,6 +64,11 @@ impl Timeline {
         seen_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
     }
 
+    /// Returns true if the entry after `index` was already in the log when the timeline began, so its age is unknown.
+    pub(crate) fn begins_after(&self, index: u64) -> bool {
+        self.ends.front().is_some_and(|(first, _)| *first > index)
+    }
+
     /// Returns how many seconds of writes a log of this size holds at the busiest rate, or 0 before the first minute with
     /// writes.
     pub(crate) fn log_lasts_s(&self, log_bytes: u64) -> u64 {
@@ -88,6 +93,7 @@ mod tests {
         }
         let ages = [5, 10, 11, 15].map(|index| timeline.age_after(index, 90_000));
         assert_eq!(ages, [90_000, 30_000, 29_000, 0]);
+        assert_eq!([5, 10].map(|index| timeline.begins_after(index)), [true, false]);
     }
 
     #[test]

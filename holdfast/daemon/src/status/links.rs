@@ -22,12 +22,12 @@ pub(crate) fn of(sources: &Sources, view: &View, now_ms: u64) -> Vec<Link> {
         let heard_ms = stream.map(|it| it.heard_ms).filter(|at| *at > 0).max(answered_ms);
         let stall = stream.and_then(|it| it.stall);
         // A peer that has never reported its log has the index 0.
-        let behind_ms = stream
-            .filter(|stream| is_leader && stream.last_index > 0 && !stream.other_history)
-            .map_or(0, |stream| lock(&remote.timeline).age_after(stream.last_index, now_ms));
+        let known = stream.filter(|stream| is_leader && stream.last_index > 0 && !stream.other_history);
+        let last_index = known.map(|stream| stream.last_index);
         let round_trip = lock(&remote.round_trips).get(&id).copied().unwrap_or_default();
         Link {
-            behind_ms,
+            behind_ms: last_index.map_or(0, |index| lock(&remote.timeline).age_after(index, now_ms)),
+            is_further_behind: last_index.is_some_and(|index| lock(&remote.timeline).begins_after(index)),
             round_trip_us: round_trip.as_micros() as u64,
             peer: peer.name.clone(),
             replication: Some(Connection {

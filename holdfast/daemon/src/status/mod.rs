@@ -28,6 +28,7 @@ use holdfast_monitoring::Monitor;
 use holdfast_monitoring::events::notice_log::Logged;
 use holdfast_monitoring::onsets::Onsets;
 use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView, Role};
+use holdfast_replicator::internal::kept_state_unix_s;
 use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_storage::disk::io_uring_refusal;
@@ -107,6 +108,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let mut status = NodeStatus {
         awaits_ports,
         log_lasts_s,
+        kept_state_unix_s: kept_state_unix_s(&sources.local.handle, &view),
         term: view.term,
         sequenced: view.sequenced,
         durable: view.durable,
