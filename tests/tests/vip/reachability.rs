@@ -150,7 +150,9 @@ fn the_probes_of_a_routed_vip_ignore_icmp_redirects() {
     route_to(&ready(&lab));
     let [first, second, third] = settled(&lab);
     wait_for("a redirect", PATIENCE, || {
-        let route = sh(&lab, third.name(), &format!("ip route get {VIP}"));
+        // On a virtual link, the redirect for a TCP probe arrives during `connect`, and the kernel then ignores it.
+        let script = format!("bash -c 'echo >/dev/udp/{VIP}/9'; ip route get {VIP}");
+        let route = sh(&lab, third.name(), &script);
         Ok(route.contains("redirected").then_some(()))
     })
     .unwrap();
