@@ -326,7 +326,7 @@ fn a_store_of_another_cluster_node_or_version_is_refused() {
     };
     let said = change("format 2", "format 9");
     assert!(
-        said.contains("format 9") && said.contains("formats 1 to 3") && said.contains("install the release"),
+        said.contains("format 9") && said.contains("formats 1 to 4") && said.contains("install the release"),
         "{said}"
     );
 }

@@ -50,6 +50,7 @@ mod status;
 mod stop;
 mod switchover;
 mod sync;
+mod timeline;
 mod waiting;
 mod wiring;
 

@@ -56,7 +56,7 @@ pub(crate) struct RemoteLink {
     pub(crate) awaited: watch::Sender<Option<u64>>,
     /// The last measured round trip to each peer.
     pub(crate) round_trips: Mutex<BTreeMap<u64, Duration>>,
-    pub(crate) timeline: Mutex<crate::remote::Timeline>,
+    pub(crate) timeline: Mutex<crate::timeline::Timeline>,
 }
 
 /// The configuration and the certificates that the daemon currently uses.

@@ -321,8 +321,14 @@ fn an_agent_that_hangs_loses_the_address_to_the_kernel() {
             "the address outlived a hung agent by {} ms",
             gone - hung
         );
-        assert_eq!(own_routes().await, before);
+        // The kernel removes the routes that name the VIP. The one for link-local addresses does not, and leads the same
+        // way as the default route.
+        let link_local = "169.254.0.0/16 via 10.99.0.254 dev v0 proto 74 metric 2000000000 \n";
+        assert_eq!(own_routes().await.replace(link_local, ""), before);
+        stage.daemon.say(Role::Standby, 8);
         kill_process(stage.agent_pid(), Signal::CONT).expect("continued");
+        stage.until("released", 5000, |report| report.released_term == 7).await;
+        assert_eq!(own_routes().await, before);
     });
 }
 

@@ -6,7 +6,6 @@
 //! 4. The round trip to each peer is measured now and then, so that status can say what the loss of a node would cost.
 
 mod paced;
-mod timeline;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,7 +19,6 @@ use holdfast_replicator::runtime::clock::boottime_ms;
 use tokio::time::sleep;
 
 pub(crate) use self::paced::Paced;
-pub(crate) use self::timeline::Timeline;
 use crate::local::LocalNode;
 use crate::sync::lock;
 

@@ -23,7 +23,7 @@ pub(crate) struct Timeline {
 
 impl Timeline {
     /// Call this about once a second. `written` counts the bytes that were written to the log.
-    pub(super) fn observe(&mut self, now_ms: u64, last_index: u64, written: u64) {
+    pub(crate) fn observe(&mut self, now_ms: u64, last_index: u64, written: u64) {
         // A new leader may have replaced the end of the log.
         while self.ends.back().is_some_and(|(index, _)| *index > last_index) {
             self.ends.pop_back();
