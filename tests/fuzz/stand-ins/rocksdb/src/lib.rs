@@ -99,6 +99,10 @@ impl DB {
         Err(Error)
     }
 
+    pub fn open_for_read_only(_options: &Options, _folder: impl AsRef<Path>, _is_strict: bool) -> Result<Self, Error> {
+        Err(Error)
+    }
+
     pub fn get_pinned(&self, _key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         Err(Error)
     }
@@ -121,6 +125,22 @@ impl DB {
 
     pub fn snapshot(&self) -> Snapshot<'_> {
         Snapshot(self)
+    }
+}
+
+pub mod checkpoint {
+    use super::{DB, Error, Path};
+
+    pub struct Checkpoint;
+
+    impl Checkpoint {
+        pub fn new(_db: &DB) -> Result<Self, Error> {
+            Err(Error)
+        }
+
+        pub fn create_checkpoint(&self, _folder: impl AsRef<Path>) -> Result<(), Error> {
+            Err(Error)
+        }
     }
 }
 
