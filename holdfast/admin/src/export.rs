@@ -183,7 +183,6 @@ fn open_store(store: &Path, cluster: &str, node: &str, observer: &dyn Observer) 
 
 fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content {
     let mut problems = 0;
-    let stored = open::stored(&opened.store).unwrap_or_default();
     let without_hashes = |error: StoreError| {
         observer.note(&format!(
             "the hashes of the log entries cannot be read; the export does not need them: {}",
@@ -191,7 +190,10 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
         ));
         Ok(())
     };
-    let at = redo(opened, without_hashes).unwrap_or_else(|error| {
+    let replayed = redo(opened, without_hashes);
+    // If redo has ended early, the files may have changes of the later entries that were applied before the stop.
+    let has_ended_early = replayed.is_err();
+    let at = replayed.unwrap_or_else(|error| {
         problems += 1;
         let at = opened.store.applied();
         observer.note(&format!(
@@ -207,8 +209,7 @@ fn settle(opened: &Opened<RealDisk, Rocks>, observer: &dyn Observer) -> Content 
         HashSet::new()
     });
     let whole = opened.identity.joined;
-    // If redo has ended early, the files still have changes of the later entries that were applied before the stop.
-    let is_mixture = at < whole.max(stored);
+    let is_mixture = has_ended_early || at < whole;
     if at < whole {
         problems += 1;
         observer.note(&format!(

@@ -350,6 +350,25 @@ fn after_a_crash_the_committed_entries_are_redone_and_later_ones_left_out() {
 }
 
 #[test]
+fn a_log_that_cannot_be_replayed_to_its_end_gives_no_state() {
+    assert_root();
+    let mut node = Node::new();
+    let file = node.create(Ino::ROOT, "file", libc::S_IFREG | 0o644, 0, "");
+    node.write(file, 0, vec![b'a'; 5000]);
+    node.append(3);
+    node.apply(3);
+    checkpoint::run(&node.opened.store).unwrap();
+    node.write(file, 0, vec![b'b'; 50]);
+    node.entries[3].data = b"no entry of any release".to_vec().into();
+    node.append(4);
+    let (folder, (code, said, complaint)) = node.export();
+    assert_eq!(code, 1, "{said}");
+    assert!(complaint.contains("cannot be replayed"), "{complaint}");
+    assert!(said.contains("NOT a consistent state") && !(said + &complaint).contains("as of log entry"));
+    assert_eq!(fs::read(folder.path().join("out/file")).unwrap(), vec![b'a'; 5000]);
+}
+
+#[test]
 fn a_name_with_control_characters_is_escaped_in_messages_and_exact_on_disk() {
     assert_root();
     let name = "a\nb\u{1b}[31m\\\u{202e}";
