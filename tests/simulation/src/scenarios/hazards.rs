@@ -1,12 +1,15 @@
 //! Scenarios that repeat a race which random runs hit only rarely. The promises check the outcome.
 
 use super::script::{FAILOVER_US, FOR_GOOD, NODES};
+use super::scrub::{BLOCKS, corrupt_block, create_sparse_file};
 use crate::agent::Agent;
+use crate::choice::write;
 use crate::clock::SECOND;
 use crate::disk;
 use crate::plan::Kind;
 use crate::random::Random;
 use crate::world::World;
+use holdfast_storage::types::BLOCK;
 
 fn strike(world: &mut World, kind: Kind, active: u64) {
     let mut dice = Random::of(world.random.next(), 0);
@@ -15,6 +18,20 @@ fn strike(world: &mut World, kind: Kind, active: u64) {
 
 /// A block that a repair fetches from a peer must not replace data that a client wrote during the fetch.
 pub fn blocks_are_overwritten_during_their_repair(world: &mut World) {
+    let active = world.expect_recovery();
+    let ino = create_sparse_file(world, active);
+    for number in BLOCKS {
+        corrupt_block(world, active, ino, number);
+        world.repair(active, vec![(ino, number)], 2 * SECOND);
+        // By now the peer has read the old block, which is still on its way.
+        world.run_for(SECOND / 2);
+        world.perform(active, write(ino, number * BLOCK, BLOCK as usize, 100 + number));
+        world.run_for(3 * SECOND);
+        world.read(active, Some(ino));
+    }
+    world.clients.quiet = false;
+
+    // The clients also overwrite parts of blocks, at random times.
     for _ in 0..10 {
         let active = world.expect_recovery();
         strike(world, Kind::RotUnderWrites, active);
