@@ -109,10 +109,11 @@ impl TimedWrite {
     }
 
     pub(crate) fn written(self, bytes: u32) {
-        WRITES.finish(self.began, true);
+        let ended = boottime();
+        WRITES.observe(ended.saturating_sub(self.began).as_micros() as u64);
         WRITTEN_BYTES.fetch_add(bytes.into(), Relaxed);
         if let Some((thread, ino)) = self.writer {
-            waits::count(thread, ino, self.began..boottime());
+            waits::count(thread, ino, self.began..ended);
         }
         self.reply.written(bytes);
     }

@@ -166,8 +166,8 @@ pub struct Node<D: Disk, M: Meta> {
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
-    /// Handles one event. The driver must read the clock anew for each call, because the node checks the lease against
-    /// `now` before it answers a request.
+    /// Handles one event. The node checks the lease against `now` before it answers a request, so the driver must read
+    /// the clock after the event has arrived, and again before the phases of a round that answer.
     #[must_use]
     pub fn step(&mut self, now: Now, event: Event) -> Actions {
         self.now = now;

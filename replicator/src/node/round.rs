@@ -1,5 +1,6 @@
 //! The phases of a round, which hand entries to the workers, messages to the peers and answers to the callers.
 
+use super::role::Role;
 use super::worker::{ApplyWork, LogWork, queued_bytes};
 use super::{Action, Node, Observation, Phase};
 use crate::id::NodeId;
@@ -26,6 +27,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.sequencer.linger.left_ms(now_ms),
         ];
         due.into_iter().flatten().min()
+    }
+
+    /// Returns true if this phase may answer requests under the lease. The driver must read the clock just before it.
+    pub(crate) fn may_answer_in(&self, phase: Phase) -> bool {
+        phase != Phase::Output && self.role != Role::None
     }
 
     pub(super) fn run_phase(&mut self, phase: Phase) {

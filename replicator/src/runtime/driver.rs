@@ -10,6 +10,7 @@ use crate::id::NodeId;
 use crate::node::view::View;
 use crate::node::worker::Report;
 use crate::node::{Action, Actions, Command, Event, Node, PeerEvent, Stopped};
+use crate::write::sequencer::Now;
 use holdfast_storage::disk::real::RealDisk;
 use holdfast_storage::meta::rocks::Rocks;
 use std::collections::{BTreeMap, VecDeque};
@@ -55,6 +56,8 @@ struct Driver {
     links: BTreeMap<NodeId, Outgoing>,
     /// The events that follow from actions.
     follow_ups: VecDeque<Event>,
+    /// The latest reading of the clocks.
+    now: Now,
     is_stopping: bool,
 }
 
@@ -87,6 +90,7 @@ pub(super) fn spawn(
             peer_events,
             links,
             follow_ups: VecDeque::new(),
+            now: clock::now(),
             is_stopping: false,
         };
         // As a task of its own, waking the driver does not poll all the other tasks.
@@ -127,16 +131,17 @@ impl Driver {
             };
             let mut locked = slot.lock().expect("a panic in the node aborts the process");
             let node = locked.as_mut().expect("only this thread removes the node");
-            self.feed(node, event);
+            self.now = clock::now();
+            self.step(node, event);
             self.feed_ready_events(node);
-            self.feed(node, Some(Event::ROUND));
+            self.step(node, Some(Event::ROUND));
             if self.is_stopping {
                 let (actions, stopped) = node.stop(clock::now());
                 self.carry_out(actions);
                 *locked = None;
                 return stopped;
             }
-            let now_ms = clock::boottime_ms();
+            let now_ms = self.now.boot_ms;
             let due_in_ms = node.round_due_in_ms(now_ms);
             drop(locked);
             if let Some(due_in_ms) = due_in_ms
@@ -159,7 +164,9 @@ impl Driver {
             } else {
                 return;
             };
-            self.feed(node, event);
+            // A request must be judged by a time after its arrival.
+            self.now = clock::now();
+            self.step(node, event);
         }
     }
 
@@ -173,10 +180,18 @@ impl Driver {
         None
     }
 
-    /// Steps the node with this event and with all that follow from it, each with a fresh reading of the clock.
-    fn feed(&mut self, node: &mut RealNode, mut next: Option<Event>) {
+    /// Steps the node with this event and with all that follow from it.
+    ///
+    /// The clock is read again before each phase that may answer under the lease, and before no other: on some virtual
+    /// machines every reading is a system call.
+    fn step(&mut self, node: &mut RealNode, mut next: Option<Event>) {
         while let Some(event) = next {
-            let actions = node.step(clock::now(), event);
+            if let Event::Round(phase) = event
+                && node.may_answer_in(phase)
+            {
+                self.now.boot_ms = clock::boottime_ms();
+            }
+            let actions = node.step(self.now, event);
             self.carry_out(actions);
             next = self.follow_ups.pop_front();
         }
