@@ -2,6 +2,7 @@
 
 use crate::local::LocalNode;
 pub use holdfast_host::internal::LastHeard;
+use holdfast_monitoring::internal::next_turn;
 use holdfast_replicator::runtime::clock::unix_ms;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ pub(crate) async fn follow(local: Arc<LocalNode>) {
     // An earlier run of the daemon may have left the file behind.
     let mut is_noted = true;
     loop {
-        tokio::time::sleep(EVERY).await;
+        next_turn(EVERY).await;
         let view = local.view();
         let note = match view.leader {
             Some(leader) => {

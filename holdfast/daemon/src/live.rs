@@ -9,6 +9,7 @@ use holdfast_config::tls_files::{End, first_end};
 use holdfast_config::{Cluster, Config, Node, edit, settings, text};
 use holdfast_fuse_mount::{ClassRule, SharedClasses};
 use holdfast_host::profiles;
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::{Member, Members};
 use holdfast_replicator::NodeId;
 use holdfast_replicator::internal::RetiredKeys;
@@ -297,7 +298,7 @@ impl Live {
     /// Checks the files for changes periodically, until the runtime ends.
     pub(crate) async fn follow(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            next_turn(LOOK_EVERY).await;
             let live = self.clone();
             // A hung disk must not block a thread of the async runtime.
             let _ = tokio::task::spawn_blocking(move || live.look()).await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use holdfast_host::local_changes::{LocalDirectory, ReplicatedDigests, full_path, is_watched, read_replicated};
 use holdfast_host::migration::binds;
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::Notice;
 use holdfast_proto::internal::local_files::local_files_server::LocalFiles;
 use holdfast_proto::internal::local_files::{Changes, ListRequest, ReadRequest};
@@ -64,7 +65,7 @@ impl LocalFilesService {
             let this = self.clone();
             // The notice reports an error.
             let _ = blocking(move || this.scan(false)).await;
-            tokio::time::sleep(EVERY).await;
+            next_turn(EVERY).await;
         }
     }
 

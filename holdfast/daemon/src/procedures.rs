@@ -14,6 +14,7 @@ use std::time::Duration;
 use holdfast_host::internal::RESTORE;
 use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
 use holdfast_monitoring::Monitor;
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::{Order, Orders};
 use holdfast_replicator::register;
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
@@ -50,7 +51,7 @@ struct Supervisor {
 pub(crate) async fn supervise(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Monitor>) {
     let record_later = async {
         loop {
-            tokio::time::sleep(RECORD_ENDS_EVERY).await;
+            next_turn(RECORD_ENDS_EVERY).await;
             if let Err(error) = record_ends(&local, &register).await {
                 tracing::debug!("the end of a procedure is not on a quorum yet: {error:#}");
             }
@@ -117,7 +118,7 @@ async fn publish(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Mo
         } else {
             register.set_value(key, value);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        next_turn(LOOK_EVERY).await;
     }
 }
 

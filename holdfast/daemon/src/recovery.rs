@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::NodeStatus;
 use holdfast_proto::recovery::founding_server::Founding;
 use holdfast_proto::recovery::moves_client::MovesClient;
@@ -39,7 +40,7 @@ pub(crate) async fn record(local: Arc<LocalNode>) {
             recorder
         });
         recorder = written.await.unwrap_or_default();
-        tokio::time::sleep(RECORD_EVERY).await;
+        next_turn(RECORD_EVERY).await;
     }
 }
 

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::internal::joining::joining_server::Joining;
 use holdfast_proto::internal::joining::{Credentials, RedeemRequest};
 use holdfast_replicator::internal::{key_fingerprint, keys};
@@ -32,7 +33,7 @@ impl Replacements {
     /// Records the peers' keys, applies the retired ones to all connections, and removes invitations that have ended.
     pub(crate) async fn follow(self) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            next_turn(LOOK_EVERY).await;
             for (node, key) in self.local.live.take_callers() {
                 for (name, value) in keys::observe(&self.register.copy(), &node, &key, self.replicates(&node)) {
                     self.register.set_text(&name, value);

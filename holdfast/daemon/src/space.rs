@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_config::Config;
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::Notice;
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_replicator::write::space::{Floors, Shortage};
@@ -43,6 +44,6 @@ pub(crate) async fn follow(local: Arc<LocalNode>, warnings: Arc<Warnings>) {
             let notices = watch.observe(boottime_ms(), space, &view.growth, shortage);
             *lock(&warnings.0) = notices;
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        next_turn(Duration::from_secs(1)).await;
     }
 }

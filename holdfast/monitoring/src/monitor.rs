@@ -13,6 +13,7 @@ use holdfast_proto::events::Subscription;
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use tokio::sync::{Notify, watch};
 
+use crate::cadence::next_turn;
 use crate::events::journal::{Entry, Journal};
 use crate::events::{Draft, Event, file, kind};
 use crate::roles::Roles;
@@ -149,7 +150,10 @@ impl Monitor {
                     status,
                 })));
             }
-            let _ = tokio::time::timeout(SAMPLE_EVERY, self.sample_now.notified()).await;
+            tokio::select! {
+                () = next_turn(SAMPLE_EVERY) => {}
+                () = self.sample_now.notified() => {}
+            }
         }
     }
 

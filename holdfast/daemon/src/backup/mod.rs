@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_monitoring::internal::next_turn;
 use holdfast_storage::types::Ino;
 
 use crate::local::LocalNode;
@@ -59,6 +60,6 @@ pub(crate) async fn watch(local: Arc<LocalNode>, register: Arc<Register>, facts:
             facts.read(&local);
         };
         let _ = tokio::task::spawn_blocking(look).await;
-        tokio::time::sleep(LOOK_EVERY).await;
+        next_turn(LOOK_EVERY).await;
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use holdfast_config::Config;
 use holdfast_host::fail2ban::{Fail2ban, Jails};
 use holdfast_host::{databases, firewall, survey};
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::Notice;
 use holdfast_status::Kind;
 
@@ -128,6 +129,6 @@ pub(crate) async fn watch(
         });
         found.notices.extend(missing.filter(|_| !local.config.never_serves()));
         *lock(&result) = found;
-        tokio::time::sleep(EVERY).await;
+        next_turn(EVERY).await;
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::control_client::ControlClient;
 use holdfast_proto::control::{NodeStatus, NodeStatusRequest};
 use holdfast_replicator::NodeId;
@@ -130,7 +131,10 @@ impl Peers {
                 let requested = *requests.borrow_and_update();
                 self.ask(name, hear).await;
                 demand.served.send_replace(requested);
-                let _ = timeout(Duration::from_millis(EVERY_MS), requests.changed()).await;
+                tokio::select! {
+                    () = next_turn(Duration::from_millis(EVERY_MS)) => {}
+                    _ = requests.changed() => {}
+                }
             }
         })))
         .await;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::{AgentReport, Notice};
 use holdfast_replicator::runtime::clock::boottime_ms;
 use holdfast_status::internal::{self as rules, Key, PortWatch, ServerWatch, Settings, UnitState};
@@ -48,7 +49,10 @@ pub(crate) async fn watch_sameness(local: Arc<LocalNode>, agent: Arc<AgentLink>,
         if let Some(value) = register.inspect(|orders| port_watch.step(now_ms, orders, node, is_active, ports)) {
             register.set_value(Key::Ports, value);
         }
-        let _ = tokio::time::timeout(EVERY, changes.changed()).await;
+        tokio::select! {
+            () = next_turn(EVERY) => {}
+            _ = changes.changed() => {}
+        }
     }
 }
 

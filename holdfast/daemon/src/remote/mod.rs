@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use holdfast_config::Timers;
 use holdfast_host::preflight::network::round_trip;
+use holdfast_monitoring::internal::next_turn;
 use holdfast_replicator::internal::{RateLimit, log_bytes_written};
 use holdfast_replicator::node::view::View;
 use holdfast_replicator::runtime::clock::boottime_ms;
@@ -115,7 +116,7 @@ pub(crate) async fn measure_round_trips(local: Arc<LocalNode>) {
     // For each connected peer, the time of the last measurement and whether writes waited for that peer.
     let mut measured: BTreeMap<u64, (u64, bool)> = BTreeMap::new();
     loop {
-        sleep(MOMENT).await;
+        next_turn(MOMENT).await;
         let (view, current) = (local.view(), local.live.now());
         measured.retain(|id, _| view.peers.get(id).is_some_and(|peer| peer.up));
         for id in view.peers.iter().filter(|(_, peer)| peer.up).map(|(id, _)| *id) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
+use holdfast_monitoring::internal::next_turn;
 use holdfast_proto::control::{RecordedImage, Role};
 use holdfast_proto::software::software_client::SoftwareClient;
 use holdfast_proto::software::{Chunk, ImageRequest};
@@ -167,7 +168,7 @@ impl CheckedCopies {
 async fn until(holds: impl Fn() -> bool) {
     sleep(LOOK_EVERY).await;
     while !holds() {
-        sleep(LOOK_EVERY).await;
+        next_turn(LOOK_EVERY).await;
     }
 }
 

@@ -26,6 +26,7 @@ use crate::space::Warnings;
 use crate::sync::blocking;
 use holdfast_monitoring::Monitor;
 use holdfast_monitoring::events::notice_log::Logged;
+use holdfast_monitoring::internal::next_turn;
 use holdfast_monitoring::onsets::Onsets;
 use holdfast_proto::control::{ClusterStatus, NodeStatus, PeerView, Role};
 use holdfast_replicator::internal::kept_state_unix_s;
@@ -200,7 +201,7 @@ pub(crate) async fn track(sources: Arc<Sources>) {
 pub(crate) async fn log_notices(sources: Arc<Sources>) {
     let mut logged = Logged::default();
     loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        next_turn(Duration::from_secs(1)).await;
         let sources = sources.clone();
         let look = move || {
             let status = node(&sources);
