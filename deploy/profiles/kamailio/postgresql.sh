@@ -32,6 +32,9 @@ begin_cluster() {
     as_postgres rm -rf "$new"
     as_postgres "$bin/initdb" --no-sync --auth-local=peer --auth-host=reject --encoding=UTF8 --locale=C \
         --pgdata="$new" >/dev/null
+    # After a failover, PostgreSQL rewrites every page that has changed since its last checkpoint before it accepts a
+    # connection. This bounds their number.
+    as_postgres sed -i 's/^max_wal_size = .*/max_wal_size = 64MB/' "$new/postgresql.conf"
 }
 
 # The cluster gets its final name last, so that a failover leaves no incomplete one.

@@ -85,9 +85,9 @@ impl Server {
         self.control(&["stop"]).map(drop)
     }
 
-    /// The same number of transactions precedes every crash, so each recovery has about the same work.
-    pub(super) fn crash_after_load(self) -> Result<()> {
-        self.start(GROWN_SETTINGS)?;
+    /// The same number of transactions precedes every crash, so each recovery with these settings has about the same work.
+    pub(super) fn crash_after_load(self, settings: &str) -> Result<()> {
+        self.start(&format!("{GROWN_SETTINGS} {settings}"))?;
         self.client("pgbench", &["-n", "-c", "8", "-t", "2000", "postgres"])
             .map(drop)
     }

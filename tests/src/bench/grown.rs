@@ -19,6 +19,11 @@ use crate::process::run_ok;
 
 pub(super) const PERMISSIONS_ROW: &str = "chown -R and chmod -R, per unchanged file";
 pub(super) const RECOVERY_ROW: &str = "PostgreSQL, 750 MB: first commit after a crash";
+/// The rows of the recovery with PostgreSQL's settings for each. The second has the Kamailio profile's bound.
+const RECOVERIES: [(&str, &str); 2] = [
+    (RECOVERY_ROW, ""),
+    ("the same with max_wal_size = 64MB", "-c max_wal_size=64MB"),
+];
 pub(super) const BENCH_FILES: usize = 30_000;
 const SITE_FILES: usize = 300_000;
 const FILES_PER_DIRECTORY: usize = 500;
@@ -59,6 +64,13 @@ pub(super) fn permissions(dir: &Path, files: usize) -> Result<Vec<Figure>> {
     Ok(vec![sweep(dir, files)?])
 }
 
+/// Starts the database below `top` with cold caches.
+fn recover(row: &'static str, top: &Path) -> Result<Figure> {
+    drop_caches()?;
+    let recovery = Server::new(&top.join("database"))?.recover()?;
+    Ok(Figure::less(row, "s", recovery.as_secs_f64()))
+}
+
 /// Measures the start of a grown site in a new lab in `dir`, and prints the table.
 pub fn report(dir: &Path, runs: u32) -> Result<()> {
     let options = LabOptions {
@@ -97,37 +109,38 @@ fn start_after_crash(lab: &Lab, runs: u32, progress: &dyn Fn(&str)) -> Result<St
     fill(&active.mnt().join("recordings"), SITE_FILES)?;
     let mut report = Report::default();
     for run in 1..=runs {
-        let mut start = |place, top: &Path| {
-            drop_caches()?;
-            let recovery = Server::new(&top.join("database"))?.recover()?;
-            for figure in [
-                Figure::less(RECOVERY_ROW, "s", recovery.as_secs_f64()),
-                sweep(&top.join("recordings"), SITE_FILES)?,
-            ] {
-                progress(&format!(
-                    "run {run}: {place}: {}: {:.1} {}",
-                    figure.row, figure.value, figure.unit
-                ));
-                report.add(place, figure);
-            }
-            anyhow::Ok(())
+        let mut add = |place, figure: Figure| {
+            progress(&format!(
+                "run {run}: {place}: {}: {:.1} {}",
+                figure.row, figure.value, figure.unit
+            ));
+            report.add(place, figure);
         };
+        for (row, settings) in RECOVERIES {
+            lab.wait_all_up_to_date(LIMIT)?;
+            Server::new(&local.path().join("database"))?.crash_after_load(settings)?;
+            add(LOCAL, recover(row, local.path())?);
+
+            Server::new(&active.mnt().join("database"))?.crash_after_load(settings)?;
+            let (failed, began) = (active, now());
+            failed.kill()?;
+            active = wait_for("the failover", LIMIT, || {
+                let others = lab.others(failed.name());
+                Ok(others.into_iter().find(|node| node.mnt().join("database").exists()))
+            })?;
+            let mounted_s = began.elapsed().as_secs_f64();
+            add(
+                HOLDFAST,
+                Figure::less("failover until the mount serves", "s", mounted_s),
+            );
+            add(HOLDFAST, recover(row, &active.mnt())?);
+            failed.start()?;
+        }
         lab.wait_all_up_to_date(LIMIT)?;
-        Server::new(&local.path().join("database"))?.crash_after_load()?;
-        start(LOCAL, local.path())?;
-        Server::new(&active.mnt().join("database"))?.crash_after_load()?;
-        let (failed, began) = (active, now());
-        failed.kill()?;
-        active = wait_for("the failover", LIMIT, || {
-            Ok(lab
-                .others(failed.name())
-                .into_iter()
-                .find(|it| it.mnt().join("database").exists()))
-        })?;
-        let mounted = Figure::less("failover until the mount serves", "s", began.elapsed().as_secs_f64());
-        start(HOLDFAST, &active.mnt())?;
-        report.add(HOLDFAST, mounted);
-        failed.start()?;
+        for (place, top) in [(LOCAL, local.path()), (HOLDFAST, &active.mnt())] {
+            drop_caches()?;
+            add(place, sweep(&top.join("recordings"), SITE_FILES)?);
+        }
     }
     Ok(report.table())
 }
