@@ -17,6 +17,9 @@ if [[ ${1:-} == --quick ]]; then
     options=(--results "$scratch/rows" --only power-failure --slowdown 6)
 else
     options=(--results "$CARGO_TARGET_DIR/compare.jsonl" --svg "$PWD/docs/comparison.svg")
+    # The chart that an earlier run has written is no change to the harness.
+    changes=$(git diff HEAD -- . ':!docs' ':!README.md')
+    options+=(--commit "$(git rev-parse --short=8 HEAD)${changes:+ with changes $(cksum <<<"$changes" | cut -d' ' -f1)}")
     echo "compare: the rows are saved in ${options[1]}; delete that file to measure them again"
 fi
 

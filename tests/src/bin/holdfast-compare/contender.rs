@@ -8,6 +8,7 @@
 //! | `is-redundant` | the serving guest | Succeeds if the other server could take over, and the third guest votes. |
 //! | `forget-failures` | the serving guest | Keeps one row's failures from counting in the next. |
 //! | `move GUEST` | the serving guest | Moves the PBX, and waits for that. |
+//! | `write-behind` | the serving guest | Lets writes to recordings return from memory. Only Holdfast has this step. |
 //! | `volume` | each guest | Prints where the file system with the PBX's data is mounted, if it is. |
 //! | `describe`, `versions` | any guest | Print the cluster's state, and the programs' versions. |
 

@@ -18,10 +18,13 @@ const SWITCH_OUTAGE: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Fault {
+    /// Shows what the other rows would be if their fault cost nothing.
+    None,
     PowerFailure,
     CutLink,
     FrozenGuest,
     HungPbx,
+    HungKamailio,
     SwitchOutage,
     PlannedMove,
     FullDisk,
@@ -31,10 +34,12 @@ pub(crate) enum Fault {
 impl Fault {
     pub(crate) fn title(self) -> &'static str {
         match self {
+            Self::None => "No fault",
             Self::PowerFailure => "Power failure",
             Self::CutLink => "Cut link",
             Self::FrozenGuest => "Frozen guest",
             Self::HungPbx => "Hung PBX",
+            Self::HungKamailio => "Hung Kamailio",
             Self::SwitchOutage => "Switch outage of 10 s",
             Self::PlannedMove => "Planned move",
             Self::FullDisk => "Full disk",
@@ -54,13 +59,12 @@ impl Fault {
         let guests = &site.guests;
         let set_all_links = |works| (0..NAMES.len()).try_for_each(|guest| guests.set_link(guest, works));
         match self {
+            Self::None => {}
             Self::PowerFailure => guests.power_off(server),
             Self::CutLink => guests.set_link(server, false)?,
             Self::FrozenGuest => guests.set_frozen(server, true)?,
-            Self::HungPbx => drop(guests.run(
-                server,
-                "pgrep --exact 'kamailio|rtpengine' >/run/hung; kill -STOP $(cat /run/hung)",
-            )?),
+            Self::HungPbx => hang(site, server, "kamailio|rtpengine")?,
+            Self::HungKamailio => hang(site, server, "kamailio")?,
             Self::SwitchOutage => {
                 set_all_links(false)?;
                 pause(SWITCH_OUTAGE);
@@ -83,7 +87,7 @@ impl Fault {
             Self::CutLink => guests.set_link(server, true)?,
             Self::FrozenGuest => guests.set_frozen(server, false)?,
             // The guest may have been fenced, and the processes killed.
-            Self::HungPbx => drop(guests.run(server, "kill -CONT $(cat /run/hung)")),
+            Self::HungPbx | Self::HungKamailio => drop(guests.run(server, "pkill --full 'holdfast-compare hang'")),
             Self::FullDisk => {
                 for (guest, volume) in volumes(site) {
                     guests.run(
@@ -92,10 +96,23 @@ impl Fault {
                     )?;
                 }
             }
-            Self::PowerFailure | Self::SwitchOutage | Self::PlannedMove | Self::CorruptedBlock => {}
+            Self::None | Self::PowerFailure | Self::SwitchOutage | Self::PlannedMove | Self::CorruptedBlock => {}
         }
         guests.power_on_all()
     }
+}
+
+/// Hangs the programs whose names match the pattern.
+fn hang(site: &Site, server: usize, pattern: &str) -> Result<()> {
+    let script = format!(
+        "rm -f /run/hang
+        setsid /opt/compare/holdfast-compare hang $(pgrep --exact '{pattern}') >/run/hang 2>&1 &
+        until [[ -s /run/hang ]]; do sleep 0.1; done
+        cat /run/hang"
+    );
+    let printed = site.guests.run(server, &script)?;
+    ensure!(printed == "stopped", "{printed}");
+    Ok(())
 }
 
 fn volumes(site: &Site) -> impl Iterator<Item = (usize, String)> {

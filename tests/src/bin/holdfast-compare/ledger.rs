@@ -6,7 +6,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::UdpSocket;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -107,11 +107,18 @@ fn verify_in(directory: &Path, name: &str, count: u64) -> Damage {
 }
 
 /// Appends 200 ms of audio at a time to 100 recordings, from four threads. Returns the writes per second, including the time
-/// to sync the files at the end.
-pub(crate) fn measure_recordings(directory: &Path, time: Duration) -> Result<f64> {
+/// to sync the files at the end. With `is_synced`, the files are opened with `O_DSYNC`.
+pub(crate) fn measure_recordings(directory: &Path, time: Duration, is_synced: bool) -> Result<f64> {
     fs::create_dir_all(directory)?;
-    let create = |thread| (0..25).map(move |call| File::create(directory.join(format!("{thread}-{call}.wav"))));
-    let files: Vec<Vec<File>> = (0..4).map(|it| create(it).collect()).collect::<io::Result<_>>()?;
+    let mut options = File::options();
+    options.create_new(true).write(true);
+    if is_synced {
+        options.custom_flags(libc::O_DSYNC);
+    }
+    let mut files: [Vec<File>; 4] = Default::default();
+    for call in 0..100 {
+        files[call % 4].push(options.open(directory.join(format!("{call}.wav")))?);
+    }
     let (began, deadline) = (holdfast_tests::clock::now(), Deadline::after(time));
     let record = |files: &[File]| -> io::Result<u32> {
         let mut writes = 0;
@@ -125,7 +132,10 @@ pub(crate) fn measure_recordings(directory: &Path, time: Duration) -> Result<f64
         let all = Vec::from_iter(files.iter().map(|it| scope.spawn(|| record(it))));
         all.into_iter().map(|it| it.join().expect("it does not panic")).sum()
     });
-    Ok(f64::from(writes?) / began.elapsed().as_secs_f64())
+    let writes_per_s = f64::from(writes?) / began.elapsed().as_secs_f64();
+    // Holdfast would hash the recordings once they are closed, which would slow down the next measurement.
+    fs::remove_dir_all(directory)?;
+    Ok(writes_per_s)
 }
 
 #[cfg(test)]

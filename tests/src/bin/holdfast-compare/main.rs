@@ -3,6 +3,7 @@
 mod contender;
 mod fault;
 mod guests;
+mod hang;
 mod image;
 mod ledger;
 mod observer;
@@ -50,7 +51,19 @@ enum Part {
     VerifyLedger { file: String, count: u64 },
     /// Internal. Prints the writes to recordings per second.
     #[command(hide = true)]
-    Record { directory: PathBuf, seconds: u64 },
+    Record {
+        directory: PathBuf,
+        seconds: u64,
+        /// Opens the recordings with `O_DSYNC`.
+        #[arg(long)]
+        synced: bool,
+    },
+    /// Internal. Hangs these processes until it is killed.
+    #[command(hide = true)]
+    Hang {
+        #[arg(required = true)]
+        processes: Vec<libc::pid_t>,
+    },
 }
 
 #[derive(Args)]
@@ -61,6 +74,9 @@ struct Options {
     /// The file of the results. Rows that it has are not measured again.
     #[arg(long)]
     results: PathBuf,
+    /// The commit of this program and of Holdfast. Rows of another commit are refused.
+    #[arg(long, default_value = "unknown")]
+    commit: String,
     /// The contenders to measure [default: all].
     #[arg(long, value_delimiter = ',')]
     contenders: Vec<Contender>,
@@ -82,9 +98,14 @@ fn main() -> ExitCode {
         Part::VerifyLedger { file, count } => {
             (serde_json::to_string(&ledger::verify(&file, count)).map(|it| println!("{it}"))).map_err(Into::into)
         }
-        Part::Record { directory, seconds } => {
-            ledger::measure_recordings(&directory, Duration::from_secs(seconds)).map(|it| println!("{it}"))
+        Part::Record {
+            directory,
+            seconds,
+            synced,
+        } => {
+            ledger::measure_recordings(&directory, Duration::from_secs(seconds), synced).map(|rate| println!("{rate}"))
         }
+        Part::Hang { processes } => hang::hang(&processes),
     };
     let Err(error) = outcome else { return ExitCode::SUCCESS };
     if signals::are_cleaning_up() {
@@ -98,6 +119,7 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> Result<()> {
     let mut results = Results::open(&options.results)?;
     results.refuse(|row| (row.slowdown != options.slowdown).then(|| format!("SLOWDOWN={}", row.slowdown)))?;
+    results.refuse(|row| (row.commit != options.commit).then(|| format!("commit {}", row.commit)))?;
     let work = tempfile::Builder::new()
         .prefix("holdfast-compare-")
         .tempdir_in("/var/tmp")?;
@@ -114,9 +136,21 @@ fn run(options: &Options) -> Result<()> {
         netns,
         image: None,
     };
-    for &contender in Contender::value_variants() {
-        if options.contenders.is_empty() || options.contenders.contains(&contender) {
-            bench.measure(contender, &mut results).context(contender.title())?;
+    let mut contenders = Contender::value_variants().to_vec();
+    contenders.retain(|contender| options.contenders.is_empty() || options.contenders.contains(contender));
+    for &contender in &contenders {
+        bench
+            .measure_faults(contender, &mut results)
+            .context(contender.title())?;
+    }
+    let rounds = if options.only.is_empty() { speed::ROUNDS } else { 0 };
+    for round in 0..rounds {
+        for &contender in &contenders {
+            if results.speeds(contender).len() <= round {
+                bench
+                    .measure_speed(contender, &mut results)
+                    .context(contender.title())?;
+            }
         }
     }
     print!("\n{}", report::tables(&results));
@@ -147,19 +181,20 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    /// Lists the rows that the results lack. `None` stands for the speed.
-    fn missing(&self, contender: Contender, results: &Results) -> Vec<Option<Fault>> {
+    /// Lists the faults that the results lack, once for each missing run.
+    fn missing_faults(&self, contender: Contender, results: &Results) -> Vec<Fault> {
         let only = &self.options.only;
-        let runs = |&fault: &Fault| {
+        let mut missing = Vec::new();
+        for &fault in Fault::value_variants() {
             let wanted = if only.is_empty() {
                 fault.runs()
             } else {
                 only.contains(&fault).into()
             };
-            (results.outcomes(contender, fault).len()..wanted as usize).map(move |_| Some(fault))
-        };
-        let speed = (only.is_empty() && results.speed(contender).is_none()).then_some(None);
-        Fault::value_variants().iter().flat_map(runs).chain(speed).collect()
+            let measured = results.outcomes(contender, fault).len();
+            missing.extend((measured..wanted as usize).map(|_| fault));
+        }
+        missing
     }
 
     fn new_site(&mut self, contender: Contender) -> Result<Site> {
@@ -172,35 +207,46 @@ impl Bench<'_> {
         Site::set_up(guests, contender, self.options.slowdown)
     }
 
-    /// A site is used again only if it has recovered without an operator, and the speed is measured on a new one.
-    fn measure(&mut self, contender: Contender, results: &mut Results) -> Result<()> {
+    fn measure_faults(&mut self, contender: Contender, results: &mut Results) -> Result<()> {
         let mut intact = None;
-        for fault in self.missing(contender, results) {
-            let site = intact
-                .take()
-                .filter(|_| fault.is_some())
-                .map_or_else(|| self.new_site(contender), Ok)?;
-            let setup = format!(
-                "{}, Linux {}",
-                contender.step(&site.guests, 0, "versions")?,
-                site.guests.run(0, "uname -r")?,
-            );
-            results.refuse(|row| (row.contender == contender && row.setup != setup).then(|| row.setup.clone()))?;
-            let measured = match fault {
-                Some(fault) => Measured::Fault(fault, play::play(&site, fault).context(fault.title())?),
-                None => Measured::Speed(speed::measure(&site).context("measuring the speed")?),
+        for fault in self.missing_faults(contender, results) {
+            let site = match intact.take() {
+                Some(site) => site,
+                None => self.new_site(contender)?,
             };
-            if let Measured::Fault(fault, outcome) = &measured {
-                print!("{}", report::line(contender, *fault, &[outcome]));
-                intact = outcome.operator.is_none().then_some(site);
-            }
-            results.add(Row {
-                contender,
-                setup,
-                slowdown: self.options.slowdown,
-                measured,
-            })?;
+            let setup = describe_setup(&site, results)?;
+            let outcome = play::play(&site, fault).context(fault.title())?;
+            print!("{}", report::line(contender, fault, &[&outcome]));
+            // A site is used again only if it has recovered without an operator.
+            intact = outcome.operator.is_none().then_some(site);
+            results.add(self.row(contender, setup, Measured::Fault(fault, outcome)))?;
         }
         Ok(())
     }
+
+    /// Measures one round on a new site, while no other contender's guests run.
+    fn measure_speed(&mut self, contender: Contender, results: &mut Results) -> Result<()> {
+        let site = self.new_site(contender)?;
+        let setup = describe_setup(&site, results)?;
+        let speed = speed::measure(&site).context("measuring the speed")?;
+        results.add(self.row(contender, setup, Measured::Speed(speed)))
+    }
+
+    fn row(&self, contender: Contender, setup: String, measured: Measured) -> Row {
+        Row {
+            contender,
+            commit: self.options.commit.clone(),
+            setup,
+            slowdown: self.options.slowdown,
+            measured,
+        }
+    }
+}
+
+/// Returns the versions of the site's programs. Fails if the contender's saved rows have others.
+fn describe_setup(site: &Site, results: &Results) -> Result<String> {
+    let versions = site.contender.step(&site.guests, 0, "versions")?;
+    let setup = format!("{versions}, Linux {}", site.guests.run(0, "uname -r")?);
+    results.refuse(|row| (row.contender == site.contender && row.setup != setup).then(|| row.setup.clone()))?;
+    Ok(setup)
 }

@@ -74,28 +74,51 @@ pub(crate) fn tables(results: &Results) -> String {
             }
         }
     }
-    let speeds =
-        Vec::from_iter((Contender::value_variants().iter()).filter_map(|it| Some((it.title(), results.speed(*it)?))));
-    if !speeds.is_empty() {
-        let titles = Vec::from_iter(speeds.iter().map(|it| it.0)).join(" | ");
-        text += &format!(
-            "\n| Replicated / local | {titles} |\n{}|\n",
-            "|---".repeat(1 + speeds.len())
-        );
-        for (name, title) in WORKLOADS {
-            let cells = speeds.iter().map(|(_, speed)| {
-                let (own, local) = (speed.replicated[name], speed.local[name]);
-                let digits = usize::from(local < 100.0);
-                format!("{own:.digits$} / {local:.digits$} = {:.2} ×", own / local)
-            });
-            text += &format!("| {title} | {} |\n", Vec::from_iter(cells).join(" | "));
-        }
-    }
+    text += &speed_table(results);
     let setups = BTreeSet::from_iter(results.rows.iter().map(|it| {
         let factor = it.contender.factor(it.slowdown);
-        format!("{}: {}, timers × {factor}\n", it.contender.title(), it.setup)
+        let (title, setup, commit) = (it.contender.title(), &it.setup, &it.commit);
+        format!("{title}: {setup}, timers × {factor}, commit {commit}\n")
     }));
     text + "\n" + &String::from_iter(setups)
+}
+
+/// Returns the table of the speeds, in which a cell lists every round. It is empty if none was measured.
+fn speed_table(results: &Results) -> String {
+    let mut contenders = Contender::value_variants().to_vec();
+    contenders.retain(|contender| !results.speeds(*contender).is_empty());
+    if contenders.is_empty() {
+        return String::new();
+    }
+    let titles: Vec<_> = contenders.iter().map(|contender| contender.title()).collect();
+    let mut text = format!(
+        "\n| Workload | {} |\n{}|\n",
+        titles.join(" | "),
+        "|---".repeat(1 + titles.len())
+    );
+    for (name, title) in WORKLOADS {
+        text += &format!("| {title} |");
+        for &contender in &contenders {
+            let figures = results
+                .speeds(contender)
+                .into_iter()
+                .filter_map(|speed| speed.get(name));
+            let figures: Vec<_> = figures.map(|figure| round(*figure)).collect();
+            let cell = if figures.is_empty() {
+                "-".to_owned()
+            } else {
+                figures.join(", ")
+            };
+            text += &format!(" {cell} |");
+        }
+        text += "\n";
+    }
+    text
+}
+
+fn round(figure: f64) -> String {
+    let decimals = usize::from(figure < 20.0);
+    format!("{figure:.decimals$}")
 }
 
 /// Returns the longest wait for a new call. `None` means that a run had no answer.
@@ -106,7 +129,7 @@ fn longest_wait(runs: &[&Outcome]) -> Option<f64> {
 
 pub(crate) fn chart(results: &Results) -> Result<String> {
     let (faults, mut svg) = (Fault::value_variants(), String::new());
-    let root = SVGBackend::with_string(&mut svg, (820, 640)).into_drawing_area();
+    let root = SVGBackend::with_string(&mut svg, (820, 780)).into_drawing_area();
     root.fill(&WHITE)?;
     let waits = results.rows.iter().filter_map(|row| match &row.measured {
         Measured::Fault(_, outcome) => outcome.new_call_s,
@@ -174,15 +197,24 @@ mod tests {
             assert_eq!(outcome.is_harmless(), lost == 0);
             let row = Row {
                 contender: Contender::Tuned,
+                commit: String::new(),
                 setup: String::new(),
                 slowdown: 1,
                 measured: Measured::Fault(Fault::CutLink, outcome),
             };
+            let speed = Row {
+                measured: Measured::Speed([("commits-1".to_owned(), 15.0 + lost as f64)].into()),
+                ..row.clone()
+            };
             Results::open(&file).unwrap().add(row).unwrap();
+            Results::open(&file).unwrap().add(speed).unwrap();
         }
         let results = Results::open(&file).unwrap();
         let expected = "| Cut link | DRBD, tuned | 4.0, never, 2.0 | 5 | 1.0 | 0 | 0, 7, 0 | 0 | - |";
         assert!(tables(&results).contains(expected), "{}", tables(&results));
+        assert!(
+            tables(&results).contains("1 client | 15.0, 22, 15.0 |\n| PostgreSQL's commits per s, 8 clients | - |")
+        );
         assert!(chart(&results).unwrap().contains("DRBD, tuned: never"));
     }
 }

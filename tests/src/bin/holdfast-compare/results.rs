@@ -22,6 +22,8 @@ pub(crate) enum Measured {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Row {
     pub contender: Contender,
+    /// The commit of the harness and of Holdfast.
+    pub commit: String,
     /// The versions of the contender and the kernel.
     pub setup: String,
     /// The run's factor for the timers of Holdfast and the tuned rival.
@@ -82,10 +84,12 @@ impl Results {
         }))
     }
 
-    pub(crate) fn speed(&self, contender: Contender) -> Option<&Speed> {
-        self.of(contender).find_map(|it| match it {
+    /// Returns the contender's figures from each round.
+    pub(crate) fn speeds(&self, contender: Contender) -> Vec<&Speed> {
+        let speeds = self.of(contender).filter_map(|measured| match measured {
             Measured::Speed(speed) => Some(speed),
             Measured::Fault(..) => None,
-        })
+        });
+        speeds.collect()
     }
 }

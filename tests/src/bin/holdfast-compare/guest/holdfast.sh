@@ -54,6 +54,11 @@ is-redundant)
     ;;
 forget-failures) holdfast clear ;;
 move) holdfast switchover "$2" ;;
+write-behind)
+    sed --in-place 's/^\[recordings\]$/&\nwrite_behind = true/' /etc/holdfast/holdfast.toml
+    grep --quiet '^write_behind = true' /etc/holdfast/holdfast.toml
+    holdfast config apply
+    ;;
 volume) echo /var/lib/holdfast ;;
 describe) holdfast status --verbose ;;
 versions) echo "$(holdfast --version), build $(cat /usr/bin/{holdfast,vip-agent} | sha256sum | cut --characters=-8)" ;;

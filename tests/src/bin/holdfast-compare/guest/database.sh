@@ -1,6 +1,6 @@
 #!/bin/bash
-# Measures the work of a PBX below a directory, and prints a line for each workload: its name and its figure.
-# Usage: speed.sh DIRECTORY
+# Measures PostgreSQL below a directory, and prints a line for each workload: its name and its figure.
+# Usage: database.sh DIRECTORY
 set -euo pipefail
 data=$1/postgresql/speed
 grown=/mnt/grown
@@ -10,25 +10,20 @@ export PGHOST=/tmp PGDATABASE=postgres
 cd /
 
 as_postgres() { setpriv --reuid=postgres --regid=postgres --clear-groups "$bin/$1" "${@:2}"; }
+# The settings are those of the Kamailio profile.
 control() {
     as_postgres pg_ctl --silent --timeout 600 --log /tmp/speed.log \
-        --options '-c listen_addresses= -c recovery_init_sync_method=syncfs -k /tmp' --pgdata "$@"
+        --options '-c listen_addresses= -c recovery_init_sync_method=syncfs -c max_wal_size=64MB -k /tmp' --pgdata "$@"
 }
 
-# The local disk is measured with the kernel's defaults, whatever the contender has tuned.
-sysctl --quiet --write vm.dirty_expire_centisecs=3000 vm.dirty_writeback_centisecs=500 fs.xfs.xfssyncd_centisecs=3000
-[[ $1 == /mnt || ! -e /etc/sysctl.d/drbd.conf ]] || sysctl --quiet --load /etc/sysctl.d/drbd.conf
-
-# The third disk is the local one. The database is created there once, and copied to each place.
-if ! mountpoint --quiet /mnt; then
-    mkfs.xfs -q /dev/ubdc
-    mount /dev/ubdc /mnt
-    install --directory --owner postgres --mode 700 "$grown"
-    as_postgres initdb --no-sync --no-locale --auth trust --pgdata "$grown" >/dev/null
-    control "$grown" start
-    as_postgres pgbench --quiet --initialize --init-steps dtGvp --scale 20 2>/dev/null
-    control "$grown" stop
-fi
+# The database is created on the third disk, which is local and therefore faster, and then copied.
+mkfs.xfs -q /dev/ubdc
+mount /dev/ubdc /mnt
+install --directory --owner postgres --mode 700 "$grown"
+as_postgres initdb --no-sync --no-locale --auth trust --pgdata "$grown" >/dev/null
+control "$grown" start
+as_postgres pgbench --quiet --initialize --init-steps dtGvp --scale 20 2>/dev/null
+control "$grown" stop
 install --directory --owner postgres "$1/postgresql"
 cp --archive --reflink=never "$grown" "$data"
 sync --file-system "$data"
@@ -49,5 +44,3 @@ control "$data" start
 as_postgres psql --quiet --command 'INSERT INTO pgbench_history DEFAULT VALUES'
 awk "BEGIN { print \"start\", $EPOCHREALTIME - $began }"
 control "$data" stop
-
-echo "recordings $(/opt/compare/holdfast-compare record "$1/recordings/speed" "$seconds")"
