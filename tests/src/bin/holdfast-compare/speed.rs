@@ -25,7 +25,7 @@ pub(crate) const WORKLOADS: [(&str, &str); 6] = [
     (RECORDINGS_SYNCED, "Writes to recordings per s, each on two disks"),
     (
         RECORDINGS_CACHED,
-        "Writes to recordings per s, each in one node's memory",
+        "Writes to recordings per s, cached and synced at the end",
     ),
     (
         RECORDINGS_RECEIVED,
