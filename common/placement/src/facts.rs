@@ -1,4 +1,7 @@
 //! The input of `place`. Nodes exchange it and events keep it as JSON, so fields are only ever added, with a default.
+//!
+//! "The role" is the active role: the node that has it, the *holder*, mounts the file system and runs the PBX. A
+//! *finding* is one fault or drawback of a node, and a node's *grade* is that of its worst finding.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +21,7 @@ impl Node {
         self.0.into()
     }
 
+    /// Returns the other two nodes, in the order of the configuration.
     #[doc(hidden)]
     pub fn others(self) -> [Self; 2] {
         let [one, other] = [1, 2].map(|step| Self((self.0 + step) % 3));
@@ -45,6 +49,7 @@ impl From<Node> for u64 {
     }
 }
 
+/// Everything that one decision depends on. All times are ages or durations, so the decision needs no clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
     pub nodes: [NodeFacts; 3],
@@ -61,16 +66,19 @@ pub struct Facts {
     pub cut_links: Vec<[Node; 2]>,
 }
 
+/// What is known about one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
+    /// The configured priority. Among nodes with equal grades, the higher priority is preferred.
     pub priority: u32,
     /// Each finding, with how many milliseconds it has lasted.
     pub findings: BTreeMap<Finding, u64>,
     /// Each grade that the node has had before, with how many milliseconds ago that ended.
     pub earlier_grades: BTreeMap<Grade, u64>,
-    /// True if it may have just died: an election has replaced it as the leader, or it does not follow the new one yet.
+    /// True if the node may have just died: an election has replaced it as the leader, or it does not follow the new
+    /// leader yet.
     pub is_suspect: bool,
-    /// The end of its log. Of two equal standbys, the more up-to-date one takes over.
+    /// The index of the last entry in the node's log. Of two equal standbys, the more up-to-date one takes over.
     pub last_index: u64,
     /// What an unreachable node reports about itself, if the third node still has contact with it.
     #[serde(default)]
@@ -84,7 +92,7 @@ pub enum Role {
     Active(Node),
     /// The node keeps its PBX, but has no lease or cannot write.
     Suspended(Node),
-    /// This leader has been without the role for so long.
+    /// Raft has elected `leader`, but no node is active. That has been so for `for_ms` milliseconds.
     Vacant {
         leader: Node,
         claim: Claim,
@@ -93,19 +101,24 @@ pub enum Role {
     NoLeader,
 }
 
-/// What a leader without the role does if another node is as good.
+/// How strong the claim of a leader to the vacant role is, which decides when it yields the role to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Claim {
-    /// It has just won an election, and yields to a higher priority.
+    /// The leader has just won an election. It yields to a better grade, and among equal grades to a higher priority.
     Elected,
-    /// It has served in this term, or has yielded without success, so it yields only to a better grade.
+    /// The leader has served in this term, or has yielded without success, so it yields only to a better grade.
     Retained,
-    /// The previous leader has decided for it. It does not decide again, or two leaders could overrule each other.
+    /// The previous leader has chosen this one as its successor. The new leader does not decide again, because two
+    /// leaders could otherwise overrule each other.
     Chosen,
 }
 
-/// What the operator wants. An order's number is its revision in the register, so a later order has a higher one.
+/// The operator's orders that affect placement.
+///
+/// The nodes share orders through the register, a small key-value store outside the replicated log. `drain`, `stop` and
+/// `maintenance` hold the order's revision in the register while the order is in force. A later order has a higher
+/// revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orders {
     pub switchover: Option<Switchover>,
@@ -113,12 +126,13 @@ pub struct Orders {
     pub drain: Option<u64>,
     pub stop: Option<u64>,
     pub maintenance: Option<u64>,
+    /// True while a restore from a backup is unfinished.
     pub is_restoring: bool,
     /// Somebody has stopped a critical unit or service through systemd or Docker, or its upgrade is unfinished. That
     /// outlasts a failover.
     #[serde(default)]
     pub is_stopped_by_hand: bool,
-    /// A procedure keeps the PBX down and makes progress.
+    /// True while a procedure, such as a restore, keeps the PBX down and makes progress.
     #[doc(hidden)]
     #[serde(default)]
     pub is_held_by_procedure: bool,
@@ -128,40 +142,43 @@ pub struct Orders {
     pub failback_after_ms: Option<u64>,
 }
 
+/// A request to hand the role over gracefully.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Switchover {
-    /// `None` means the best standby.
+    /// The node that should take over. `None` means the best standby.
     pub to: Option<Node>,
     /// True for `--force`, and for the shutdown of the active node.
     pub force: bool,
 }
 
-/// What keeps the role where it is.
+/// A reason to keep the role on the active node despite a fault. Only a finding with `Rule::EndsPin` overrides it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pin {
     Restore,
     Stop,
     Maintenance,
-    /// The active node has the finding `LeftAlone`.
+    /// Somebody has stopped the PBX, or is restarting or upgrading it, so the active node has the finding `LeftAlone`.
     Intervention,
 }
 
-/// Recent moves, each with how many milliseconds ago it was. A past failure is the finding `FailedBefore`.
+/// The recent moves of the role, which limit how often it moves again. A node's past failure is not recorded here, but
+/// as its finding `FailedBefore`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
-    /// The finding for which the role came to its present node.
+    /// The finding that caused the move to the present node, and how many milliseconds ago that move was.
     pub last_move: Option<(Finding, u64)>,
-    /// The last failback that the active node has begun.
+    /// How many milliseconds ago the active node last began a failback.
     pub last_failback: Option<u64>,
 }
 
-/// What replication has to say against an automatic move.
+/// The replicator's reasons to prevent or delay an automatic move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vetoes {
     /// The active node's findings that a move would not cure, because each write needs the disks of two nodes.
     pub incurable: Findings,
-    /// A switchover has just failed, or could not finish now. The next may begin in this many milliseconds.
+    /// The milliseconds until the next switchover may begin. This is above 0 if one has just failed, or could not
+    /// finish now.
     pub retry_in_ms: u64,
 }
 
@@ -170,6 +187,7 @@ impl Facts {
         &self.nodes[node.index()]
     }
 
+    /// Returns the node that has the role, even if it is suspended.
     pub fn holder(&self) -> Option<Node> {
         match self.role {
             Role::Active(node) | Role::Suspended(node) => Some(node),
@@ -177,6 +195,7 @@ impl Facts {
         }
     }
 
+    /// Returns the holder of the role, or the leader that has not taken the role yet.
     #[doc(hidden)]
     pub fn leader(&self) -> Option<Node> {
         match self.role {
@@ -185,11 +204,13 @@ impl Facts {
         }
     }
 
+    /// Returns true unless replication between the two nodes is known to fail.
     #[doc(hidden)]
     pub fn are_linked(&self, one: Node, other: Node) -> bool {
         !self.cut_links.contains(&[one, other]) && !self.cut_links.contains(&[other, one])
     }
 
+    /// Returns what keeps the role on the active node: an order, or else an intervention by hand.
     pub fn pin(&self) -> Option<Pin> {
         let is_left_alone = |node: Node| self.node(node).findings.contains_key(&Finding::LeftAlone);
         let intervention = self.holder().is_some_and(is_left_alone).then_some(Pin::Intervention);
@@ -208,7 +229,8 @@ impl Facts {
 }
 
 impl NodeFacts {
-    /// Returns for how many milliseconds a node that is now better than this grade has been so.
+    /// Returns for how many milliseconds the node has been better than `grade`, or `u64::MAX` if no earlier grade was
+    /// that bad. The caller must have checked that the node is better now.
     pub(crate) fn better_for_ms(&self, grade: Grade) -> u64 {
         let since = self.earlier_grades.range(grade..).map(|(_, ago_ms)| *ago_ms);
         since.min().unwrap_or(u64::MAX)
@@ -216,6 +238,8 @@ impl NodeFacts {
 }
 
 impl Orders {
+    /// Returns the order that keeps the role on the active node. A restore takes precedence over a stop, and a stop
+    /// over maintenance.
     pub fn pin(&self) -> Option<Pin> {
         let restore = self.is_restoring.then_some(Pin::Restore);
         restore

@@ -1,25 +1,28 @@
-//! What Holdfast does with the PBX. `place` reports this, and vip-agent follows it.
+//! Derives from the operator's orders whether the PBX should run. `place` reports this intent, and vip-agent follows
+//! it.
 
 use serde::Serialize;
 
 use crate::facts::Orders;
 
-/// What Holdfast does with the PBX on the node that has the role. JSON has only the first three names.
+/// What Holdfast does with the PBX on the active node. JSON has only the names of the first three variants, and the
+/// others are serialized as one of those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Intent {
+    /// Holdfast starts the PBX and supervises it.
     Run,
-    /// It stops whatever runs.
+    /// Holdfast stops whatever part of the PBX runs.
     Stopped,
-    /// It neither restarts nor stops anything. A node that takes over starts the PBX once.
+    /// Holdfast neither restarts nor stops anything. A node that takes over starts the PBX once.
     Untouched,
-    /// It stops the PBX once and starts nothing, so that the vendor's scripts can start it during maintenance.
+    /// Holdfast stops the PBX once and starts nothing, so that the vendor's scripts can start it during maintenance.
     #[serde(rename = "stopped")]
     StoppedOnce,
-    /// It runs the PBX, except for a critical part that somebody has stopped or whose upgrade is unfinished.
+    /// Holdfast runs the PBX, except for a critical part that somebody has stopped or whose upgrade is unfinished.
     #[serde(rename = "stopped")]
     StoppedByHand,
-    /// It runs the PBX, except for a critical part that somebody is restarting or updating. A failover ends this.
+    /// Holdfast runs the PBX, except for a critical part that somebody is restarting or updating. A failover ends this.
     #[serde(rename = "untouched")]
     LeftAlone,
 }
@@ -36,8 +39,8 @@ impl Intent {
         matches!(self, Self::Untouched | Self::StoppedOnce)
     }
 
-    /// Every release sends the intent to vip-agent as the two flags above. The agent itself knows which parts somebody
-    /// has stopped, so it treats `StoppedByHand` and `LeftAlone` as `Run`.
+    /// Rebuilds the intent from the two flags in which every release sends it to vip-agent. The agent itself knows
+    /// which parts somebody has stopped, so it receives `StoppedByHand` and `LeftAlone` as `Run`.
     pub fn from_flags(forbids_starts: bool, suspends_supervision: bool) -> Self {
         match (forbids_starts, suspends_supervision) {
             (true, true) => Self::StoppedOnce,
@@ -49,6 +52,7 @@ impl Intent {
 }
 
 impl Orders {
+    /// Returns what these orders mean for the PBX. Only `place` returns `LeftAlone`, which depends on a finding.
     #[doc(hidden)]
     pub fn intent(&self) -> Intent {
         match (self.stop, self.maintenance) {

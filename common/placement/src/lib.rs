@@ -1,7 +1,11 @@
-//! Decides where the PBX runs. [`place`] is the only function that does, and it has no clock and no I/O.
+//! Decides on which of the three nodes the PBX runs. [`place`] is the only function that does, and it has no clock and
+//! no I/O.
 //!
-//! Read `holdfast_catalog::rows` for the findings that grade a node, `facts` for the input, and `place` for the precedence
-//! of the rules. `docs/placement.md` tells an operator the same.
+//! Read the modules in this order:
+//!
+//! 1. `holdfast_catalog::rows` lists the findings, which are the faults and drawbacks that give a node its grade.
+//! 2. `facts` is the input: the findings of all nodes, who is active, and the operator's orders.
+//! 3. `place` has the rules in the order of their precedence. `docs/placement.md` explains them to an operator.
 //!
 //! Raft, the lease and fencing may veto any decision, so a mistake here costs availability but never data.
 

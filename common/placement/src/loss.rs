@@ -1,4 +1,4 @@
-//! Turns the facts of a cluster into those after the loss of a node.
+//! Predicts the facts after the loss of a node, so that `place` can answer "what if this node died now?".
 
 use holdfast_catalog::Rule;
 
@@ -17,15 +17,20 @@ impl Facts {
             .entry(Finding::Unreachable)
             .or_insert(0);
         facts.cut_links.extend(survivors.map(|other| [lost, other]));
+        // The loss of a standby causes no election, so nothing else changes.
         if self.leader() != Some(lost) {
             return facts;
         }
+        // The vetoes, the drain and the switchover concern the lost leader, so they end with it.
         (facts.role, facts.vetoes, facts.is_alone) = (Role::NoLeader, Vetoes::default(), false);
         (facts.orders.drain, facts.orders.switchover) = (None, None);
+        // Survivors that cannot reach each other elect no leader, so their findings stay.
         if !facts.are_linked(survivors[0], survivors[1]) {
             return facts;
         }
-        // A standby that had no contact with the old leader has some with the new one, but must catch up first.
+        // A standby that had no contact with the old leader will have contact with the new one, but must catch up
+        // first. An unreachable standby counts only if the third node has relayed its findings; otherwise it may be
+        // dead.
         for node in survivors {
             let node = &mut facts.nodes[node.index()];
             let is_known = node.relayed.is_some() || !node.findings.contains_key(&Finding::Unreachable);

@@ -1,14 +1,21 @@
-//! The rules, in the order of their precedence. The first that applies decides.
+//! Decides whether the active role, and with it the PBX, stays where it is or goes to another node.
 //!
-//! 1. An active node without a quorum holds its PBX. If no node has the role, the best one above `Unable` starts.
+//! These are the rules, in the order of their precedence. The first that applies decides.
+//!
+//! 1. An active node without a quorum holds (freezes) its PBX. If no node has the role, the best node whose grade is
+//!    better than `Unable` takes it.
 //! 2. A switchover, a shutdown or a drain is obeyed, or refused with a reason. Unless it is forced, it waits for a
 //!    procedure that keeps the PBX down.
-//! 3. A restore, a stop, maintenance or an intervention by hand keeps the role in place while the node has its mount and
-//!    its agent.
+//! 3. A restore, a stop, maintenance or an intervention by hand *pins* the role: it stays in place while the node has
+//!    its mount and its agent.
 //! 4. A strictly better node takes over when a finding has outlasted its patience.
 //! 5. A command with `--when-idle` has its turn when there are no calls.
-//! 6. Failback runs when there are no calls.
+//! 6. A failback to a node with a higher priority runs when there are no calls.
 //! 7. The PBX stays.
+//!
+//! A *finding* is one fault or drawback of a node. Its *patience* is how long it must last on the active node before it
+//! moves the role. A node's *grade* is that of its worst finding. Grades are ordered best first, so `a < b` means that
+//! `a` is better. The *holder* is the node that has the role.
 
 use std::cmp::Reverse;
 
@@ -18,36 +25,43 @@ use serde::Serialize;
 use crate::facts::{Claim, Facts, Node, Pin, Role, Switchover};
 use crate::{Finding, Grade, Intent};
 
-/// A node that has failed waits this long for a better one. A restarted daemon or agent is ready again by then.
+/// A node with the grade `Failed` or `Broken` waits this long for a better node before it takes a vacant role. A
+/// restarted daemon or agent is ready again by then.
 pub(crate) const LAST_RESORT_AFTER_MS: u64 = 5000;
-/// A node with a drawback waits this long for a better one that has just started or has not answered the new leader yet.
+/// A node with a lesser drawback waits this long for a better node that has just started or has not answered the new
+/// leader yet.
 pub(crate) const ARRIVAL_MS: u64 = 1000;
-/// A standby that became better only after the fault began must stay so for this long. The ports of a restarted switch
-/// return one by one.
+/// A standby that became better only after the active node's fault began must stay better for this long. The ports of a
+/// restarted network switch return one by one, so the active node's port may be about to return too.
 pub(crate) const STEADY_MS: u64 = 5000;
-/// After a move for a fault that follows the role, one of its kind causes no move for this long.
+/// Some faults, such as a slow disk, may appear on whichever node is active (`Finding::follows_role`). After a move for
+/// such a fault, another one of the same grade causes no move for this long.
 pub(crate) const SETTLE_MS: u64 = 300_000;
-/// A preferred node that keeps failing must not cause one outage after another.
+/// The minimum time between two failbacks. A preferred node that keeps failing must not cause one outage after another.
 pub(crate) const FAILBACK_AGAIN_MS: u64 = 24 * 3_600_000;
 /// The patience for `Finding::BelowFloor` while there are no calls.
 const IDLE_FLOOR_MS: u64 = 1000;
 
+/// The result of [`place`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Decision {
     pub action: Action,
     pub reason: Reason,
+    /// Whether the PBX should run on the node that has the role.
     pub pbx: Intent,
+    /// The grade of each node, by `Node::index`.
     pub grades: [Grade; 3],
-    /// The nodes to which the role would go. If there are two, the timing decides. For the successors of an active node
-    /// that dies, decide on `Facts::without` it.
+    /// The nodes to which the role would go. If there are two, the timing decides between them. To find the successors
+    /// of an active node that dies, call `place` on the result of `Facts::without`.
     pub successors: Vec<Node>,
 }
 
+/// What happens to the role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Action {
     Stay,
-    /// The role goes to this node after so long, unless something changes.
+    /// The role goes to this node in `for_ms` milliseconds, unless the facts change.
     Wait {
         to: Node,
         for_ms: u64,
@@ -62,15 +76,20 @@ pub enum Action {
     },
     /// The PBX is kept where it is until that node can write again, or another one is elected.
     Hold,
+    /// No node can take the role.
     Nowhere,
 }
 
+/// Why [`place`] has chosen its action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", content = "detail", rename_all = "kebab-case")]
 pub enum Reason {
     NoQuorum,
+    /// A quorum is reachable, but the holder has no lease or cannot write.
     Suspended,
+    /// The role is vacant, and goes to the best node.
     BestNode,
+    /// The role is vacant, and goes to the node that the previous leader has chosen.
     Chosen,
     NoNodeIsAble,
     Switchover,
@@ -82,25 +101,30 @@ pub enum Reason {
     /// A switchover or a drain waits for a procedure that keeps the PBX down, such as a restore.
     #[doc(hidden)]
     AwaitsProcedure,
-    /// No order moves the role to this target.
+    /// Not even `--force` moves the role to this target.
     Refused(Node),
     Drained,
     /// The active node is drained, but every standby is worse.
     DrainWaits,
     Pinned(Pin),
+    /// The role moves because the active node has this finding, and a standby is better.
     Fault(Finding),
+    /// The active node has this finding, but no standby is better.
     NoBetterNode(Finding),
-    /// A standby is better, but writes would be no better without the third node.
+    /// A standby is better, but a move would not cure this finding. Each write needs two disks, and the third node's
+    /// disk cannot replace that of the active node.
     Incurable(Finding),
+    /// A command with `--when-idle` waits for the calls to end.
     WaitingOrder,
     Failback,
-    /// A failback needs to know that there are no calls.
+    /// A preferred node is ready, but there are calls or their number is unknown.
     FailbackWaits,
     Healthy,
 }
 
 type Outcome = (Action, Reason);
 
+/// Decides where the PBX runs, and returns the reason too.
 pub fn place(facts: &Facts) -> Decision {
     let rules = Rules {
         facts,
@@ -125,6 +149,7 @@ pub fn place(facts: &Facts) -> Decision {
     }
 }
 
+/// Applies the rules to one set of facts.
 struct Rules<'a> {
     facts: &'a Facts,
     grades: [Grade; 3],
@@ -135,8 +160,11 @@ impl Rules<'_> {
         self.grades[node.index()]
     }
 
-    /// Returns the grade that an order's target must match. A fault within its patience may be over in a moment, and must
-    /// not let the order move a working PBX to a worse node.
+    /// Returns the grade that the target of a switchover or a drain must at least have.
+    ///
+    /// This is the holder's grade without the faults that are still within their patience. Such a fault may be over in
+    /// a moment, and must not let the order move a working PBX to a worse node. A finding of the grade `Strained`
+    /// counts at once.
     fn lasting_grade(&self, holder: Node) -> Grade {
         let lasts = |(finding, age_ms): &(&Finding, &u64)| {
             finding
@@ -150,13 +178,14 @@ impl Rules<'_> {
             .unwrap_or(Grade::Ready)
     }
 
+    /// Returns the key by which nodes are compared: the grade, then whether the node may have died, then the priority.
     /// A lower rank is better.
     fn rank(&self, node: Node) -> (Grade, bool, Reverse<u32>) {
         let facts = self.facts.node(node);
         (self.grade(node), facts.is_suspect, Reverse(facts.priority))
     }
 
-    /// Returns the nodes without the role, best first.
+    /// Returns the nodes without the role, best first. Among equal ranks, the node with the longer log comes first.
     fn standbys(&self) -> impl Iterator<Item = Node> {
         let mut nodes = Node::ALL;
         nodes.sort_by_key(|node| (self.rank(*node), Reverse((self.facts.node(*node).last_index, *node))));
@@ -168,12 +197,14 @@ impl Rules<'_> {
         self.standbys().filter(|node| self.grade(*node) < Grade::Unable)
     }
 
+    /// Returns the candidates that share the best rank, for `Decision::successors`.
     fn successors(&self) -> Vec<Node> {
         let best = self.candidates().next().map(|node| self.rank(node));
         let is_best = |node: Node| Some(node) != self.facts.holder() && Some(self.rank(node)) == best;
         match self.facts.role {
             Role::NoLeader if !self.can_elect() => Vec::new(),
-            // Another node may or may not have caught up by the time that the winner decides.
+            // A node that is still starting or catching up may be ready by the time that the winner of the election
+            // decides, so it is a possible successor too.
             Role::NoLeader => Vec::from_iter(
                 Node::ALL
                     .into_iter()
@@ -183,6 +214,8 @@ impl Rules<'_> {
         }
     }
 
+    /// Returns true if the node could take the role, and no other would be better, once all nodes have started and
+    /// caught up.
     fn is_best_on_arrival(&self, node: Node) -> bool {
         let rank = |node: Node| (self.grade_on_arrival(node), Reverse(self.facts.node(node).priority));
         rank(node).0 < Grade::Unable && Node::ALL.into_iter().all(|other| rank(node) <= rank(other))
@@ -196,12 +229,14 @@ impl Rules<'_> {
         self.facts.is_alone || Node::ALL.map(Node::others).into_iter().any(is_quorum)
     }
 
+    /// Returns true if two nodes are reachable, or if one node is its own quorum.
     fn has_quorum(&self) -> bool {
         let is_present = |node: &&Node| !self.facts.node(**node).findings.contains_key(&Finding::Unreachable);
         self.facts.is_alone || Node::ALL.iter().filter(is_present).count() >= 2
     }
 
-    /// Rule 1 before an election: whoever wins it will decide for this node, or for an equal one.
+    /// Applies rule 1 while there is no leader. The result is a prediction: whichever node wins the election will
+    /// choose the node that is returned here, or an equal one.
     fn elect(&self) -> Outcome {
         let arriving = || Node::ALL.into_iter().find(|node| self.is_best_on_arrival(*node));
         match (self.candidates().next(), arriving()) {
@@ -211,21 +246,24 @@ impl Rules<'_> {
         }
     }
 
-    /// Rule 1 for a leader without the role.
+    /// Applies rule 1 for a leader while no node has the role.
     fn start(&self, leader: Node, claim: Claim, vacant_ms: u64) -> Outcome {
         let Some(best) = self.candidates().next() else {
             return (Action::Nowhere, Reason::NoNodeIsAble);
         };
         let patience_left_ms = LAST_RESORT_AFTER_MS.saturating_sub(vacant_ms);
-        // A chosen node that has still not started, for want of a lease, is graded like the others.
+        // The previous leader's choice stands, so that two leaders do not overrule each other. A chosen node that has
+        // still not started after this time, because it gets no lease, is graded like the others.
         if claim == Claim::Chosen && self.grade(leader) < Grade::Unable && patience_left_ms > 0 {
             return (Action::Start { on: leader }, Reason::Chosen);
         }
+        // Choose the node. Only a newly elected leader yields to an equal grade with a better rank; see `Claim`.
         let yields = match claim {
             Claim::Elected => self.rank(best) < self.rank(leader),
             Claim::Retained | Claim::Chosen => self.grade(best) < self.grade(leader),
         };
         let on = if yields { best } else { leader };
+        // Choose the time. A node with a fault waits for a better one, which may be available soon.
         let for_ms = if self.grade(on) >= Grade::Failed {
             patience_left_ms
         } else if Node::ALL
@@ -247,7 +285,10 @@ impl Rules<'_> {
         self.facts.findings(node).except(Rule::Arriving).grade()
     }
 
-    /// Rule 1 for a suspended node. If it keeps the leadership but not the lease, no election would ever replace it.
+    /// Applies rule 1 for a suspended node, which normally holds its PBX.
+    ///
+    /// The exception is a node that keeps the leadership but cannot keep the lease (`LateAnswers`). No election would
+    /// ever replace it, so it must hand over.
     fn hold(&self, holder: Node) -> Outcome {
         match self.cure(holder, |finding| finding == Finding::LateAnswers) {
             Some(outcome @ (Action::Move { .. }, _)) => outcome,
@@ -256,9 +297,10 @@ impl Rules<'_> {
         }
     }
 
-    /// Rules 2 to 7.
+    /// Applies rules 2 to 7 for a node that is active.
     fn keep_or_move(&self, holder: Node) -> Outcome {
         let orders = &self.facts.orders;
+        // A switchover comes first, because it overrides every pin and fault, and its caller needs an answer.
         if let Some(switchover) = orders.switchover {
             return self.switch_over(holder, switchover);
         }
@@ -266,7 +308,8 @@ impl Rules<'_> {
             return (Action::Hold, Reason::NoQuorum);
         }
         let pin = self.facts.pin();
-        // A drain that has found no standby does not undo a later order.
+        // The drain counts only if it is newer than any stop or maintenance. A drain that is still waiting for a
+        // standby must not undo a later order. The values are revisions, and `None` is less than every revision.
         let is_drained = orders.drain > orders.stop.max(orders.maintenance);
         let as_good = self
             .candidates()
@@ -274,10 +317,14 @@ impl Rules<'_> {
         let drain = as_good
             .filter(|_| is_drained && !orders.is_held_by_procedure)
             .map(|to| self.after(0, to, Reason::Drained));
+        // Rules 3 and 4: while the role is pinned, only a finding that ends the pin can move it.
         let cure = self.cure(holder, |finding| pin.is_none() || finding.ends_pin());
+        // Take the move that is due first. The drain wins a tie.
         if let Some(outcome) = [drain, cure].into_iter().flatten().min_by_key(delay_ms) {
             return outcome;
         }
+        // Neither a drain nor a fault moves the role. Report the reason with the highest precedence. A failback is
+        // considered only if there is no such reason.
         let findings = self.facts.findings(holder);
         let is_veto = |finding: &Finding| self.facts.vetoes.incurable.contains(*finding);
         let has_better = |finding: &Finding| self.candidates().any(|to| self.grade(to) < finding.grade());
@@ -296,11 +343,13 @@ impl Rules<'_> {
         (Action::Stay, reason)
     }
 
-    /// Rule 2. A refusal names the target, so that the caller can report its findings.
+    /// Applies rule 2 to a switchover or a shutdown. A refusal names the target, so that the caller can report its
+    /// findings.
     fn switch_over(&self, holder: Node, Switchover { to, force }: Switchover) -> Outcome {
         let Some(to) = to.filter(|to| *to != holder).or_else(|| self.standbys().next()) else {
             return (Action::Stay, Reason::NoNodeIsAble);
         };
+        // Check first what not even `--force` overrides, then what it does override: a procedure and a worse grade.
         if self.facts.findings(to).iter().any(Finding::refuses_force) {
             (Action::Stay, Reason::Refused(to))
         } else if !force && self.facts.orders.is_held_by_procedure {
@@ -321,11 +370,13 @@ impl Rules<'_> {
         findings.contains(Finding::Updating) && findings.except(Rule::OfUpdate).grade() <= self.lasting_grade(holder)
     }
 
-    /// Rule 4. Returns the earliest move that would cure one of the findings for which `counts` is true.
+    /// Applies rule 4. Returns the earliest move that would cure one of the holder's findings for which `counts` is
+    /// true. Among equally early moves, the one to the best candidate is returned.
     fn cure(&self, holder: Node, counts: impl Fn(Finding) -> bool) -> Option<Outcome> {
         let mut moves = Vec::new();
         for to in self.candidates() {
-            // The worst finding comes first, so that it is the one that is reported.
+            // Findings are numbered roughly by their grade, so the reverse order tries the worse ones first. Among
+            // equally early moves, the first finding is the one that is reported.
             for (finding, age_ms) in self.facts.node(holder).findings.iter().rev() {
                 let is_cured = self.grade(to) < finding.grade() && !self.facts.vetoes.incurable.contains(*finding);
                 if let Some(wait_ms) = self
@@ -339,7 +390,8 @@ impl Rules<'_> {
         moves.into_iter().min_by_key(delay_ms)
     }
 
-    /// Returns how much longer a finding must last before it moves the role to this node.
+    /// Returns how much longer a finding must last before it moves the role to the node `to`, or `None` if this finding
+    /// never moves the role. The wait is the longest of three: the finding's patience, `STEADY_MS` and `SETTLE_MS`.
     fn wait_ms(&self, finding: Finding, age_ms: u64, to: Node) -> Option<u64> {
         let patience_ms = match finding {
             Finding::BelowFloor if self.facts.calls == Some(0) => IDLE_FLOOR_MS,
@@ -362,7 +414,7 @@ impl Rules<'_> {
         Some(patience_ms.saturating_sub(age_ms).max(steady_ms).max(settle_ms))
     }
 
-    /// Rules 6 and 7, for an active node without findings.
+    /// Applies rules 6 and 7, for an active node without findings.
     fn fail_back(&self, holder: Node) -> Outcome {
         let is_preferred = |to: &Node| {
             self.grade(*to) == Grade::Ready && self.facts.node(*to).priority > self.facts.node(holder).priority
@@ -373,9 +425,11 @@ impl Rules<'_> {
         ) else {
             return (Action::Stay, Reason::Healthy);
         };
+        // A failback would interrupt calls although nothing is wrong, so an unknown number of calls prevents it too.
         if self.facts.calls != Some(0) {
             return (Action::Stay, Reason::FailbackWaits);
         }
+        // `Ready` is the only grade that is better than `Strained`.
         let ready_ms = self.facts.node(to).better_for_ms(Grade::Strained);
         let last_ms = self.facts.history.last_failback.unwrap_or(u64::MAX);
         let wait_ms = after_ms
@@ -384,9 +438,11 @@ impl Rules<'_> {
         self.after(wait_ms, to, Reason::Failback)
     }
 
-    /// Returns an automatic move that is due after so long, or when a failed one may be tried again.
+    /// Returns an automatic move that is due in `wait_ms`, or later if the replicator delays the retry of a failed
+    /// switchover.
     fn after(&self, wait_ms: u64, to: Node, reason: Reason) -> Outcome {
-        // These leave no PBX that another attempt could disturb.
+        // A fault without any patience leaves no working PBX that another attempt could disturb, so it does not wait
+        // for the retry.
         let is_urgent = matches!(reason, Reason::Fault(finding) if finding.patience_ms() == Some(0));
         match if is_urgent {
             wait_ms
@@ -399,6 +455,7 @@ impl Rules<'_> {
     }
 }
 
+/// Returns in how many milliseconds the outcome's action is due.
 fn delay_ms((action, _): &Outcome) -> u64 {
     match action {
         Action::Wait { for_ms, .. } => *for_ms,

@@ -1,4 +1,5 @@
-//! Checks the invariants of `place` by enumeration. Those about restarts and holds are scenarios of the simulator.
+//! Checks the invariants of `place` by enumerating its inputs. The simulator's scenarios check the invariants about
+//! restarts and holds.
 
 use crate::Finding::*;
 use crate::place::{ARRIVAL_MS, FAILBACK_AGAIN_MS, LAST_RESORT_AFTER_MS, SETTLE_MS, STEADY_MS};
@@ -46,7 +47,7 @@ fn pairs() -> impl Iterator<Item = (Option<Finding>, Option<Finding>)> {
         .flat_map(|one| OF_EACH_GRADE.map(|other| (one, other)))
 }
 
-/// The orders that stand, with a drain on either side of each pin.
+/// Returns combinations of orders, in which a drain is given before and after each order that pins the role.
 fn standing_orders() -> Vec<Orders> {
     let pins = [
         (None, None, false),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::facts::NodeFacts;
 use crate::{Finding, Findings, Grade};
 
+/// Remembers when each present finding of a node began, and when each earlier grade ended.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     findings: Findings,
@@ -23,13 +24,15 @@ impl Timeline {
         for finding in findings.iter() {
             self.began_ms.entry(finding).or_insert(now_ms);
         }
+        // A lower grade is a better one. Only an improvement is recorded, because `place` asks how long a node has been
+        // better than some grade.
         if findings.grade() < before.grade() {
             self.grade_ended_ms.insert(before.grade(), now_ms);
         }
         true
     }
 
-    /// Returns the findings and the earlier grades with their ages. The caller adds the rest.
+    /// Returns the findings and the earlier grades with their ages. The caller fills in the other fields.
     pub fn facts(&self, now_ms: u64) -> NodeFacts {
         NodeFacts {
             findings: ages(&self.began_ms, now_ms),
@@ -39,6 +42,7 @@ impl Timeline {
     }
 }
 
+/// Converts points in time into ages.
 fn ages<K: Copy + Ord>(times: &BTreeMap<K, u64>, now_ms: u64) -> BTreeMap<K, u64> {
     let age = |(key, at_ms): (&K, &u64)| (*key, now_ms.saturating_sub(*at_ms));
     times.iter().map(age).collect()

@@ -1,4 +1,4 @@
-//! The syntax of the catalog's rows.
+//! Defines the macro `catalog!`, which turns the rows in `rows.rs` into enums and lookup tables.
 
 /// Generates `Kind`, `Finding` and a constant for each id from rows of this form:
 ///
@@ -13,6 +13,9 @@
 ///     }
 /// }
 /// ```
+///
+/// `BIT` is the finding's position in `Findings`. `PATIENCE` is how many milliseconds the finding must last on the
+/// active node before the PBX leaves, or `None` if it never moves the PBX.
 macro_rules! catalog {
     ($(
         $kind:ident, $name:ident = $id:literal, $topic:ident, $level:ident {
@@ -50,7 +53,8 @@ macro_rules! catalog {
             }
         }
 
-        /// One fault or drawback of a node. Its number is its bit on the wire, so a new one takes the next free number.
+        /// One fault or drawback of a node. Its number is its bit on the wire, so a new finding takes the next free
+        /// number.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
         #[serde(rename_all = "kebab-case")]
         pub enum Finding {
@@ -86,7 +90,8 @@ macro_rules! catalog {
 
 pub(crate) use catalog;
 
-/// Sorts the findings. It fails to compile if their bits have a gap or do not fit into `Findings`.
+/// Sorts the findings by their bits at compile time. The build fails if the bits have a gap or do not fit into
+/// `Findings`.
 pub(crate) const fn by_bit<const N: usize>(findings: [crate::Finding; N]) -> [crate::Finding; N] {
     assert!(N <= u64::BITS as usize, "`Findings` has no bit left");
     let (mut sorted, mut next) = (findings, 0);

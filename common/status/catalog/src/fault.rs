@@ -1,4 +1,4 @@
-//! One observed instance of a row of the catalog.
+//! A fault that a node has observed. The catalog's row describes the kind of fault, and `Fault` describes one instance.
 
 use crate::{Finding, Kind};
 
@@ -6,22 +6,23 @@ use crate::{Finding, Kind};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub kind: Kind,
-    /// The unit, service or address that it concerns. It is often empty.
+    /// The unit, service or address that the fault concerns. It is often empty.
     pub subject: String,
     /// A clause that describes this instance. It is empty if another fault or the finding's own clause does that.
     pub what: String,
-    /// What it means for the placement of the PBX, if anything.
+    /// What the fault means for the placement of the PBX, if anything.
     pub finding: Option<Finding>,
-    /// It is present if status lists the fault as a problem of its own.
+    /// This is present if status lists the fault as a problem of its own.
     pub alarm: Option<Alarm>,
-    /// It keeps the active node from serving, and nothing that the agent could do has helped.
+    /// True if the fault keeps the active node from serving, and nothing that vip-agent could do has helped.
     pub is_beyond_repair: bool,
 }
 
+/// What status needs to list a fault as a problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alarm {
     pub advice: String,
-    /// Zero if it is not known.
+    /// When the fault began, or 0 if that is not known.
     pub since_unix_ms: u64,
     pub needs_action: bool,
 }
@@ -43,7 +44,7 @@ impl Fault {
         }
     }
 
-    /// Returns a fault that only counts against the node.
+    /// Returns a fault that affects the node's grade, but that status does not list as a problem of its own.
     pub fn found(finding: Finding, what: impl Into<String>) -> Self {
         Self {
             kind: finding.kind(),
@@ -55,6 +56,7 @@ impl Fault {
         }
     }
 
+    /// Sets the unit, service or address that the fault concerns.
     #[must_use]
     pub fn about(mut self, subject: &str) -> Self {
         subject.clone_into(&mut self.subject);

@@ -1,29 +1,33 @@
-//! The findings: what the faults of a node mean for the placement of the PBX.
+//! Findings and grades, which express what the faults of a node mean for the placement of the PBX.
+//!
+//! "The role" is the active role: the node that has it runs the PBX. `rows.rs` lists the findings, and
+//! `docs/placement.md` explains how they are used.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Finding, Kind};
 
-/// How well a node would serve, best first. A node has the grade of its worst finding.
+/// How well a node would serve. The best grade comes first, so a lower value is better. A node has the grade of its
+/// worst finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Grade {
     Ready,
-    /// It serves, but slowly or without new recordings.
+    /// The node serves, but slowly or without new recordings.
     Strained,
     /// Some phones or trunks have no service.
     Partial,
-    /// It differs from the active node, so the PBX may not work there.
+    /// The node differs from the active node, so the PBX may not work there.
     Doubtful,
-    /// Only its own network has service.
+    /// Only the node's own network has service.
     CutOff,
-    /// It gives no service, or gave none when it was last active.
+    /// The node gives no service, or gave none when it was last active.
     Failed,
-    /// It is known not to work, and is tried only when no other node can be.
+    /// The node is known not to work, and is tried only when no other node can take the role.
     Broken,
-    /// It cannot take the role.
+    /// The node cannot take the role.
     Unable,
-    /// An operator has excluded it.
+    /// An operator has excluded the node, by a drain or by priority 0.
     Barred,
 }
 
@@ -50,42 +54,47 @@ impl Grade {
     }
 }
 
-/// How a finding is treated, beyond its grade and its patience.
+/// A property of a finding that some code treats specially. Each row of the catalog lists the rules of its findings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// It moves the role even during maintenance or a stop, because the node has lost its mount or its agent.
+    /// The finding moves the role even while maintenance or a stop pins it in place, because the node has lost its
+    /// mount or its agent.
     EndsPin,
-    /// Not even `--force` moves the role to such a node. That is also true of every grade from `Unable` on.
+    /// Not even `--force` moves the role to a node with this finding. That is also true of the grades `Unable` and
+    /// `Barred`.
     RefusesForce,
-    /// Any node may have it merely because it is active.
+    /// Any node may have the finding merely because it is active, so it may reappear on the next active node.
     FollowsRole,
     /// Status still counts such a standby as ready, because the finding is routine or hits all nodes at once.
     Routine,
-    /// It ends within moments, so a vacant role may wait for the node.
+    /// The node is starting or catching up. That ends within moments, so a vacant role may wait for the node.
     Arriving,
-    /// A running package update may cause it for a moment.
+    /// A running package update may cause the finding for a moment.
     OfUpdate,
-    /// It describes the node's contact with the present leader, and may end under another.
+    /// The finding describes the node's contact with the present leader, and may end under another leader.
     OfLeader,
     /// The node cannot store entries now, so it is of no use as the second node of a quorum.
     NoQuorum,
-    /// A suspended node still gets the first chance to be elected again. A fault of its network is usually the outage
-    /// that is just ending, and its free space is not urgent.
+    /// A suspended node with this finding still gets the first chance to be elected again. A fault of its network is
+    /// usually the outage that is just ending, and a lack of free space is not urgent.
     MayResume,
-    /// On the active node, it means that no phone reaches the VIP.
+    /// On the active node, the finding means that no phone reaches the VIP.
     SilencesVip,
-    /// It does not matter on a node with priority 0. That is also true of all that vip-agent finds.
+    /// The finding does not matter on a node with priority 0, which never serves. That is also true of all findings
+    /// that vip-agent reports.
     OfServer,
-    /// vip-agent reports it without a sentence that gives the details.
+    /// vip-agent reports the finding without a sentence that gives the details.
     NoDetails,
-    /// For older releases: it clears the flag `healthy_replica`.
+    /// Older releases exchange flags instead of findings. This finding clears their flag `healthy_replica`.
     OfReplica,
-    /// For older releases: it leaves the flag `second_best` set.
+    /// The finding is about free space, and leaves the flag `second_best` of older releases set.
     OfSpace,
-    /// For older releases: a node does not report it during `holdfast switchover --force`.
+    /// A node does not report the finding during `holdfast switchover --force`, so that a leader of an older release
+    /// accepts the node.
     HiddenByForce,
 }
 
+/// What the catalog declares about one finding.
 pub(crate) struct FindingRow {
     pub(crate) kind: Kind,
     pub(crate) grade: Grade,
@@ -95,7 +104,7 @@ pub(crate) struct FindingRow {
 }
 
 impl Finding {
-    /// Returns the kind of problem under which the manual explains it.
+    /// Returns the kind of problem under which the manual explains the finding.
     #[doc(hidden)]
     pub fn kind(self) -> Kind {
         self.row().kind
@@ -111,7 +120,7 @@ impl Finding {
         self.row().patience_ms
     }
 
-    /// Returns the finding as a clause about its node.
+    /// Returns the finding as a clause about its node, such as "its disk is slow".
     pub fn clause(self) -> &'static str {
         self.row().clause
     }
@@ -137,7 +146,7 @@ impl Finding {
     }
 }
 
-/// A set of findings.
+/// A set of findings, with one bit for each. JSON has it as a list of names.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<Finding>", into = "Vec<Finding>")]
 pub struct Findings(u64);
@@ -145,7 +154,7 @@ pub struct Findings(u64);
 impl Findings {
     pub const NONE: Self = Self(0);
 
-    /// Ignores the bits that this release does not know.
+    /// Returns the set with these bits. It ignores the bits that this release does not know.
     pub fn from_bits(bits: u64) -> Self {
         Self(bits & (u64::MAX >> (64 - Finding::ALL.len())))
     }
@@ -162,6 +171,7 @@ impl Findings {
         let mut rest = self.0;
         std::iter::from_fn(move || {
             let finding = Finding::ALL.get(rest.trailing_zeros() as usize)?;
+            // Clear the lowest bit that is set.
             rest &= rest - 1;
             Some(*finding)
         })
@@ -187,19 +197,20 @@ impl Findings {
         self.iter().filter(|finding| !findings.contains(finding)).collect()
     }
 
-    /// Returns those that count against a node with the active role.
+    /// Returns the findings that count against the active node, which are those with a patience.
     #[must_use]
     pub fn while_active(self) -> Self {
         self.iter().filter(|finding| finding.patience_ms().is_some()).collect()
     }
 
-    /// Returns those to which the rule does not apply.
+    /// Returns the findings that do not have this rule.
     #[doc(hidden)]
     #[must_use]
     pub fn except(self, rule: Rule) -> Self {
         self.iter().filter(|finding| !finding.has(rule)).collect()
     }
 
+    /// Returns true if one of the findings has this rule.
     #[doc(hidden)]
     pub fn any(self, rule: Rule) -> bool {
         self.iter().any(|finding| finding.has(rule))

@@ -1,4 +1,6 @@
-//! The kinds of problems: how much each weighs, and how status and alerts treat it.
+//! The properties of each kind of problem: how severe it is, and how status and alerts treat it.
+//!
+//! The enum `Kind` itself is generated from the rows in `rows.rs`.
 
 use holdfast_proto::control::Notice;
 use serde::{Deserialize, Serialize};
@@ -39,7 +41,8 @@ pub enum Topic {
     Host,
 }
 
-/// The usual weight of a problem. The assessment adjusts it: what stops the active node only degrades a standby.
+/// The default severity of a kind of problem, combined with whether it needs action. `holdfast_status::assess` adjusts
+/// the severity, because a fault that stops the active node only degrades the cluster if a standby has it.
 #[derive(Clone, Copy)]
 pub(crate) enum Level {
     /// There is no service, and an operator should act.
@@ -53,43 +56,48 @@ pub(crate) enum Level {
     Info,
 }
 
-/// How a problem is treated, beyond its level.
+/// A property of a kind of problem that some code treats specially. Each row of the catalog lists its marks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// Status derives it from the state of all nodes. A node's own notice is only for its journal and older commands.
+    /// Status derives the problem from the state of all nodes. A node's own notice about it is only for its journal and
+    /// for the commands of older releases.
     Derived,
-    /// A node reports it for the peer that the subject names.
+    /// The problem belongs to the peer that its subject names, not to the node that reports it.
     AboutPeer,
-    /// There is one such problem for all failing connections, so its node may change while it lasts.
+    /// One such problem covers all failing connections, so the node that it names may change while it lasts.
     OfLinks,
-    /// It reduces redundancy even while it needs no action.
+    /// The problem reduces redundancy even while it needs no action.
     Degrading,
-    /// The node gets no entries on purpose, so advice about its network would mislead.
+    /// The node is excluded from replication on purpose, so advice about its network would mislead.
     LeftOut,
-    /// It says why a unit is not healthy. Of several, the one that comes first in the catalog counts.
+    /// The problem says why a unit is not healthy. Of several such problems, the one that comes first in the catalog
+    /// counts.
     ExplainsUnit,
-    /// It belongs to the topic of the VIP, but is never the reason why the VIP does not work.
+    /// The problem belongs to the topic of the VIP, but is never the reason why the VIP does not work.
     NoVipOutage,
-    /// It belongs to the VIP or the PBX, but is never the reason why the agent objects to its node.
+    /// The problem belongs to the topic of the VIP or the PBX, but is never the reason why vip-agent calls its node
+    /// unfit to serve.
     NoObjection,
-    /// With a finding, it is something that the node lacks, which only a standby's status mentions.
+    /// A fault of this kind that has a finding names something that the node lacks. Only a standby's status mentions it
+    /// as a reason why the node is not ready.
     Obstacle,
-    /// It does not matter on a node with priority 0.
+    /// The problem does not matter on a node with priority 0, which never serves.
     OfServer,
-    /// It is a state that an operator has set.
+    /// The problem is a state that an operator has set, such as maintenance.
     Intended,
-    /// It is expected of a node that is drained, restarted or drilled.
+    /// The problem is expected on a node that a procedure or a drill has taken out of service.
     Absence,
-    /// It is expected while a drill has cut the active node off.
+    /// The problem is expected while a drill has cut the active node off.
     Isolation,
-    /// It is expected while a drill or a procedure moves the PBX or starts it.
+    /// The problem is expected while a drill or a procedure moves the PBX or starts it.
     Takeover,
-    /// It follows from changing the configuration of the nodes one by one.
+    /// The problem is expected while a procedure changes the configuration of the nodes one by one.
     OfChange,
-    /// It follows from giving the nodes their first units, until each has been restarted.
+    /// The problem is expected after the nodes were given their first units, until each node has been restarted.
     OfCutOver,
 }
 
+/// What the catalog declares about one kind of problem.
 pub(crate) struct KindRow {
     pub(crate) id: &'static str,
     pub(crate) topic: Topic,
@@ -101,7 +109,7 @@ pub(crate) struct KindRow {
 }
 
 impl Kind {
-    /// Returns `None` for an id of a newer release.
+    /// Returns the kind with this id, or `None` for an id of a newer release.
     pub fn from_id(id: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|kind| kind.id() == id)
     }

@@ -1,11 +1,14 @@
-//! The catalog of faults. One row in [`rows`] says everything about a fault: its id, level, text and advice, how status and
-//! alerts treat it, and its findings for `place()`.
+//! The catalog of faults. One row in [`rows`] says everything about a kind of fault: its id, level, text and advice,
+//! how status and alerts treat it, and its findings.
 //!
-//! To add a fault, add its row and the code that observes it. Do not keep a list of ids or findings anywhere else; add a
-//! [`Mark`] or a [`Rule`] instead.
+//! A fault has two uses. Status shows it to the operator as a *problem* of some [`Kind`]. The function `place()`, which
+//! decides where the PBX runs, sees it as a [`Finding`] that worsens the node's [`Grade`].
 //!
-//! This is a crate of its own because `holdfast-placement` and `holdfast-status` both need it. They re-export its public
-//! items.
+//! To add a fault, add its row and the code that observes it. Do not keep a list of ids or findings anywhere else; add
+//! a [`Mark`] or a [`Rule`] instead.
+//!
+//! This is a crate of its own because `holdfast-placement` and `holdfast-status` both need it. They re-export its
+//! public items.
 
 mod declare;
 mod fault;

@@ -1,4 +1,5 @@
-//! Renders the kinds of problems for the manual, and the manual's links for a terminal.
+//! Generates the manual's list of problems from the catalog, and converts the catalog's Markdown links to plain text
+//! for a terminal.
 
 use crate::{Kind, Topic};
 
@@ -33,7 +34,8 @@ pub fn with_problem_list(page: &str) -> Option<String> {
 pub(crate) fn without_links(mut markdown: &str) -> String {
     let mut plain = String::new();
     while let Some((before, target)) = markdown.split_once("](") {
-        // The link's text may be the name of a section, such as `[web]` in backticks.
+        // Find the bracket that opens the link. A bracket after a backtick belongs to the link's text, which may be the
+        // name of a configuration section, such as `[web]`.
         let start = before.rmatch_indices('[').find(|(at, _)| !before[..*at].ends_with('`'));
         let Some((start, _)) = start else { break };
         plain.extend([

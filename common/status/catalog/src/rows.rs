@@ -1,5 +1,9 @@
-//! Every kind of problem, with its findings. `declare` explains the syntax. `make docs` writes this list into the manual,
-//! so the texts may contain Markdown links.
+//! Every kind of problem, with its findings. `declare.rs` explains the syntax of a row, `kind.rs` the levels and marks,
+//! and `finding.rs` the grades and rules. `make docs` writes this list into the manual, so the texts may contain
+//! Markdown links.
+//!
+//! The constants below are the common values for a finding's *patience*: how many milliseconds the finding must last on
+//! the active node before the PBX moves to a better node.
 
 use crate::declare::{by_bit, catalog};
 use crate::finding::{FindingRow, Grade, Rule};
@@ -10,11 +14,13 @@ const STANDBY: Option<u64> = None;
 /// The finding is no fault. It keeps the role where it is.
 const PIN: Option<u64> = None;
 const AT_ONCE: Option<u64> = Some(0);
-/// This is a little less than a cut of the replication link needs to cause a failover.
+/// The patience for an interface without a link. It is a little less than a cut of the replication link needs to cause
+/// a failover.
 const LINK: Option<u64> = Some(700);
-/// By then the peers have reported whether they have the same fault.
+/// Within one second, the peers have reported whether they have the same fault.
 const SECOND: Option<u64> = Some(1000);
-/// vip-agent has already watched such a fault for up to four seconds when it reports it.
+/// The patience for a network fault. vip-agent has already watched such a fault for up to four seconds when it reports
+/// it.
 const NETWORK: Option<u64> = Some(6000);
 
 catalog! {
