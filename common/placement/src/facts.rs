@@ -232,8 +232,8 @@ impl NodeFacts {
     /// Returns for how many milliseconds the node has been better than `grade`, or `u64::MAX` if no earlier grade was
     /// that bad. The caller must have checked that the node is better now.
     pub(crate) fn better_for_ms(&self, grade: Grade) -> u64 {
-        let since = self.earlier_grades.range(grade..).map(|(_, ago_ms)| *ago_ms);
-        since.min().unwrap_or(u64::MAX)
+        let ended_ago_ms = self.earlier_grades.range(grade..).map(|(_, ago_ms)| *ago_ms);
+        ended_ago_ms.min().unwrap_or(u64::MAX)
     }
 }
 

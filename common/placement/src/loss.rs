@@ -36,8 +36,8 @@ impl Facts {
             let is_known = node.relayed.is_some() || !node.findings.contains_key(&Finding::Unreachable);
             if is_known && node.findings.keys().any(|finding| finding.has(Rule::OfLeader)) {
                 node.findings.retain(|finding, _| !finding.has(Rule::OfLeader));
-                let found = node.relayed.take().unwrap_or(Findings::NONE).with(Finding::CatchingUp);
-                node.findings.extend(found.iter().map(|finding| (finding, 0)));
+                let own_findings = node.relayed.take().unwrap_or(Findings::NONE).with(Finding::CatchingUp);
+                node.findings.extend(own_findings.iter().map(|finding| (finding, 0)));
             }
         }
         facts

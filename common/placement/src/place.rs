@@ -131,8 +131,8 @@ pub fn place(facts: &Facts) -> Decision {
         grades: Node::ALL.map(|node| facts.findings(node).grade()),
     };
     let (action, reason) = match facts.role {
-        Role::Vacant { leader, claim, for_ms } => rules.start(leader, claim, for_ms),
-        Role::NoLeader if rules.can_elect() => rules.elect(),
+        Role::Vacant { leader, claim, for_ms } => rules.fill_vacancy(leader, claim, for_ms),
+        Role::NoLeader if rules.can_elect() => rules.predict_election(),
         Role::NoLeader => (Action::Nowhere, Reason::NoQuorum),
         Role::Suspended(holder) => rules.hold(holder),
         Role::Active(holder) => rules.keep_or_move(holder),
@@ -208,9 +208,9 @@ impl Rules<'_> {
             Role::NoLeader => Vec::from_iter(
                 Node::ALL
                     .into_iter()
-                    .filter(|it| is_best(*it) || self.is_best_on_arrival(*it)),
+                    .filter(|node| is_best(*node) || self.is_best_on_arrival(*node)),
             ),
-            _ => Vec::from_iter(Node::ALL.into_iter().filter(|it| is_best(*it))),
+            _ => Vec::from_iter(Node::ALL.into_iter().filter(|node| is_best(*node))),
         }
     }
 
@@ -237,24 +237,24 @@ impl Rules<'_> {
 
     /// Applies rule 1 while there is no leader. The result is a prediction: whichever node wins the election will
     /// choose the node that is returned here, or an equal one.
-    fn elect(&self) -> Outcome {
-        let arriving = || Node::ALL.into_iter().find(|node| self.is_best_on_arrival(*node));
-        match (self.candidates().next(), arriving()) {
-            (Some(best), _) => self.start(best, Claim::Elected, 0),
+    fn predict_election(&self) -> Outcome {
+        let best_on_arrival = || Node::ALL.into_iter().find(|node| self.is_best_on_arrival(*node));
+        match (self.candidates().next(), best_on_arrival()) {
+            (Some(best), _) => self.fill_vacancy(best, Claim::Elected, 0),
             (None, Some(on)) => (Action::Start { on }, Reason::BestNode),
             (None, None) => (Action::Nowhere, Reason::NoNodeIsAble),
         }
     }
 
     /// Applies rule 1 for a leader while no node has the role.
-    fn start(&self, leader: Node, claim: Claim, vacant_ms: u64) -> Outcome {
+    fn fill_vacancy(&self, leader: Node, claim: Claim, vacant_ms: u64) -> Outcome {
         let Some(best) = self.candidates().next() else {
             return (Action::Nowhere, Reason::NoNodeIsAble);
         };
-        let patience_left_ms = LAST_RESORT_AFTER_MS.saturating_sub(vacant_ms);
+        let last_resort_in_ms = LAST_RESORT_AFTER_MS.saturating_sub(vacant_ms);
         // The previous leader's choice stands, so that two leaders do not overrule each other. A chosen node that has
         // still not started after this time, because it gets no lease, is graded like the others.
-        if claim == Claim::Chosen && self.grade(leader) < Grade::Unable && patience_left_ms > 0 {
+        if claim == Claim::Chosen && self.grade(leader) < Grade::Unable && last_resort_in_ms > 0 {
             return (Action::Start { on: leader }, Reason::Chosen);
         }
         // Choose the node. Only a newly elected leader yields to an equal grade with a better rank; see `Claim`.
@@ -265,7 +265,7 @@ impl Rules<'_> {
         let on = if yields { best } else { leader };
         // Choose the time. A node with a fault waits for a better one, which may be available soon.
         let for_ms = if self.grade(on) >= Grade::Failed {
-            patience_left_ms
+            last_resort_in_ms
         } else if Node::ALL
             .into_iter()
             .any(|node| self.grade_on_arrival(node) < self.grade(on))
@@ -290,7 +290,7 @@ impl Rules<'_> {
     /// The exception is a node that keeps the leadership but cannot keep the lease (`LateAnswers`). No election would
     /// ever replace it, so it must hand over.
     fn hold(&self, holder: Node) -> Outcome {
-        match self.cure(holder, |finding| finding == Finding::LateAnswers) {
+        match self.move_for_fault(holder, |finding| finding == Finding::LateAnswers) {
             Some(outcome @ (Action::Move { .. }, _)) => outcome,
             _ if self.has_quorum() => (Action::Hold, Reason::Suspended),
             _ => (Action::Hold, Reason::NoQuorum),
@@ -311,24 +311,28 @@ impl Rules<'_> {
         // The drain counts only if it is newer than any stop or maintenance. A drain that is still waiting for a
         // standby must not undo a later order. The values are revisions, and `None` is less than every revision.
         let is_drained = orders.drain > orders.stop.max(orders.maintenance);
-        let as_good = self
+        let equal_or_better = self
             .candidates()
             .find(|to| self.grade(*to) <= self.lasting_grade(holder));
-        let drain = as_good
+        let drain_move = equal_or_better
             .filter(|_| is_drained && !orders.is_held_by_procedure)
-            .map(|to| self.after(0, to, Reason::Drained));
+            .map(|to| self.schedule_move(0, to, Reason::Drained));
         // Rules 3 and 4: while the role is pinned, only a finding that ends the pin can move it.
-        let cure = self.cure(holder, |finding| pin.is_none() || finding.ends_pin());
+        let fault_move = self.move_for_fault(holder, |finding| pin.is_none() || finding.ends_pin());
         // Take the move that is due first. The drain wins a tie.
-        if let Some(outcome) = [drain, cure].into_iter().flatten().min_by_key(delay_ms) {
+        if let Some(outcome) = [drain_move, fault_move].into_iter().flatten().min_by_key(delay_ms) {
             return outcome;
         }
         // Neither a drain nor a fault moves the role. Report the reason with the highest precedence. A failback is
         // considered only if there is no such reason.
         let findings = self.facts.findings(holder);
-        let is_veto = |finding: &Finding| self.facts.vetoes.incurable.contains(*finding);
-        let has_better = |finding: &Finding| self.candidates().any(|to| self.grade(to) < finding.grade());
-        let reason = match (pin, findings.iter().filter(is_veto).find(has_better), findings.worst()) {
+        let is_incurable = |finding: &Finding| self.facts.vetoes.incurable.contains(*finding);
+        let has_better_node = |finding: &Finding| self.candidates().any(|to| self.grade(to) < finding.grade());
+        let reason = match (
+            pin,
+            findings.iter().filter(is_incurable).find(has_better_node),
+            findings.worst(),
+        ) {
             _ if is_drained && orders.is_held_by_procedure => Reason::AwaitsProcedure,
             _ if is_drained => {
                 let updating = self.candidates().find(|to| self.is_only_updating(*to, holder));
@@ -370,9 +374,9 @@ impl Rules<'_> {
         findings.contains(Finding::Updating) && findings.except(Rule::OfUpdate).grade() <= self.lasting_grade(holder)
     }
 
-    /// Applies rule 4. Returns the earliest move that would cure one of the holder's findings for which `counts` is
+    /// Applies rule 4. Returns the earliest move that would cure one of the holder's findings for which `may_move_role` is
     /// true. Among equally early moves, the one to the best candidate is returned.
-    fn cure(&self, holder: Node, counts: impl Fn(Finding) -> bool) -> Option<Outcome> {
+    fn move_for_fault(&self, holder: Node, may_move_role: impl Fn(Finding) -> bool) -> Option<Outcome> {
         let mut moves = Vec::new();
         for to in self.candidates() {
             // Findings are numbered roughly by their grade, so the reverse order tries the worse ones first. Among
@@ -380,10 +384,10 @@ impl Rules<'_> {
             for (finding, age_ms) in self.facts.node(holder).findings.iter().rev() {
                 let is_cured = self.grade(to) < finding.grade() && !self.facts.vetoes.incurable.contains(*finding);
                 if let Some(wait_ms) = self
-                    .wait_ms(*finding, *age_ms, to)
-                    .filter(|_| is_cured && counts(*finding))
+                    .fault_wait_ms(*finding, *age_ms, to)
+                    .filter(|_| is_cured && may_move_role(*finding))
                 {
-                    moves.push(self.after(wait_ms, to, Reason::Fault(*finding)));
+                    moves.push(self.schedule_move(wait_ms, to, Reason::Fault(*finding)));
                 }
             }
         }
@@ -392,14 +396,14 @@ impl Rules<'_> {
 
     /// Returns how much longer a finding must last before it moves the role to the node `to`, or `None` if this finding
     /// never moves the role. The wait is the longest of three: the finding's patience, `STEADY_MS` and `SETTLE_MS`.
-    fn wait_ms(&self, finding: Finding, age_ms: u64, to: Node) -> Option<u64> {
+    fn fault_wait_ms(&self, finding: Finding, age_ms: u64, to: Node) -> Option<u64> {
         let patience_ms = match finding {
             Finding::BelowFloor if self.facts.calls == Some(0) => IDLE_FLOOR_MS,
             _ => finding.patience_ms()?,
         };
-        let better_ms = self.facts.node(to).better_for_ms(finding.grade());
-        let steady_ms = if better_ms < age_ms {
-            STEADY_MS.saturating_sub(better_ms)
+        let better_for_ms = self.facts.node(to).better_for_ms(finding.grade());
+        let steady_ms = if better_for_ms < age_ms {
+            STEADY_MS.saturating_sub(better_for_ms)
         } else {
             0
         };
@@ -430,17 +434,17 @@ impl Rules<'_> {
             return (Action::Stay, Reason::FailbackWaits);
         }
         // `Ready` is the only grade that is better than `Strained`.
-        let ready_ms = self.facts.node(to).better_for_ms(Grade::Strained);
-        let last_ms = self.facts.history.last_failback.unwrap_or(u64::MAX);
+        let ready_for_ms = self.facts.node(to).better_for_ms(Grade::Strained);
+        let last_failback_ago_ms = self.facts.history.last_failback.unwrap_or(u64::MAX);
         let wait_ms = after_ms
-            .saturating_sub(ready_ms)
-            .max(FAILBACK_AGAIN_MS.saturating_sub(last_ms));
-        self.after(wait_ms, to, Reason::Failback)
+            .saturating_sub(ready_for_ms)
+            .max(FAILBACK_AGAIN_MS.saturating_sub(last_failback_ago_ms));
+        self.schedule_move(wait_ms, to, Reason::Failback)
     }
 
     /// Returns an automatic move that is due in `wait_ms`, or later if the replicator delays the retry of a failed
     /// switchover.
-    fn after(&self, wait_ms: u64, to: Node, reason: Reason) -> Outcome {
+    fn schedule_move(&self, wait_ms: u64, to: Node, reason: Reason) -> Outcome {
         // A fault without any patience leaves no working PBX that another attempt could disturb, so it does not wait
         // for the retry.
         let is_urgent = matches!(reason, Reason::Fault(finding) if finding.patience_ms() == Some(0));

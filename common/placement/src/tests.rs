@@ -109,7 +109,7 @@ fn for_each_vacancy(mut check: impl FnMut(&Facts, &Decision)) {
     {
         for claim in [Claim::Elected, Claim::Retained, Claim::Chosen] {
             for (leader, for_ms) in Node::ALL
-                .map(|it| [(it, LAST_RESORT_AFTER_MS - 1), (it, LAST_RESORT_AFTER_MS)])
+                .map(|node| [(node, LAST_RESORT_AFTER_MS - 1), (node, LAST_RESORT_AFTER_MS)])
                 .concat()
             {
                 let mut facts = facts(Role::Vacant { leader, claim, for_ms }, [own, one, other]);
@@ -129,9 +129,12 @@ fn target(decision: &Decision) -> Option<Node> {
 
 #[test]
 fn the_list_of_grades_and_the_bits_of_the_findings_are_fixed() {
-    assert_eq!(OF_EACH_GRADE.map(|it| Findings::from_iter(it).grade()), Grade::ALL);
+    assert_eq!(
+        OF_EACH_GRADE.map(|finding| Findings::from_iter(finding).grade()),
+        Grade::ALL
+    );
     assert!(Grade::ALL.is_sorted());
-    let bits = [SlowDisk, GatewayUnreachable, FailedBefore, AgentMissing, Drained].map(|it| it as u32);
+    let bits = [SlowDisk, GatewayUnreachable, FailedBefore, AgentMissing, Drained].map(|finding| finding as u32);
     assert_eq!(bits, [0, 12, 21, 26, 41]);
     assert_eq!(Vec::from(Findings::from_bits(u64::MAX)), Finding::ALL);
 }
@@ -167,7 +170,7 @@ fn every_move_obeys_the_grades_and_the_orders() {
 }
 
 #[test]
-fn a_fault_leaves_at_its_patience_for_the_named_successor_if_that_is_better() {
+fn a_fault_moves_the_role_to_a_better_successor_when_its_patience_ends() {
     for_each_active(|facts, holder, decision| {
         let Some((finding, age_ms)) = facts.node(holder).findings.first_key_value() else {
             return;
@@ -223,13 +226,13 @@ fn worsening_a_standby_never_attracts_the_pbx() {
     let check = |facts: &Facts, decision: &Decision| {
         for node in Node::ALL
             .into_iter()
-            .filter(|it| Some(*it) != facts.holder() && Some(*it) != target(decision))
+            .filter(|node| Some(*node) != facts.holder() && Some(*node) != target(decision))
         {
             let mut worse = facts.clone();
             let next = OF_EACH_GRADE.get(decision.grades[node.index()] as usize + 1);
             worse.nodes[node.index()]
                 .findings
-                .extend(next.and_then(|it| Some(((*it)?, 0))));
+                .extend(next.and_then(|finding| Some(((*finding)?, 0))));
             assert_ne!(target(&place(&worse)), Some(node), "{facts:?}");
         }
     };

@@ -16,8 +16,8 @@ pub struct Timeline {
 impl Timeline {
     /// Records the node's present findings, and returns true if they have changed.
     pub fn observe(&mut self, findings: Findings, now_ms: u64) -> bool {
-        let before = std::mem::replace(&mut self.findings, findings);
-        if before == findings {
+        let previous = std::mem::replace(&mut self.findings, findings);
+        if previous == findings {
             return false;
         }
         self.began_ms.retain(|finding, _| findings.contains(*finding));
@@ -26,8 +26,8 @@ impl Timeline {
         }
         // A lower grade is a better one. Only an improvement is recorded, because `place` asks how long a node has been
         // better than some grade.
-        if findings.grade() < before.grade() {
-            self.grade_ended_ms.insert(before.grade(), now_ms);
+        if findings.grade() < previous.grade() {
+            self.grade_ended_ms.insert(previous.grade(), now_ms);
         }
         true
     }

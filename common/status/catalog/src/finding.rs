@@ -168,11 +168,11 @@ impl Findings {
     }
 
     pub fn iter(self) -> impl Iterator<Item = Finding> {
-        let mut rest = self.0;
+        let mut remaining_bits = self.0;
         std::iter::from_fn(move || {
-            let finding = Finding::ALL.get(rest.trailing_zeros() as usize)?;
+            let finding = Finding::ALL.get(remaining_bits.trailing_zeros() as usize)?;
             // Clear the lowest bit that is set.
-            rest &= rest - 1;
+            remaining_bits &= remaining_bits - 1;
             Some(*finding)
         })
     }

@@ -184,7 +184,8 @@ mod tests {
     #[test]
     fn ids_are_unique_and_kebab_case() {
         assert_eq!(ALL.iter().collect::<BTreeSet<_>>().len(), ALL.len());
-        let is_word = |word: &str| !word.is_empty() && word.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9'));
+        let is_word =
+            |word: &str| !word.is_empty() && word.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'));
         for id in ALL {
             assert!(id.split('-').all(is_word), "{id}");
         }
@@ -193,10 +194,12 @@ mod tests {
     /// Two problems that hid each other would both vanish.
     #[test]
     fn no_problem_follows_from_itself() {
-        fn depth(kind: crate::Kind, left: usize) {
-            assert!(left > 0, "{kind:?} is part of a cycle");
-            kind.consequences().iter().for_each(|next| depth(*next, left - 1));
+        fn assert_no_cycle(kind: crate::Kind, depth_left: usize) {
+            assert!(depth_left > 0, "{kind:?} is part of a cycle");
+            kind.consequences()
+                .iter()
+                .for_each(|next| assert_no_cycle(*next, depth_left - 1));
         }
-        crate::Kind::ALL.iter().for_each(|kind| depth(*kind, 10));
+        crate::Kind::ALL.iter().for_each(|kind| assert_no_cycle(*kind, 10));
     }
 }
