@@ -1,7 +1,7 @@
 //! Lets the daemon's periodic tasks wake up together.
 //!
-//! Most of an idle daemon's processor time goes to waking up with cold caches, and little to the work itself. Tasks whose
-//! periods are multiples of each other therefore share their wake-ups.
+//! Most of an idle daemon's processor time goes to waking up with cold caches, and little to the work itself. Tasks
+//! whose periods are multiples of each other therefore share their wake-ups.
 
 use std::sync::LazyLock;
 use std::time::Duration;

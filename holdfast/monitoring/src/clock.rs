@@ -24,7 +24,7 @@ impl Clock {
         }
     }
 
-    /// `12:03:07 UTC+01:00`, with the date in front unless it is today's.
+    /// Formats a time as `12:03:07 UTC+01:00`, with the date in front unless it is today's.
     pub fn at(&self, unix_ms: u64) -> String {
         let (Some(then), Some(now)) = (self.local(unix_ms), self.local(self.now_unix_ms)) else {
             return format!("{unix_ms} ms after 1970");
@@ -53,7 +53,7 @@ impl Clock {
     }
 }
 
-/// Time that has passed, also while the machine slept.
+/// Measures elapsed time by `CLOCK_BOOTTIME`, which also counts while the machine is suspended.
 #[derive(Debug, Clone, Copy)]
 pub struct Stopwatch(u64);
 

@@ -1,13 +1,14 @@
-//! Decides which node records the cluster's problems and which sends its alerts.
+//! Decides which node is *on duty*: which one records the cluster's problems, and which one sends its alerts.
 //!
 //! It is the Raft leader, of which there is at most one with a quorum. Without a leader, it is the first node of each
-//! group of nodes that reach each other, so an outage is reported too.
+//! group of nodes that reach each other, so an outage is reported too. A node that cannot do the job is skipped.
 
 use holdfast_proto::control::{ClusterStatus, NodeStatus};
 
-/// A new leader waits this long, so it has heard what its predecessor did last.
+/// While there is a leader, the chosen node waits this long before it acts, so that it has received what its
+/// predecessor did last.
 const LEADER_SETTLES_MS: u64 = 1000;
-/// An election normally ends within this time.
+/// Without a leader, the chosen node waits this long, because an election normally ends within this time.
 const LEADERLESS_SETTLES_MS: u64 = 3000;
 
 fn reachable(status: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
@@ -15,6 +16,7 @@ fn reachable(status: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
     nodes.filter_map(|node| node.status.as_ref())
 }
 
+/// Returns the leader according to the reachable node with the highest term, among those that know one.
 fn leader(status: &ClusterStatus) -> Option<&str> {
     let followers = reachable(status).filter(|node| !node.leader.is_empty());
     followers.max_by_key(|node| node.term).map(|node| node.leader.as_str())
@@ -26,6 +28,7 @@ pub(crate) fn has_quorum(status: &ClusterStatus) -> bool {
 
 #[derive(Default)]
 pub(crate) struct Duty {
+    /// Since when this node has been the chosen one without a gap. It is on duty only after the wait.
     chosen_since_ms: Option<u64>,
     is_on: bool,
 }

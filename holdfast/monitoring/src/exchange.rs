@@ -1,4 +1,5 @@
-//! What one node's monitor tells another's, and `holdfast events`.
+//! Both ends of the exchange of events between nodes. `read` answers a peer or `holdfast events`, and `hear` processes
+//! a peer's answer. The answer also carries the node's alert targets, traffic counters and last handover.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ impl Monitor {
         }
     }
 
-    /// Takes in what a peer has returned from `read`.
+    /// Merges what the peer `name` has returned from `read` into this node's state.
     pub fn hear(&self, name: &str, response: ReadResponse) {
         if let Some(traffic) = response.traffic {
             if let Some(handover) = response.handover {
@@ -47,7 +48,7 @@ impl Monitor {
         }
     }
 
-    /// Notes that a peer's release has no events.
+    /// Records that a peer runs a release without an event history.
     pub fn hear_older_release(&self, name: &str) {
         self.peers().insert(name.to_owned(), Peer::default());
     }

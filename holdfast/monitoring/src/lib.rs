@@ -1,4 +1,4 @@
-//! Tells people what the cluster does: the event history, alerts, metrics and the status page.
+//! Monitoring of the cluster: the event history, alerts, metrics and the status page.
 //!
 //! This runs on threads of its own for as long as the daemon's process lives, so it continues during a resync. It holds
 //! no reference to the store and opens no connection to a peer. The daemon pushes what it knows into the [`Monitor`].
@@ -53,6 +53,8 @@ pub fn start(config: &Config) -> anyhow::Result<Arc<Monitor>> {
     Ok(monitor)
 }
 
+/// Runs `work` on a new thread that has a runtime of its own. The name decides whether a panic on that thread aborts
+/// the daemon (see `panics`).
 fn spawn(name: &str, work: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<()> {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.thread_name(name).enable_all().build()?;

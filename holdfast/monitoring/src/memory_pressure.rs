@@ -1,12 +1,12 @@
 //! Tells whether a shortage of memory explains a pause of the daemon.
 
-/// This many reads of the daemon's own pages from the disk explain a pause.
+/// This many major page faults of the daemon, each of which is a read from the disk, explain a pause.
 const MAJOR_FAULTS: u64 = 20;
 
-/// Counters that only grow. One that the kernel does not have stays zero.
+/// A reading of two kernel counters that only grow. A counter that the kernel does not provide stays zero.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MemoryPressure {
-    /// The time for which a task of this machine has waited for memory.
+    /// The total time during which at least one task of this machine has waited for memory.
     stalled_us: u64,
     major_faults: u64,
 }
@@ -17,6 +17,7 @@ impl MemoryPressure {
         Self::parse(&read("/proc/pressure/memory"), &read("/proc/self/stat"))
     }
 
+    /// Takes the first `total=` of `/proc/pressure/memory` and the field `majflt` of `/proc/self/stat`.
     fn parse(pressure: &str, stat: &str) -> Self {
         let number = |text: Option<&str>| text.and_then(|it| it.parse().ok()).unwrap_or(0);
         Self {
@@ -25,7 +26,8 @@ impl MemoryPressure {
         }
     }
 
-    /// Returns true if tasks have waited for a quarter of the pause, or the daemon has had to page in.
+    /// Returns true if, since `before`, tasks have waited for memory for a quarter of the pause, or the daemon has had
+    /// `MAJOR_FAULTS` major page faults.
     pub(crate) fn explains(self, before: Self, pause_ms: u64) -> bool {
         self.stalled_us >= before.stalled_us + pause_ms * 1000 / 4
             || self.major_faults >= before.major_faults + MAJOR_FAULTS

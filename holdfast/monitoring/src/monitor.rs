@@ -1,4 +1,4 @@
-//! What events, alerts and the web server share.
+//! The `Monitor`: the state that event recording, alerts and the web server share, and the daemon's interface to them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,20 +23,21 @@ use holdfast_logging::escape::printable;
 use holdfast_status::{self as report, Assessment, Severity};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
-/// An older status is no longer served or acted on.
+/// A status that is older than this is neither served nor acted on.
 const FRESH_MS: u64 = 5000;
-/// A hung disk delays the end of the daemon by at most this long.
+/// How long a stopping daemon waits for the history to be written. The limit matters if the disk hangs.
 const FLUSH_WITHIN_MS: u64 = 1000;
 
 /// The cluster's status at one moment.
 pub(crate) struct Snapshot {
-    /// `CLOCK_BOOTTIME`.
+    /// When the status was taken, by `CLOCK_BOOTTIME`.
     pub(crate) at_ms: u64,
     pub(crate) status: ClusterStatus,
     pub(crate) assessment: Assessment,
 }
 
 impl Snapshot {
+    /// Returns this node's part of the status.
     pub(crate) fn own(&self) -> Option<&NodeStatus> {
         let mut nodes = self.status.nodes.iter().filter_map(|node| node.status.as_ref());
         nodes.find(|node| node.name == self.status.asked)
@@ -46,7 +47,7 @@ impl Snapshot {
 /// Counts since the process started.
 #[derive(Default)]
 pub(crate) struct Counters {
-    /// These two count for the whole cluster.
+    /// Failovers, switchovers and unit restarts are counted for the whole cluster, from the events of all nodes.
     pub(crate) failovers: AtomicU64,
     pub(crate) switchovers: AtomicU64,
     pub(crate) unit_restarts: AtomicU64,
@@ -64,14 +65,15 @@ impl Counters {
     }
 }
 
-/// What a peer said last. It is kept when the peer becomes unreachable.
+/// What a peer reported last about its monitoring. It is kept when the peer becomes unreachable.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Peer {
-    /// A peer of an older release neither records events nor sends alerts.
+    /// False for a peer of an older release, which neither records events nor sends alerts.
     pub(crate) has_events: bool,
     pub(crate) subscriptions: Vec<Subscription>,
 }
 
+/// Holds the event history, the latest status, the counters and the settings of monitoring. Each daemon has one.
 pub struct Monitor {
     pub(crate) vip: std::sync::OnceLock<Vip>,
     pub(crate) certificate_end_unix_s: watch::Sender<Option<i64>>,
@@ -88,7 +90,7 @@ pub struct Monitor {
     peers: Mutex<BTreeMap<String, Peer>>,
     /// The faults of monitoring itself, by the name of the part.
     faults: Mutex<BTreeMap<&'static str, Notice>>,
-    /// The last change of the journal that was written, or could not be.
+    /// The sequence number of the last change of the journal that was written to disk, or whose write failed.
     pub(crate) stored: watch::Sender<u64>,
 }
 
@@ -140,7 +142,8 @@ impl Monitor {
         }
     }
 
-    /// Publishes what `status` returns, until the caller's runtime ends. A call that hangs is not repeated.
+    /// Calls `status` periodically and publishes the result as the snapshot, until the caller's runtime ends. While a
+    /// call hangs, no further one is started.
     pub async fn sample<F: Future<Output = Option<ClusterStatus>>>(self: Arc<Self>, status: impl Fn() -> F) {
         loop {
             if let Some(status) = status().await {
@@ -157,6 +160,7 @@ impl Monitor {
         }
     }
 
+    /// Makes `sample` take the next status at once.
     pub(crate) fn sample_now(&self) {
         self.sample_now.notify_one();
     }
@@ -178,7 +182,8 @@ impl Monitor {
     /// Reads `[web]` and `[alerts]` again. Call it whenever the daemon has accepted a configuration. This may block.
     pub fn reconfigure(&self, config: &Config, certificate_end_unix_s: Option<i64>) {
         self.certificate_end_unix_s.send_replace(certificate_end_unix_s);
-        // If the file has become invalid since, the daemon reports that as a problem.
+        // The file may have become invalid since the daemon accepted it. The daemon reports that as a problem, so the
+        // error is ignored here.
         if let Ok(next) = monitoring::load(config)
             && next != *self.settings()
         {
@@ -212,7 +217,7 @@ impl Monitor {
         self.snapshot().and_then(of).unwrap_or(0)
     }
 
-    /// Records that a procedure has stopped keeping the PBX down.
+    /// Records for how long a procedure, such as `migrate`, has kept the PBX down. Call it when that outage ends.
     #[doc(hidden)]
     pub fn record_outage(&self, command: &str, duration_ms: u64) {
         let (command, duration) = (printable(command), report::words::seconds(duration_ms));
@@ -220,10 +225,12 @@ impl Monitor {
         self.record(Draft::new(kind::OUTAGE, Severity::Info, message).with("duration_ms", duration_ms));
     }
 
-    /// Like `record`, for an event that replaces an earlier revision with the same id.
+    /// Adds an event to the history, where it replaces a lower `revision` with the same id. The alert for a
+    /// `provisional` event is delayed, because another revision is expected.
     pub(crate) fn revise(&self, draft: Draft, revision: u64, provisional: bool) {
         let mut event = Event::new(draft, &self.cluster, &self.node, unix_ms());
         self.journal.order(&mut event, unix_ms());
+        // Any node may come to send the alert, so the event is pending for the targets of all nodes.
         let mut subscriptions = targets::subscriptions(&self.settings().alerts);
         subscriptions.extend(self.peers().values().flat_map(|peer| peer.subscriptions.clone()));
         self.merge(vec![Record {
@@ -234,6 +241,7 @@ impl Monitor {
         }]);
     }
 
+    /// Merges records into the journal, and counts the new events that happened after this process started.
     pub(crate) fn merge(&self, records: Vec<Record>) {
         let is_recent = |entry: &Arc<Entry>| entry.unix_ms >= self.started_unix_ms;
         for entry in self.journal.merge(records, unix_ms()).into_iter().filter(is_recent) {
@@ -263,6 +271,7 @@ impl Monitor {
         faults.extend(fault.map(|fault| (part, Notice { since_unix_ms, ..fault })));
     }
 
+    /// Returns the current faults of the web server and of the alert targets.
     pub fn notices(&self) -> Vec<Notice> {
         let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
         faults.values().cloned().collect()

@@ -23,7 +23,8 @@ struct Seen {
 pub struct Onsets(Mutex<HashMap<String, Seen>>);
 
 impl Onsets {
-    /// Takes all conditions that hold at `now_ms`, each with the wall time to record if it is new. Returns their onsets.
+    /// Takes the keys of all conditions that hold at `now_ms`, each with the wall time to record if it is new. Returns
+    /// their onsets by key.
     pub fn observe(&self, now_ms: u64, conditions: impl IntoIterator<Item = (String, u64)>) -> HashMap<String, Onset> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut current = HashMap::new();

@@ -14,8 +14,10 @@ use holdfast_replicator::runtime::clock::boottime_ms;
 const SIDE_THREADS: [&str; 2] = ["hf-control", "hf-side"];
 const RESTART_AFTER: Duration = Duration::from_secs(2);
 
+/// The source location and the `CLOCK_BOOTTIME` of the last panic that was survived.
 static LAST: Mutex<Option<(String, u64)>> = Mutex::new(None);
 
+/// Installs a panic hook that aborts the process, unless the panic is on one of the `SIDE_THREADS`.
 pub fn install_hook() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -27,7 +29,8 @@ pub fn install_hook() {
         {
             abort();
         }
-        // The message stays in the journal, because it may quote a secret.
+        // Only the location is kept for the problem report. The message may quote a secret, so it goes only to the
+        // daemon's log.
         let location = panic.location().map(ToString::to_string).unwrap_or_default();
         *LAST.lock().unwrap_or_else(PoisonError::into_inner) = Some((location, boottime_ms()));
     }));

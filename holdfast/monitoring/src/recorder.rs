@@ -1,4 +1,7 @@
 //! Records the events that follow from the cluster's status.
+//!
+//! Every node records its own unit restarts, resyncs and repairs. The problems of the cluster are recorded only by the
+//! node on duty (see `duty`).
 
 use std::sync::atomic::Ordering;
 
@@ -12,9 +15,9 @@ use crate::events::problems::{Observation, PASSING_MS, Tracker};
 use crate::events::{Event, kind};
 use crate::monitor::{Monitor, Snapshot};
 
-/// After its start a node first has to hear from its peers.
+/// A node records no problems for this long after its first status, because it has yet to hear from its peers.
 const STARTUP_MS: u64 = 5000;
-/// A failing disk causes one `repair` event in this time.
+/// Repairs are summed up into at most one `repair` event in this time, because a failing disk causes many.
 const REPAIRS_EVERY_MS: u64 = 10_000;
 
 pub(super) async fn run(monitor: &Monitor) {
@@ -42,6 +45,7 @@ pub(super) async fn run(monitor: &Monitor) {
             .select(|entry| entry.unix_ms >= since_unix_ms && entry.severity > Severity::Info);
         let alarms = Vec::from_iter(recent.iter().map(|entry| entry.event()));
         let observation = observation(&snapshot, &alarms, now_ms);
+        // Track the problems even while off duty, so that their ages are known when this node takes over.
         tracker.observe(&observation);
         let is_able = |name: &str| monitor.peers().get(name).is_none_or(|peer| peer.has_events);
         let has_started = now_ms >= *first_ms.get_or_insert(now_ms) + STARTUP_MS;
@@ -66,6 +70,7 @@ pub(super) async fn run(monitor: &Monitor) {
     }
 }
 
+/// Collects the tracker's input. `alarms` are the recent events with a severity above `info`.
 fn observation<'a>(snapshot: &'a Snapshot, alarms: &[Event], now_ms: u64) -> Observation<'a> {
     let status = &snapshot.status;
     let unreachable = status.nodes.iter().filter(|node| !node.reachable && !node.removed);

@@ -1,4 +1,7 @@
-//! Records this node's changes of role.
+//! Records events for this node's changes of role: a promotion, an expired or regained lease, and the loss of the
+//! active role. It also records pauses in which the daemon did not run.
+//!
+//! The source is the sequence of `View`s, the summaries of its state that the replicator publishes.
 
 use std::sync::Arc;
 
@@ -15,8 +18,10 @@ use holdfast_status::view::phases;
 use holdfast_status::words;
 use holdfast_status::{Severity, failover_json};
 
-/// An alert waits at most this long for the PBX to start. Later phases still reach the history.
+/// A promotion's event is provisional, which delays its alert, until the VIP and the PBX are up, but at most for this
+/// long after the mount. Phases that end later still reach the history.
 const PROVISIONAL_MS: u64 = 5000;
+/// A gap between two views counts as a pause if it exceeds the tick by at least this much.
 const PAUSE_MS: u64 = 900;
 
 /// The event of this node's last promotion, as it was last recorded.
@@ -27,6 +32,7 @@ struct Recorded {
     provisional: bool,
 }
 
+/// Records the events that follow from each new view, until the replicator stops.
 pub async fn follow(monitor: &Monitor, config: &Config, handle: &Handle) {
     let config = Arc::new(config.clone());
     follow_with(monitor, || config.clone(), handle).await;
@@ -41,19 +47,23 @@ pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, ha
     while views.changed().await {
         let (view, config) = (views.take(), &*config());
         monitor.roles.observe(&before, &view);
+        // The peers learn of a handover from the answer to their waiting `read`, so end that wait.
         if view.handover.is_some() && before.handover.is_none() {
             monitor.journal.wake_readers();
         }
+        // A change of role that belongs to a switchover gets no event here. The new active node records the switchover.
         let is_planned = monitor.roles.own_handover().is_some_and(|handover| {
             let was_leaving = before.handover.is_some() || matches!(before.role, Role::HandOver { .. });
             was_leaving && handover.term == before.role.term()
         });
-        // The problem `pbx-held` records a stall, during which the lease stays valid.
+        // A disk stall suspends the node although its lease stays valid. The problem `pbx-held` records that, so only
+        // the loss of the role gets an event here.
         let is_stall = view.stalled || before.stalled;
         let is_recorded = !is_planned && (!is_stall || matches!(view.role, Role::Lost { .. }));
         if let Some(draft) = pause(config, &before, &view, memory) {
             monitor.record(draft);
         }
+        // Once a second, renew the counters with which those after a pause are compared.
         if view.at_ms / 1000 != before.at_ms / 1000 {
             memory = MemoryPressure::now();
         }
@@ -68,7 +78,8 @@ pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, ha
     }
 }
 
-/// A node publishes several views a second, so a longer gap means that it did not run.
+/// Returns a `pause` event if the two views are far apart. A node publishes several views a second, so a longer gap
+/// means that it did not run. `memory` holds the counters from before the gap.
 fn pause(config: &Config, before: &View, view: &View, memory: MemoryPressure) -> Option<Draft> {
     let gap_ms = view.at_ms.saturating_sub(before.at_ms);
     (before.at_ms > 0 && gap_ms >= PAUSE_MS + config.timers.tick.as_millis() as u64).then(|| {
@@ -101,7 +112,8 @@ fn role_change(node: &str, before: Role, now: Role) -> Option<Draft> {
         ),
         _ => return None,
     };
-    // A failover or a problem raises the alert, if anything comes of it.
+    // These events are only informational. If the change has consequences, the resulting failover or problem raises the
+    // alert.
     Some(Draft::new(kind, Severity::Info, message))
 }
 
@@ -127,6 +139,7 @@ fn record_promotion(monitor: &Monitor, config: &Config, view: &View, recorded: &
         let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
         draft = draft.with("placement", serde_json::json!({ "nodes": names, "facts": **facts }));
     }
+    // A later phase of the same promotion revises the earlier event: it keeps the id and gets a higher revision.
     let revision = earlier.map_or(0, |earlier| earlier.revision + 1);
     if let Some(earlier) = earlier {
         draft.id.clone_from(&earlier.id);
@@ -140,6 +153,7 @@ fn record_promotion(monitor: &Monitor, config: &Config, view: &View, recorded: &
     monitor.revise(draft, revision, provisional);
 }
 
+/// Describes how `node` became active, as a switchover, a failover or an election.
 fn promotion(node: &str, failover: &Failover) -> Draft {
     let is_planned = failover.planned;
     let duration_ms = failover.mounted_ms.max(failover.vip_ms).max(failover.units_ms);
@@ -178,7 +192,7 @@ fn promotion(node: &str, failover: &Failover) -> Draft {
     let advice = format!(
         "`holdfast status` shows what is wrong with {from}. Keep both other nodes running until it is ready again."
     );
-    // The event follows the command or the problem that caused it.
+    // The event has the time of the mount, so that it sorts after the command or the problem that caused it.
     Draft::new(kind, severity, format!("{what} ({})", phases.join(", ")))
         .at(failover.began_unix_ms + failover.mounted_ms)
         .with("failover", failover_json(node, failover))

@@ -1,5 +1,9 @@
 //! Supplies what the replicator does not know about a failover: which node was active before, when that node began to
 //! stop its PBX, and whether it was a drill.
+//!
+//! The replicator's `view::Failover`, called `moments` here, holds the `CLOCK_BOOTTIME` at which each phase of this
+//! node's promotion ended, or 0 if it has not. This module combines it with what the node has learned from its peers. A
+//! *handover* is the old active node's part of a switchover.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,11 +21,13 @@ use holdfast_replicator::runtime::clock::unix_ms;
 
 const TERMS_KEPT: usize = 64;
 
-/// A number of calls that is older than this says nothing about a failover.
+/// A call count that was received longer than this before a failover began is not attributed to that failover.
 const CALLS_VALID_MS: u64 = 30_000;
-/// Converting between the two clocks gives a slightly different result each time.
+/// Converting `CLOCK_BOOTTIME` to wall time gives a slightly different result each time. Results that differ by no more
+/// than this count as the same moment.
 const JITTER_MS: u64 = 250;
 
+/// What this node has seen of recent leaders, handovers, drills and procedures.
 #[derive(Default)]
 pub struct Roles {
     /// This node is active until this `CLOCK_BOOTTIME`, unless its lease is renewed.
@@ -33,13 +39,16 @@ pub struct Roles {
 struct State {
     /// The Raft id of the leader of each recent term.
     leaders: BTreeMap<u64, u64>,
+    /// The last time that this node began to hand the active role over.
     own_handover: Option<Handover>,
     /// The latest handover of a peer, and when it began on this node's clock.
     peer_handover: Option<(Handover, u64)>,
+    /// The wall time that was last reported as the beginning of a failover.
     began_unix_ms: u64,
     /// The term whose active node a drill has isolated.
     drill_term: Option<u64>,
-    /// The procedure that kept the PBX down when this daemon started, and the first term that it has seen led since.
+    /// The command of the procedure that kept the PBX down when this daemon started, and the first term since then in
+    /// which this node has seen a leader.
     procedure: Option<(String, Option<u64>)>,
     /// The last number of calls that an active peer has reported, and when.
     calls: Option<(u64, u64)>,
@@ -50,7 +59,8 @@ impl Roles {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes no lock, so a caller of low priority cannot delay the consensus thread.
+    /// Returns true if this node is active and its lease is valid. It takes no lock, so a caller of low priority cannot
+    /// delay the consensus thread.
     pub(crate) fn is_active(&self) -> bool {
         boottime_ms() < self.active_until_ms.load(Ordering::Relaxed)
     }
@@ -59,7 +69,8 @@ impl Roles {
         self.state().own_handover
     }
 
-    /// Takes in a peer's handover. `peer_now_ms` is the peer's clock when it answered, so clock skew does not matter.
+    /// Records a peer's handover, unless it or one of a later term is known. `peer_now_ms` is the peer's clock when it
+    /// answered. Only the handover's age is taken from that clock, so clock skew does not matter.
     pub(crate) fn hear_handover(&self, handover: Handover, peer_now_ms: u64, now_ms: u64) {
         let known = &mut self.state().peer_handover;
         if known.is_none_or(|(known, _)| known != handover && known.term <= handover.term) {
@@ -68,7 +79,8 @@ impl Roles {
         }
     }
 
-    /// Names the former active node, and lets a switchover begin when that node began to stop its PBX.
+    /// Returns a copy of `moments` with the former active node filled in. The beginning of a switchover is moved back
+    /// to when that node began to stop its PBX.
     pub(crate) fn complete(&self, moments: &view::Failover) -> view::Failover {
         let state = self.state();
         let mut moments = moments.clone();
@@ -87,21 +99,25 @@ impl Roles {
         moments
     }
 
+    /// Records the term whose active node a drill has isolated, or `None` if there is no such drill.
     pub fn hear_drill(&self, term: Option<u64>) {
         self.state().drill_term = term;
     }
 
-    /// The election that follows this start of the daemon belongs to this command.
+    /// Records that a procedure, such as `migrate`, kept the PBX down when this daemon started. The first election
+    /// after the start is attributed to its `command`.
     pub fn hear_procedure(&self, command: String) {
         self.state().procedure = Some((command, None));
     }
 
+    /// Returns the command of the procedure to which this failover is attributed, if any.
     fn procedure_of(&self, moments: &view::Failover) -> Option<String> {
         let (command, term) = self.state().procedure.clone()?;
         term.is_none_or(|term| term == moments.election_term())
             .then_some(command)
     }
 
+    /// Returns true if the former active node was isolated by a drill and did not hand over.
     fn is_drill(&self, moments: &view::Failover) -> bool {
         let state = self.state();
         let former = state.leaders.range(..moments.election_term()).next_back();
@@ -117,6 +133,7 @@ impl Roles {
         } else {
             moments.began_ms
         };
+        // In the result, 0 means that a phase has not ended, so one that has ended takes at least 1 ms.
         let since = |moment: u64| {
             if moment == 0 {
                 0
@@ -156,13 +173,14 @@ impl Roles {
         }
     }
 
+    /// Records the number of calls that the active node has just reported.
     pub fn hear_calls(&self, count: u64) {
         self.state().calls = Some((count, boottime_ms()));
     }
 
     /// Returns the number of calls that were in progress when this failover began.
     pub(crate) fn calls_before(&self, moments: &view::Failover) -> Option<u64> {
-        // A failback waits for the last call, so a count that was heard earlier is out of date.
+        // A failback waits for the last call to end, so a count that was received earlier is out of date.
         let (count, heard_ms) = self
             .state()
             .calls
@@ -172,7 +190,8 @@ impl Roles {
             .then_some(count)
     }
 
-    /// Returns the same wall time for a failover in every answer.
+    /// Returns the time that it returned before if `began_unix_ms` is within `JITTER_MS` of it. A failover therefore
+    /// has the same wall time in every answer.
     pub(crate) fn steady(&self, began_unix_ms: u64) -> u64 {
         let known = &mut self.state().began_unix_ms;
         if known.abs_diff(began_unix_ms) > JITTER_MS {
@@ -181,6 +200,7 @@ impl Roles {
         *known
     }
 
+    /// Records the lease, the leader and the beginning of a handover from the replicator's new `view`.
     pub(crate) fn observe(&self, before: &View, view: &View) {
         let is_active = matches!(view.role, Role::Active { .. });
         let until_ms = if is_active { view.lease_until_ms } else { 0 };

@@ -12,12 +12,12 @@ const MORE_NAMES: [&str; Alerts::MORE_WEBHOOKS_MAX] = ["webhook-2", "webhook-3",
 pub(crate) enum Target {
     Command,
     Webhook,
-    /// A position in `more_webhooks`.
+    /// The webhook at this index of `Alerts::more_webhooks`.
     MoreWebhook(usize),
 }
 
 impl Target {
-    /// All webhooks share one set of counters.
+    /// The targets that have counters of their own. All webhooks share those of `Webhook`.
     pub(crate) const COUNTED: [Self; 2] = [Self::Command, Self::Webhook];
 
     pub(crate) fn all() -> impl Iterator<Item = Self> {
@@ -34,6 +34,7 @@ impl Target {
         }
     }
 
+    /// Returns true if `alerts` configures this target.
     pub(crate) fn is_set(self, alerts: &Alerts) -> bool {
         match self {
             Self::Command => alerts.command.is_some(),

@@ -1,7 +1,7 @@
 //! The last ten minutes of the cluster's latency and throughput, for the plots of the web page.
 //!
-//! Only the active node has traffic. The nodes exchange their counters, so a standby shows the same plots, and the plots
-//! continue through a failover.
+//! Only the active node has traffic. The nodes exchange their counters, so a standby shows the same plots, and the
+//! plots continue through a failover.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,6 +14,7 @@ use serde::Serialize;
 const STEP_MS: u64 = 2000;
 const POINTS_MAX: usize = 300;
 
+/// Reads the counters of this node's mount.
 pub(crate) fn own() -> Traffic {
     Traffic {
         at_ms: boottime_ms(),
@@ -52,6 +53,7 @@ impl History {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Stores a node's latest counters. The first ones from a node also become its baseline.
     pub(super) fn hear(&self, node: &str, latest: Traffic) {
         let nodes = &mut self.state().nodes;
         let before = nodes.remove(node).map_or_else(|| latest.clone(), |(before, _)| before);
@@ -80,6 +82,7 @@ impl History {
     }
 }
 
+/// Computes one point from the increase of each node's counters, summed over the nodes.
 fn point<'a>(nodes: impl Iterator<Item = &'a (Traffic, Traffic)>, unix_ms: u64) -> Point {
     let (mut writes, mut fsyncs) = ([0; BOUNDS_US.len() + 1], [0; BOUNDS_US.len() + 1]);
     let (mut written, mut read) = (0u64, 0u64);
@@ -109,7 +112,8 @@ fn add_increase(sums: &mut [u64], before: &[u64], now: &[u64]) {
     }
 }
 
-/// Interpolates within a bucket, as Prometheus does.
+/// Estimates a quantile from the counts of a histogram's buckets, or returns `None` if all are zero. It interpolates
+/// within a bucket, as Prometheus does.
 fn quantile_us(counts: &[u64], quantile: f64) -> Option<u64> {
     let mut rank = quantile * counts.iter().map(|count| *count as f64).sum::<f64>();
     let mut lower = 0;

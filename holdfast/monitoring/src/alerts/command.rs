@@ -11,6 +11,7 @@ use holdfast_logging::escape::printable;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// Runs the program and arguments in `words`, with the event in its environment and as JSON on its standard input.
 /// Dropping the future kills the command with all its children.
 pub(super) async fn run(words: &[String], event: &Event, sender: &str, within: Duration) -> anyhow::Result<()> {
     let problem = event.details.get("problem").and_then(|problem| problem["id"].as_str());

@@ -15,8 +15,10 @@ use serde_json::Value;
 use crate::events::problems::PASSING_MS;
 use crate::events::{Draft, Event, kind};
 
+/// Events that are further apart than this never belong to one incident.
 const WINDOW_MS: u64 = 30_000;
-/// By then the failed node has delivered the problems that it recorded.
+/// A `recovered` event follows its failover by at least this long. By then the failed node has delivered the problems
+/// that it recorded.
 const RECOVERED_AFTER_MS: u64 = 10_000;
 /// The events that [`is_covered`] needs from the history.
 pub(super) const KINDS: [&str; 4] = [
@@ -26,9 +28,11 @@ pub(super) const KINDS: [&str; 4] = [
     kind::PROBLEM_CLEARED,
 ];
 
-/// Returns true if another event stands for this one. `has_quorum` is the sender's state.
+/// Returns true if `event` need not be sent, because another event in `history` reports its incident. `has_quorum`
+/// tells whether the sending node has a quorum.
 pub(super) fn is_covered(event: &Event, history: &[Event], has_quorum: bool) -> bool {
     let end_of = |raised: &Event| history.iter().find(|other| clears(other, raised));
+    // Rule 4 above: the end of a problem is not sent while a related problem is still open.
     if event.kind == kind::PROBLEM_CLEARED {
         let ends_later = |other: &Event| {
             other.kind == kind::PROBLEM_RAISED
@@ -43,17 +47,19 @@ pub(super) fn is_covered(event: &Event, history: &[Event], has_quorum: bool) -> 
         });
     }
 
+    // Rules 2 and 3: `first` covers `next` if sending `first` makes it needless to send `next`.
     let was_isolated = |event: &Event| has_quorum && detail(event, "quorum") == false;
     let covers = |first: &Event, next: &Event| {
         let reports_absence = first.kind == kind::FAILOVER || problem(first) == Some(Kind::NodeUnreachable);
         are_related(first, next)
             && next.kind != kind::FAILOVER
-            // A restart asks for no action, so it cannot stand for a problem.
+            // A restart asks for no action, so it cannot cover a problem.
             && (first.kind != kind::UNIT_RESTARTED || next.kind == kind::UNIT_RESTARTED)
             && (first.severity >= next.severity || (was_isolated(next) && reports_absence))
             && end_of(first).is_none_or(|end| end.unix_ms >= next.unix_ms)
     };
-    // Only an event that is sent can stand for another. The order does not depend on when a node learned of each.
+    // Only an event that is sent can cover another, so decide for each event in turn, the most important first. This
+    // order does not depend on when a node learned of each event.
     let mut ranked = Vec::from_iter(history.iter().filter(|other| is_grouped(other)));
     ranked.sort_by_key(|other| {
         (
@@ -75,7 +81,8 @@ pub(super) fn is_covered(event: &Event, history: &[Event], has_quorum: bool) -> 
     false
 }
 
-/// Returns the all-clear for a failover that raised no problem. `alarms` are the recent events above `info`.
+/// Returns the all-clear for a failover that raised no problem, once the failed node `is_ready` again. `alarms` are the
+/// recent events with a severity above `info`.
 pub(crate) fn recovery(alarms: &[Event], now_unix_ms: u64, is_ready: impl Fn(&str) -> bool) -> Option<Draft> {
     let needs_one = |failover: &&Event| {
         let gives_one = |other: &Event| {
@@ -105,12 +112,14 @@ fn problem(event: &Event) -> Option<Kind> {
     Kind::from_id(detail(event, "problem")["id"].as_str()?)
 }
 
+/// Returns true if `event` ends the problem or the failover that `raised` reported.
 fn clears(event: &Event, raised: &Event) -> bool {
     detail(event, "clears")
         .as_array()
         .is_some_and(|ids| ids.iter().any(|id| *id == raised.id))
 }
 
+/// Returns true if the event is of a kind that can be part of an incident (rule 1).
 fn is_grouped(event: &Event) -> bool {
     match event.kind.as_str() {
         kind::FAILOVER | kind::UNIT_RESTARTED => true,
@@ -120,11 +129,12 @@ fn is_grouped(event: &Event) -> bool {
     }
 }
 
-/// A failover concerns the node that failed.
+/// Returns the node that the event concerns. For a failover, that is the node that failed.
 fn node(event: &Event) -> Option<&str> {
     detail(event, "failover")["from"].as_str().or(event.node.as_deref())
 }
 
+/// Returns true if both events belong to one incident (rule 1). An event about the whole cluster matches any node.
 fn are_related(one: &Event, other: &Event) -> bool {
     let job = |event: &Event| {
         (problem(event) == Some(Kind::BackupFailed)).then(|| detail(event, "problem")["subject"].clone())

@@ -1,7 +1,7 @@
-//! Sends events to the command and the webhook of `[alerts]`.
+//! Sends events to the *targets* in `[alerts]`: the command and the webhooks.
 //!
-//! Each record in the shared history lists the targets that still need it. The node on duty removes a target after the
-//! delivery, so if it dies first, its successor sends the event: delivery is at least once.
+//! Each record in the shared history lists the targets that still need it. The node on duty (see `duty`) removes a
+//! target after the delivery, so if it dies first, its successor sends the event: delivery is at least once.
 
 mod command;
 pub(crate) mod incidents;
@@ -33,6 +33,7 @@ pub use service::server;
 
 const TICK: Duration = Duration::from_millis(250);
 
+/// Delivers the pending alerts of one target whenever this node is on duty for it. It never returns.
 pub(crate) async fn run(monitor: &Monitor, target: Target) {
     let (mut changes, mut settings) = (monitor.journal.changes(), monitor.settings_changes());
     let (mut duty, mut schedule) = (Duty::default(), Schedule::default());
@@ -49,7 +50,8 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
         };
         let is_isolated = status.is_some_and(|status| !duty::has_quorum(status));
         if std::mem::replace(&mut was_isolated, is_isolated) && !is_isolated {
-            // An attempt that hung on the broken network would now get through, although the peers may have alerted.
+            // The quorum has returned. Cancel the attempts that hung on the broken network: they would get through
+            // although the peers may have sent the alert meanwhile.
             under_way.clear();
             (duty, schedule) = Default::default();
         }
@@ -68,7 +70,7 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
             }
             under_way.extend(step.send.map(|entry| deliver(monitor, target, alerts.clone(), entry)));
         } else if under_way.is_empty() {
-            // The node on duty reports the state of the target.
+            // Only the node on duty reports the state of the target, so withdraw this node's report.
             schedule = Schedule::default();
             monitor.set_fault(target.name(), None);
         }
@@ -81,7 +83,7 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
     }
 }
 
-/// Makes one attempt.
+/// Makes one attempt to send the event, within the configured timeout.
 async fn send(target: Target, alerts: &Alerts, event: &Event, sender: &str) -> anyhow::Result<()> {
     let attempt = async {
         let gone = "it is no longer configured";
@@ -98,7 +100,8 @@ async fn send(target: Target, alerts: &Alerts, event: &Event, sender: &str) -> a
     result.unwrap_or_else(|_| anyhow::bail!("it did not finish within {} ms", alerts.timeout.as_millis()))
 }
 
-/// A receiver that asks for `info` gets every event.
+/// Returns true if the event need not be sent, because another alert reports the same incident (see `incidents`). A
+/// receiver that asks for `info` gets every event.
 fn is_covered(monitor: &Monitor, alerts: &Alerts, event: &Event) -> bool {
     let wanted = min_severity(alerts);
     if wanted == Severity::Info {
@@ -122,7 +125,7 @@ fn is_covered(monitor: &Monitor, alerts: &Alerts, event: &Event) -> bool {
     )
 }
 
-/// Makes one attempt and records its outcome. Returns the event's id and whether it was delivered.
+/// Makes one attempt and records its outcome. Returns the event's id, and true if it needs no further attempt.
 async fn deliver(monitor: &Monitor, target: Target, alerts: Alerts, entry: Arc<Entry>) -> (String, bool) {
     let event = entry.event();
     if is_covered(monitor, &alerts, &event) {

@@ -10,7 +10,8 @@ const PATIENCE_MS: u64 = 1000;
 const UNDER_WAY_MAX: usize = 8;
 const RETRY_FIRST_MS: u64 = 1000;
 const RETRY_MAX_MS: u64 = 300_000;
-/// A provisional event is sent after this time anyway, because the node that would revise it may have died.
+/// A provisional event waits for its final revision. It is sent after this time anyway, because the node that would
+/// revise it may have died.
 const REVISION_WITHIN_MS: u64 = 7000;
 
 struct Attempts {
@@ -19,6 +20,7 @@ struct Attempts {
     retry_at_ms: u64,
 }
 
+/// The state of the deliveries to one alert target. Both maps are keyed by event id.
 #[derive(Default)]
 pub(super) struct Schedule {
     attempts: HashMap<String, Attempts>,
@@ -27,6 +29,7 @@ pub(super) struct Schedule {
     had_quorum: bool,
 }
 
+/// What the caller must do: at most one alert to send, and the alerts that have used up their attempts.
 #[derive(Default)]
 pub(super) struct Step {
     pub(super) send: Option<Arc<Entry>>,
@@ -34,8 +37,10 @@ pub(super) struct Step {
 }
 
 impl Schedule {
-    /// `pending` is ordered by age. A node without a quorum stops trying but gives nothing up, because the fault may be its
-    /// own network.
+    /// Decides what to do with the `pending` alerts, which are ordered oldest first.
+    ///
+    /// After `attempts_max` failures an alert is given up. A node without a quorum stops trying but gives nothing up,
+    /// because the fault may be in its own network. It starts afresh when the quorum returns.
     pub(super) fn step(&mut self, now_ms: u64, pending: &[Arc<Entry>], attempts_max: u64, has_quorum: bool) -> Step {
         if !std::mem::replace(&mut self.had_quorum, has_quorum) && has_quorum {
             self.retry_now();
@@ -70,6 +75,7 @@ impl Schedule {
         step
     }
 
+    /// Records the end of an attempt. The delay before the next one doubles with each failure, up to `RETRY_MAX_MS`.
     pub(super) fn finished(&mut self, now_ms: u64, id: &str, is_delivered: bool) {
         self.under_way.remove(id);
         if let Some(attempts) = self.attempts.get_mut(id).filter(|_| !is_delivered) {

@@ -17,6 +17,7 @@ pub(super) fn plain(event: &Event) -> String {
     }
 }
 
+/// Returns the text of `plain`, escaped so that a chat service finds no mention or disguised link in it.
 pub(super) fn for_chat(event: &Event) -> String {
     // The entities keep Slack from reading links and mentions. A zero-width space does the same in Markdown.
     let replacements = [

@@ -32,10 +32,11 @@ pub(super) async fn post(webhook: &Webhook, proxy: Option<&str>, event: &Event, 
     Ok(())
 }
 
+/// Builds the client and a request without a body. It reads the CA and token files, so it may block.
 fn prepare(webhook: &Webhook, url: Url, proxy: Option<String>) -> anyhow::Result<RequestBuilder> {
-    // The client needs a default for the whole process. This fails only if there is one already.
+    // The client needs a default TLS provider for the whole process. Installing one fails only if there is one already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    // A proxy in the daemon's environment may be meant only for the archive.
+    // A proxy in the daemon's environment is ignored, because it may be meant only for the archive.
     let mut builder = Client::builder()
         .no_proxy()
         .redirect(redirect::Policy::none())
@@ -44,6 +45,8 @@ fn prepare(webhook: &Webhook, url: Url, proxy: Option<String>) -> anyhow::Result
         webhook.authorities()?,
         url.scheme() == "https" || proxy.as_ref().is_some_and(|it| it.starts_with("https:")),
     );
+    // Use the system's CA certificates only for TLS without `webhook_ca`. Plain HTTP then works on a machine that has
+    // none.
     if authorities.is_some() || !needs_tls {
         let certificates = authorities.iter().flatten().map(|it| Certificate::from_der(it));
         builder = builder.tls_certs_only(certificates.collect::<Result<Vec<_>, _>>()?);

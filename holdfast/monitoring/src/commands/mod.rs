@@ -1,4 +1,4 @@
-//! Records the operator's commands. Every request passes through here.
+//! Records the operator's commands in the event history. This is a middleware through which every gRPC request passes.
 //!
 //! A command is recorded when the daemon has answered or refused it. If the answer is a stream, a second event records
 //! a later failure, or the result that the service reports through [`Outcome`].
@@ -29,11 +29,11 @@ use holdfast_status::Severity;
 use holdfast_status::procedures::procedure_in;
 use requests::{Effect, effect};
 
-/// This is gRPC's own limit.
+/// The largest request that is read here. It equals gRPC's own limit.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A gRPC message follows a compression flag and its length.
 const FRAME_HEADER_BYTES: usize = 5;
-/// A directory service that hangs must not delay a switchover.
+/// The time limit for finding the caller's name. A directory service that hangs must not delay a switchover.
 const LOOKUP_WITHIN: Duration = Duration::from_millis(300);
 
 /// Records each command that reaches these services.
@@ -43,6 +43,7 @@ pub fn recorded(routes: Routes, monitor: &Arc<Monitor>) -> Routes {
 }
 
 async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Next) -> Response {
+    // Only a request on the Unix socket has the credentials of a local process.
     let local = request
         .extensions()
         .get::<UdsConnectInfo>()
@@ -53,6 +54,7 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
         _ => return next.run(request).await,
     };
     let began_unix_ms = unix_ms();
+    // Describing the request consumes its body, so the request is then rebuilt for the service.
     let (head, body) = request.into_parts();
     let Ok(bytes) = axum::body::to_bytes(body, REQUEST_BYTES_MAX).await else {
         return Status::invalid_argument("the request is incomplete or too long").into_http();
@@ -87,6 +89,7 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
     request.extensions_mut().insert(outcome.clone());
     let response = next.run(request).await;
     pending.error = failure(response.headers()).or(pending.error.take());
+    // A stream that fails after its headers were sent has the error in its trailers.
     response.map(|body| {
         Body::new(body.map_frame(move |frame| {
             if let Some(error) = frame.trailers_ref().and_then(failure) {
@@ -97,11 +100,13 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
     })
 }
 
+/// Returns the message of the gRPC error in these headers or trailers, if they have one.
 fn failure(headers: &HeaderMap) -> Option<String> {
     let status = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok);
     status.map(|status| escape::printable(status.message()))
 }
 
+/// What all events of one command have in common.
 struct Command {
     monitor: Arc<Monitor>,
     caller: Caller,
@@ -153,12 +158,13 @@ impl Drop for Pending {
     }
 }
 
-/// Records how a command with a stream of answers has ended. A recorded request has one among its extensions.
+/// Records how a command with a stream of answers has ended. The service finds it among the extensions of each request
+/// that is recorded.
 #[derive(Clone)]
 pub struct Outcome(Arc<(Arc<Command>, AtomicBool)>);
 
 impl Outcome {
-    /// Only the first report counts. It is recorded even if the caller has gone.
+    /// Records the result or the error, even if the caller has disconnected. Only the first report counts.
     pub fn report(&self, outcome: Result<&str, &str>) {
         let (command, is_reported) = &*self.0;
         if is_reported.swap(true, Ordering::Relaxed) {
@@ -183,13 +189,14 @@ struct Caller {
 }
 
 impl Caller {
-    /// Only root can read a node's key.
+    /// Describes a caller that connected from another node. It must be root, because only root can read a node's key.
     fn on_peer(address: Option<IpAddr>) -> Self {
         let user = address.map_or("root on a peer".to_owned(), |address| format!("root at {address}"));
         let account = user.clone();
         Self { uid: 0, account, user }
     }
 
+    /// Looks up the names for a local process. If that takes too long, the caller is named by its uid.
     async fn identify(uid: u32, pid: Option<i32>) -> Self {
         let lookup = tokio::task::spawn_blocking(move || {
             let account = user_name(uid);

@@ -1,4 +1,5 @@
-//! Declares the effect of every gRPC request, and turns those of the operator back into commands.
+//! Declares the effect of every gRPC request. For a request that an operator's command sends, it reconstructs that
+//! command line for the event history.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -21,26 +22,33 @@ use prost::Message as _;
 /// An event names this many paths, and counts the others.
 const PATHS_SHOWN: usize = 8;
 
+/// A request, described as the command that sent it.
 pub(super) struct Described {
+    /// What the event says that the user did with the command: "ran" or "began".
     pub(super) verb: &'static str,
+    /// The command line without the leading `holdfast`.
     pub(super) command: String,
     /// The failure of a command that has run without the daemon.
     pub(super) error: Option<String>,
 }
 
-/// Returns `None` if this request changes nothing, as in a dry run.
+/// Describes an encoded request. Returns `None` if it is not to be recorded, for example because it is a dry run.
 type Describe = fn(&[u8]) -> Option<Described>;
 
+/// Whether a request is recorded in the history, and where.
 pub(super) enum Effect {
-    /// It is recorded on the node where the operator gave it, and not again where it is forwarded to.
+    /// The request is recorded on the node where the operator gave the command, and not again on a node to which it is
+    /// forwarded.
     Command(Describe),
-    /// The command sends it straight to each node, so each records it.
+    /// The command sends the request straight to each node, so each node records it.
     CommandOfAnyNode(Describe),
     ReadOnly,
-    /// Only daemons and vip-agent send it, for their own work or as a step of a recorded command.
+    /// Only daemons and vip-agent send the request, for their own work or as a step of a recorded command.
     Internal,
 }
 
+/// Returns the effect of the request with this gRPC path. A test checks that every request in the protobuf files is
+/// listed.
 pub(super) fn effect(path: &str) -> Option<Effect> {
     use Effect::{Command, CommandOfAnyNode, Internal, ReadOnly};
     Some(match path.strip_prefix("/holdfast.")? {
@@ -141,7 +149,8 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         "software.Software/WriteFiles" => CommandOfAnyNode(|_| command("pbx sync")),
         "snapshot.Backups/Record" => Command(backup_record),
         "snapshot.Snapshots/Create" => Command(|bytes| {
-            // Scheduled jobs would push all other events out of the history.
+            // The snapshots of scheduled jobs are not recorded, because they would push all other events out of the
+            // history.
             let request = CreateRequest::decode(bytes)
                 .ok()
                 .filter(|it| !it.once_per_cluster || it.even_if_done)?;
@@ -220,7 +229,7 @@ fn flag(is_set: bool, name: &str) -> String {
     if is_set { format!(" --{name}") } else { String::new() }
 }
 
-/// The paths are relative to the mount.
+/// Formats paths, which are relative to the mount, as arguments. Each begins with a space.
 fn paths(paths: &[impl AsRef<[u8]>]) -> String {
     let show = |path: &[u8]| format!(" ./{}", escape::path(OsStr::from_bytes(path)));
     let mut text = String::from_iter(paths.iter().take(PATHS_SHOWN).map(|path| show(path.as_ref())));
@@ -253,11 +262,12 @@ fn backup_record(bytes: &[u8]) -> Option<Described> {
             command: finished.command,
             error: Some(finished.error).filter(|error| !error.is_empty()),
         }),
-        // The job's snapshot is recorded, and its failures are problems.
+        // These need no event: the job's snapshot is recorded, and its failures are reported as problems.
         Fact::Started(_) | Fact::CannotStart(_) | Fact::Failed(_) => None,
     }
 }
 
+/// Returns the commands that give the orders in this request, such as `pbx stop` or `node drain n2`.
 fn order(request: &OrderRequest) -> String {
     if request.set.contains_key(&Key::Restart.to_string()) {
         return "pbx restart".into();

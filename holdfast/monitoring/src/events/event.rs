@@ -50,7 +50,8 @@ pub struct Event {
     pub details: Map<String, Value>,
 }
 
-/// The key of an event that was recorded while the clock was behind an earlier event.
+/// The key in `details` that holds the sort position of an event that was recorded while the clock was behind an
+/// earlier event. See `Journal::order`.
 pub(crate) const ORDER_KEY: &str = "order_ms";
 
 impl Event {
@@ -91,6 +92,7 @@ pub(crate) struct Draft {
     pub(crate) severity: Severity,
     pub(crate) message: String,
     pub(crate) unix_ms: Option<u64>,
+    /// `None` stands for the recording node, and `Some(None)` for the whole cluster.
     pub(crate) node: Option<Option<String>>,
     pub(crate) details: Map<String, Value>,
 }
@@ -113,11 +115,13 @@ impl Draft {
         self
     }
 
+    /// Sets the node concerned. `None` means the whole cluster.
     pub(crate) fn about(mut self, node: Option<String>) -> Self {
         self.node = Some(node);
         self
     }
 
+    /// Adds a key to the event's details.
     pub(crate) fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
         self.details.insert(key.to_owned(), value.into());
         self

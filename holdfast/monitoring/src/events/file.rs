@@ -18,11 +18,13 @@ use super::journal::{BYTES_MAX, Entry, Journal};
 
 const NAME: &str = "events.jsonl";
 const VERSION: u32 = 1;
-/// A longer file is rewritten.
+/// A file that has reached this length is rewritten from the journal.
 const FILE_BYTES_MAX: u64 = 2 * BYTES_MAX as u64;
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// Old events are dropped this often even if nothing else changes.
 const EXPIRE_EVERY: Duration = Duration::from_secs(3600);
 
+/// One line of the file. A record that has changed has several lines, which the journal merges when it is loaded.
 #[derive(Serialize, Deserialize)]
 struct Line {
     version: u32,
@@ -39,7 +41,8 @@ pub fn stored_events(store: &Path) -> io::Result<Vec<Event>> {
     Ok(journal.select(|_| true).iter().map(|entry| entry.event()).collect())
 }
 
-/// Skips lines that are torn or corrupt. The peers still have those events.
+/// Reads the records in the file. Lines that are torn or corrupt are skipped, because the peers still have those
+/// events.
 pub(crate) fn read(store: &Path) -> io::Result<Vec<Record>> {
     let mut records = Vec::new();
     let file = File::open(store.join(NAME))?;
@@ -57,7 +60,8 @@ pub(crate) fn read(store: &Path) -> io::Result<Vec<Record>> {
     Ok(records)
 }
 
-/// Stores every change of the journal, and publishes the last sequence number for which it has tried to.
+/// Writes every change of the journal to the file. After each attempt, successful or not, it publishes the journal's
+/// sequence number in `tried`.
 pub(crate) async fn persist(journal: Arc<Journal>, store: PathBuf, tried: watch::Sender<u64>) {
     let mut changes = journal.changes();
     let mut writer = Writer { store, written: None };
@@ -66,6 +70,7 @@ pub(crate) async fn persist(journal: Arc<Journal>, store: PathBuf, tried: watch:
         let sequence = *changes.borrow_and_update();
         let journal = journal.clone();
         let work = tokio::task::spawn_blocking(move || {
+            // Merging nothing drops the events that have become too old.
             journal.merge(Vec::new(), unix_ms());
             (writer.write(&journal), writer)
         });
@@ -88,16 +93,20 @@ struct Writer {
     written: Option<Written>,
 }
 
+/// What the file contains after the last successful write.
 struct Written {
+    /// The last change of the journal that is in the file.
     sequence: u64,
     bytes: u64,
+    /// The time of the oldest event in the file.
     oldest_ms: Option<u64>,
 }
 
 impl Writer {
     fn write(&mut self, journal: &Journal) -> io::Result<()> {
+        // Every early return leaves `None` behind, so the next call rewrites the file.
         let written = self.written.take();
-        // The daemon refuses to create a store in a directory that has other files.
+        // Write nothing until the store exists: the daemon refuses to create one in a directory that has other files.
         if !self.store.join("identity").exists() {
             return Ok(());
         }
@@ -124,12 +133,13 @@ impl Writer {
     }
 }
 
+/// Replaces the file atomically, and returns its new length.
 fn replace(path: &Path, entries: &[Arc<Entry>]) -> io::Result<u64> {
     let lines = lines(entries)?;
     holdfast_config::atomic_file::write(path, &lines, 0o600).map(|()| lines.len() as u64)
 }
 
-/// Returns the new length of the file.
+/// Appends the entries and syncs them. Returns the new length of the file.
 fn append(path: &Path, entries: &[Arc<Entry>]) -> io::Result<u64> {
     let mut file = OpenOptions::new().append(true).open(path)?;
     file.write_all(&lines(entries)?)?;

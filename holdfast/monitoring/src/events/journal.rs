@@ -1,4 +1,7 @@
 //! The events that this node knows, in memory and bounded in number, size and age.
+//!
+//! A `Record` is an event with its revision and the alert targets that still need it. Each change of a record gets the
+//! next local sequence number, so peers and the file writer can ask for the changes after the last one that they have.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -52,14 +55,16 @@ impl Entry {
 
 #[derive(Default)]
 struct State {
-    /// Each entry has the sequence number of its last change.
+    /// The entries, by the sequence number of their last change.
     entries: BTreeMap<u64, Arc<Entry>>,
+    /// The key in `entries` for each event id.
     by_id: HashMap<String, u64>,
     bytes: usize,
     sequence: u64,
 }
 
 pub(crate) struct Journal {
+    /// A random id of this journal. A cursor includes it, because sequence numbers start again in each process.
     process: u64,
     /// This lock is never held across I/O.
     state: Mutex<State>,
@@ -79,11 +84,12 @@ impl Journal {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The value is the sequence number of the last change.
+    /// Returns a channel whose value is the sequence number of the last change.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
+    /// Runs `change` under the lock, and wakes the readers if it has advanced the sequence number.
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state();
         change(&mut state);
@@ -92,8 +98,8 @@ impl Journal {
             .send_if_modified(|known| std::mem::replace(known, sequence) != sequence);
     }
 
-    /// Adds the records and drops what exceeds the bounds. The result does not depend on order or repetition. Returns the
-    /// entries that were not known before.
+    /// Adds the records and drops what exceeds the bounds. The result does not depend on order or repetition. Returns
+    /// the entries that were not known before.
     pub(crate) fn merge(&self, records: Vec<Record>, now_unix_ms: u64) -> Vec<Arc<Entry>> {
         let oldest_ms = now_unix_ms.saturating_sub(AGE_MAX_MS);
         let entries = records.into_iter().filter_map(Entry::parse);
@@ -122,12 +128,15 @@ impl Journal {
         self.change(|state| state.sequence += 1);
     }
 
+    /// Returns the cursor's sequence number. Without a cursor, or with one from another process, it returns 0, which is
+    /// the beginning.
     pub(crate) fn sequence_of(&self, cursor: Option<Cursor>) -> u64 {
         let own = cursor.filter(|cursor| cursor.process == self.process);
         own.map_or(0, |cursor| cursor.sequence)
     }
 
-    /// Returns about `bytes_max` of the entries that changed after `sequence`, where to continue, and whether there are more.
+    /// Returns about `bytes_max` of the entries that changed after `sequence`, the cursor at which to continue, and
+    /// whether there are more.
     pub(crate) fn read(&self, sequence: u64, bytes_max: usize) -> (Vec<Arc<Entry>>, Cursor, bool) {
         let cursor = |sequence| Cursor {
             process: self.process,
@@ -155,9 +164,12 @@ impl Journal {
         found
     }
 
-    /// Sorts a new event after the known ones, even if the clock is behind them. It takes over the latest one's offset
-    /// from the clock, so that the nodes agree on the order of events that they have not exchanged yet. A revision keeps
-    /// its place.
+    /// Makes a new event sort after the known ones even if the clock is behind them, by adding `ORDER_KEY` to its
+    /// details.
+    ///
+    /// The key is the event's time plus an offset. The offset is at least that of the latest known event, so that the
+    /// nodes agree on the order of events that they have not exchanged yet. A revision keeps the place of the event
+    /// that it replaces.
     pub(crate) fn order(&self, event: &mut Event, now_unix_ms: u64) {
         let state = self.state();
         let latest = state.entries.values().max_by_key(|entry| entry.order_ms);
@@ -195,16 +207,18 @@ impl State {
         self.entries.get(self.by_id.get(id)?)
     }
 
-    /// Returns the entry if its event is new.
+    /// Stores the entry, or combines it with the known one that has its id. Returns the entry if its event is new.
     fn merge(&mut self, mut entry: Entry) -> Option<Arc<Entry>> {
         let known = self.get(&entry.id).cloned();
         if let Some(known) = &known {
+            // The higher revision wins, and a target stays pending only if both records list it.
             let mut pending = known.record.pending.clone();
             pending.retain(|target| entry.record.pending.contains(target));
             if entry.record.revision <= known.record.revision {
                 entry = Entry::clone(known);
             }
             entry.record.pending = pending;
+            // An unchanged record keeps its sequence number. Otherwise two nodes would pass it back and forth for ever.
             if entry.record == known.record {
                 return None;
             }
@@ -224,6 +238,7 @@ impl State {
         }
     }
 
+    /// Removes entries, oldest first, until their number, size and age are within the bounds.
     fn trim(&mut self, oldest_ms: u64) {
         let is_full = |state: &Self| state.entries.len() > EVENTS_MAX || state.bytes > BYTES_MAX;
         if !is_full(self) && self.entries.values().all(|entry| entry.unix_ms >= oldest_ms) {

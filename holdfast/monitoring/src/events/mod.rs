@@ -1,7 +1,7 @@
 //! The cluster's event history.
 //!
-//! Each event is recorded by one node and pulled by the others, apart from the replicated log. Every node therefore
-//! holds the whole history, and events from both sides of a partition are merged when it ends. See ADR 26.
+//! Each event is recorded by one node and pulled by the others, outside the replicated log. Every node therefore holds
+//! the whole history, and events from both sides of a partition are merged when it ends. See ADR 26.
 
 mod event;
 pub mod file;

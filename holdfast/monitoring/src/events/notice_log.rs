@@ -1,10 +1,10 @@
-//! Writes this node's notices to the log when they begin and when they end.
+//! Writes this node's notices, its reports of something wrong, to the daemon's log when they begin and when they end.
 
 use std::collections::BTreeMap;
 
 use holdfast_proto::control::Notice;
 
-/// A notice that returns sooner has not ended.
+/// A notice counts as ended once it has been absent for this long.
 const ENDED_AFTER_MS: u64 = 15_000;
 
 /// The logged notices by their key, each with the time when it was last present.
@@ -12,6 +12,7 @@ const ENDED_AFTER_MS: u64 = 15_000;
 pub struct Logged(BTreeMap<String, (Notice, u64)>);
 
 impl Logged {
+    /// Takes all notices that apply at `now_ms`, and logs what has changed.
     pub fn log(&mut self, now_ms: u64, notices: Vec<Notice>) {
         let (begun, ended) = self.update(now_ms, notices);
         for Notice {
@@ -32,8 +33,8 @@ impl Logged {
         }
     }
 
-    /// Returns the notices that have begun and those that have ended. New advice is logged too, because it may name files
-    /// that were not known at first.
+    /// Returns the notices that have begun and those that have ended. A notice whose advice has changed counts as
+    /// begun, because the advice may name files that were not known at first.
     fn update(&mut self, now_ms: u64, mut notices: Vec<Notice>) -> (Vec<Notice>, Vec<Notice>) {
         // Of several notices with one key, only the first is logged, as in status.
         let mut keys = std::collections::HashSet::new();

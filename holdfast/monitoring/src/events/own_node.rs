@@ -9,8 +9,10 @@ use holdfast_status::internal::UnitState;
 use holdfast_status::words;
 use holdfast_status::{Kind, Severity};
 
+/// What the previous statuses showed, with which the next one is compared.
 pub(crate) struct OwnNode {
-    /// vip-agent outlives the daemon. Restarts before this time were recorded by the previous daemon.
+    /// When this daemon started. vip-agent outlives the daemon, so it may still report earlier restarts, which the
+    /// previous daemon has recorded.
     started_unix_ms: u64,
     /// The time of the last restart that vip-agent reported, by unit or service.
     restarted: HashMap<String, u64>,
@@ -43,6 +45,7 @@ impl OwnNode {
         drafts
     }
 
+    /// Adds an event for each new `unit-restarted` notice of vip-agent.
     fn automatic_restarts(&mut self, node: &str, agent: &AgentReport, drafts: &mut Vec<Draft>) {
         let restarts = agent.notices.iter().filter(|notice| notice.id == Kind::UnitRestarted);
         for notice in restarts.filter(|notice| notice.since_unix_ms >= self.started_unix_ms) {
@@ -58,7 +61,8 @@ impl OwnNode {
         }
     }
 
-    /// These are ordered by an operator, follow a change of the configuration, or retry a failed unit.
+    /// Adds an event for each unit that has become healthy again without such a notice. These restarts are ordered by
+    /// an operator, follow a change of the configuration, or retry a failed unit.
     fn other_restarts(&mut self, node: &str, agent: &AgentReport, drafts: &mut Vec<Draft>) {
         self.healthy_since
             .retain(|name, _| agent.units.iter().any(|unit| unit.name == *name));
@@ -67,6 +71,7 @@ impl OwnNode {
             let Some(before) = before.filter(|before| *before != unit.since_unix_ms) else {
                 continue;
             };
+            // An automatic restart since the unit was last healthy has its event already.
             if self.restarted.get(&unit.name).is_none_or(|at| *at < before) {
                 let message = format!("on {node}, unit {} was started again and is healthy", unit.name);
                 let draft = Draft::new(kind::UNIT_RESTARTED, Severity::Info, message);
@@ -75,6 +80,7 @@ impl OwnNode {
         }
     }
 
+    /// Returns an event if a resync has begun or ended since the previous status.
     fn resync(&mut self, status: &NodeStatus) -> Option<Draft> {
         let node = &status.name;
         match (std::mem::replace(&mut self.resync, status.copy.clone()), &status.copy) {

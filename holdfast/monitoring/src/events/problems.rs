@@ -1,7 +1,8 @@
 //! Turns the problems of `holdfast status` into `problem-raised` and `problem-cleared` events.
 //!
-//! Every node tracks the problems, but only the one on duty records them. It compares them with the open problems in
-//! the shared history, so a problem that outlasts a failover or a restart is not raised a second time.
+//! Every node tracks the problems, but only the one on duty (see `duty`) records them. It compares them with the *open*
+//! problems in the shared history, which are those that were raised and not cleared. A problem that outlasts a failover
+//! or a restart is therefore not raised a second time.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,30 +16,39 @@ use holdfast_status::internal::Mark;
 use holdfast_status::words;
 use holdfast_status::{Problem, problem_json};
 
-/// A shorter problem is part of a failover or a start, which have events of their own.
+/// A problem is raised once it has lasted this long. A shorter one is part of a failover or a start, which have events
+/// of their own.
 const RAISE_AFTER_MS: u64 = 2000;
+/// A problem that should end automatically has the severity `info` until it has lasted this long. This is also how far
+/// back the recorder looks for recent failures.
 pub(crate) const PASSING_MS: u64 = 5 * 60 * 1000;
-/// A drill or a procedure that causes a problem for longer may be stuck.
+/// Replaces `PASSING_MS` for a problem that a drill or a procedure causes on purpose. One that takes longer may be
+/// stuck.
 const PLANNED_MS: u64 = 3_600_000;
+/// Replaces `PASSING_MS` for a critical problem shortly after a failover or the restart of a failed unit.
 const OUTAGE_AFTER_FAILURE_MS: u64 = 15_000;
-/// A problem that returns sooner has not ended.
+/// A problem is cleared once it has been absent for this long.
 const CLEAR_AFTER_MS: u64 = 3000;
 
 /// What this node knows at one moment.
 pub(crate) struct Observation<'a> {
     pub(crate) now_ms: u64,
     pub(crate) now_unix_ms: u64,
+    /// The name of this node.
     pub(crate) own: &'a str,
     pub(crate) has_quorum: bool,
-    /// A unit or the active node has failed recently, so an interruption of the service is no planned work.
+    /// True if a unit or the active node has failed recently, so that an interruption of the service is not planned
+    /// work.
     pub(crate) follows_failure: bool,
     pub(crate) unreachable: Vec<&'a str>,
     pub(crate) problems: &'a [Problem],
 }
 
 impl Observation<'_> {
-    /// What an operator has asked for is no alarm, and neither is the absence of a drained node. A problem that ends
-    /// automatically, such as a PBX that is starting, becomes one only if it lasts.
+    /// Returns the severity for the event of a problem that has lasted `age_ms`.
+    ///
+    /// It is lowered to `info` for a state that an operator has asked for, and for the absence of a drained node. The
+    /// same applies to a problem that ends automatically, such as a PBX that is starting, unless it lasts.
     fn severity_of(&self, problem: &Problem, age_ms: u64) -> Severity {
         let is_drained = self
             .problems
@@ -63,6 +73,7 @@ impl Observation<'_> {
     }
 }
 
+/// When a problem was observed, by `CLOCK_BOOTTIME`.
 struct Seen {
     first_ms: u64,
 
@@ -71,9 +82,12 @@ struct Seen {
     last_ms: u64,
 }
 
+/// Remembers for how long each problem has been present.
 #[derive(Default)]
 pub(crate) struct Tracker {
+    /// The current and the very recent problems, by `Problem::key`.
     seen: HashMap<String, Seen>,
+    /// The time of the last observation.
     last_ms: u64,
 }
 
@@ -86,6 +100,7 @@ impl Tracker {
                 since_ms: now_ms,
                 last_ms: now_ms,
             });
+            // The problem was absent from the previous observation, so the wait before it is raised starts again.
             if seen.last_ms < self.last_ms {
                 seen.since_ms = now_ms;
             }
@@ -109,7 +124,8 @@ impl Tracker {
             let severity = observation.severity_of(problem, observation.now_ms - seen.first_ms);
             let mut known = by_key.get(key.as_str()).into_iter().flatten();
             if known.any(|event| event.severity >= severity) {
-                // When a partition heals, the other side may clear the problem a moment before this node sees it end.
+                // The problem is open already, so keep restarting the wait. When a partition heals, the other side may
+                // clear the problem a moment before this node sees it end, and that must not raise it again.
                 seen.since_ms = observation.now_ms;
             }
             let lasted_ms = observation.now_ms - seen.since_ms;
@@ -117,6 +133,7 @@ impl Tracker {
                 drafts.push(raised(observation, problem, severity, lasted_ms));
             }
         }
+        // Clear each open problem that the tracker has forgotten, which it does after `CLEAR_AFTER_MS`.
         for (key, events) in by_key {
             if !self.seen.contains_key(key) && can_judge(observation, events[0]) {
                 drafts.push(cleared(observation, &events));
@@ -126,7 +143,8 @@ impl Tracker {
     }
 }
 
-/// A problem that has gone out of sight has not necessarily ended.
+/// Returns true if this node would see the problem if it still existed. A problem of an unreachable node has not
+/// necessarily ended, and neither has a problem of the cluster that another node raised, if this one has no quorum.
 fn can_judge(observation: &Observation<'_>, raised: &Event) -> bool {
     match raised.node.as_deref() {
         Some(node) => !observation.unreachable.contains(&node),
@@ -151,7 +169,8 @@ fn raised(observation: &Observation<'_>, problem: &Problem, severity: Severity, 
         .with("quorum", observation.has_quorum)
 }
 
-/// The event has the problem's highest severity, so whoever was alerted also learns of the end.
+/// Returns the event that clears all `raised` events of one problem. It has the highest of their severities, so whoever
+/// was alerted also learns of the end.
 fn cleared(observation: &Observation<'_>, raised: &[&Event]) -> Draft {
     let first = raised[0];
     let worst = raised.iter().max_by_key(|event| event.severity).unwrap_or(&first);

@@ -23,8 +23,8 @@ pub fn local(unix_ms: u64) -> String {
         .unwrap_or_default()
 }
 
-/// Parses the argument of `--since` into Unix milliseconds. A time without an offset is local, and a time without a date
-/// is its latest occurrence.
+/// Parses the argument of `--since` into Unix milliseconds. A time without an offset is local, and a time without a
+/// date is its latest occurrence.
 pub fn parse_since(text: &str, now_unix_ms: u64) -> Result<u64, InvalidTime> {
     parse(text.trim(), now_unix_ms).ok_or_else(|| InvalidTime(text.to_owned()))
 }
@@ -32,7 +32,8 @@ pub fn parse_since(text: &str, now_unix_ms: u64) -> Result<u64, InvalidTime> {
 fn parse(text: &str, now_ms: u64) -> Option<u64> {
     const DAY_MS: u64 = 24 * 3600 * 1000;
     if let Ok(number) = text.trim_start_matches('@').parse::<u64>() {
-        // Seconds since 1970 have ten digits and milliseconds thirteen. A small number lacks its unit.
+        // Seconds since 1970 have ten digits and milliseconds thirteen. A smaller number is refused, because it is a
+        // duration without its unit.
         return match number {
             0 | 100_000_000_000.. => Some(number),
             1_000_000_000.. => Some(number * 1000),
@@ -64,6 +65,7 @@ fn as_printed(text: &str) -> Option<u64> {
     local_time(text.rsplit_once(' ')?.0).filter(|at| local(*at) == text)
 }
 
+/// Parses a local date and time, with or without seconds, into Unix milliseconds.
 fn local_time(text: &str) -> Option<u64> {
     let time = DateTime::strptime("%F %T", text)
         .or_else(|_| DateTime::strptime("%F %R", text))

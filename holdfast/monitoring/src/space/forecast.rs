@@ -1,14 +1,16 @@
-//! Decides whether bytes or inodes are running low, from their level and their recent rate. It does no I/O.
+//! Decides whether bytes or inodes are running low, from how many are left and how fast they have recently been used.
+//! It does no I/O.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use holdfast_storage::meta::class::Class;
 
-/// A rate counts only if it has held in each of the last `PERIODS` periods. A shorter burst touches at most two.
+/// A rate starts a warning only if it has held in each of the last `PERIODS` periods of this length. A burst that is
+/// shorter than one period affects at most two of them, so it starts none.
 const PERIOD_MS: u64 = 5 * 60_000;
 const PERIODS: u64 = 3;
-/// The warning begins when the room lasts for less than this, and ends when it lasts twice as long.
+/// The warning begins when the free space would last for less than this, and ends when it would last twice as long.
 const HORIZON_MS: u64 = 12 * 3_600_000;
 
 #[derive(Clone, Copy)]
@@ -25,11 +27,13 @@ pub(super) struct Forecast {
     /// The samples that span the last `PERIODS` periods, oldest first.
     samples: VecDeque<Sample>,
     is_below_level: bool,
+    /// True while the rate of use justifies a warning (see `HORIZON_MS`).
     is_filling: bool,
 }
 
 impl Forecast {
-    /// Returns true if the room is low. Once it is below `level`, it must rise a fifth above it.
+    /// Adds a sample. Returns true if its `room` is below `level` or shrinks too fast. Once it has fallen below
+    /// `level`, it must rise a fifth above it, so that the warning does not flap.
     pub(super) fn observe(&mut self, now: Sample, level: u64) -> bool {
         self.samples.push_back(now);
         let is_old = |sample: &Sample| sample.at_ms + PERIODS * PERIOD_MS <= now.at_ms;
@@ -65,7 +69,7 @@ impl Forecast {
         growing
     }
 
-    /// Period 0 is the latest one.
+    /// Returns how long the room lasts at the rate of one period. Period 0 is the latest one.
     fn left_ms_by_period(&self, period: u64) -> Option<u64> {
         let now_ms = self.samples.back()?.at_ms;
         let before = |periods| {
@@ -76,6 +80,8 @@ impl Forecast {
         self.left_ms_between(before(period + 1)?, before(period)?)
     }
 
+    /// Returns how long the current room lasts at the rate between two samples, or `None` if it did not shrink between
+    /// them.
     fn left_ms_between(&self, earlier: &Sample, later: &Sample) -> Option<u64> {
         let (room, used) = (self.samples.back()?.room, earlier.room.checked_sub(later.room)?);
         let left_ms = (u128::from(room) * u128::from(later.at_ms - earlier.at_ms)).checked_div(used.into())?;

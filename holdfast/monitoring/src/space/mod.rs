@@ -1,4 +1,8 @@
 //! Turns measurements of the store's volume into the notices `space-low` and `space-below-floor`. It does no I/O.
+//!
+//! The *reserve* is the free space that the store keeps for crash recovery. A *floor* is an amount of free space above
+//! the reserve. Below the highest floor snapshots end, and below the other two, logs and then new recordings get
+//! ENOSPC.
 
 mod forecast;
 
@@ -14,13 +18,14 @@ use holdfast_status::words;
 const FLOOR_LINGER_MS: u64 = 30_000;
 const MONTH_MS: u64 = 30 * 24 * 3_600_000;
 
+/// The recent history of the volume's free bytes and inodes.
 #[derive(Default)]
 pub struct Watch {
     floors: Floors,
     reserve: u64,
     bytes: Forecast,
     inodes: Forecast,
-    /// What a floor refused last, and when.
+    /// Which files a floor refused last, in the words of the notice, and when.
     refused: Option<(&'static str, u64)>,
 }
 
@@ -33,8 +38,10 @@ impl Watch {
         }
     }
 
+    /// Adds a measurement and returns the notices that apply at `at_ms`.
     pub fn observe(&mut self, at_ms: u64, space: Space, growth: &Growth, shortage: Shortage) -> Vec<Notice> {
-        // The level is a tenth of the volume, or more if that would leave no time before the first floor.
+        // Warn when less than a tenth of the volume is left, or one and a half times the highest floor if that is more.
+        // The warning then comes some time before the first floor is reached.
         let floor = self.floors.fitted(space.total).snapshots_bytes;
         let percent = (floor * 150).div_ceil(space.total.max(1)).max(10);
         let sample = |room, added| Sample { at_ms, room, added };
@@ -65,6 +72,7 @@ impl Watch {
     }
 }
 
+/// Returns the text of a `space-low` notice. `amount` formats a number of bytes or inodes.
 fn describe(forecast: &Forecast, room: u64, amount: fn(u64) -> String) -> String {
     let mut what = format!("the store's volume has {} left above its reserve", amount(room));
     match forecast.left_ms() {

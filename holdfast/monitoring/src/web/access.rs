@@ -16,7 +16,7 @@ use holdfast_config::monitoring::Secret;
 
 use super::Site;
 
-/// The page can load only its own files, and no text can become markup or script.
+/// The content security policy. The page can load only its own files, and no text can become markup or script.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -37,6 +37,8 @@ pub(super) async fn guard(State(site): State<Site>, request: Request, next: Next
     response
 }
 
+/// Returns the error response if the request must be refused. If secrets are configured, the request must present one.
+/// Otherwise its `Host` header must pass `is_local_name`.
 fn refusal(headers: &HeaderMap, secrets: &[Secret]) -> Option<Response> {
     let header = |name| headers.get(name).map(HeaderValue::as_bytes);
     if secrets.is_empty() {
@@ -56,7 +58,8 @@ fn refusal(headers: &HeaderMap, secrets: &[Secret]) -> Option<Response> {
     })
 }
 
-/// A foreign web site can point its own domain at 127.0.0.1 (DNS rebinding), but it cannot use these names.
+/// Returns true for an IP address, a name without a dot, and a name below `.localhost`. A foreign web site can point
+/// its own domain at 127.0.0.1 (DNS rebinding), but it cannot use these names.
 fn is_local_name(host: &[u8]) -> bool {
     let Ok(authority) = Authority::try_from(host) else {
         return host.is_empty();
@@ -65,15 +68,16 @@ fn is_local_name(host: &[u8]) -> bool {
     name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() || !name.contains('.') || name.ends_with(".localhost")
 }
 
-/// Either secret is accepted as a bearer token or as the password of any user.
+/// Checks an `Authorization` header. Each secret is accepted both as a bearer token and as the password of any user.
 fn is_authorized(header: &[u8], secrets: &[Secret]) -> bool {
-    // Comparing two hashes takes constant time.
+    // Hashes are compared instead of the secrets, because `blake3::Hash` compares in constant time.
     let given = presented(header).map(|given| blake3::hash(&given));
     secrets
         .iter()
         .any(|secret| given == Some(blake3::hash(secret.expose().as_bytes())))
 }
 
+/// Extracts the bearer token or the password from an `Authorization` header.
 fn presented(header: &[u8]) -> Option<Vec<u8>> {
     let (scheme, value) = str::from_utf8(header).ok()?.split_once(' ')?;
     match scheme.to_ascii_lowercase().as_str() {

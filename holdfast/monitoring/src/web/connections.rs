@@ -24,8 +24,9 @@ const CONNECTIONS_MAX: usize = 64;
 const BUFFER_BYTES: usize = 32 << 10;
 /// Connections and requests are each admitted at this interval, in the order of their arrival.
 const PACE: Duration = Duration::from_millis(4);
-/// This limits the TLS handshake, and the wait for each request's header.
+/// The time limit for the TLS handshake, and for the wait for each request's header.
 const HEADER_WITHIN: Duration = Duration::from_secs(10);
+/// A connection is shut down gracefully after this time. Its last response may take `LAST_RESPONSE_WITHIN` more.
 const LIFETIME: Duration = Duration::from_secs(300);
 const LAST_RESPONSE_WITHIN: Duration = Duration::from_secs(30);
 
@@ -35,12 +36,13 @@ fn pace() -> Interval {
     ticks
 }
 
+/// Delays each request until the next tick of an interval that all connections share.
 async fn in_turn(State(turns): State<Arc<Mutex<Interval>>>, request: Request, next: Next) -> Response {
     turns.lock().await.tick().await;
     next.run(request).await
 }
 
-/// Serves until it is dropped, which closes every connection.
+/// Accepts and serves connections until the future is dropped, which closes all of them.
 pub(super) async fn serve(listener: TcpListener, site: Site) {
     let router = routes::router(&site).layer(from_fn_with_state(Arc::new(Mutex::new(pace())), in_turn));
     let (mut turns, mut tasks) = (pace(), JoinSet::new());
@@ -52,7 +54,8 @@ pub(super) async fn serve(listener: TcpListener, site: Site) {
         };
         while tasks.try_join_next().is_some() {}
         open.retain(|(_, task)| !task.is_finished());
-        // Refusing the newcomer would let stalled clients lock out the load balancer.
+        // At the limit, close an old connection. Refusing the new one would let stalled clients lock out the load
+        // balancer.
         if open.len() >= CONNECTIONS_MAX {
             let addresses: Vec<IpAddr> = open.iter().map(|(address, _)| *address).collect();
             open.remove(victim(&addresses)).1.abort();
@@ -62,7 +65,8 @@ pub(super) async fn serve(listener: TcpListener, site: Site) {
     }
 }
 
-/// Returns the index of the oldest connection of the address that has the most. The addresses are ordered by age.
+/// Chooses the connection to close: the oldest one of the client address that has the most. `addresses` has one element
+/// for each open connection, oldest first, and the result is an index into it.
 fn victim(addresses: &[IpAddr]) -> usize {
     let count = |address: IpAddr| addresses.iter().filter(|other| **other == address).count();
     let indexes = 0..addresses.len();
@@ -81,7 +85,8 @@ async fn connection(stream: TcpStream, tls: Option<TlsAcceptor>, router: Router)
     }
 }
 
-/// A client's errors are not logged, because a flood of them would displace the daemon's own lines.
+/// Serves the requests of one connection. A client's errors are not logged, because a flood of them would displace the
+/// daemon's own log lines.
 async fn requests(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router) {
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

@@ -1,4 +1,5 @@
-//! The Prometheus metrics. Every node reports the whole cluster as it sees it, so one target is enough to see a dead peer.
+//! The Prometheus metrics. Every node reports the whole cluster as it sees it, so scraping one node is enough to see a
+//! dead peer.
 
 use std::fmt;
 use std::sync::Arc;
@@ -46,8 +47,8 @@ pub(super) fn render(monitor: Arc<Monitor>, web_certificate: Option<Vec<u8>>) ->
     to_classic_format(&encoded)
 }
 
-/// The library writes OpenMetrics, where a counter's description lacks the suffix `_total`. `promtool` and most other
-/// scrapers expect the classic format, which has it.
+/// Converts OpenMetrics, which the library writes, to the classic text format, which `promtool` and most other scrapers
+/// expect. Only the classic format has the suffix `_total` in a counter's `HELP` and `TYPE` lines.
 fn to_classic_format(open_metrics: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for line in open_metrics.lines() {
@@ -66,6 +67,7 @@ fn to_classic_format(open_metrics: &str) -> String {
     lines.join("\n") + "\n"
 }
 
+/// Produces all metrics of one request from the monitor's current state.
 struct Scrape {
     monitor: Arc<Monitor>,
     web_certificate: Option<Vec<u8>>,
@@ -101,7 +103,7 @@ impl Collector for Scrape {
 
 type Labels = Vec<(&'static str, String)>;
 
-/// The library does not escape label values.
+/// Builds a set of labels. It escapes the values, because the library does not.
 fn labels<const N: usize>(pairs: [(&'static str, &str); N]) -> Labels {
     let escape = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
     pairs.iter().map(|(name, value)| (*name, escape(value))).collect()
@@ -115,6 +117,7 @@ fn seconds(ms: u64) -> f64 {
     ms as f64 / 1000.0
 }
 
+/// Writes whole metrics: the name, the help text, the type and the samples.
 struct Out<'a>(DescriptorEncoder<'a>);
 
 impl Out<'_> {
@@ -148,7 +151,8 @@ impl Out<'_> {
         metric.encode_histogram::<NoLabelSet>(latencies.sum().as_secs_f64(), counts.iter().sum(), &buckets, None)
     }
 
-    /// Writes one sample for each reachable node that has a value. What an unreachable node said last is left out.
+    /// Writes a gauge with one sample for each reachable node that has a value. The last known value of an unreachable
+    /// node is left out.
     fn per_node(
         &mut self,
         cluster: &Cluster<'_>,
@@ -278,6 +282,7 @@ fn nodes(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     )
 }
 
+/// Writes the metrics of scrubs and resyncs.
 fn maintenance(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     out.per_node(cluster, "scrub_running", "1 while a scrub runs.", |node| {
         Some(node.scrub.as_ref()?.running.into())
@@ -345,7 +350,7 @@ fn snapshots(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     )
 }
 
-/// Only the active node knows these values.
+/// Writes the metrics of kept versions and of the archive. Only the active node knows these values.
 fn recordings(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     let all = cluster.active().and_then(|node| node.status.recordings.as_ref());
     let archive = all.filter(|recordings| !recordings.archive_url.is_empty());

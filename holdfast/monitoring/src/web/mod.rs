@@ -35,6 +35,7 @@ struct Site {
     credentials: watch::Receiver<Arc<Credentials>>,
 }
 
+/// A running server with the settings that it was started with. Dropping it stops the server.
 struct Server {
     web: Web,
     credentials: watch::Sender<Arc<Credentials>>,
@@ -47,15 +48,16 @@ impl Drop for Server {
     }
 }
 
-/// Keeps the server as `[web]` describes it.
+/// Starts, restarts and stops the server so that it matches the `[web]` section of the configuration.
 pub(crate) async fn run(monitor: Arc<Monitor>) {
-    // On Linux the priority belongs to the thread.
+    // On Linux the priority belongs to the thread, so this does not slow down the rest of the daemon.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
     let mut settings = monitor.settings_changes();
     let (mut server, mut last_error) = (None::<Server>, None);
     loop {
         let wanted = settings.borrow_and_update().web.clone();
-        // Open connections end too, because they were admitted under the old settings.
+        // Stop a server whose settings have changed or whose task has ended. Its open connections end too, because they
+        // were admitted under the old settings.
         if let Some(mut old) =
             server.take_if(|server| server.task.is_finished() || Some(&server.web) != wanted.as_ref())
         {
@@ -90,6 +92,7 @@ pub(crate) async fn run(monitor: Arc<Monitor>) {
     }
 }
 
+/// Reads the certificate and the secrets, and passes them to the running server. If none runs, this starts one.
 async fn refresh(monitor: &Arc<Monitor>, web: &Web, server: &mut Option<Server>) -> anyhow::Result<()> {
     let files = web.clone();
     let next = Arc::new(tokio::task::spawn_blocking(move || files.credentials()).await??);
@@ -121,8 +124,9 @@ fn listen(address: SocketAddr, is_vip: bool) -> io::Result<TcpListener> {
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
     socket.set_reuseaddr(true)?;
+    // A standby does not have the VIP yet, and IP_FREEBIND lets it bind the address anyway. The option also applies to
+    // IPv6 sockets.
     if is_vip {
-        // A standby does not have the VIP yet. The option also applies to IPv6 sockets.
         rustix::net::sockopt::set_ip_freebind(&socket, true)?;
     }
     socket.bind(address)?;

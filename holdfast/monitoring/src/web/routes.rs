@@ -1,4 +1,4 @@
-//! The paths that the server answers. All of them only read.
+//! The routes of the HTTP server. All of them are read-only.
 
 use std::convert::Infallible;
 
@@ -54,6 +54,7 @@ pub(super) fn router(site: &Site) -> Router {
         .with_state(site.clone())
 }
 
+/// Builds the answer to a load balancer's check: 200 if it passes and 503 if not, with `word` as the body.
 fn check(passes: bool, word: &str) -> Response {
     let code = if passes {
         StatusCode::OK
@@ -65,6 +66,7 @@ fn check(passes: bool, word: &str) -> Response {
 
 #[derive(Deserialize)]
 struct HealthQuery {
+    /// If this parameter is present, with any value, a degraded cluster fails the check too.
     strict: Option<String>,
 }
 
@@ -116,7 +118,8 @@ async fn events(State(site): State<Site>, Query(query): Query<EventsQuery>) -> R
         Ok(since_ms) => since_ms.unwrap_or(0),
         Err(error) => return (StatusCode::BAD_REQUEST, format!("since: {error}\n")).into_response(),
     };
-    // The journal's lock is held for the first filter only, whose cost a client cannot choose.
+    // The journal's lock is held only while filtering by time. The filter by kind runs outside the lock, because a
+    // client chooses its cost through the length of the list.
     let mut entries = site.monitor.journal.select(|entry| entry.unix_ms >= since_ms);
     if let Some(kinds) = &query.kind {
         let kinds: std::collections::HashSet<&str> = kinds.split(',').collect();
