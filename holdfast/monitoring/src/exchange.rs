@@ -34,9 +34,9 @@ impl Monitor {
     pub fn hear(&self, name: &str, response: ReadResponse) {
         if let Some(traffic) = response.traffic {
             if let Some(handover) = response.handover {
-                self.roles.hear_handover(handover, traffic.at_ms, boottime_ms());
+                self.roles.record_peer_handover(handover, traffic.at_ms, boottime_ms());
             }
-            self.traffic.hear(name, traffic);
+            self.traffic.update(name, traffic);
         }
         let peer = Peer {
             has_events: true,

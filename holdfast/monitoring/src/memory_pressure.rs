@@ -19,9 +19,13 @@ impl MemoryPressure {
 
     /// Takes the first `total=` of `/proc/pressure/memory` and the field `majflt` of `/proc/self/stat`.
     fn parse(pressure: &str, stat: &str) -> Self {
-        let number = |text: Option<&str>| text.and_then(|it| it.parse().ok()).unwrap_or(0);
+        let number = |text: Option<&str>| text.and_then(|digits| digits.parse().ok()).unwrap_or(0);
         Self {
-            stalled_us: number(pressure.split_whitespace().find_map(|it| it.strip_prefix("total="))),
+            stalled_us: number(
+                pressure
+                    .split_whitespace()
+                    .find_map(|field| field.strip_prefix("total=")),
+            ),
             major_faults: number(stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(9))),
         }
     }
@@ -45,6 +49,9 @@ mod tests {
             MemoryPressure::parse(&pressure, &format!("7 (a) b) S 1 7 7 0 -1 4194560 900 0 {faults} 0 5"))
         };
         let later = [at(100_000, 55), at(600_000, 50), at(9, 90)];
-        assert_eq!(later.map(|it| it.explains(at(9, 50), 2000)), [false, true, true]);
+        assert_eq!(
+            later.map(|reading| reading.explains(at(9, 50), 2000)),
+            [false, true, true]
+        );
     }
 }

@@ -206,9 +206,9 @@ impl Monitor {
     /// Returns when the units last became healthy on the active node, or 0.
     #[doc(hidden)]
     pub fn pbx_healthy_unix_ms(&self) -> u64 {
-        let of = |it: Arc<Snapshot>| {
+        let of = |snapshot: Arc<Snapshot>| {
             Some(
-                report::view::Cluster::of(&it.status)
+                report::view::Cluster::of(&snapshot.status)
                     .active()?
                     .agent()?
                     .units_healthy_unix_ms,

@@ -11,7 +11,7 @@ use holdfast_status::{Health, Severity};
 use crate::alerts::incidents;
 use crate::duty::{self, Duty};
 use crate::events::own_node::{self, OwnNode};
-use crate::events::problems::{Observation, PASSING_MS, Tracker};
+use crate::events::problems::{Observation, TRANSIENT_MS, Tracker};
 use crate::events::{Event, kind};
 use crate::monitor::{Monitor, Snapshot};
 
@@ -39,7 +39,7 @@ pub(super) async fn run(monitor: &Monitor) {
             (repairs_recorded, next_repair_ms) = (repaired, now_ms + REPAIRS_EVERY_MS);
         }
 
-        let since_unix_ms = unix_ms().saturating_sub(PASSING_MS);
+        let since_unix_ms = unix_ms().saturating_sub(TRANSIENT_MS);
         let recent = monitor
             .journal
             .select(|entry| entry.unix_ms >= since_unix_ms && entry.severity > Severity::Info);

@@ -71,7 +71,7 @@ impl Roles {
 
     /// Records a peer's handover, unless it or one of a later term is known. `peer_now_ms` is the peer's clock when it
     /// answered. Only the handover's age is taken from that clock, so clock skew does not matter.
-    pub(crate) fn hear_handover(&self, handover: Handover, peer_now_ms: u64, now_ms: u64) {
+    pub(crate) fn record_peer_handover(&self, handover: Handover, peer_now_ms: u64, now_ms: u64) {
         let known = &mut self.state().peer_handover;
         if known.is_none_or(|(known, _)| known != handover && known.term <= handover.term) {
             let age_ms = peer_now_ms.saturating_sub(handover.began_ms);
@@ -146,7 +146,7 @@ impl Roles {
             .find(|(id, _)| Some(*id) == moments.from);
         let from = from.map(|(_, node)| node.name.clone()).unwrap_or_default();
         Failover {
-            began_unix_ms: self.steady(unix_ms().saturating_sub(boottime_ms().saturating_sub(began))),
+            began_unix_ms: self.stable_begin_unix_ms(unix_ms().saturating_sub(boottime_ms().saturating_sub(began))),
             detected_ms: if moments.detected_ms < began {
                 0
             } else {
@@ -192,7 +192,7 @@ impl Roles {
 
     /// Returns the time that it returned before if `began_unix_ms` is within `JITTER_MS` of it. A failover therefore
     /// has the same wall time in every answer.
-    pub(crate) fn steady(&self, began_unix_ms: u64) -> u64 {
+    pub(crate) fn stable_begin_unix_ms(&self, began_unix_ms: u64) -> u64 {
         let known = &mut self.state().began_unix_ms;
         if known.abs_diff(began_unix_ms) > JITTER_MS {
             *known = began_unix_ms;
@@ -236,8 +236,8 @@ mod tests {
             term: 4,
             began_ms: 900_000,
         };
-        roles.hear_handover(handover, 900_010, 1010);
-        roles.hear_handover(handover, 901_000, 2300);
+        roles.record_peer_handover(handover, 900_010, 1010);
+        roles.record_peer_handover(handover, 901_000, 2300);
         let moments = |term, given_away: Option<&str>| view::Failover {
             term,
             began_ms: 2900,

@@ -54,7 +54,7 @@ impl History {
     }
 
     /// Stores a node's latest counters. The first ones from a node also become its baseline.
-    pub(super) fn hear(&self, node: &str, latest: Traffic) {
+    pub(super) fn update(&self, node: &str, latest: Traffic) {
         let nodes = &mut self.state().nodes;
         let before = nodes.remove(node).map_or_else(|| latest.clone(), |(before, _)| before);
         nodes.insert(node.to_owned(), (before, latest));
@@ -65,7 +65,7 @@ impl History {
         if now_ms < self.state().next_ms {
             return;
         }
-        self.hear(own_name, own());
+        self.update(own_name, own());
         let state = &mut *self.state();
         state.next_ms = now_ms + STEP_MS;
         state.points.push_back(point(state.nodes.values(), unix_ms));

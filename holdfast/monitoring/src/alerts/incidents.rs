@@ -12,7 +12,7 @@ use holdfast_status::Kind;
 use holdfast_status::catalog::Topic;
 use serde_json::Value;
 
-use crate::events::problems::PASSING_MS;
+use crate::events::problems::TRANSIENT_MS;
 use crate::events::{Draft, Event, kind};
 
 /// Events that are further apart than this never belong to one incident.
@@ -84,18 +84,18 @@ pub(super) fn is_covered(event: &Event, history: &[Event], has_quorum: bool) -> 
 /// Returns the all-clear for a failover that raised no problem, once the failed node `is_ready` again. `alarms` are the
 /// recent events with a severity above `info`.
 pub(crate) fn recovery(alarms: &[Event], now_unix_ms: u64, is_ready: impl Fn(&str) -> bool) -> Option<Draft> {
-    let needs_one = |failover: &&Event| {
-        let gives_one = |other: &Event| {
+    let needs_all_clear = |failover: &&Event| {
+        let gives_all_clear = |other: &Event| {
             clears(other, failover) || (other.kind == kind::PROBLEM_RAISED && are_related(failover, other))
         };
         // An older failover's problems may no longer be among the recent events.
         let age_ms = now_unix_ms.saturating_sub(failover.unix_ms);
         failover.kind == kind::FAILOVER
-            && (RECOVERED_AFTER_MS..PASSING_MS - WINDOW_MS).contains(&age_ms)
+            && (RECOVERED_AFTER_MS..TRANSIENT_MS - WINDOW_MS).contains(&age_ms)
             && node(failover).is_some_and(&is_ready)
-            && !alarms.iter().any(gives_one)
+            && !alarms.iter().any(gives_all_clear)
     };
-    let failover = alarms.iter().find(needs_one)?;
+    let failover = alarms.iter().find(needs_all_clear)?;
     let message = format!("{} could take over again after the failover", node(failover)?);
     Some(
         Draft::new(kind::RECOVERED, failover.severity, message)
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_gives_one_alert_and_one_all_clear() {
+    fn a_partition_gives_one_alert_and_one_all_clear() {
         let rows = [
             (2, "n1", "failover"),
             (3, "n1", "node-unreachable"),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn news_is_never_hidden() {
+    fn an_event_with_new_information_is_always_sent() {
         let first = (1, "n1", "node-unreachable");
         for rows in [
             &[first, (2, "n2", "agent-disconnected")][..],

@@ -37,7 +37,7 @@ const TICK: Duration = Duration::from_millis(250);
 pub(crate) async fn run(monitor: &Monitor, target: Target) {
     let (mut changes, mut settings) = (monitor.journal.changes(), monitor.settings_changes());
     let (mut duty, mut schedule) = (Duty::default(), Schedule::default());
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     let mut was_isolated = false;
     loop {
         let alerts = settings.borrow_and_update().alerts.clone();
@@ -52,7 +52,7 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
         if std::mem::replace(&mut was_isolated, is_isolated) && !is_isolated {
             // The quorum has returned. Cancel the attempts that hung on the broken network: they would get through
             // although the peers may have sent the alert meanwhile.
-            under_way.clear();
+            in_flight.clear();
             (duty, schedule) = Default::default();
         }
         if duty.step(now_ms, status, is_able) {
@@ -68,14 +68,14 @@ pub(crate) async fn run(monitor: &Monitor, target: Target) {
                 monitor.counters.of(target).dropped.fetch_add(1, Ordering::Relaxed);
                 monitor.journal.settle(&entry.id, target.name());
             }
-            under_way.extend(step.send.map(|entry| deliver(monitor, target, alerts.clone(), entry)));
-        } else if under_way.is_empty() {
+            in_flight.extend(step.send.map(|entry| deliver(monitor, target, alerts.clone(), entry)));
+        } else if in_flight.is_empty() {
             // Only the node on duty reports the state of the target, so withdraw this node's report.
             schedule = Schedule::default();
             monitor.set_fault(target.name(), None);
         }
         tokio::select! {
-            Some((id, is_delivered)) = under_way.next() => schedule.finished(boottime_ms(), &id, is_delivered),
+            Some((id, is_delivered)) = in_flight.next() => schedule.finished(boottime_ms(), &id, is_delivered),
             _ = changes.changed(), if is_set => {}
             () = tokio::time::sleep(TICK), if is_set => {}
             _ = settings.changed() => schedule.retry_now(),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::events::journal::Entry;
 
 /// Alerts are sent one after another, to keep their order, unless the receiver takes longer than this.
-const PATIENCE_MS: u64 = 1000;
-const UNDER_WAY_MAX: usize = 8;
+const KEEP_ORDER_MS: u64 = 1000;
+const IN_FLIGHT_MAX: usize = 8;
 const RETRY_FIRST_MS: u64 = 1000;
 const RETRY_MAX_MS: u64 = 300_000;
 /// A provisional event waits for its final revision. It is sent after this time anyway, because the node that would
@@ -25,7 +25,7 @@ struct Attempts {
 pub(super) struct Schedule {
     attempts: HashMap<String, Attempts>,
     /// The start of each attempt that has not finished.
-    under_way: HashMap<String, u64>,
+    in_flight: HashMap<String, u64>,
     had_quorum: bool,
 }
 
@@ -49,7 +49,7 @@ impl Schedule {
         self.attempts.retain(|id, _| ids.contains(id));
         let mut step = Step::default();
         let mut due = Vec::new();
-        for entry in pending.iter().filter(|entry| !self.under_way.contains_key(&entry.id)) {
+        for entry in pending.iter().filter(|entry| !self.in_flight.contains_key(&entry.id)) {
             let attempts = self.attempts.entry(entry.id.clone()).or_insert(Attempts {
                 first_seen_ms: now_ms,
                 failed: 0,
@@ -62,14 +62,17 @@ impl Schedule {
                 due.push((attempts.failed, entry));
             }
         }
-        let is_patient = self.under_way.values().any(|began_ms| now_ms < began_ms + PATIENCE_MS);
-        if !is_patient && self.under_way.len() < UNDER_WAY_MAX {
+        let waits_for_earlier = self
+            .in_flight
+            .values()
+            .any(|began_ms| now_ms < began_ms + KEEP_ORDER_MS);
+        if !waits_for_earlier && self.in_flight.len() < IN_FLIGHT_MAX {
             // Retries do not hold up an alert that has not been tried yet.
             step.send = due
                 .iter()
                 .min_by_key(|(failed, _)| *failed > 0)
                 .map(|(_, entry)| Arc::clone(entry));
-            self.under_way
+            self.in_flight
                 .extend(step.send.iter().map(|entry| (entry.id.clone(), now_ms)));
         }
         step
@@ -77,7 +80,7 @@ impl Schedule {
 
     /// Records the end of an attempt. The delay before the next one doubles with each failure, up to `RETRY_MAX_MS`.
     pub(super) fn finished(&mut self, now_ms: u64, id: &str, is_delivered: bool) {
-        self.under_way.remove(id);
+        self.in_flight.remove(id);
         if let Some(attempts) = self.attempts.get_mut(id).filter(|_| !is_delivered) {
             attempts.retry_at_ms = now_ms + (RETRY_FIRST_MS << attempts.failed.min(16)).min(RETRY_MAX_MS);
             attempts.failed += 1;
@@ -136,7 +139,7 @@ mod tests {
         let (mut schedule, pending) = (Schedule::default(), pending(20, false));
         let times = (0..60_000).step_by(250);
         let sent = times.filter_map(|now_ms| Some((now_ms, schedule.step(now_ms, &pending, 4, true).send?.unix_ms)));
-        let expected = (0..UNDER_WAY_MAX as u64).map(|number| (number * PATIENCE_MS, number));
+        let expected = (0..IN_FLIGHT_MAX as u64).map(|number| (number * KEEP_ORDER_MS, number));
         assert_eq!(Vec::from_iter(sent), Vec::from_iter(expected));
     }
 

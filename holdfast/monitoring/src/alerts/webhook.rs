@@ -43,12 +43,12 @@ fn prepare(webhook: &Webhook, url: Url, proxy: Option<String>) -> anyhow::Result
         .user_agent(concat!("holdfast/", env!("CARGO_PKG_VERSION")));
     let (authorities, needs_tls) = (
         webhook.authorities()?,
-        url.scheme() == "https" || proxy.as_ref().is_some_and(|it| it.starts_with("https:")),
+        url.scheme() == "https" || proxy.as_ref().is_some_and(|proxy| proxy.starts_with("https:")),
     );
     // Use the system's CA certificates only for TLS without `webhook_ca`. Plain HTTP then works on a machine that has
     // none.
     if authorities.is_some() || !needs_tls {
-        let certificates = authorities.iter().flatten().map(|it| Certificate::from_der(it));
+        let certificates = authorities.iter().flatten().map(|der| Certificate::from_der(der));
         builder = builder.tls_certs_only(certificates.collect::<Result<Vec<_>, _>>()?);
     }
     if let Some(proxy) = proxy {

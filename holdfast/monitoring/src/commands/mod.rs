@@ -69,9 +69,11 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
     let procedure = request
         .headers()
         .get(USER_AGENT)
-        .and_then(|it| procedure_in(it.to_str().ok()?));
+        .and_then(|agent| procedure_in(agent.to_str().ok()?));
     let command = Arc::new(Command {
-        procedure: procedure.filter(|it| *it != described.command).map(str::to_owned),
+        procedure: procedure
+            .filter(|procedure| *procedure != described.command)
+            .map(str::to_owned),
         caller: match local {
             Some(peer) => Caller::identify(peer.uid(), peer.pid()).await,
             None => Caller::on_peer(remote.map(|address| address.ip().to_canonical())),

@@ -55,11 +55,11 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         "configure.Coordinator/Apply" => Command(|bytes| {
             let request = ApplyRequest::decode(bytes)
                 .ok()
-                .filter(|it| !it.dry_run && !it.of_procedure)?;
+                .filter(|request| !request.dry_run && !request.of_procedure)?;
             command(format!("config apply{}", flag(request.force, "force")))
         }),
         "control.Control/Check" => Command(|bytes| {
-            CheckRequest::decode(bytes).ok().filter(|it| it.repair)?;
+            CheckRequest::decode(bytes).ok().filter(|request| request.repair)?;
             command("check --repair")
         }),
         "control.Control/Scrub" => Command(|_| command("scrub")),
@@ -68,16 +68,20 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             let option = if to.is_empty() { "" } else { " --to " };
             command(format!("switchover{option}{to}{}", flag(force, "force")))
         }),
-        "control.Operator/Give" => {
-            Command(|bytes| command(order(&OrderRequest::decode(bytes).ok().filter(|it| !it.of_procedure)?)))
-        }
+        "control.Operator/Give" => Command(|bytes| {
+            command(order(
+                &OrderRequest::decode(bytes)
+                    .ok()
+                    .filter(|request| !request.of_procedure)?,
+            ))
+        }),
         "control.WaitingOrders/Announce" => {
             Command(|bytes| command(format!("{} --when-idle", WaitingOrder::decode(bytes).ok()?.command)))
         }
         "control.Places/Change" => Command(|bytes| command(node_change(&ChangeRequest::decode(bytes).ok()?)?)),
         "events.Alerts/Test" => Command(|_| command("alerts test")),
         "failover.Drill/Run" => Command(|bytes| {
-            DrillRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
+            DrillRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
             command("drill")
         }),
         "local_files.LocalFiles/Dismiss" => CommandOfAnyNode(|_| command("pbx local")),
@@ -87,7 +91,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             command(format!("recordings reindex{}", flag(is_new, "new-archive")))
         }),
         "recordings.Recordings/Repair" => Command(|bytes| {
-            let request = RepairRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
+            let request = RepairRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
             command(format!(
                 "recordings repair{}{}",
                 flag(request.undo, "undo"),
@@ -95,7 +99,9 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             ))
         }),
         "recordings.Recordings/Restored" => Command(|bytes| {
-            let request = FetchRequest::decode(bytes).ok().filter(|it| !it.path.is_empty())?;
+            let request = FetchRequest::decode(bytes)
+                .ok()
+                .filter(|request| !request.path.is_empty())?;
             let restored = [vec![request.path], request.further_paths].concat();
             command(format!("recordings restore{}", paths(&restored)))
         }),
@@ -115,23 +121,29 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
         "setup.Machine/SetUpBackups" => CommandOfAnyNode(|bytes| {
             BackupSettings::decode(bytes)
                 .ok()
-                .filter(|it| it.stage() == Stage::Install)?;
+                .filter(|settings| settings.stage() == Stage::Install)?;
             command("backup setup")
         }),
         "recovery.Founding/Confirm" => Command(|bytes| {
-            ConfirmRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
+            ConfirmRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
             command("recover --empty")
         }),
         "setup.Host/Migrate" => CommandOfAnyNode(|bytes| {
-            MigrateRequest::decode(bytes).ok().filter(|it| !it.check_only)?;
+            MigrateRequest::decode(bytes)
+                .ok()
+                .filter(|request| !request.check_only)?;
             command("migrate")
         }),
         "setup.Machine/Dismiss" => CommandOfAnyNode(|bytes| {
-            DismissRequest::decode(bytes).ok().filter(|it| !it.check_only)?;
+            DismissRequest::decode(bytes)
+                .ok()
+                .filter(|request| !request.check_only)?;
             command("leave")
         }),
         "setup.Machine/Equip" => CommandOfAnyNode(|bytes| {
-            let request = MigrateRequest::decode(bytes).ok().filter(|it| !it.check_only)?;
+            let request = MigrateRequest::decode(bytes)
+                .ok()
+                .filter(|request| !request.check_only)?;
             command(if request.only_update_profile {
                 "config update"
             } else {
@@ -139,7 +151,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             })
         }),
         "setup.Host/Restart" => CommandOfAnyNode(|bytes| {
-            RestartRequest::decode(bytes).ok().filter(|it| !it.in_place)?;
+            RestartRequest::decode(bytes).ok().filter(|request| !request.in_place)?;
             command("cluster restart")
         }),
         "software.Software/Accept" => Command(|bytes| {
@@ -153,7 +165,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             // history.
             let request = CreateRequest::decode(bytes)
                 .ok()
-                .filter(|it| !it.once_per_cluster || it.even_if_done)?;
+                .filter(|request| !request.once_per_cluster || request.even_if_done)?;
             command(match (request.temporary, request.name.as_str()) {
                 (true, "") => "snapshot run".into(),
                 (true, name) => format!("snapshot run --name {name}"),
@@ -161,7 +173,7 @@ pub(super) fn effect(path: &str) -> Option<Effect> {
             })
         }),
         "snapshot.Snapshots/Delete" => Command(|bytes| {
-            let request = DeleteRequest::decode(bytes).ok().filter(|it| it.id == 0)?;
+            let request = DeleteRequest::decode(bytes).ok().filter(|request| request.id == 0)?;
             command(format!("snapshot delete {}", request.name))
         }),
 
@@ -240,7 +252,7 @@ fn paths(paths: &[impl AsRef<[u8]>]) -> String {
 }
 
 fn purge(bytes: &[u8]) -> Option<Described> {
-    let request = PurgeRequest::decode(bytes).ok().filter(|it| !it.dry_run)?;
+    let request = PurgeRequest::decode(bytes).ok().filter(|request| !request.dry_run)?;
     let options = [
         request.id.map(|id| format!(" --id {id}")).unwrap_or_default(),
         flag(request.all, "all"),

@@ -175,7 +175,7 @@ impl Journal {
         let latest = state.entries.values().max_by_key(|entry| entry.order_ms);
         let order_ms = match state.get(&event.id) {
             Some(known) => Some(known.order_ms).filter(|ms| *ms != known.unix_ms),
-            None => latest.filter(|it| it.order_ms > now_unix_ms).map(|latest| {
+            None => latest.filter(|latest| latest.order_ms > now_unix_ms).map(|latest| {
                 let inherited_ms = latest.order_ms.saturating_sub(latest.unix_ms);
                 let offset_ms = inherited_ms.max((latest.order_ms - now_unix_ms).saturating_add(1));
                 event.unix_ms.saturating_add(offset_ms)
@@ -355,10 +355,10 @@ pub(crate) mod tests {
         ] {
             journal.merge(batch.iter().copied().map(record).collect(), batch[0]);
         }
-        let order = Vec::from_iter(journal.select(|_| true).iter().map(|it| it.order_ms));
+        let order = Vec::from_iter(journal.select(|_| true).iter().map(|entry| entry.order_ms));
         assert!(order.is_sorted_by(|one, next| one < next), "{order:?}");
         assert_eq!(
-            Vec::from_iter(journal.select(|_| true).iter().map(|it| it.unix_ms)),
+            Vec::from_iter(journal.select(|_| true).iter().map(|entry| entry.unix_ms)),
             times
         );
     }

@@ -21,11 +21,11 @@ use holdfast_status::{Problem, problem_json};
 const RAISE_AFTER_MS: u64 = 2000;
 /// A problem that should end automatically has the severity `info` until it has lasted this long. This is also how far
 /// back the recorder looks for recent failures.
-pub(crate) const PASSING_MS: u64 = 5 * 60 * 1000;
-/// Replaces `PASSING_MS` for a problem that a drill or a procedure causes on purpose. One that takes longer may be
+pub(crate) const TRANSIENT_MS: u64 = 5 * 60 * 1000;
+/// Replaces `TRANSIENT_MS` for a problem that a drill or a procedure causes on purpose. One that takes longer may be
 /// stuck.
 const PLANNED_MS: u64 = 3_600_000;
-/// Replaces `PASSING_MS` for a critical problem shortly after a failover or the restart of a failed unit.
+/// Replaces `TRANSIENT_MS` for a critical problem shortly after a failover or the restart of a failed unit.
 const OUTAGE_AFTER_FAILURE_MS: u64 = 15_000;
 /// A problem is cleared once it has been absent for this long.
 const CLEAR_AFTER_MS: u64 = 3000;
@@ -54,7 +54,7 @@ impl Observation<'_> {
             .problems
             .iter()
             .any(|other| other.id == Kind::NodeDrained && other.node == problem.node);
-        let is_maintained = problem.kind().is_some_and(|kind| kind.topic() == Topic::Pbx)
+        let is_under_maintenance = problem.kind().is_some_and(|kind| kind.topic() == Topic::Pbx)
             && self.problems.iter().any(|other| other.id == Kind::MaintenanceOn);
         let is_away = !problem.needs_action || problem.has(Mark::Absence);
         let limit_ms = if problem.is_planned {
@@ -62,10 +62,10 @@ impl Observation<'_> {
         } else if self.follows_failure && problem.severity == Severity::Critical {
             OUTAGE_AFTER_FAILURE_MS
         } else {
-            PASSING_MS
+            TRANSIENT_MS
         };
-        let is_passing = !problem.needs_action && (is_maintained || age_ms < limit_ms);
-        if is_intended(problem) || is_passing || (is_drained && is_away && problem.severity < Severity::Critical) {
+        let is_transient = !problem.needs_action && (is_under_maintenance || age_ms < limit_ms);
+        if is_intended(problem) || is_transient || (is_drained && is_away && problem.severity < Severity::Critical) {
             Severity::Info
         } else {
             problem.severity
@@ -135,7 +135,7 @@ impl Tracker {
         }
         // Clear each open problem that the tracker has forgotten, which it does after `CLEAR_AFTER_MS`.
         for (key, events) in by_key {
-            if !self.seen.contains_key(key) && can_judge(observation, events[0]) {
+            if !self.seen.contains_key(key) && can_observe(observation, events[0]) {
                 drafts.push(cleared(observation, &events));
             }
         }
@@ -145,7 +145,7 @@ impl Tracker {
 
 /// Returns true if this node would see the problem if it still existed. A problem of an unreachable node has not
 /// necessarily ended, and neither has a problem of the cluster that another node raised, if this one has no quorum.
-fn can_judge(observation: &Observation<'_>, raised: &Event) -> bool {
+fn can_observe(observation: &Observation<'_>, raised: &Event) -> bool {
     match raised.node.as_deref() {
         Some(node) => !observation.unreachable.contains(&node),
         None => observation.has_quorum || raised.recorded_by == observation.own,

@@ -71,14 +71,14 @@ fn is_local_name(host: &[u8]) -> bool {
 /// Checks an `Authorization` header. Each secret is accepted both as a bearer token and as the password of any user.
 fn is_authorized(header: &[u8], secrets: &[Secret]) -> bool {
     // Hashes are compared instead of the secrets, because `blake3::Hash` compares in constant time.
-    let given = presented(header).map(|given| blake3::hash(&given));
+    let given = presented_secret(header).map(|given| blake3::hash(&given));
     secrets
         .iter()
         .any(|secret| given == Some(blake3::hash(secret.expose().as_bytes())))
 }
 
 /// Extracts the bearer token or the password from an `Authorization` header.
-fn presented(header: &[u8]) -> Option<Vec<u8>> {
+fn presented_secret(header: &[u8]) -> Option<Vec<u8>> {
     let (scheme, value) = str::from_utf8(header).ok()?.split_once(' ')?;
     match scheme.to_ascii_lowercase().as_str() {
         "bearer" => Some(value.trim().into()),
@@ -96,10 +96,10 @@ mod tests {
 
     #[test]
     fn a_secret_is_taken_from_either_scheme() {
-        assert_eq!(presented(b"Bearer a:b").unwrap(), b"a:b");
-        assert_eq!(presented(b"basic bWU6YTpi").unwrap(), b"a:b");
+        assert_eq!(presented_secret(b"Bearer a:b").unwrap(), b"a:b");
+        assert_eq!(presented_secret(b"basic bWU6YTpi").unwrap(), b"a:b");
         for header in ["", "Bearer", "Basic bWU=", "Basic !", "Digest a"] {
-            assert_eq!(presented(header.as_bytes()), None, "{header}");
+            assert_eq!(presented_secret(header.as_bytes()), None, "{header}");
         }
     }
 

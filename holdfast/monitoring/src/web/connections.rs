@@ -37,14 +37,14 @@ fn pace() -> Interval {
 }
 
 /// Delays each request until the next tick of an interval that all connections share.
-async fn in_turn(State(turns): State<Arc<Mutex<Interval>>>, request: Request, next: Next) -> Response {
+async fn rate_limit(State(turns): State<Arc<Mutex<Interval>>>, request: Request, next: Next) -> Response {
     turns.lock().await.tick().await;
     next.run(request).await
 }
 
 /// Accepts and serves connections until the future is dropped, which closes all of them.
 pub(super) async fn serve(listener: TcpListener, site: Site) {
-    let router = routes::router(&site).layer(from_fn_with_state(Arc::new(Mutex::new(pace())), in_turn));
+    let router = routes::router(&site).layer(from_fn_with_state(Arc::new(Mutex::new(pace())), rate_limit));
     let (mut turns, mut tasks) = (pace(), JoinSet::new());
     let mut open: Vec<(IpAddr, AbortHandle)> = Vec::new();
     loop {
@@ -58,28 +58,28 @@ pub(super) async fn serve(listener: TcpListener, site: Site) {
         // balancer.
         if open.len() >= CONNECTIONS_MAX {
             let addresses: Vec<IpAddr> = open.iter().map(|(address, _)| *address).collect();
-            open.remove(victim(&addresses)).1.abort();
+            open.remove(connection_to_close(&addresses)).1.abort();
         }
         let tls = site.credentials.borrow().tls.clone().map(TlsAcceptor::from);
-        open.push((from.ip(), tasks.spawn(connection(stream, tls, router.clone()))));
+        open.push((from.ip(), tasks.spawn(serve_stream(stream, tls, router.clone()))));
     }
 }
 
 /// Chooses the connection to close: the oldest one of the client address that has the most. `addresses` has one element
 /// for each open connection, oldest first, and the result is an index into it.
-fn victim(addresses: &[IpAddr]) -> usize {
+fn connection_to_close(addresses: &[IpAddr]) -> usize {
     let count = |address: IpAddr| addresses.iter().filter(|other| **other == address).count();
     let indexes = 0..addresses.len();
     indexes.rev().max_by_key(|index| count(addresses[*index])).unwrap_or(0)
 }
 
-async fn connection(stream: TcpStream, tls: Option<TlsAcceptor>, router: Router) {
+async fn serve_stream(stream: TcpStream, tls: Option<TlsAcceptor>, router: Router) {
     let _ = stream.set_nodelay(true);
     match tls {
-        None => requests(stream, router).await,
+        None => serve_requests(stream, router).await,
         Some(tls) => {
             if let Ok(Ok(stream)) = timeout(HEADER_WITHIN, tls.accept(stream)).await {
-                requests(stream, router).await;
+                serve_requests(stream, router).await;
             }
         }
     }
@@ -87,7 +87,7 @@ async fn connection(stream: TcpStream, tls: Option<TlsAcceptor>, router: Router)
 
 /// Serves the requests of one connection. A client's errors are not logged, because a flood of them would displace the
 /// daemon's own log lines.
-async fn requests(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router) {
+async fn serve_requests(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router) {
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_WITHIN)
@@ -108,6 +108,6 @@ mod tests {
     #[test]
     fn a_flood_displaces_only_its_own_connections() {
         let [balancer, flood] = [1, 2].map(|host| IpAddr::from([10, 0, 0, host]));
-        assert_eq!(victim(&[balancer, flood, flood, balancer, flood]), 1);
+        assert_eq!(connection_to_close(&[balancer, flood, flood, balancer, flood]), 1);
     }
 }

@@ -81,7 +81,7 @@ impl fmt::Debug for Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (out, snapshot) = (&mut Out(encoder), self.monitor.snapshot());
+        let (out, snapshot) = (&mut MetricWriter(encoder), self.monitor.snapshot());
         let help =
             "1 if the daemon produced a status in the last five seconds. If 0, the cluster's metrics are absent.";
         out.gauge("status_up", help, [sample([], snapshot.is_some())])?;
@@ -118,9 +118,9 @@ fn seconds(ms: u64) -> f64 {
 }
 
 /// Writes whole metrics: the name, the help text, the type and the samples.
-struct Out<'a>(DescriptorEncoder<'a>);
+struct MetricWriter<'a>(DescriptorEncoder<'a>);
 
-impl Out<'_> {
+impl MetricWriter<'_> {
     fn gauge(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (Labels, f64)>) -> fmt::Result {
         let mut metric = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
         samples
@@ -166,7 +166,7 @@ impl Out<'_> {
     }
 }
 
-fn health(out: &mut Out<'_>, snapshot: &Snapshot, cluster: &Cluster<'_>) -> fmt::Result {
+fn health(out: &mut MetricWriter<'_>, snapshot: &Snapshot, cluster: &Cluster<'_>) -> fmt::Result {
     let assessment = &snapshot.assessment;
     let level = match assessment.health {
         Health::Ok => 0,
@@ -203,7 +203,7 @@ fn health(out: &mut Out<'_>, snapshot: &Snapshot, cluster: &Cluster<'_>) -> fmt:
     out.gauge("term", "The Raft term.", [sample([], snapshot.status.term as f64)])
 }
 
-fn nodes(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
+fn nodes(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     let members = || cluster.nodes.iter().filter(|node| !node.removed);
     let flag = |is_set: fn(&Node<'_>) -> bool| members().map(move |node| sample([("node", node.name)], is_set(node)));
     out.gauge(
@@ -283,7 +283,7 @@ fn nodes(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
 }
 
 /// Writes the metrics of scrubs and resyncs.
-fn maintenance(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
+fn maintenance(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     out.per_node(cluster, "scrub_running", "1 while a scrub runs.", |node| {
         Some(node.scrub.as_ref()?.running.into())
     })?;
@@ -329,18 +329,18 @@ fn maintenance(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     )
 }
 
-fn snapshots(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
+fn snapshots(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     out.per_node(cluster, "snapshots", "The node's readable snapshots.", |node| {
         Some(
             node.snapshots
                 .iter()
-                .filter(|it| holdfast_status::snapshot::is_readable(it))
+                .filter(|snapshot| holdfast_status::snapshot::is_readable(snapshot))
                 .count() as f64,
         )
     })?;
     let help = "Overwritten and deleted data that the node keeps for its snapshots.";
     out.per_node(cluster, "snapshot_held_bytes", help, |node| {
-        Some(node.snapshots.iter().map(|it| it.held_bytes as f64).sum())
+        Some(node.snapshots.iter().map(|snapshot| snapshot.held_bytes as f64).sum())
     })?;
     let successes = holdfast_status::snapshot::last_successes(cluster.status).into_iter();
     out.gauge(
@@ -351,51 +351,55 @@ fn snapshots(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
 }
 
 /// Writes the metrics of kept versions and of the archive. Only the active node knows these values.
-fn recordings(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
+fn recordings(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     let all = cluster.active().and_then(|node| node.status.recordings.as_ref());
     let archive = all.filter(|recordings| !recordings.archive_url.is_empty());
     let gauges = [
         (
             "recordings_kept_versions",
             "The number of kept versions of recordings.",
-            all.map(|it| it.kept_versions as f64),
+            all.map(|recordings| recordings.kept_versions as f64),
         ),
         (
             "recordings_kept_bytes",
             "The space that kept versions count against their limit.",
-            all.map(|it| it.kept_bytes as f64),
+            all.map(|recordings| recordings.kept_bytes as f64),
         ),
         (
             "archive_covered_files",
             "Recordings on the mount, all of which the archive should get.",
-            archive.and_then(|it| it.census).map(|it| it.covered_files as f64),
+            archive
+                .and_then(|archive| archive.census)
+                .map(|census| census.covered_files as f64),
         ),
         (
             "archive_archived_files",
             "Intact copies in the archive.",
-            archive.and_then(|it| it.census).map(|it| it.archived_files as f64),
+            archive
+                .and_then(|archive| archive.census)
+                .map(|census| census.archived_files as f64),
         ),
         (
             "archive_last_upload_timestamp_seconds",
             "When the last recording was archived, or 0.",
             archive
-                .and_then(|it| it.census)
-                .map(|it| seconds(it.last_upload_unix_ms)),
+                .and_then(|archive| archive.census)
+                .map(|census| seconds(census.last_upload_unix_ms)),
         ),
         (
             "archive_backlog_files",
             "Finished recordings that are not archived yet.",
-            archive.map(|it| it.backlog_files as f64),
+            archive.map(|archive| archive.backlog_files as f64),
         ),
         (
             "archive_backlog_bytes",
             "The size of the recordings that are not archived yet.",
-            archive.map(|it| it.backlog_bytes as f64),
+            archive.map(|archive| archive.backlog_bytes as f64),
         ),
         (
             "archive_backlog_age_seconds",
             "How long the oldest of them has waited on the active node.",
-            archive.map(|it| seconds(it.backlog_age_ms)),
+            archive.map(|archive| seconds(archive.backlog_age_ms)),
         ),
     ];
     for (name, help, value) in gauges {
@@ -405,24 +409,24 @@ fn recordings(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
         (
             "archive_uploaded_files",
             "Recordings that the active node has uploaded.",
-            archive.map(|it| it.uploaded_files),
+            archive.map(|archive| archive.uploaded_files),
         ),
         (
             "archive_uploaded_bytes",
             "The size of the recordings that the active node has uploaded.",
-            archive.map(|it| it.uploaded_bytes),
+            archive.map(|archive| archive.uploaded_bytes),
         ),
         (
             "archive_failures",
             "Failed attempts of the active node to archive a recording.",
-            archive.map(|it| it.failures),
+            archive.map(|archive| archive.failures),
         ),
     ];
     (counters.into_iter())
         .try_for_each(|(name, help, value)| out.counter(name, help, value.map(|value| (labels([]), value))))
 }
 
-fn units(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
+fn units(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     let mut samples = Vec::new();
     for node in cluster.nodes.iter().filter(|node| node.reachable) {
         for unit in node.agent().iter().flat_map(|agent| &agent.units) {
@@ -447,7 +451,7 @@ fn units(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     out.gauge("unit_state", "1 for the unit's current state on the node.", samples)
 }
 
-fn last_failover(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
+fn last_failover(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     let last = cluster.last_failover().map(|(_, failover)| failover);
     let began = last.map(|failover| sample([], seconds(failover.began_unix_ms)));
     out.gauge(
@@ -464,7 +468,7 @@ fn last_failover(out: &mut Out<'_>, cluster: &Cluster<'_>) -> fmt::Result {
     )
 }
 
-fn requests(out: &mut Out<'_>) -> fmt::Result {
+fn requests(out: &mut MetricWriter<'_>) -> fmt::Result {
     out.histogram(
         "write_duration_seconds",
         "The latency of writes on this node's mount.",
@@ -495,7 +499,7 @@ fn requests(out: &mut Out<'_>) -> fmt::Result {
 }
 
 impl Scrape {
-    fn process(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn process(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let node = self.monitor.node.as_str();
         let build = sample(
             [
@@ -530,7 +534,7 @@ impl Scrape {
         out.gauge("certificate_expiry_timestamp_seconds", help, ends)
     }
 
-    fn counters(&self, out: &mut Out<'_>) -> fmt::Result {
+    fn counters(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let counters = &self.monitor.counters;
         let one = |counter: &AtomicU64| [(labels([]), counter.load(Ordering::Relaxed))];
         out.counter(

@@ -55,7 +55,7 @@ pub(super) fn router(site: &Site) -> Router {
 }
 
 /// Builds the answer to a load balancer's check: 200 if it passes and 503 if not, with `word` as the body.
-fn check(passes: bool, word: &str) -> Response {
+fn check_response(passes: bool, word: &str) -> Response {
     let code = if passes {
         StatusCode::OK
     } else {
@@ -77,14 +77,14 @@ async fn health(State(site): State<Site>, Query(query): Query<HealthQuery>) -> R
         Health::Degraded
     };
     match site.monitor.snapshot().map(|snapshot| snapshot.assessment.health) {
-        Some(health) => check(health <= worst_passing, health.as_str()),
-        None => check(false, "unknown"),
+        Some(health) => check_response(health <= worst_passing, health.as_str()),
+        None => check_response(false, "unknown"),
     }
 }
 
 async fn active(State(site): State<Site>) -> Response {
     let is_active = site.monitor.roles.is_active();
-    check(is_active, if is_active { "active" } else { "not active" })
+    check_response(is_active, if is_active { "active" } else { "not active" })
 }
 
 async fn metrics(State(site): State<Site>) -> impl IntoResponse {
