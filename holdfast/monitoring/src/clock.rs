@@ -34,10 +34,8 @@ impl Clock {
     }
 
     fn zone(&self) -> String {
-        let (sign, minutes) = (
-            if self.offset_s < 0 { '-' } else { '+' },
-            self.offset_s.unsigned_abs() / 60,
-        );
+        let sign = if self.offset_s < 0 { '-' } else { '+' };
+        let minutes = self.offset_s.unsigned_abs() / 60;
         match minutes {
             0 => "UTC".to_owned(),
             _ => format!("UTC{sign}{:02}:{:02}", minutes / 60, minutes % 60),

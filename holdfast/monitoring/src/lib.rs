@@ -39,10 +39,14 @@ pub mod internal {
 /// Loads the history and starts the threads.
 pub fn start(config: &Config) -> anyhow::Result<Arc<Monitor>> {
     let monitor = Arc::new(Monitor::open(config));
-    let (events, site, store) = (monitor.clone(), monitor.clone(), config.store.path.clone());
+    let events = monitor.clone();
+    let site = monitor.clone();
+    let store = config.store.path.clone();
     spawn("hf-side-monitor", async move {
         let monitor = &*events;
-        let alerts = Vec::from_iter(Target::all().map(|target| restarting(move || alerts::run(monitor, target))));
+        let alerts: Vec<_> = Target::all()
+            .map(|target| restarting(move || alerts::run(monitor, target)))
+            .collect();
         tokio::join!(
             restarting(|| events::file::persist(monitor.journal.clone(), store.clone(), monitor.stored.clone())),
             restarting(|| recorder::run(monitor)),

@@ -136,7 +136,8 @@ impl Monitor {
     pub fn stop(&self) {
         let message = format!("the daemon on {} stopped", self.node);
         self.record(Draft::new(kind::DAEMON_STOPPED, Severity::Info, message));
-        let (last, until_ms) = (*self.journal.changes().borrow(), boottime_ms() + FLUSH_WITHIN_MS);
+        let last = *self.journal.changes().borrow();
+        let until_ms = boottime_ms() + FLUSH_WITHIN_MS;
         while *self.stored.borrow() < last && boottime_ms() < until_ms {
             std::thread::park_timeout(Duration::from_millis(5));
         }
@@ -206,21 +207,19 @@ impl Monitor {
     /// Returns when the units last became healthy on the active node, or 0.
     #[doc(hidden)]
     pub fn pbx_healthy_unix_ms(&self) -> u64 {
-        let of = |snapshot: Arc<Snapshot>| {
-            Some(
-                report::view::Cluster::of(&snapshot.status)
-                    .active()?
-                    .agent()?
-                    .units_healthy_unix_ms,
-            )
+        let Some(snapshot) = self.snapshot() else {
+            return 0;
         };
-        self.snapshot().and_then(of).unwrap_or(0)
+        let cluster = report::view::Cluster::of(&snapshot.status);
+        let agent = cluster.active().and_then(|node| node.agent());
+        agent.map_or(0, |agent| agent.units_healthy_unix_ms)
     }
 
     /// Records for how long a procedure, such as `migrate`, has kept the PBX down. Call it when that outage ends.
     #[doc(hidden)]
     pub fn record_outage(&self, command: &str, duration_ms: u64) {
-        let (command, duration) = (printable(command), report::words::seconds(duration_ms));
+        let command = printable(command);
+        let duration = report::words::seconds(duration_ms);
         let message = format!("`holdfast {command}` kept the PBX down for {duration}");
         self.record(Draft::new(kind::OUTAGE, Severity::Info, message).with("duration_ms", duration_ms));
     }
@@ -268,7 +267,9 @@ impl Monitor {
     pub(crate) fn set_fault(&self, part: &'static str, fault: Option<Notice>) {
         let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
         let since_unix_ms = faults.remove(part).map_or_else(unix_ms, |known| known.since_unix_ms);
-        faults.extend(fault.map(|fault| (part, Notice { since_unix_ms, ..fault })));
+        if let Some(fault) = fault {
+            faults.insert(part, Notice { since_unix_ms, ..fault });
+        }
     }
 
     /// Returns the current faults of the web server and of the alert targets.

@@ -23,10 +23,10 @@ pub fn install_hook() {
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
         let thread = std::thread::current();
-        if !SIDE_THREADS
+        let is_side_thread = SIDE_THREADS
             .iter()
-            .any(|prefix| thread.name().is_some_and(|name| name.starts_with(prefix)))
-        {
+            .any(|prefix| thread.name().is_some_and(|name| name.starts_with(prefix)));
+        if !is_side_thread {
             abort();
         }
         // Only the location is kept for the problem report. The message may quote a secret, so it goes only to the

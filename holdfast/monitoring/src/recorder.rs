@@ -23,8 +23,11 @@ const REPAIRS_EVERY_MS: u64 = 10_000;
 pub(super) async fn run(monitor: &Monitor) {
     let mut snapshots = monitor.snapshot.subscribe();
     let mut own_node = OwnNode::new(monitor.started_unix_ms);
-    let (mut tracker, mut duty) = (Tracker::default(), Duty::default());
-    let (mut first_ms, mut repairs_recorded, mut next_repair_ms) = (None, 0, 0);
+    let mut tracker = Tracker::default();
+    let mut duty = Duty::default();
+    let mut first_ms = None;
+    let mut repairs_recorded = 0;
+    let mut next_repair_ms = 0;
     snapshots.mark_changed();
     while snapshots.changed().await.is_ok() {
         let Some(snapshot) = snapshots.borrow_and_update().clone() else {
@@ -36,14 +39,15 @@ pub(super) async fn run(monitor: &Monitor) {
         let repaired = monitor.counters.repaired_blocks.load(Ordering::Relaxed);
         if repaired > repairs_recorded && now_ms >= next_repair_ms {
             drafts.push(own_node::repair(&monitor.node, repaired - repairs_recorded));
-            (repairs_recorded, next_repair_ms) = (repaired, now_ms + REPAIRS_EVERY_MS);
+            repairs_recorded = repaired;
+            next_repair_ms = now_ms + REPAIRS_EVERY_MS;
         }
 
         let since_unix_ms = unix_ms().saturating_sub(TRANSIENT_MS);
         let recent = monitor
             .journal
             .select(|entry| entry.unix_ms >= since_unix_ms && entry.severity > Severity::Info);
-        let alarms = Vec::from_iter(recent.iter().map(|entry| entry.event()));
+        let alarms: Vec<_> = recent.iter().map(|entry| entry.event()).collect();
         let observation = observation(&snapshot, &alarms, now_ms);
         // Track the problems even while off duty, so that their ages are known when this node takes over.
         tracker.observe(&observation);
@@ -51,23 +55,23 @@ pub(super) async fn run(monitor: &Monitor) {
         let has_started = now_ms >= *first_ms.get_or_insert(now_ms) + STARTUP_MS;
         if duty.step(now_ms, Some(&snapshot.status), is_able) && has_started {
             drafts.extend(tracker.reconcile(&observation, &monitor.journal.open_problems()));
-            let answers = || {
-                snapshot
-                    .status
-                    .nodes
-                    .iter()
-                    .filter(|node| node.reachable)
-                    .flat_map(|node| &node.status)
-            };
-            let is_ready = |name: &str| {
-                snapshot.assessment.health < Health::Critical
-                    && answers().any(|node| node.name == name && node.could_take_over)
-            };
+            let is_ready =
+                |name: &str| snapshot.assessment.health < Health::Critical && could_take_over(&snapshot, name);
             drafts.extend(incidents::recovery(&alarms, unix_ms(), is_ready));
         }
-        drafts.into_iter().for_each(|draft| monitor.record(draft));
+        for draft in drafts {
+            monitor.record(draft);
+        }
         monitor.traffic.advance(&monitor.node, now_ms, unix_ms());
     }
+}
+
+/// Returns true if the node `name` is reachable and reports that it could take over.
+fn could_take_over(snapshot: &Snapshot, name: &str) -> bool {
+    let reachable = snapshot.status.nodes.iter().filter(|node| node.reachable);
+    reachable
+        .flat_map(|node| &node.status)
+        .any(|node| node.name == name && node.could_take_over)
 }
 
 /// Collects the tracker's input. `alarms` are the recent events with a severity above `info`.

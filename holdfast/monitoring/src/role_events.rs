@@ -43,9 +43,11 @@ pub async fn follow(monitor: &Monitor, config: &Config, handle: &Handle) {
 pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, handle: &Handle) {
     let mut views = handle.view();
     let mut before = views.take();
-    let (mut recorded, mut memory) = (None, MemoryPressure::now());
+    let mut recorded = None;
+    let mut memory = MemoryPressure::now();
     while views.changed().await {
-        let (view, config) = (views.take(), &*config());
+        let view = views.take();
+        let config = &*config();
         monitor.roles.observe(&before, &view);
         // The peers learn of a handover from the answer to their waiting `read`, so end that wait.
         if view.handover.is_some() && before.handover.is_none() {
@@ -67,7 +69,9 @@ pub async fn follow_with(monitor: &Monitor, config: impl Fn() -> Arc<Config>, ha
         if view.at_ms / 1000 != before.at_ms / 1000 {
             memory = MemoryPressure::now();
         }
-        if let Some(draft) = role_change(&monitor.node, before.role, view.role).filter(|_| is_recorded) {
+        if let Some(draft) = role_change(&monitor.node, before.role, view.role)
+            && is_recorded
+        {
             monitor.record(draft);
         }
         record_promotion(monitor, config, &view, &mut recorded);
@@ -136,7 +140,7 @@ fn record_promotion(monitor: &Monitor, config: &Config, view: &View, recorded: &
         draft.message.insert_str(0, "failback: ");
     }
     if let Some(facts) = &moments.facts {
-        let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
+        let names: Vec<_> = config.cluster.nodes.iter().map(|node| node.name.as_str()).collect();
         draft = draft.with("placement", serde_json::json!({ "nodes": names, "facts": **facts }));
     }
     // A later phase of the same promotion revises the earlier event: it keeps the id and gets a higher revision.
@@ -157,7 +161,8 @@ fn record_promotion(monitor: &Monitor, config: &Config, view: &View, recorded: &
 fn promotion(node: &str, failover: &Failover) -> Draft {
     let is_planned = failover.planned;
     let duration_ms = failover.mounted_ms.max(failover.vip_ms).max(failover.units_ms);
-    let (from, took) = (&failover.from, words::seconds(duration_ms));
+    let from = &failover.from;
+    let took = words::seconds(duration_ms);
     let calls = failover
         .calls
         .map(|count| format!(" with {}", words::count(count, "call")));

@@ -126,7 +126,8 @@ impl Roles {
 
     /// Returns the failover as status and events show it.
     pub fn describe(&self, config: &Config, moments: &view::Failover) -> Failover {
-        let (drill, procedure) = (self.is_drill(moments), self.procedure_of(moments));
+        let drill = self.is_drill(moments);
+        let procedure = self.procedure_of(moments);
         let moments = &self.complete(moments);
         let began = if moments.began_ms == 0 || moments.began_ms > moments.lease_ms {
             moments.lease_ms
@@ -181,10 +182,8 @@ impl Roles {
     /// Returns the number of calls that were in progress when this failover began.
     pub(crate) fn calls_before(&self, moments: &view::Failover) -> Option<u64> {
         // A failback waits for the last call to end, so a count that was received earlier is out of date.
-        let (count, heard_ms) = self
-            .state()
-            .calls
-            .filter(|_| moments.given_away.as_deref() != Some(FAILBACK))?;
+        let is_failback = moments.given_away.as_deref() == Some(FAILBACK);
+        let (count, heard_ms) = self.state().calls.filter(|_| !is_failback)?;
         (moments.began_ms.saturating_sub(CALLS_VALID_MS)..=moments.lease_ms)
             .contains(&heard_ms)
             .then_some(count)

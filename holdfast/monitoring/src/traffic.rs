@@ -84,8 +84,10 @@ impl History {
 
 /// Computes one point from the increase of each node's counters, summed over the nodes.
 fn point<'a>(nodes: impl Iterator<Item = &'a (Traffic, Traffic)>, unix_ms: u64) -> Point {
-    let (mut writes, mut fsyncs) = ([0; BOUNDS_US.len() + 1], [0; BOUNDS_US.len() + 1]);
-    let (mut written, mut read) = (0u64, 0u64);
+    let mut writes = [0; BOUNDS_US.len() + 1];
+    let mut fsyncs = [0; BOUNDS_US.len() + 1];
+    let mut written = 0u64;
+    let mut read = 0u64;
     // The counters of a restarted daemon are lower than before, and count as no traffic.
     for (before, latest) in nodes.filter(|(before, latest)| latest.at_ms > before.at_ms) {
         let rate = |before: u64, now: u64| now.saturating_sub(before).saturating_mul(1000);
@@ -122,7 +124,8 @@ fn quantile_us(counts: &[u64], quantile: f64) -> Option<u64> {
         if count > 0.0 && rank <= count {
             return Some(lower + ((upper - lower) as f64 * rank / count) as u64);
         }
-        (rank, lower) = (rank - count, upper);
+        rank -= count;
+        lower = upper;
     }
     None
 }

@@ -60,7 +60,7 @@ pub(super) fn is_covered(event: &Event, history: &[Event], has_quorum: bool) -> 
     };
     // Only an event that is sent can cover another, so decide for each event in turn, the most important first. This
     // order does not depend on when a node learned of each event.
-    let mut ranked = Vec::from_iter(history.iter().filter(|other| is_grouped(other)));
+    let mut ranked: Vec<_> = history.iter().filter(|other| is_grouped(other)).collect();
     ranked.sort_by_key(|other| {
         (
             was_isolated(other),
@@ -76,7 +76,9 @@ pub(super) fn is_covered(event: &Event, history: &[Event], has_quorum: bool) -> 
         if next.id == event.id {
             return is_covered;
         }
-        sent.extend((!is_covered).then_some(next));
+        if !is_covered {
+            sent.push(next);
+        }
     }
     false
 }
@@ -139,11 +141,12 @@ fn are_related(one: &Event, other: &Event) -> bool {
     let job = |event: &Event| {
         (problem(event) == Some(Kind::BackupFailed)).then(|| detail(event, "problem")["subject"].clone())
     };
-    one.unix_ms.abs_diff(other.unix_ms) <= WINDOW_MS
-        && job(one) == job(other)
-        && (job(one).is_some() || node(one).zip(node(other)).is_none_or(|(one, other)| one == other))
-        && is_grouped(one)
-        && is_grouped(other)
+    if one.unix_ms.abs_diff(other.unix_ms) > WINDOW_MS || job(one) != job(other) {
+        return false;
+    }
+    // The failures of one backup job belong together even on different nodes.
+    let nodes_match = job(one).is_some() || node(one).zip(node(other)).is_none_or(|(one, other)| one == other);
+    nodes_match && is_grouped(one) && is_grouped(other)
 }
 
 #[cfg(test)]

@@ -35,26 +35,31 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// Delivers the pending alerts of one target whenever this node is on duty for it. It never returns.
 pub(crate) async fn run(monitor: &Monitor, target: Target) {
-    let (mut changes, mut settings) = (monitor.journal.changes(), monitor.settings_changes());
-    let (mut duty, mut schedule) = (Duty::default(), Schedule::default());
+    let mut changes = monitor.journal.changes();
+    let mut settings = monitor.settings_changes();
+    let mut duty = Duty::default();
+    let mut schedule = Schedule::default();
     let mut in_flight = FuturesUnordered::new();
     let mut was_isolated = false;
     loop {
         let alerts = settings.borrow_and_update().alerts.clone();
         let is_set = target.is_set(&alerts);
-        let (now_ms, snapshot) = (boottime_ms(), monitor.snapshot());
+        let now_ms = boottime_ms();
+        let snapshot = monitor.snapshot();
         let status = snapshot.as_ref().map(|snapshot| &snapshot.status);
         let is_able = |name: &str| match monitor.peers().get(name) {
             Some(peer) => peer.subscriptions.iter().any(|one| one.target == target.name()),
             None => is_set,
         };
         let is_isolated = status.is_some_and(|status| !duty::has_quorum(status));
-        if std::mem::replace(&mut was_isolated, is_isolated) && !is_isolated {
+        if was_isolated && !is_isolated {
             // The quorum has returned. Cancel the attempts that hung on the broken network: they would get through
             // although the peers may have sent the alert meanwhile.
             in_flight.clear();
-            (duty, schedule) = Default::default();
+            duty = Duty::default();
+            schedule = Schedule::default();
         }
+        was_isolated = is_isolated;
         if duty.step(now_ms, status, is_able) {
             let pending =
                 (monitor.journal).select(|entry| entry.record.pending.iter().any(|name| name == target.name()));
@@ -110,19 +115,15 @@ fn is_covered(monitor: &Monitor, alerts: &Alerts, event: &Event) -> bool {
     let entries = monitor
         .journal
         .select(|entry| incidents::KINDS.contains(&entry.kind.as_str()));
-    let history = Vec::from_iter(
-        entries
-            .iter()
-            .map(|entry| entry.event())
-            .filter(|other| other.severity >= wanted),
-    );
-    incidents::is_covered(
-        event,
-        &history,
-        monitor
-            .snapshot()
-            .is_some_and(|snapshot| duty::has_quorum(&snapshot.status)),
-    )
+    let history: Vec<_> = entries
+        .iter()
+        .map(|entry| entry.event())
+        .filter(|other| other.severity >= wanted)
+        .collect();
+    let has_quorum = monitor
+        .snapshot()
+        .is_some_and(|snapshot| duty::has_quorum(&snapshot.status));
+    incidents::is_covered(event, &history, has_quorum)
 }
 
 /// Makes one attempt and records its outcome. Returns the event's id, and true if it needs no further attempt.
@@ -133,7 +134,8 @@ async fn deliver(monitor: &Monitor, target: Target, alerts: Alerts, entry: Arc<E
         return (event.id, true);
     }
     let result = send(target, &alerts, &event, &monitor.node).await;
-    let (name, counters) = (target.name(), monitor.counters.of(target));
+    let name = target.name();
+    let counters = monitor.counters.of(target);
     match &result {
         Ok(()) => {
             counters.delivered.fetch_add(1, Ordering::Relaxed);

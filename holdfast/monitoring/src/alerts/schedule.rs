@@ -42,9 +42,10 @@ impl Schedule {
     /// After `attempts_max` failures an alert is given up. A node without a quorum stops trying but gives nothing up,
     /// because the fault may be in its own network. It starts afresh when the quorum returns.
     pub(super) fn step(&mut self, now_ms: u64, pending: &[Arc<Entry>], attempts_max: u64, has_quorum: bool) -> Step {
-        if !std::mem::replace(&mut self.had_quorum, has_quorum) && has_quorum {
+        if has_quorum && !self.had_quorum {
             self.retry_now();
         }
+        self.had_quorum = has_quorum;
         let ids: HashSet<&String> = pending.iter().map(|entry| &entry.id).collect();
         self.attempts.retain(|id, _| ids.contains(id));
         let mut step = Step::default();
@@ -57,7 +58,9 @@ impl Schedule {
             });
             let is_final = !entry.record.provisional || now_ms >= attempts.first_seen_ms + REVISION_WITHIN_MS;
             if attempts.failed >= attempts_max {
-                step.give_up.extend(has_quorum.then(|| entry.clone()));
+                if has_quorum {
+                    step.give_up.push(entry.clone());
+                }
             } else if is_final && now_ms >= attempts.retry_at_ms {
                 due.push((attempts.failed, entry));
             }
@@ -72,8 +75,9 @@ impl Schedule {
                 .iter()
                 .min_by_key(|(failed, _)| *failed > 0)
                 .map(|(_, entry)| Arc::clone(entry));
-            self.in_flight
-                .extend(step.send.iter().map(|entry| (entry.id.clone(), now_ms)));
+            if let Some(entry) = &step.send {
+                self.in_flight.insert(entry.id.clone(), now_ms);
+            }
         }
         step
     }
@@ -90,7 +94,8 @@ impl Schedule {
     /// Starts all attempts afresh, because what made them fail may have changed.
     pub(super) fn retry_now(&mut self) {
         for attempts in self.attempts.values_mut() {
-            (attempts.failed, attempts.retry_at_ms) = (0, 0);
+            attempts.failed = 0;
+            attempts.retry_at_ms = 0;
         }
     }
 }

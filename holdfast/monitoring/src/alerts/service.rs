@@ -22,7 +22,8 @@ pub fn server(monitor: &Arc<Monitor>) -> AlertsServer<AlertsService> {
 #[tonic::async_trait]
 impl Alerts for AlertsService {
     async fn test(&self, _: Request<TestRequest>) -> Result<Response<TestResponse>, Status> {
-        let (monitor, alerts) = (&self.0, &self.0.settings().alerts);
+        let monitor = &self.0;
+        let alerts = &self.0.settings().alerts;
         let draft = Draft::new(
             "test",
             Severity::Info,
@@ -32,15 +33,15 @@ impl Alerts for AlertsService {
         let attempts = Target::all()
             .filter(|target| target.is_set(alerts))
             .map(|target| async move {
-                let sent = send(target, alerts, event, &monitor.node)
-                    .await
-                    .map(|()| monitor.set_fault(target.name(), None));
-                (
-                    target.name().to_owned(),
-                    sent.err()
-                        .map(|error| printable(&format!("{error:#}")))
-                        .unwrap_or_default(),
-                )
+                // An empty text means that the alert was delivered.
+                let error = match send(target, alerts, event, &monitor.node).await {
+                    Ok(()) => {
+                        monitor.set_fault(target.name(), None);
+                        String::new()
+                    }
+                    Err(error) => printable(&format!("{error:#}")),
+                };
+                (target.name().to_owned(), error)
             });
         Ok(Response::new(TestResponse {
             errors: futures::future::join_all(attempts).await.into_iter().collect(),

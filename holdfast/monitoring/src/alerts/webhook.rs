@@ -10,7 +10,8 @@ use crate::events::Event;
 pub(super) async fn post(webhook: &Webhook, proxy: Option<&str>, event: &Event, sender: &str) -> anyhow::Result<()> {
     let url: Url = webhook.url.expose().parse().context("the URL is invalid")?;
     let host = url.host_str().unwrap_or_default().to_owned();
-    let (webhook, proxy) = (webhook.clone(), proxy.map(str::to_owned));
+    let webhook = webhook.clone();
+    let proxy = proxy.map(str::to_owned);
     // The files are read for each attempt, so a renewed token or CA needs no reload.
     let request = tokio::task::spawn_blocking(move || prepare(&webhook, url, proxy)).await??;
 
@@ -41,10 +42,8 @@ fn prepare(webhook: &Webhook, url: Url, proxy: Option<String>) -> anyhow::Result
         .no_proxy()
         .redirect(redirect::Policy::none())
         .user_agent(concat!("holdfast/", env!("CARGO_PKG_VERSION")));
-    let (authorities, needs_tls) = (
-        webhook.authorities()?,
-        url.scheme() == "https" || proxy.as_ref().is_some_and(|proxy| proxy.starts_with("https:")),
-    );
+    let authorities = webhook.authorities()?;
+    let needs_tls = url.scheme() == "https" || proxy.as_ref().is_some_and(|proxy| proxy.starts_with("https:"));
     // Use the system's CA certificates only for TLS without `webhook_ca`. Plain HTTP then works on a machine that has
     // none.
     if authorities.is_some() || !needs_tls {

@@ -87,7 +87,10 @@ async fn record(State(monitor): State<Arc<Monitor>>, request: Request, next: Nex
         began_unix_ms,
         error: described.error.map(|error| escape::printable(&error)),
     };
-    let outcome = Outcome(Arc::new((command, AtomicBool::new(false))));
+    let outcome = Outcome(Arc::new(OutcomeState {
+        command,
+        is_reported: AtomicBool::new(false),
+    }));
     request.extensions_mut().insert(outcome.clone());
     let response = next.run(request).await;
     pending.error = failure(response.headers()).or(pending.error.take());
@@ -163,20 +166,23 @@ impl Drop for Pending {
 /// Records how a command with a stream of answers has ended. The service finds it among the extensions of each request
 /// that is recorded.
 #[derive(Clone)]
-pub struct Outcome(Arc<(Arc<Command>, AtomicBool)>);
+pub struct Outcome(Arc<OutcomeState>);
+
+struct OutcomeState {
+    command: Arc<Command>,
+    is_reported: AtomicBool,
+}
 
 impl Outcome {
     /// Records the result or the error, even if the caller has disconnected. Only the first report counts.
     pub fn report(&self, outcome: Result<&str, &str>) {
-        let (command, is_reported) = &*self.0;
+        let OutcomeState { command, is_reported } = &*self.0;
         if is_reported.swap(true, Ordering::Relaxed) {
             return;
         }
         let (Ok(text) | Err(text)) = outcome;
-        let (text, verb) = (
-            escape::printable(text),
-            if outcome.is_ok() { "finished" } else { "did not finish" },
-        );
+        let text = escape::printable(text);
+        let verb = if outcome.is_ok() { "finished" } else { "did not finish" };
         let message = format!("{verb} `{}` on {}: {text}", command.text, command.monitor.node);
         command.record(&message, unix_ms(), outcome.is_err().then(|| text.clone()), Some(&text));
     }

@@ -244,7 +244,7 @@ fn flag(is_set: bool, name: &str) -> String {
 /// Formats paths, which are relative to the mount, as arguments. Each begins with a space.
 fn paths(paths: &[impl AsRef<[u8]>]) -> String {
     let show = |path: &[u8]| format!(" ./{}", escape::path(OsStr::from_bytes(path)));
-    let mut text = String::from_iter(paths.iter().take(PATHS_SHOWN).map(|path| show(path.as_ref())));
+    let mut text: String = paths.iter().take(PATHS_SHOWN).map(|path| show(path.as_ref())).collect();
     if paths.len() > PATHS_SHOWN {
         text += &format!(" and {} more", paths.len() - PATHS_SHOWN);
     }

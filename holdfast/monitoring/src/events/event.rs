@@ -66,7 +66,8 @@ impl Event {
 
     pub(crate) fn new(draft: Draft, cluster: &str, recorded_by: &str, now_unix_ms: u64) -> Self {
         let unix_ms = draft.unix_ms.unwrap_or(now_unix_ms);
-        let (mut message, mut details) = (draft.message, draft.details);
+        let mut message = draft.message;
+        let mut details = draft.details;
         shorten(&mut message);
         details.values_mut().for_each(shorten_all);
         Self {

@@ -77,7 +77,9 @@ pub(crate) async fn persist(journal: Arc<Journal>, store: PathBuf, tried: watch:
         let (result, returned) = work.await.expect("a panic of the writer restarts this task");
         writer = returned;
         tried.send_replace(sequence);
-        if let Some(error) = result.as_ref().err().filter(|_| !has_failed) {
+        if let Err(error) = &result
+            && !has_failed
+        {
             let file = writer.store.join(NAME);
             tracing::warn!(%error, file = %file.display(), "cannot store the event history; it is kept in memory and on the peers");
         }

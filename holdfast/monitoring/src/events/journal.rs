@@ -143,7 +143,8 @@ impl Journal {
             sequence,
         };
         let state = self.state();
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for (at, entry) in state.entries.range(sequence.saturating_add(1)..) {
             if bytes >= bytes_max {
                 return (found, cursor(at - 1), true);
@@ -181,9 +182,9 @@ impl Journal {
                 event.unix_ms.saturating_add(offset_ms)
             }),
         };
-        event
-            .details
-            .extend(order_ms.map(|ms| (ORDER_KEY.to_owned(), ms.into())));
+        if let Some(order_ms) = order_ms {
+            event.details.insert(ORDER_KEY.to_owned(), order_ms.into());
+        }
     }
 
     /// Returns the `problem-raised` events that no event has cleared.

@@ -32,7 +32,7 @@ impl OwnNode {
     }
 
     pub(crate) fn observe(&mut self, status: &NodeStatus) -> Vec<Draft> {
-        let mut drafts = Vec::from_iter(self.resync(status));
+        let mut drafts: Vec<Draft> = self.resync(status).into_iter().collect();
         if !matches!(status.role(), Role::Active | Role::Suspended) {
             self.healthy_since.clear();
         }

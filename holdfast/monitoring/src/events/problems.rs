@@ -65,7 +65,8 @@ impl Observation<'_> {
             TRANSIENT_MS
         };
         let is_transient = !problem.needs_action && (is_under_maintenance || age_ms < limit_ms);
-        if is_intended(problem) || is_transient || (is_drained && is_away && problem.severity < Severity::Critical) {
+        let is_expected_absence = is_drained && is_away && problem.severity < Severity::Critical;
+        if is_intended(problem) || is_transient || is_expected_absence {
             Severity::Info
         } else {
             problem.severity

@@ -70,14 +70,8 @@ fn local_time(text: &str) -> Option<u64> {
     let time = DateTime::strptime("%F %T", text)
         .or_else(|_| DateTime::strptime("%F %R", text))
         .ok()?;
-    Some(
-        TimeZone::system()
-            .to_timestamp(time)
-            .ok()?
-            .as_millisecond()
-            .try_into()
-            .unwrap_or(0),
-    )
+    let timestamp = TimeZone::system().to_timestamp(time).ok()?;
+    Some(timestamp.as_millisecond().try_into().unwrap_or(0))
 }
 
 pub(crate) fn timestamp(unix_ms: u64) -> Option<Timestamp> {

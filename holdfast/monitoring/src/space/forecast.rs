@@ -83,7 +83,8 @@ impl Forecast {
     /// Returns how long the current room lasts at the rate between two samples, or `None` if it did not shrink between
     /// them.
     fn left_ms_between(&self, earlier: &Sample, later: &Sample) -> Option<u64> {
-        let (room, used) = (self.samples.back()?.room, earlier.room.checked_sub(later.room)?);
+        let room = self.samples.back()?.room;
+        let used = earlier.room.checked_sub(later.room)?;
         let left_ms = (u128::from(room) * u128::from(later.at_ms - earlier.at_ms)).checked_div(used.into())?;
         left_ms.try_into().ok()
     }

@@ -82,7 +82,9 @@ fn describe(forecast: &Forecast, room: u64, amount: fn(u64) -> String) -> String
         Some(ms) => what += &format!(", enough for {} at the recent rate", words::duration(ms / 1000)),
     }
     let growing = forecast.growing().into_iter();
-    let growing = Vec::from_iter(growing.map(|(class, added)| format!("{} (+{})", class.name(), amount(added))));
+    let growing: Vec<String> = growing
+        .map(|(class, added)| format!("{} (+{})", class.name(), amount(added)))
+        .collect();
     if !growing.is_empty() {
         what += &format!("; growing classes: {}", words::list(&growing));
     }

@@ -45,7 +45,8 @@ async fn rate_limit(State(turns): State<Arc<Mutex<Interval>>>, request: Request,
 /// Accepts and serves connections until the future is dropped, which closes all of them.
 pub(super) async fn serve(listener: TcpListener, site: Site) {
     let router = routes::router(&site).layer(from_fn_with_state(Arc::new(Mutex::new(pace())), rate_limit));
-    let (mut turns, mut tasks) = (pace(), JoinSet::new());
+    let mut turns = pace();
+    let mut tasks = JoinSet::new();
     let mut open: Vec<(IpAddr, AbortHandle)> = Vec::new();
     loop {
         turns.tick().await;

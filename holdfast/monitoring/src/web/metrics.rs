@@ -81,7 +81,8 @@ impl fmt::Debug for Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (out, snapshot) = (&mut MetricWriter(encoder), self.monitor.snapshot());
+        let out = &mut MetricWriter(encoder);
+        let snapshot = self.monitor.snapshot();
         let help =
             "1 if the daemon produced a status in the last five seconds. If 0, the cluster's metrics are absent.";
         out.gauge("status_up", help, [sample([], snapshot.is_some())])?;
@@ -422,8 +423,10 @@ fn recordings(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result 
             archive.map(|archive| archive.failures),
         ),
     ];
-    (counters.into_iter())
-        .try_for_each(|(name, help, value)| out.counter(name, help, value.map(|value| (labels([]), value))))
+    for (name, help, value) in counters {
+        out.counter(name, help, value.map(|value| (labels([]), value)))?;
+    }
+    Ok(())
 }
 
 fn units(out: &mut MetricWriter<'_>, cluster: &Cluster<'_>) -> fmt::Result {
@@ -518,15 +521,9 @@ impl Scrape {
             [sample([], self.monitor.roles.is_active())],
         )?;
         let cluster = *self.monitor.certificate_end_unix_s.borrow();
-        let web = (self.web_certificate.as_ref()).and_then(|der| {
-            Some(
-                x509_parser::parse_x509_certificate(der)
-                    .ok()?
-                    .1
-                    .validity()
-                    .not_after
-                    .timestamp(),
-            )
+        let web = self.web_certificate.as_ref().and_then(|der| {
+            let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+            Some(certificate.validity().not_after.timestamp())
         });
         let ends = [("cluster", cluster), ("web", web)].into_iter();
         let ends = ends.filter_map(|(name, end)| Some(sample([("node", node), ("certificate", name)], end? as f64)));

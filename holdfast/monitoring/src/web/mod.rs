@@ -53,7 +53,8 @@ pub(crate) async fn run(monitor: Arc<Monitor>) {
     // On Linux the priority belongs to the thread, so this does not slow down the rest of the daemon.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
     let mut settings = monitor.settings_changes();
-    let (mut server, mut last_error) = (None::<Server>, None);
+    let mut server = None::<Server>;
+    let mut last_error = None;
     loop {
         let wanted = settings.borrow_and_update().web.clone();
         // Stop a server whose settings have changed or whose task has ended. Its open connections end too, because they
@@ -75,7 +76,9 @@ pub(crate) async fn run(monitor: Arc<Monitor>) {
             None => format!("the web page and the metrics are not served: {error:#}"),
         });
         if error != last_error {
-            error.iter().for_each(|error| tracing::warn!("{error}"));
+            if let Some(error) = &error {
+                tracing::warn!("{error}");
+            }
             monitor.set_fault(
                 "web",
                 error.clone().map(|what| Notice {
