@@ -16,14 +16,18 @@ const SHARE_OF_LOG: u64 = 16;
 /// An entry of this size gains nothing from batching.
 pub(crate) const LARGE: usize = 64 << 10;
 
+/// The committed entries that have not been handed to the apply worker yet.
 pub struct ApplyBuffer {
     entries: Vec<Committed>,
     bytes: usize,
     bytes_max: usize,
+    /// When the oldest entry of the batch arrived.
     since_ms: u64,
+    /// When the newest entry of the batch arrived.
     newest_ms: u64,
+    /// True if the batch holds a large entry, a check of the replicas or the last missed entry.
     urgent: bool,
-    /// The last entry that this node missed, until that entry arrives.
+    /// The last entry that this node missed while it was away. It is cleared when that entry arrives.
     missed: Option<LogIndex>,
 }
 
@@ -50,6 +54,7 @@ impl ApplyBuffer {
         self.missed = Some(index);
     }
 
+    /// Adds newly committed entries to the batch. `committed` may be empty.
     pub fn push(&mut self, committed: Vec<Committed>, now_ms: u64) {
         if self.entries.is_empty() {
             self.since_ms = now_ms;
@@ -69,7 +74,7 @@ impl ApplyBuffer {
         }
     }
 
-    /// Takes the batch if it is due. It is always due if a caller waits for it.
+    /// Takes the batch if it is due. It is always due if `awaited` is true, which means that something waits for it.
     pub fn due(&mut self, now_ms: u64, awaited: bool) -> Option<Vec<Committed>> {
         let now = awaited || self.urgent || self.bytes >= self.bytes_max || now_ms >= self.until_ms();
         if self.entries.is_empty() || !now {
@@ -84,6 +89,7 @@ impl ApplyBuffer {
         (!self.entries.is_empty()).then(|| self.until_ms().saturating_sub(now_ms))
     }
 
+    /// Returns the time at which the batch is due at the latest.
     fn until_ms(&self) -> u64 {
         (self.since_ms + LONGEST_MS).min(self.newest_ms + QUIET_MS)
     }

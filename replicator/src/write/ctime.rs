@@ -1,7 +1,9 @@
-//! Decides which changes are acknowledged on sequencing because they alter nothing but a ctime.
+//! Finds the changes that alter nothing but a ctime. They can be acknowledged as soon as they are sequenced, without
+//! waiting for a standby.
 //!
-//! A `chmod` or `chown` that finds its values in place also confirms them. They may come from a change that no standby
-//! has yet, such as an attempt that has timed out, so it must then wait like that change.
+//! A `chmod` or `chown` to the values that a file already has is such a change. However, its success also tells the
+//! caller that those values are set. They may come from a change that no standby has yet, such as an attempt that has
+//! timed out. In that case the new change must wait for a standby too.
 
 use holdfast_storage::log::effects::Effect;
 use holdfast_storage::meta::key;
@@ -10,9 +12,10 @@ use holdfast_storage::plan::op::{Op, Reply};
 use holdfast_storage::plan::view::{Seen, View};
 use holdfast_storage::types::{Ino, LogIndex};
 
-/// The bits that a write by a user other than root clears.
+/// The set-user-ID and set-group-ID bits, which a write by a user other than root clears.
 const SET_ID: u32 = 0o6000;
 
+/// Returns the inode, or `None` if it is absent, not in memory or undecodable.
 fn inode_of(view: &impl View, ino: Ino) -> Option<Inode> {
     let Seen::Value(value) = view.get(&key::inode(ino)) else {
         return None;
@@ -20,7 +23,7 @@ fn inode_of(view: &impl View, ino: Ino) -> Option<Inode> {
     Inode::decode(&value).ok()
 }
 
-/// Returns the inode as it is, if the planned change would alter nothing but its ctime.
+/// Returns the inode as it is before the planned change, if that change would alter nothing but its ctime.
 pub(super) fn unchanged_inode(
     before: &impl View,
     op: &Op,
@@ -44,14 +47,15 @@ pub(super) fn unchanged_inode(
     effects.iter().all(is_unchanged).then_some((*ino, old))
 }
 
+/// Tracks whether a standby has received every change of a mode or an owner.
 #[derive(Default)]
 pub(super) struct CtimeChanges {
-    /// The last entry that may have changed a mode or an owner, until a standby has it.
+    /// The last entry that may have changed a mode or an owner. It is cleared when a standby has received it.
     pub(super) unreceived: Option<LogIndex>,
 }
 
 impl CtimeChanges {
-    /// Returns true if this entry need not wait for a standby. `before` must not show the entry yet.
+    /// Records a new entry, and returns true if it need not wait for a standby. `before` must not show the entry yet.
     pub(super) fn admit(
         &mut self,
         before: &impl View,
@@ -61,13 +65,16 @@ impl CtimeChanges {
     ) -> bool {
         match op {
             _ if unchanged_inode(before, op, (effects, reply)).is_some() => return self.unreceived.is_none(),
+            // A write changes the mode only if it clears a set-id bit.
             Op::Write { clear_setid: false, .. } => {}
             Op::Write { ino, .. } if inode_of(before, *ino).is_some_and(|inode| inode.mode & SET_ID == 0) => {}
+            // Any other operation may have changed a mode or an owner.
             _ => self.unreceived = Some(index),
         }
         false
     }
 
+    /// Records that a standby has received all entries up to `index`.
     pub(super) fn received(&mut self, index: LogIndex) {
         self.unreceived.take_if(|last| *last <= index);
     }

@@ -1,12 +1,16 @@
-//! The clock by which requests expire. It is CLOCK_BOOTTIME, less the time for which the current role was held.
+//! The clock by which requests expire. It runs like CLOCK_BOOTTIME, but stands still while the active node is suspended
+//! because it has lost its lease or its disks stall. Requests then outlast a *hold*, in which the PBX is frozen until
+//! the node can serve again. If no hold is configured, the clock never stops.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The node sets it and any thread reads it. It stops automatically when the lease ends, so after a pause of the whole
-/// machine no request expires before the node has run again.
+/// The node sets this clock, and any thread reads it. The clock stops automatically when the lease ends, so after a
+/// pause of the whole machine no request expires before the node has run again.
 #[derive(Debug)]
 pub(crate) struct DeadlineClock {
+    /// How far this clock is behind CLOCK_BOOTTIME.
     behind_ms: AtomicU64,
+    /// The reading at which this clock stops.
     stops_at_ms: AtomicU64,
 }
 
@@ -21,7 +25,8 @@ impl Default for DeadlineClock {
 
 impl DeadlineClock {
     pub(crate) fn read(&self, boot_ms: u64) -> u64 {
-        // Whoever sees the new limit sees the new offset too.
+        // Load the limit first. `run_until` stores it last, so a thread that sees the new limit sees the new offset
+        // too.
         let stops_at_ms = self.stops_at_ms.load(Ordering::Acquire);
         boot_ms
             .saturating_sub(self.behind_ms.load(Ordering::Relaxed))
@@ -36,7 +41,7 @@ impl DeadlineClock {
             .store(reading + until_ms.saturating_sub(boot_ms), Ordering::Release);
     }
 
-    /// Makes it equal to CLOCK_BOOTTIME again.
+    /// Makes this clock equal to CLOCK_BOOTTIME again.
     pub(crate) fn reset(&self) {
         self.behind_ms.store(0, Ordering::Relaxed);
         self.stops_at_ms.store(u64::MAX, Ordering::Release);

@@ -1,7 +1,7 @@
-//! Tells the active roles of one node apart.
+//! The role epoch, which identifies one period in which this node is active, and the mount of that period.
 
-/// Counts the active roles that this node has had since the daemon started. The term cannot do that: one term may hold
-/// two roles, and a role may outlast its term.
+/// Counts the periods in which this node has been active since the daemon started. Raft's term cannot identify such a
+/// period: a node may become active twice in one term, and may stay active into the next term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RoleEpoch(u64);
 

@@ -1,10 +1,15 @@
-//! Batches the leader's entries on their way to the standbys. A transmission costs a wake-up and several system calls on
-//! both ends, whether it has one entry or a hundred.
+//! Batches the leader's entries on their way to the standbys. A transmission costs a wake-up and several system calls
+//! on both ends, whether it has one entry or a hundred.
 //!
-//! A caller waits for only one standby. The *preferred* one gets new entries as soon as it has answered for the previous
-//! ones, and sync requests at once. The other gets a transmission at most every [`INTERVAL_MS`], unless the preferred one
-//! leaves something unanswered for [`STALL_MS`]. It becomes the preferred one if it is ahead all the same. Sparse changes
-//! therefore go to both without delay. To Raft, all of this is network latency.
+//! A caller waits for only one standby, so the leader *prefers* one:
+//!
+//! - The preferred standby gets new entries as soon as it has confirmed the previous ones, and sync requests at once.
+//! - The other standby gets a transmission at most every [`INTERVAL_MS`], unless the preferred one leaves something
+//!   unconfirmed for [`STALL_MS`].
+//! - If the other standby is ahead despite this delay, it becomes the preferred one.
+//!
+//! Changes that are far apart therefore go to both standbys without delay. To Raft, all of this is network latency. See
+//! docs/adr/0029-one-standby-first.md.
 
 use crate::id::NodeId;
 use crate::raft::core::join;
@@ -20,7 +25,8 @@ const INTERVAL_MS: u64 = 25;
 const STALL_MS: u64 = 4;
 /// This many bytes gain nothing from further batching.
 const BYTES: usize = 128 << 10;
-/// The preferred standby stays so for this long, because the other one is still ahead just after a change.
+/// A standby stays the preferred one for at least this long, because just after a switch the previous one is still
+/// ahead.
 const KEEP_PREFERRED_MS: u64 = 100;
 
 /// How far a standby has confirmed the leader's log.
@@ -30,11 +36,13 @@ pub struct Confirmed {
     pub durable: u64,
 }
 
-/// Since when each of the held indexes has waited for something that the other nodes can supply too.
+/// The log indexes that a lane holds back while the other nodes are expected to receive or commit them, each with the
+/// time at which it began to wait. The oldest comes first.
 #[derive(Default)]
 struct Waits(VecDeque<(u64, u64)>);
 
 impl Waits {
+    /// Begins a wait for the index `wanted`, if it is new, and ends the waits for the indexes up to `reached`.
     fn update(&mut self, now_ms: u64, wanted: u64, reached: u64) {
         if self.0.back().is_none_or(|(_, index)| *index < wanted) {
             self.0.push_back((now_ms, wanted));
@@ -44,23 +52,31 @@ impl Waits {
         }
     }
 
+    /// Returns the time at which the oldest wait has lasted for `STALL_MS`, or `u64::MAX` if nothing waits.
     fn overdue_ms(&self) -> u64 {
         self.0.front().map_or(u64::MAX, |(since_ms, _)| since_ms + STALL_MS)
     }
 }
 
+/// The messages that are held back for one standby.
 #[derive(Default)]
 struct Lane {
+    /// The waits for the preferred standby to receive the entries that this lane holds back.
     receipts: Waits,
+    /// The waits for the commit of the entries for which this lane holds back a sync request.
     commits: Waits,
-    /// The last index that `sync` is about.
+    /// The last index that the held sync request covers, or 0.
     to_sync: u64,
     appends: Vec<PeerMessage>,
+    /// The total size of `appends`.
     bytes: usize,
     sync: Option<SyncNow>,
-    /// The last index among `appends`, and the last one sent whose receipt is awaited.
+    /// The highest index that was ever pushed to this lane.
     last: u64,
+    /// The last index that was sent. The preferred standby gets more entries once it has received this one. It is 0
+    /// after a sync request.
     awaited: u64,
+    /// When entries were last sent.
     sent_ms: u64,
 }
 
@@ -79,22 +95,24 @@ impl Lane {
 
     fn is_due(&self, now_ms: u64, is_preferred: bool, confirmed: Confirmed) -> bool {
         let is_wanted = is_preferred && (self.sync.is_some() || confirmed.received >= self.awaited);
-        // Without appends this is a sync request for entries that have just gone out.
+        // A lane without appends holds only a sync request for entries that were already sent, which is not delayed.
         is_wanted || self.appends.is_empty() || self.bytes >= BYTES || now_ms >= self.due_ms(is_preferred)
     }
 }
 
+/// The messages that the leader holds back, in one lane for each standby.
 #[derive(Default)]
 pub struct Fanout {
     lanes: BTreeMap<NodeId, Lane>,
-    /// The preferred standby, and since when it is.
+    /// The preferred standby, and the time at which it was chosen.
     preferred: Option<(NodeId, u64)>,
     /// The leader's commit index.
     pub(crate) committed: u64,
 }
 
 impl Fanout {
-    /// Takes an append or a sync request. Any other message is returned, because it may overtake them.
+    /// Holds back an append or a sync request until `release` sends it. Any other message is returned, because it may
+    /// overtake them.
     pub fn push(&mut self, to: NodeId, message: PeerMessage) -> Option<PeerMessage> {
         let size = message.size();
         match message {
@@ -105,10 +123,13 @@ impl Fanout {
             PeerMessage::Raft(mut raft) if raft.message.msg_type == MessageType::MsgAppend => {
                 let lane = self.lanes.entry(to).or_default();
                 lane.bytes += size;
+                // The held sync request will be sent after these entries. A caller may wait for their receipt, so the
+                // standby must not answer only after its sync.
                 if let Some(sync) = &mut lane.sync {
                     sync.synced_only = false;
                 }
-                // A retransmission must stay separate: the standby drops a message that starts before its commit index.
+                // Merge this append into the previous one if possible. A retransmission must stay separate, because the
+                // standby drops a message that starts before its commit index.
                 let is_new = raft.message.index >= lane.last;
                 lane.last = lane.last.max(raft.message.index + raft.message.entries.len() as u64);
                 if let Some(PeerMessage::Raft(before)) = lane.appends.last_mut()
@@ -138,6 +159,7 @@ impl Fanout {
         if self.lanes.values().all(Lane::is_empty) {
             return;
         }
+        // Update the waits before deciding what is due. They make a lane due if the preferred standby or a disk stalls.
         let preferred = self.choose(now_ms, &confirmed);
         let received = confirmed(preferred).received;
         for lane in self.lanes.values_mut().filter(|lane| !lane.is_empty()) {
@@ -160,9 +182,10 @@ impl Fanout {
                 lane.receipts.0.clear();
                 lane.commits.0.clear();
                 lane.to_sync = 0;
+                // The entries go before the sync request, because it covers only what the standby has received by then.
                 lane.appends.drain(..).for_each(|append| send(*id, append));
                 if let Some(sync) = lane.sync.take() {
-                    // The answer may come only after the sync, and other entries must not wait for a disk.
+                    // The standby may answer only after its sync, and later entries must not wait for its disk.
                     lane.awaited = 0;
                     send(*id, PeerMessage::SyncNow(sync));
                 }
@@ -170,6 +193,7 @@ impl Fanout {
         }
     }
 
+    /// Returns the preferred standby, after switching to the other one if that is ahead. There must be a lane.
     fn choose(&mut self, now_ms: u64, confirmed: impl Fn(NodeId) -> Confirmed) -> NodeId {
         let mut standbys = self.lanes.keys().copied();
         let (preferred, since_ms) = *self
@@ -183,7 +207,7 @@ impl Fanout {
         }
     }
 
-    /// Forgets the indexes of a leadership that has ended. Nothing may be held.
+    /// Forgets the indexes of a leadership that has ended. The caller must have released all messages first.
     pub fn reset(&mut self) {
         *self = Self::default();
     }

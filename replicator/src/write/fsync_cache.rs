@@ -1,5 +1,6 @@
-//! Answers an `fsync` without the loop when all of the file's changes are already durable on a quorum. The loop updates
-//! the cache, and the mount's threads query it.
+//! Answers an `fsync` on the mount's own thread when all of the file's changes are already durable on a quorum. That
+//! saves a round trip to the loop, the thread that runs the node. The sequencer updates the cache, and the mount's
+//! threads query it without a lock.
 
 use crate::write::epoch::RoleEpoch;
 use holdfast_storage::types::Ino;
@@ -7,16 +8,20 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 /// The number of slots. Files that share a slot also wait for each other's last change.
 const SLOTS: u64 = 4096;
+/// The value of `FsyncCache::reign` while the cache answers for no role epoch.
 const NO_REIGN: u64 = u64::MAX;
 
+/// What is known about the files whose inode numbers are equal modulo `SLOTS`.
 #[derive(Default)]
 struct Slot {
     /// The last index that changed a file in this slot.
     changed: AtomicU64,
-    /// The file whose `fsync` was last answered from this slot. The loop learns of it at the file's next write.
+    /// The inode number of the file whose `fsync` was last answered from this slot, or 0. The sequencer passes it to
+    /// the fsync predictor at the file's next write.
     asked: AtomicU64,
 }
 
+/// The log indexes that an `fsync` must wait for, and the commit index to compare them with.
 pub struct FsyncCache {
     /// The role epoch that the indexes belong to, or `NO_REIGN`.
     reign: AtomicU64,
@@ -47,14 +52,18 @@ impl FsyncCache {
         self.slot(ino).changed.store(index, Ordering::Release);
     }
 
+    /// Records a change to any directory entry. Every later `fsync` waits for it, because it may be a name that leads
+    /// to the file.
     pub fn changed_names(&self, index: u64) {
         self.names.store(index, Ordering::Release);
     }
 
+    /// Returns the last index that changed any directory entry.
     pub fn names(&self) -> u64 {
         self.names.load(Ordering::Acquire)
     }
 
+    /// Records the commit index.
     pub fn committed(&self, index: u64) {
         self.committed.store(index, Ordering::Release);
     }
@@ -71,7 +80,7 @@ impl FsyncCache {
         {
             return false;
         }
-        // The role may have ended in the meantime, which invalidates the values just read.
+        // Check the epoch again. `end` may have cleared the indexes in the meantime, and a cleared index looks durable.
         fence(Ordering::Acquire);
         let is_same = self.reign.load(Ordering::Relaxed) == reign.number();
         if is_same {
@@ -88,6 +97,8 @@ impl FsyncCache {
 
     /// Clears the cache at the end of a role, because its indexes may be assigned again.
     pub fn end(&self) {
+        // Withdraw the epoch first. This fence pairs with the one in `is_durable`, so a thread that reads a cleared
+        // index also sees that the epoch has ended.
         self.reign.store(NO_REIGN, Ordering::Relaxed);
         fence(Ordering::Release);
         self.committed.store(0, Ordering::Relaxed);

@@ -9,13 +9,15 @@ use std::collections::HashMap;
 const PATIENCE: u32 = 32;
 /// The most files that are tracked.
 const FILES: usize = 4096;
-/// Unknown files are predicted from recent activity, in which one fsync outweighs this many changes.
+/// Each fsync predicts an fsync for this many later changes to new files, which have no record of their own yet.
 const SYNC_WEIGHT: u32 = 4;
+/// The most changes to new files for which an fsync is predicted in advance.
 const EAGER_MAX: u32 = 64;
 
 /// After this many fsyncs that each followed a single change, the next change is expected to be synced individually.
 const SURE: u32 = 3;
 
+/// How a file has been synced so far.
 #[derive(Default)]
 struct Habit {
     /// The number of changes since the last fsync.
@@ -24,17 +26,20 @@ struct Habit {
     alone: u32,
 }
 
+/// Decides whether the changes that were just sequenced are synced at once.
 #[derive(Default)]
 pub struct FsyncPredictor {
     /// The files that have been synced.
     synced: HashMap<Ino, Habit>,
+    /// The number of coming changes to new files for which an fsync is predicted.
     eager: u32,
+    /// True if a sync should start at once. `take` clears it.
     urgent: bool,
 }
 
 impl FsyncPredictor {
-    /// Records a change to a file. `begins` means that the file may be new. A recorder's constant appends do not affect
-    /// the prediction for new files.
+    /// Records a change to a file. `begins` is true for a write at offset 0, which suggests that the file is new. Only
+    /// such writes use up the prediction for new files, so a recorder's constant appends do not affect it.
     pub fn changed(&mut self, ino: Ino, begins: bool) {
         let is_new = |urgency: &Self| begins && urgency.eager > 0;
         let expected = self.is_synced(ino).unwrap_or_else(|| is_new(self));
@@ -44,7 +49,8 @@ impl FsyncPredictor {
         self.urgent |= expected;
     }
 
-    /// Records a change to a directory's entries. Programs that sync files do not sync every directory.
+    /// Records a change to a directory's entries. An fsync is predicted only if this very directory was synced before,
+    /// because programs that sync files do not sync every directory.
     pub fn changed_names(&mut self, dir: Ino) {
         self.urgent |= self.is_synced(dir).unwrap_or(false);
     }
@@ -74,7 +80,8 @@ impl FsyncPredictor {
 
     /// Records an fsync of the file without requesting a sync.
     pub fn was_synced(&mut self, ino: Ino) {
-        // Most of these files are closed. Those still in use return with their next fsync.
+        // Forget all files when the table is full. Most of them are closed, and those still in use return with their
+        // next fsync.
         if self.synced.len() >= FILES {
             self.synced.clear();
         }

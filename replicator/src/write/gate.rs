@@ -1,15 +1,17 @@
-//! Tells whether this node may answer requests now. The loop writes it, and FUSE threads read it before every reply.
+//! Shows whether this node may answer requests now. The node writes the gate, and FUSE threads read it before every
+//! reply. It has nothing to do with the VIP gate, which is a packet filter.
 
 use super::deadline_clock::DeadlineClock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+/// The part of the node's state that other threads read without a lock.
 #[derive(Debug, Default)]
 pub struct Gate {
     lease_until_ms: AtomicU64,
     serving: AtomicBool,
     pub(crate) deadlines: DeadlineClock,
-    /// The number of closed files that wait to be sealed. A switchover waits for them.
+    /// The number of closed recordings whose hash (their seal) has yet to be stored. A switchover waits for them.
     pub unsealed: Arc<AtomicUsize>,
 }
 
@@ -24,7 +26,8 @@ impl Gate {
         self.lease_until_ms.load(Ordering::Acquire)
     }
 
-    /// Converts CLOCK_BOOTTIME to the clock of the requests' deadlines, which stands still during a hold.
+    /// Converts CLOCK_BOOTTIME to the clock of the requests' deadlines. That clock stands still during a hold, while
+    /// the PBX is frozen until the quorum or the disks return.
     pub fn deadline_clock_ms(&self, boot_ms: u64) -> u64 {
         self.deadlines.read(boot_ms)
     }

@@ -6,12 +6,15 @@ use holdfast_storage::log::{HardState, effects};
 
 /// The longest delay. It limits how much received but unsynced data the batching exposes to a crash of all three nodes.
 const LONGEST_MS: u64 = 25;
+/// A batch of this size is written without further delay.
 const BYTES: usize = 1 << 20;
 
+/// The writes that the Raft core has requested and that have not been handed to the log worker yet.
 #[derive(Default)]
 pub struct GroupCommit {
     persists: Vec<Persist>,
     bytes: usize,
+    /// When the oldest write of the batch arrived.
     since_ms: u64,
     urgent: bool,
     /// The term and vote that were pushed last.
@@ -19,6 +22,7 @@ pub struct GroupCommit {
 }
 
 impl GroupCommit {
+    /// `stable` is the hard state that is already on disk.
     pub fn new(stable: &HardState) -> Self {
         Self {
             elected: (stable.term.0, stable.vote),
@@ -27,7 +31,8 @@ impl GroupCommit {
     }
 
     pub fn push(&mut self, persist: Persist, now_ms: u64) {
-        // Peers wait for a new vote or term, a promotion for the first entry of a term, and a check for each of its own.
+        // Three kinds of writes are urgent. Peers wait for a new term or vote. A promotion waits for the empty entry
+        // that begins a term. A check of the replicas waits for each of its entries.
         if let Some(state) = &persist.hard_state {
             self.urgent |= self.elected != (state.term.0, state.vote);
             self.elected = (state.term.0, state.vote);

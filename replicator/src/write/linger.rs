@@ -1,14 +1,17 @@
-//! Delays the core's output briefly while no caller waits for the sequenced changes, so that the peers, the log and the
-//! apply worker get them in batches. A write to a peer and its wake-up cost little more for ten changes than for one.
+//! Leaves new entries in the Raft core for a moment while no caller waits for them, so that the peers, the log and the
+//! apply worker get them in batches. Sending to a peer and waking it cost little more for ten changes than for one.
 
-/// The longest delay. It is far below how far acknowledgements may run ahead of the peers (`sequencer::ALONE_MAX`).
+/// The longest delay. It is far below the time by which acknowledgements may run ahead of the standbys
+/// (`sequencer::ALONE_MAX`).
 const LONGEST_MS: u64 = 4;
+/// Changes of this total size are not delayed further.
 const BYTES: u64 = 512 << 10;
 
-/// Tracks the changes that are sequenced but not handed out yet.
+/// Tracks the changes that are sequenced but not yet taken from the Raft core.
 #[derive(Default)]
 pub struct Linger {
     bytes: u64,
+    /// When the oldest of these changes was sequenced.
     since_ms: u64,
 }
 
@@ -30,6 +33,7 @@ impl Linger {
         (self.bytes > 0).then(|| (self.since_ms + LONGEST_MS).saturating_sub(now_ms))
     }
 
+    /// Records that the core's output was taken, so no change lingers any more.
     pub fn handed_out(&mut self) {
         *self = Self::default();
     }

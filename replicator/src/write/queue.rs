@@ -1,4 +1,5 @@
-//! Requests that wait for admission. They keep their order, except that a low-priority class lets others overtake it.
+//! The requests that wait until the sequencer has room for them. They keep their order, except that a request in a
+//! class with low priority, such as `logs`, lets others overtake it for a limited time.
 
 use crate::write::request::{Failure, Request};
 use std::collections::VecDeque;
@@ -8,8 +9,9 @@ const PATIENCE_MS: u64 = 1000;
 
 #[derive(Default)]
 pub(crate) struct Queue {
-    /// Each request is stored with its arrival time.
+    /// The requests with normal priority, each with its arrival time.
     first: VecDeque<(u64, Request)>,
+    /// The requests with low priority, each with its arrival time.
     last: VecDeque<(u64, Request)>,
 }
 
@@ -22,12 +24,14 @@ impl Queue {
         }
     }
 
-    /// Returns a popped request that could not be admitted to the front of the queue.
+    /// Puts a popped request that could not be admitted back at the front of the queue.
     pub(crate) fn put_back(&mut self, request: Request) {
+        // With the arrival time 0, no low-priority request counts as old enough to go before it.
         self.first.push_front((0, request));
     }
 
-    /// Takes the next request. A low-priority one goes before only those that arrived at least `PATIENCE_MS` after it.
+    /// Takes the next request. A low-priority request goes before a normal one only if it arrived at least
+    /// `PATIENCE_MS` earlier.
     pub(crate) fn pop(&mut self) -> Option<Request> {
         let last_is_next = match (self.first.front(), self.last.front()) {
             (Some((first, _)), Some((last, _))) => last.saturating_add(PATIENCE_MS) <= *first,

@@ -27,6 +27,7 @@ pub enum Failure {
     Rotten,
 }
 
+/// The callback that receives the outcome of a request.
 pub type Done<T> = Box<dyn FnOnce(Result<T, Failure>) + Send>;
 
 /// A change to be planned, sequenced and replicated.
@@ -40,7 +41,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Returns true for the frequent changes, which their caller's thread sequences itself.
+    /// Returns true for the frequent changes that the caller's thread sequences itself, which saves a switch to the
+    /// node's thread (docs/adr/0040-sequence-on-the-fuse-thread.md).
     pub fn is_direct(&self) -> bool {
         matches!(
             self.op,

@@ -1,5 +1,11 @@
 //! Orders the changes. The sequencer plans each change on top of the earlier ones, proposes it, makes it visible and
 //! answers the caller when its wait condition holds. The node owns it, and it does no I/O.
+//!
+//! A caller waits until its change is *sequenced* (it has a log index), *received* (a standby has it, at least in
+//! memory) or *committed* (it is durable on a quorum). The request and the class of the file decide which. Until a
+//! change is applied, it is visible in the store's *overlay*, on which the next change is planned.
+//!
+//! `Sequencer::admit` has the steps of one change, and `Sequencer::progress` answers the callers.
 
 use crate::write::ctime::{CtimeChanges, unchanged_inode};
 use crate::write::fsync_cache::FsyncCache;
@@ -31,7 +37,8 @@ use std::sync::Arc;
 /// The memory limit for changes that are sequenced but not applied. Above it, new requests wait.
 const PENDING_MAX: u64 = 64 << 20;
 
-/// How far changes that are acknowledged on sequencing may run ahead of a second node.
+/// Limits the changes that are acknowledged before a standby has received them. Beyond this size or age, a change waits
+/// for a standby.
 const ALONE_MAX: Behind = Behind {
     bytes: 4 << 20,
     ms: 100,
@@ -40,12 +47,13 @@ const ALONE_MAX: Behind = Behind {
 /// How long a request waits for space after a removal. The disks free the space a moment later, and the standbys report
 /// it later still. A program that frees space and then writes should not get ENOSPC.
 const ROOM_WITHIN_MS: u64 = 2000;
-/// The shortest interval between such waits. They must be rare, because a waiting request locks its directory and so
-/// blocks removals in it.
+/// The shortest interval between two removals that make requests wait for space. Such waits must be rare, because the
+/// kernel keeps the directory of a waiting request locked, which blocks removals in it.
 const FREED_AGAIN_MS: u64 = 20_000;
 
 /// The result of submitting a request.
 pub enum Submitted {
+    /// The sequencer has answered the request, or will answer it later.
     Done,
     /// The caller must load these keys into memory and submit the request again.
     Fetch(Request, Vec<Key>),
@@ -59,34 +67,42 @@ pub struct Now {
     pub boot_ms: u64,
 }
 
-/// Appends to the log. It returns `None` if there is no room or this node does not lead.
+/// The sequencer's access to the Raft log.
 pub trait Propose {
-    /// `data` is the encoded entry for the operation `of`.
+    /// Appends `data`, the encoded entry for the operation `of`, and returns its index. Returns `None` if there is no
+    /// room or this node does not lead.
     fn propose(&mut self, of: &Op, data: bytes::Bytes) -> Option<LogIndex>;
 }
 
-/// The sequencer is generic so that it runs on both the real and the simulated store.
+/// The requests of the active node, from their submission to their answer. The type is generic so that it runs on both
+/// the real and the simulated store.
 pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     store: Arc<Store<D, M>>,
-    /// The requests that are not admitted yet.
+    /// The requests that wait for memory, or for the Raft core to accept entries again.
     queue: Queue,
     /// The requests that wait for disk space that may be freed shortly.
     roomless: VecDeque<Request>,
-    /// The time at which the removal that they wait for was sequenced.
+    /// When the last removal was sequenced for whose space requests may wait (see `ROOM_WITHIN_MS`).
     freed_ms: u64,
     /// The changes that are acknowledged but not received by a second node.
     alone: Unwaited,
     /// The changes that are acknowledged but not durable, for classes that limit them.
     undurable: Unwaited,
     ctime_changes: CtimeChanges,
+    /// The callers that wait for a standby to receive their change.
     received: Waiting,
+    /// The callers that wait for a commit.
     committed: Waiting,
-    /// Requests that need only be received, but are answered on commit because an `fsync` is expected to follow.
+    /// The callers that need only a receipt, but are answered on commit because their `fsync` is expected to follow.
+    /// That takes one response from each standby instead of two.
     expected: Waiting,
     /// The highest index in `expected` at the last tick.
     expected_then: u64,
+    /// Records which index an `fsync` of each file must wait for.
     pub synced: Arc<FsyncCache>,
+    /// The timestamp that was used for planning last.
     newest: Time,
+    /// Decides whether the new changes are synced at once.
     pub urgency: FsyncPredictor,
     /// The changes that were sequenced since the core's output was last handed out.
     pub linger: Linger,
@@ -94,13 +110,16 @@ pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     pub full: bool,
     /// True when there is no room even for overwrites, which `full` alone still allows.
     pub spent: bool,
+    /// The lowest floor of free space that the disks have fallen below (see `space`).
     pub(crate) shortage: Shortage,
+    /// Counts the appended bytes and the created files of each class.
     pub(crate) growth: Growth,
     /// True if writes to recordings return as soon as they are sequenced.
     pub(crate) write_behind: bool,
     /// True if a `chmod` or `chown` that changes nothing makes no entry.
     pub(crate) keeps_ctime: bool,
-    /// While this is true, a change that is acknowledged on sequencing leaves its reply in `deferred_reply`.
+    /// While this is true, a change that is acknowledged on sequencing leaves its reply in `deferred_reply`. The
+    /// caller's thread can then reply after it has released the node's lock.
     pub(crate) defers_reply: bool,
     pub(crate) deferred_reply: Option<Answer>,
     /// The number of changes acknowledged in this role. The first one marks the end of a failover.
@@ -137,7 +156,9 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         }
     }
 
+    /// Sequences a request, or queues it if the overlay uses too much memory. Call it only while the lease is valid.
     pub fn submit(&mut self, request: Request, core: &mut impl Propose, term: Term, now: Now) -> Submitted {
+        // A new request must not overtake the queued ones, even if there is memory for it.
         if self.store.overlay.pending_bytes() > PENDING_MAX || !self.queue.is_empty() {
             let last = is_last(&*self.store, &request.op);
             self.queue.push(request, last, now.boot_ms);
@@ -146,8 +167,10 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         self.admit(request, core, term, now)
     }
 
-    /// Admits waiting requests while there is room.
+    /// Admits queued requests while there is room. Those whose keys must first be read from disk are added to `fetch`.
     pub fn drain(&mut self, core: &mut impl Propose, term: Term, now: Now, fetch: &mut Vec<(Request, Vec<Key>)>) {
+        // The wait for disk space ends when there is space or the time is over. `admit` then accepts or refuses each of
+        // these requests.
         if !self.full || now.boot_ms >= self.freed_ms + ROOM_WITHIN_MS {
             for request in std::mem::take(&mut self.roomless) {
                 let last = is_last(&*self.store, &request.op);
@@ -165,19 +188,23 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             if let Submitted::Fetch(request, keys) = self.admit(request, core, term, now) {
                 fetch.push((request, keys));
             }
+            // If `admit` has put the request back, the Raft core accepts no entry at present.
             if self.queue.len() > before {
                 break;
             }
         }
     }
 
+    /// Plans one request, proposes its entry, makes the change visible and arranges the answer.
     fn admit(&mut self, request: Request, core: &mut impl Propose, term: Term, now: Now) -> Submitted {
         let demand = Demand::of(&*self.store, &request.op);
-        // A floor refuses at once. It may last for days, and waiting would stall every thread that writes a log line.
+        // A floor of free space refuses at once. The shortage may last for days, and waiting would stall every thread
+        // that writes a log line.
         if demand.is_below_floor(self.shortage) {
             (request.done)(Err(Failure::Refused(Refusal::NoSpace)));
             return Submitted::Done;
         }
+        // When the disks are full, a request that needs space waits only if a recent removal may still free some.
         if self.full && !demand.fits_reserve(self.spent) {
             if now.boot_ms < self.freed_ms + ROOM_WITHIN_MS {
                 self.roomless.push_back(request);
@@ -186,6 +213,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             }
             return Submitted::Done;
         }
+        // Plan on top of all sequenced changes. Planning changes nothing in the store, so a request that stops before
+        // it is proposed can be admitted again later.
         self.newest = after(self.newest, now.wall);
         let time = self.newest;
         let (effects, reply, class) = match plan(&*self.store, time, &request.op) {
@@ -196,6 +225,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             }
             Planned::Need(keys) => return Submitted::Fetch(request, keys),
         };
+        // An operation that changes nothing needs no entry.
         if effects.is_empty() {
             (request.done)(Ok(reply));
             return Submitted::Done;
@@ -207,6 +237,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             self.confirm(request, ino, inode);
             return Submitted::Done;
         }
+        // Refuse an entry that a node could not log or apply. Once it is proposed, every node has to take it.
         let mut entry = Entry { term, effects };
         let encoded = match admission::admit(&entry) {
             Ok(encoded) => encoded,
@@ -218,28 +249,34 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         // The overlay shares the encoded entry with the log and the peers, so the request's own buffer is freed now.
         entry.share_data_with(&encoded);
         let bytes = encoded.len() as u64;
+        // Propose the entry before the change becomes visible, because the overlay must show only what is in the log.
         let Some(index) = core.propose(&request.op, encoded) else {
             // Too much is uncommitted, or the leadership is ending. In that case `end` answers the request.
             self.queue.put_back(request);
             return Submitted::Done;
         };
         self.linger.push(bytes, now.boot_ms);
+        // This compares the change with the state before it, so it must precede the update of the overlay.
         let is_only_ctime = self
             .ctime_changes
             .admit(&*self.store, index, &request.op, (&entry.effects, &reply));
+        // Record the change before the caller is answered, so that its next read sees it and its next fsync waits for
+        // it.
         self.store.overlay.sequence(index, &entry.effects);
         self.note(index, &request.op, &entry.effects);
         self.growth.add(demand);
+        // A removal on full disks lets the following requests wait for its space instead of failing.
         if self.full && makes_room(&request.op) && now.boot_ms >= self.freed_ms + FREED_AGAIN_MS {
             self.freed_ms = now.boot_ms;
         }
+        // The answer comes last, because it may be given at once.
         let wait = self.wait_of(&request, class, is_only_ctime, (index, bytes), now.boot_ms);
         self.wait(index, wait, request, reply);
         Submitted::Done
     }
 
-    /// Answers a request that finds its values in place. It waits until the change that has set them is as safe as the
-    /// inode's class requires.
+    /// Answers a `chmod` or `chown` to the values that the inode already has, without making an entry. The answer waits
+    /// until the earlier change that set those values is as safe as the request and the inode's class require.
     fn confirm(&mut self, request: Request, ino: Ino, inode: Inode) {
         let (wait, index) = match (
             request.wait.max(inode.class.profile().write),
@@ -247,12 +284,14 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         ) {
             (Wait::Committed, _) => (Wait::Committed, LogIndex(self.synced.needs(ino))),
             (wait, Some(index)) => (wait, index),
+            // A standby already has every change of a mode or an owner.
             (_, None) => (Wait::Sequenced, LogIndex(0)),
         };
         self.wait(index, wait, request, Reply::Inode(ino, inode));
     }
 
-    /// Returns what this change must wait for: at least what the caller and its class require.
+    /// Returns what a change must wait for. That is at least what the caller asks for, and normally what its class
+    /// requires. A change that does not wait is counted against the limits on such changes.
     fn wait_of(
         &mut self,
         request: &Request,
@@ -264,12 +303,15 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         let Some(profile) = class.map(Class::profile) else {
             return request.wait;
         };
+        // Two kinds of changes wait less than their class requires: writes to recordings if write-behind is on, and
+        // changes of nothing but a ctime, unless the class commits every change.
         let is_audio = class == Some(Class::Recordings) && matches!(request.op, Op::Write { .. });
         let mut wait = if (is_audio && self.write_behind) || (is_only_ctime && profile.write < Wait::Committed) {
             request.wait
         } else {
             request.wait.max(profile.write)
         };
+        // A class may limit how much is acknowledged before it is committed. Beyond that limit, the change waits.
         if wait < Wait::Committed
             && let Some(limit) = profile.behind
             && !self.undurable.admit(limit, index, bytes, now_ms)
@@ -283,11 +325,12 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         wait
     }
 
-    /// Records what a later fsync must wait for.
+    /// Records what a later fsync must wait for, and reports the change to the fsync predictor.
     fn note(&mut self, index: LogIndex, op: &Op, effects: &[Effect]) {
         if changes_names(op) {
             self.synced.changed_names(index.0);
         }
+        // A key that starts with `m` describes the store as a whole. Every other key belongs to an inode.
         for effect in effects {
             if let Effect::Put { key, .. } = effect
                 && key.first() != Some(&b'm')
@@ -298,6 +341,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         }
         match op {
             Op::Write { ino, offset, .. } => {
+                // An fsync that the cache has answered never reached the sequencer, so the predictor learns of it here.
                 if self.synced.take_asked(*ino) {
                     self.urgency.was_synced(*ino);
                 }
@@ -321,6 +365,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         }
     }
 
+    /// Answers the request at once, or when the entry at `index` has reached the state `wait`.
     fn wait(&mut self, index: LogIndex, wait: Wait, request: Request, reply: Reply) {
         let is_one_by_one = matches!(&request.op, Op::Write { ino, .. } if self.urgency.is_one_by_one(*ino));
         let done = request.done;
@@ -331,6 +376,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             Wait::Received if is_one_by_one => self.expected.push(index.0, request.deadline_ms, answer),
             Wait::Received => self.received.push(index.0, request.deadline_ms, answer),
             Wait::Committed => {
+                // Start the sync at once. Like an fsync, this wait also covers the names that lead to the file.
                 self.urgency.now();
                 self.committed
                     .push(index.0.max(self.synced.names()), request.deadline_ms, answer);
@@ -338,7 +384,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         }
     }
 
-    /// Answers when all current changes in the scope are durable on a quorum.
+    /// Answers when all current changes in the scope are durable on a quorum. `last` is the last index of the log.
     pub fn sync(&mut self, scope: Scope, last: u64, deadline_ms: u64, answer: Answer) {
         let (index, file) = match scope {
             Scope::All => (last, None),
@@ -358,16 +404,19 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             && !self.urgency.is_urgent()
     }
 
-    /// Builds the sync request for the standbys. `synced_only` saves one response from each and a wake-up here, which
-    /// is a sixth of the CPU cost of a synced write.
+    /// Builds the sync request for the standbys. If no caller waits for a receipt, `synced_only` tells them to answer
+    /// only after their sync. That saves one response from each and a wake-up here, which is a sixth of the CPU cost of
+    /// a synced write.
     pub fn sync_now(&self) -> stream::SyncNow {
         stream::SyncNow {
             synced_only: self.received.is_empty(),
         }
     }
 
-    /// Answers the requests whose conditions hold. Call it only while the lease is valid.
+    /// Answers the requests whose conditions hold, given the highest received and committed indexes. Call it only while
+    /// the lease is valid.
     pub fn progress(&mut self, received: u64, committed: u64) {
+        // Update the cache before answering, so that an fsync that follows an answer finds the new commit index.
         self.synced.committed(committed);
         let answered =
             self.received.reached(received) + self.committed.reached(committed) + self.expected.reached(committed);
@@ -379,7 +428,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
 
     /// Fails the requests whose deadline has passed. Call it at each tick.
     pub fn expire(&mut self, now_ms: u64) {
-        // A slow disk must not delay requests that only need to be received.
+        // A slow disk must not delay the callers that need only a receipt. Those that have waited for a commit since
+        // the previous tick are therefore answered on receipt.
         self.received.take_over(&mut self.expected, self.expected_then);
         self.expected_then = self.expected.last();
         self.received.expire(now_ms);
@@ -403,6 +453,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         for request in std::mem::take(&mut self.roomless) {
             (request.done)(Err(Failure::Lost));
         }
+        // Forget everything that refers to this role's indexes, because another leader may assign them again.
         self.alone = Unwaited::default();
         self.undurable = Unwaited::default();
         self.ctime_changes = CtimeChanges::default();
@@ -412,11 +463,13 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         self.store.overlay.forget_pending();
     }
 
-    /// Returns true if requests wait for memory, which applying frees.
+    /// Returns true if requests are queued, which happens when they wait for the memory that applying frees. This is
+    /// unrelated to the field `full`, which is about disk space.
     pub fn is_full(&self) -> bool {
         !self.queue.is_empty()
     }
 
+    /// Returns the number of requests that have not been answered yet.
     pub fn waiting(&self) -> usize {
         self.received.len() + self.committed.len() + self.expected.len() + self.queue.len() + self.roomless.len()
     }
@@ -432,6 +485,7 @@ fn after(newest: Time, wall: Time) -> Time {
     }
 }
 
+/// Returns true if the operation may change a directory entry.
 fn changes_names(op: &Op) -> bool {
     matches!(
         op,

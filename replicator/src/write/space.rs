@@ -1,8 +1,10 @@
-//! Decides what gives way when the disks fill. It does no I/O.
+//! Decides which operations are refused when the disks fill. This module does no I/O.
 //!
-//! As the free space shrinks, each of these rules is added to the ones before it:
+//! The *reserve* is the free space that a node keeps so that it can always apply its log. A *floor* is an amount of
+//! free space above the reserve. As the free space shrinks, each of these rules is added to the ones before it:
 //!
-//! 1. Below the floor for snapshots, the daemon ends snapshots and deletes kept versions. Nothing is refused.
+//! 1. Below the floor for snapshots, the daemon ends snapshots and deletes the kept versions of recordings. Nothing is
+//!    refused.
 //! 2. Below the floor for logs, everything that needs space is refused in the class `logs`.
 //! 3. Below the floor for recordings, nothing can be created in the class `recordings`. Existing files can be finished.
 //! 4. Below the reserve, everything that needs space is refused in every class, except overwrites.
@@ -17,7 +19,7 @@ use holdfast_storage::meta::record::Inode;
 use holdfast_storage::plan::op::{Fallocate, Op};
 use holdfast_storage::plan::view::{Seen, View};
 
-/// Amounts of `headroom`, in descending order. Zero turns a floor off.
+/// The floors, as amounts of [`headroom`] in descending order. Zero turns a floor off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Floors {
     /// Below this floor, snapshots end and kept versions are deleted.
@@ -59,9 +61,11 @@ impl Floors {
         }
     }
 
-    /// Returns true if the active node, whose headroom is `own`, refuses recordings or all writes, and a standby in its
-    /// place would not. That standby could not count on this node's disk, so the other one needs room too. The margin
-    /// of half the reserve keeps the role in place when the disks fill together.
+    /// Returns true if a switchover would restore writes. That is so if the active node, whose headroom is `own`,
+    /// refuses recordings or all writes, and a standby in its place would not.
+    ///
+    /// Both standbys need room, because the new active node could not commit with this node's full disk. The margin of
+    /// half the reserve prevents a switchover when all disks fill together.
     pub(crate) fn is_full_alone(self, own: u64, standbys: [u64; 2], reserve: u64) -> bool {
         let has_room = |headroom| headroom > self.recordings_bytes + reserve / 2;
         (own == 0 || own < self.recordings_bytes) && standbys.into_iter().all(has_room)
@@ -94,8 +98,8 @@ pub(super) enum Demand {
 }
 
 impl Demand {
-    /// An inode that is absent or not in memory is left to the planner, which refuses the operation or has it submitted
-    /// again once the inode is read.
+    /// Classifies an operation. An inode that is absent or not in memory is left to the planner, which refuses the
+    /// operation or has it submitted again once the inode is read.
     pub(super) fn of(store: &impl View, op: &Op) -> Self {
         let inode = |ino| match store.get(&key::inode(ino)) {
             Seen::Value(value) => Inode::decode(&value).ok(),
@@ -152,6 +156,7 @@ impl Demand {
     }
 }
 
+/// Returns true if the operation may free disk space.
 pub(super) fn makes_room(op: &Op) -> bool {
     match op {
         Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } | Op::Reap { .. } => true,
@@ -161,7 +166,8 @@ pub(super) fn makes_room(op: &Op) -> bool {
     }
 }
 
-/// What this node has admitted since its start, in the order of `Class::ALL`. Deletions are not subtracted.
+/// The data and files that this node has admitted since its start, for each class in the order of `Class::ALL`.
+/// Deletions are not subtracted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Growth {
     pub appended_bytes: [u64; Class::ALL.len()],

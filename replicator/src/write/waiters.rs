@@ -14,7 +14,9 @@ struct Waiter {
 /// Waiting requests, ordered by the index that they wait for.
 #[derive(Default)]
 pub(crate) struct Waiting {
+    /// The key is the awaited index and a serial number, which keeps the requests for one index in order of arrival.
     waiters: BTreeMap<(u64, u64), Waiter>,
+    /// The last serial number that was used.
     next: u64,
 }
 

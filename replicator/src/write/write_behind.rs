@@ -10,7 +10,8 @@ struct Entry {
     since_ms: u64,
 }
 
-/// The changes that are acknowledged but not yet received or durable, in log order.
+/// The changes that are acknowledged but not yet *safe*, in log order. The sequencer has one such list in which safe
+/// means received by a standby, and one in which it means committed.
 #[derive(Default)]
 pub(crate) struct Unwaited {
     entries: VecDeque<Entry>,
@@ -18,8 +19,8 @@ pub(crate) struct Unwaited {
 }
 
 impl Unwaited {
-    /// Returns true if this change may be acknowledged at once. Otherwise it must wait until it is safe itself, which
-    /// implies that all earlier changes are safe.
+    /// Returns true, and records the change, if it may be acknowledged at once. Otherwise it must wait until it is safe
+    /// itself, which implies that all earlier changes are safe.
     pub(crate) fn admit(&mut self, limit: Behind, index: LogIndex, bytes: u64, now_ms: u64) -> bool {
         let late = self
             .entries
