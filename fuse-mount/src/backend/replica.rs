@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use tracing::error;
 
+/// Runs a read of the store. The replicator times it, to detect a stalled disk.
 fn read<T>(replica: &Handle, read: impl FnOnce(&RealStore) -> Result<T, ReadError>) -> Result<T, Failure> {
     let read = replica.reading(|| read(replica.store()));
     read.map_err(|error| failure(replica, error))

@@ -21,10 +21,12 @@ const SCRIPT: &str = "trap '' HUP INT QUIT ABRT TERM; read -r nothing; echo 1";
 
 /// The handle of the guard process. Dropping it ends the process without aborting the connection.
 pub(crate) struct Guard {
+    /// Dropping this sender wakes the thread that owns the guard process.
     _lives: Sender<Infallible>,
 }
 
 impl Guard {
+    /// Starts the guard for the FUSE connection with this number.
     pub(crate) fn of(connection: u32) -> io::Result<Self> {
         // Disable core dumps. Before a dump (after a panic, or from systemd's watchdog), the kernel waits for all
         // threads to stop and keeps their descriptors open, even if the core size limit is zero. A thread that waits
@@ -41,6 +43,7 @@ impl Guard {
     }
 }
 
+/// Runs the guard process until the sender of `ended` is dropped.
 fn keep(connection: u32, ended: &Receiver<Infallible>) -> io::Result<()> {
     // With a private descriptor table, the pipe closes when this thread dies, even if other threads are stuck.
     own_descriptors()?;
@@ -51,6 +54,7 @@ fn keep(connection: u32, ended: &Receiver<Infallible>) -> io::Result<()> {
         .stderr(Stdio::null())
         .spawn()?;
     let Err(_ended) = ended.recv();
+    // Kill the guard while its pipe is still open. Otherwise it would write to the `abort` file.
     guard.kill()?;
     guard.wait().map(drop)
 }

@@ -54,8 +54,11 @@ const STANDBY_THREADS: usize = 1;
 /// A running mount. Dropping it aborts and detaches the mount. `end` also waits for its threads.
 pub struct Mounted {
     path: PathBuf,
+    /// The connection's number in /sys/fs/fuse/connections.
     connection: u32,
+    /// A descriptor of /dev/fuse for this connection. Polling it shows whether the connection is up.
     device: OwnedFd,
+    /// Shows whether the FUSE threads have exited.
     ended: Arc<Ended>,
     /// Only the active node's mount has a read pool.
     read_pool: Option<Arc<ReadPool>>,
@@ -67,6 +70,7 @@ pub struct Mounted {
 impl Mounted {
     /// Mounts the replicated file system on the active node.
     pub fn active<B: Backend>(path: &Path, backend: Arc<B>, options: Options) -> Result<Self, MountError> {
+        // Build the state that the requests share first, because they can arrive as soon as the mount exists.
         let (invalidator, queues) = Invalidator::new();
         let (forgetting, forgotten) = mpsc::channel();
         let (alive, ended) = mpsc::channel();
@@ -116,11 +120,16 @@ impl Mounted {
             flags,
             readers + NEVER_READING,
         )?;
+        // From here on, an error drops `mounted`, which aborts and detaches the mount.
         mounted.read_pool = Some(read_pool);
+        // Start the guard before the threads that invalidate the kernel's cache. They can block in the kernel, and only
+        // the guard releases them if the daemon is killed.
         mounted.guard = Some(Guard::of(mounted.connection).map_err(session_failed)?);
         let kernel = Arc::new(kernel);
         recordings.mounted(&kernel);
         mounted.recordings = Some(recordings);
+        // These threads hold the dispatcher only weakly, so that it is dropped when the mount ends, which ends them
+        // too.
         let weak = Arc::downgrade(&dispatcher);
         thread::Builder::new()
             .name("fuse-late".into())
@@ -212,6 +221,7 @@ impl Drop for Mounted {
     }
 }
 
+/// Prepares the mount point and mounts `files` on it.
 fn begin(
     path: &Path,
     files: impl Filesystem,
@@ -231,11 +241,13 @@ pub(crate) fn begin_on(
     let device = open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
         .map_err(|source| MountError::Device { source: source.into() })?;
     mount_device(&device, &path, flags)?;
+    // The mount's device number is the connection's number, which an abort needs.
     let Some(entry) = mount_table::on(&path)?.filter(is_ours) else {
         return Err(MountError::Vanished { path });
     };
     let connection = entry.device();
     connection::ensure_control(connection);
+    // The session takes the descriptor, so `Mounted` and `Kernel` each get a duplicate first.
     let begun = device
         .try_clone()
         .and_then(|own| Ok((own.try_clone()?, own, session::serve(files, device, threads)?)));
@@ -265,6 +277,8 @@ pub(crate) fn begin_on(
     }
 }
 
+/// Calls mount(2). Where the kernel supports it, a writable mount is put on an empty loop device, so that it receives
+/// `sync` and `syncfs` (see `PASSES_SYNC`).
 fn mount_device(device: &OwnedFd, path: &Path, flags: MountFlags) -> Result<(), MountError> {
     let data = format!(
         "fd={},rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other,max_read={MAX_WRITE}",

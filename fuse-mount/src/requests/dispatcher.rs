@@ -1,4 +1,7 @@
 //! Gives each request a deadline, passes it to the backend and sends the reply.
+//!
+//! A *query* reads the store through the read pool, and replies once the lease allows it. A *change* is submitted to
+//! the replicator, which calls back when the change is safe enough to be acknowledged.
 
 use crate::backend::Backend;
 use crate::cache::holes::Punches;
@@ -90,10 +93,14 @@ impl<B: Backend> Dispatcher<B> {
         T: Send + 'static,
         R: Refuse,
     {
+        // The read and the deadline compete for the reply. The first to take it answers, so a stalled disk cannot keep
+        // the request waiting.
         let pending = Arc::new(PendingReply::new(reply));
         let (dispatcher, also) = (Arc::clone(self), Arc::clone(&pending));
         self.read_pool.run(deadline_ms, pending, move || {
             let found = find(&dispatcher);
+            // The lease is checked after the read. It may have expired during the read, and another node may have
+            // changed the data since.
             if let Some(reply) = also.take() {
                 let then = Arc::clone(&dispatcher);
                 dispatcher.answer(deadline_ms, reply, found, move |found, reply| {
@@ -113,6 +120,7 @@ impl<B: Backend> Dispatcher<B> {
         self.change_by(self.deadline_ms(), Wait::Sequenced, reply, op, respond);
     }
 
+    /// Works like `change`, with a given deadline. The change waits at least for `wait`.
     pub(crate) fn change_by<R: Refuse>(
         self: &Arc<Self>,
         deadline_ms: u64,
@@ -128,6 +136,7 @@ impl<B: Backend> Dispatcher<B> {
             op,
             respond,
             |dispatcher, failure, invalidation, reply| {
+                // The change may still take effect, so the kernel must not trust what it has cached.
                 if failure == Failure::Deadline {
                     dispatcher.invalidate(invalidation);
                 }
@@ -148,6 +157,7 @@ impl<B: Backend> Dispatcher<B> {
         failed: impl FnOnce(&Self, Failure, Invalidation, R) + Send + 'static,
     ) {
         let dispatcher = Arc::clone(self);
+        // Take what the callback needs from the operation before it is moved into the request.
         let invalidation = Invalidation::for_op(&op);
         let may_orphan = matches!(
             op,
@@ -155,12 +165,14 @@ impl<B: Backend> Dispatcher<B> {
         );
         let done = move |outcome: Result<Reply, Failure>| match outcome {
             Ok(outcome) => {
+                // Track the orphan before replying, because the kernel may forget the inode right after the reply.
                 if let Reply::Done { orphaned: Some(ino) } = outcome {
                     dispatcher.orphans.add(ino);
                 }
                 respond(&dispatcher, outcome, reply);
             }
             Err(failure) => {
+                // The change may still take effect and leave an orphan that only a scan of the store finds.
                 if may_orphan && !matches!(failure, Failure::Refused(_)) {
                     dispatcher.orphans.request_scans();
                 }
@@ -175,6 +187,7 @@ impl<B: Backend> Dispatcher<B> {
         });
     }
 
+    /// Makes the kernel drop the names and the file that a change with an unknown outcome may have affected.
     pub(crate) fn invalidate(&self, invalidation: Invalidation) {
         let ino = invalidation.ino;
         self.invalidator.invalidate_names(invalidation);
@@ -207,6 +220,7 @@ impl<B: Backend> Dispatcher<B> {
         });
     }
 
+    /// Converts an inode to FUSE attributes and passes them to `respond`, or refuses the request if that fails.
     pub(crate) fn entry<R: Refuse>(&self, (ino, inode): &(Ino, Inode), reply: R, respond: impl FnOnce(&FileAttr, R)) {
         match attr::of(*ino, inode) {
             Ok(attr) => respond(&attr, reply),

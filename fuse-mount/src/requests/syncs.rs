@@ -17,6 +17,8 @@ use holdfast_storage::types::Ino;
 use std::sync::Arc;
 
 impl<B: Backend> Dispatcher<B> {
+    /// Handles `fsync`. It fails if mapped pages of the file could not be written back, and otherwise waits for the
+    /// commit of the file's changes.
     pub(crate) fn sync(&self, deadline_ms: u64, reply: ReplyEmpty, ino: Ino) {
         if self.open_files.report_loss(ino) {
             self.clear_loss(ino);
@@ -26,6 +28,7 @@ impl<B: Backend> Dispatcher<B> {
         self.when_committed(Scope::File(ino), deadline_ms, reply);
     }
 
+    /// Replies once all changes in the scope are durable on a quorum, and records how long that took.
     pub(crate) fn when_committed(&self, scope: Scope, deadline_ms: u64, reply: ReplyEmpty) {
         let began = boottime();
         let done = move |synced: Result<(), Failure>| {
@@ -48,7 +51,8 @@ impl<B: Backend> Dispatcher<B> {
         }
     }
 
-    /// Handles the close of a descriptor that may write to this file.
+    /// Handles the close of a descriptor that may write to this file. The file's class decides whether `close` waits
+    /// like `fsync`.
     pub(crate) fn flush(self: &Arc<Self>, reply: ReplyEmpty, ino: Ino) {
         let find = move |dispatcher: &Arc<Self>| Ok(dispatcher.backend.getattr(ino)?.class.profile().close);
         let deadline_ms = self.deadline_ms();
@@ -60,12 +64,14 @@ impl<B: Backend> Dispatcher<B> {
 
     /// Handles the release of an open file, to which no descriptor or mapping refers any more.
     pub(crate) fn released(self: &Arc<Self>, ino: Ino, access: Access) {
+        // Only the release of the last writer leaves work to do.
         if self.open_files.closed(ino, access) > 0 || !access.writes() {
             return;
         }
         self.clear_loss(ino);
         let dispatcher = Arc::clone(self);
-        // The file counts as unsealed from now on, even if the read pool is busy.
+        // Count the file as unsealed before the work is queued, so that a switchover waits for its seal (the hash of a
+        // recording) even if the read pool is busy.
         let unsealed = self.seals.count();
         self.read_pool.run(u64::MAX, Arc::new(NoReply), move || {
             let Ok(inode) = dispatcher.backend.getattr(ino) else {

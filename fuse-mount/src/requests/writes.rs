@@ -28,6 +28,7 @@ impl<B: Backend> Dispatcher<B> {
             op,
             respond,
             move |dispatcher, failure, invalidation, reply| {
+                // Record the loss before replying, so that the next `fsync` fails.
                 dispatcher.open_files.record_loss(ino);
                 // A refusal is a known outcome. The pages then stay as they are in memory, because a shared mapping
                 // must not revert to older content.
@@ -50,6 +51,7 @@ impl<B: Backend> Dispatcher<B> {
         data: Bytes,
         clear_setid: bool,
     ) {
+        // First read the real size, then write there. Both steps share one deadline.
         let deadline_ms = self.deadline_ms();
         let find = move |dispatcher: &Arc<Self>| Ok(dispatcher.backend.getattr(ino)?.size);
         self.query_by(deadline_ms, reply, find, move |dispatcher, offset, reply| {
@@ -65,8 +67,8 @@ impl<B: Backend> Dispatcher<B> {
             dispatcher.change_by(deadline_ms, wait, reply, op, move |dispatcher, outcome, reply| {
                 reply.written(written(&outcome));
                 if offset != kernel_offset {
-                    // The kernel caches the bytes at its own, wrong offset, and it locks those pages until it has the
-                    // reply.
+                    // The kernel caches the bytes at its own, wrong offset. The invalidation comes after the reply,
+                    // because the kernel keeps those pages locked until then.
                     dispatcher.invalidate_size(ino);
                 }
             });
