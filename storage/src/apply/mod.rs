@@ -3,6 +3,9 @@
 //!
 //! Syncing the applied state is left to the checkpoint. A crash at any point may leave the data files ahead of the
 //! metadata. Redo then writes the same bytes again from the published checkpoint on, and reaches the same state.
+//!
+//! *Redo* is that replay of the log after a start. A *check* is an entry that asks each replica to hash a part of its
+//! state, so that the replicas can be compared.
 
 mod large;
 mod redo;
@@ -53,8 +56,10 @@ pub const BEHIND: &str = "it has fallen behind, and many more were asked since";
 /// The answer to a check during redo, when the store may already contain changes of later entries.
 pub const REDOING: &str = "it is still doing again what it had done before it was stopped or copied";
 
+/// Applies entries in batches. It collects the writes and the metadata changes of a batch, and `commit` stores them.
 pub struct Applier<D: Disk, M: Meta> {
     store: Arc<Store<D, M>>,
+    /// The block checksums that this batch has read or changed.
     sums: Working,
     /// The deletions of whole ranges of checksums that belong to this batch.
     ranges: Vec<Change>,
@@ -70,7 +75,9 @@ pub struct Applier<D: Disk, M: Meta> {
     digest: Digest,
     /// True if the next batch must store the ancestry (the record of each entry's term).
     has_new_ancestry: bool,
+    /// The buffer for the old content of a block that is partly overwritten.
     block: Vec<u8>,
+    /// The buffer in which a run is assembled.
     scratch: Vec<u8>,
     large: LargeWrites,
     snapshots: Snapshots<D, M>,
@@ -145,6 +152,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 pause();
             }
         };
+        // Only the newest `CHECKS_MAX` checks get a real answer.
         let checks = entries.iter().filter(|entry| effects::is_check(&entry.data)).count();
         let mut too_late = checks.saturating_sub(CHECKS_MAX);
         let mut applied = self.store.applied();
@@ -181,6 +189,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             self.has_new_ancestry |= self.store.lock_ancestry().record(entry.index, term, data, &effects);
             for effect in effects {
                 let index = entry.index;
+                // The collected checks must see the state before this change.
                 if !matches!(effect, Effect::Check { .. }) {
                     self.answer(&mut questions, &mut answer, pause)?;
                 }
@@ -232,10 +241,13 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     /// Writes the queued file data, stores the collected metadata in one atomic batch, and advances the applied index.
     fn commit(&mut self, index: LogIndex, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
+        // Write the data first, because that computes the checksums that belong in the batch.
         self.write_runs(pause)?;
-        // First save the list of unverified blocks, whose checksums did not match during redo (see `load`). Once the
-        // new checksums are stored, a second redo no longer sees the mismatches.
+        // Save the list of unverified blocks, whose checksums did not match during redo (see `load`), before the new
+        // checksums are stored. After that, a second redo no longer sees the mismatches.
         self.store.unverified.save(self.store.data.disk())?;
+        // Build one batch, so that the keys, the checksums, the digest and the applied index always change together.
+        // The digest is updated before the batch is written, because it needs the old values.
         let mut changes = std::mem::take(&mut self.ranges);
         self.sums.flush(&mut changes, &mut self.digest);
         for (key, value) in &self.settled.keys {
@@ -256,13 +268,18 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             changes.push(self.store.lock_ancestry().change());
         }
         self.store.meta.write(changes)?;
+        // Drop the pending changes only after the database has them, so that a reader always finds them in one of the
+        // two places. The new index comes last, because it wakes the readers that wait for this batch.
         self.store.overlay.applied(index, &self.settled);
         self.store.set_applied(index);
         self.settled = Settled::default();
         Ok(())
     }
 
+    /// Adds one effect to the batch. Writes are queued. A truncation, a hole or a purge changes the data file at once,
+    /// after the file's queued writes, so that the order of the log is kept.
     fn effect(&mut self, index: LogIndex, effect: Effect) -> Result<(), StoreError> {
+        // Snapshots save the old data before the effect destroys it.
         self.snapshots.preserve(&effect);
         match effect {
             Effect::Put { key, value } => drop(self.settled.keys.insert(key, Some(value))),
@@ -282,6 +299,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 self.zero(index, ino, offset, len)?;
             }
             Effect::Purge { ino } => {
+                // The file is removed, so its run is dropped without being written.
                 self.runs.take(ino);
                 self.write_all_of(ino)?;
                 self.sums
@@ -297,6 +315,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// to the data file. Everything else goes to `runs`. The two queues never hold the same block, so they may be
     /// written in any order.
     fn queue_write(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &Bytes) -> Result<(), StoreError> {
+        // An older large write to these bytes must reach the file before this one.
         if self.large.overlaps(ino, &(offset..offset + data.len() as u64)) {
             self.write_large()?;
         }
@@ -309,6 +328,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         if !head.is_empty() {
             self.queue_small(index, ino, offset, &data.slice_ref(head))?;
         }
+        // The file's run may hold older bytes of these blocks, which must not be written after the new ones.
         self.write_run_of(ino)?;
         match bypass {
             Some(bypass) => {
@@ -332,6 +352,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(())
     }
 
+    /// Adds a write to the file's run. If it cannot be merged, the previous run is written first.
     fn queue_small(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &Bytes) -> Result<(), StoreError> {
         if let Some(run) = self.runs.push(index, ino, offset, data) {
             self.write_run(ino, &run)?;
@@ -342,6 +363,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(())
     }
 
+    /// Writes the queued large writes, and records the checksums that are computed meanwhile.
     fn write_large(&mut self) -> Result<(), StoreError> {
         let writes = self.large.take();
         if writes.is_empty() {
@@ -368,6 +390,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         self.write_run_of(ino)
     }
 
+    /// Writes everything that is queued, including the large writes.
     fn write_runs(&mut self, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
         self.write_large()?;
         for (ino, run) in self.runs.take_all() {
@@ -393,6 +416,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         written
     }
 
+    /// Writes bytes to a data file, and records the new checksum of each block that they touch.
     fn write(&mut self, index: LogIndex, ino: Ino, offset: u64, data: &[u8]) -> Result<(), StoreError> {
         let (head, whole, tail) = split_blocks(data, offset);
         let sums: Vec<_> = sums::of_each(whole).collect();
@@ -451,6 +475,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(false)
     }
 
+    /// Truncates a file and its checksums. The data file is changed last, because the new checksum of a partial last
+    /// block is computed from the block's old content.
     fn truncate(&mut self, index: LogIndex, ino: Ino, size: u64) -> Result<(), StoreError> {
         let (block, inside) = (size / BLOCK, (size % BLOCK) as usize);
         if inside == 0 {
@@ -470,6 +496,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         self.store.data.truncate(ino, size)
     }
 
+    /// Makes a range read as zeros. Its whole blocks become a hole, and its partial blocks are overwritten.
     fn zero(&mut self, index: LogIndex, ino: Ino, offset: u64, len: u64) -> Result<(), StoreError> {
         let end = offset.saturating_add(len);
         let whole = offset.div_ceil(BLOCK)..end / BLOCK;

@@ -24,6 +24,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         self.store.applied() < self.redo.until
     }
 
+    /// Compares a block on the disk with its stored checksum. During redo the answer is `State::NotYet`.
     pub fn look(&mut self, ino: Ino, number: u64) -> Result<State, StoreError> {
         if self.is_redoing() {
             return Ok(State::NotYet);
@@ -37,6 +38,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         })
     }
 
+    /// Returns true if the block on the disk itself, not in the page cache, has this checksum.
     fn has_on_disk(&self, ino: Ino, number: u64, sum: sums::Sum) -> bool {
         let mut block = AlignedBuf::zeroed(BLOCK as usize);
         let read = self.store.data.read_from_disk(ino, &mut block, number * BLOCK);
@@ -52,6 +54,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         self.release_bypassed(blocks.iter().map(|block| block.ino))?;
         let bypasses = self.store.placements.clone();
         let _paused = bypasses.pause();
+        // Write all blocks first, so that each file is synced only once.
         let mut outcomes = Vec::with_capacity(blocks.len());
         let mut files = BTreeSet::new();
         for block in blocks {
@@ -61,8 +64,9 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             }
             outcomes.push(outcome);
         }
-        // Keep only the files whose sync fails.
+        // Sync the files, and keep only those whose sync fails.
         files.retain(|ino| !said(&self.store.data.sync_through(*ino)));
+        // Read each block back before its checksum is set, because a faulty disk may not have stored it.
         for (block, outcome) in blocks.iter().zip(&mut outcomes) {
             let (ino, number) = (block.ino, block.number);
             if *outcome != Mended::Done {
@@ -74,6 +78,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             }
             self.sums.set(&self.store.meta, ino, number, block.is)?;
         }
+        // Flush the checksums, because no log entry would redo them.
         if outcomes.contains(&Mended::Done) {
             let mut changes = Vec::new();
             self.sums.flush(&mut changes, &mut self.digest);
@@ -117,9 +122,11 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         let Some(Ok(inode)) = inode.as_ref().map(Inode::decode) else {
             return Ok(Mended::Changed);
         };
+        // No data may be written beyond the end of the file.
         if number * BLOCK >= inode.size && block.is != sums::HOLE {
             return Ok(Mended::Changed);
         }
+        // The log reads bypassed blocks from the data file, so they must stay as they are.
         let bypassed = self.store.placements.range_of(ino);
         if bypassed
             .as_ref()
@@ -159,6 +166,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(mended)
     }
 
+    /// Repairs one key, without flushing the database.
     pub(crate) fn mend_key(&mut self, mend: &Key, since: &Since) -> Result<Mended, StoreError> {
         if self.is_redoing() || is_own(&mend.key) || since.has_key(&mend.key) {
             return Ok(Mended::Changed);
@@ -196,6 +204,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             .replace(&self.store.meta, &mend.key, mend.value.as_deref())?;
         self.sums.flush(&mut changes, &mut self.digest);
         self.write_mended(changes)?;
+        // The overlay may have cached the wrong value.
         let mut settled = Settled::default();
         settled.keys.insert(mend.key.clone(), mend.value.clone());
         self.store.overlay.applied(self.store.applied(), &settled);
@@ -227,6 +236,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         self.store.meta.flush()
     }
 
+    /// Stores the changes of a repair together with the digest. The applied index stays as it is.
     fn write_mended(&self, mut changes: Vec<Change>) -> Result<(), StoreError> {
         changes.push(self.digest.change(self.store.applied()));
         self.store.meta.write(changes)?;

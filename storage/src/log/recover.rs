@@ -42,12 +42,14 @@ pub(super) struct Opened<F> {
     pub(super) bypasses: BTreeMap<LogIndex, Bypass>,
 }
 
+/// Opens the log with this id. `trimmed` is the checkpoint; the entries up to it may be absent.
 pub(super) fn open<D: Disk>(
     disk: &D,
     log_id: Hash,
     trimmed: LogIndex,
     extent: Extent,
 ) -> Result<Opened<D::File>, LogError> {
+    // Check the id first, because the later steps change files, and must not change those of another log.
     let (found, geometry) = read_description(disk)?;
     if found != log_id {
         let hex = |id: Hash| format!("{:032x}", u128::from_be_bytes(id));
@@ -56,8 +58,10 @@ pub(super) fn open<D: Disk>(
             expected: hex(log_id),
         });
     }
+    // Complete or undo an interrupted growth, so that the segment files match the geometry.
     grow::finish(disk, geometry)?;
     let Files { mut used, mut free } = Files::open(disk, geometry)?;
+    // Scan without changing anything. The quick scan of the recent segments falls back to a scan of all.
     let all = used.make_contiguous();
     let recent = (extent == Extent::Recent).then(|| recent(log_id, geometry, all, trimmed));
     let ((Sound { replay, end }, passed), unread) = match recent.flatten() {
@@ -80,6 +84,8 @@ pub(super) fn open<D: Disk>(
         tracing::warn!(what = why, %first, "log: corruption in checkpointed entries; no data is lost, and the log now starts after them");
         format!("{why}; everything up to there is checkpointed, so the log now starts at entry {first}")
     });
+    // Truncate only after the scan has shown that no later batch follows, so that corruption is never taken for a torn
+    // tail.
     let torn = cut(used.make_contiguous(), &end, index.last())?;
     // A log that was never written to has no segment in use. An offset at the segment's end makes the first batch take
     // one.
@@ -194,18 +200,21 @@ fn sound<F: DiskFile>(
     Err(why)
 }
 
+/// A batch that was not written completely, or that cannot be read.
 struct Torn {
     segment: usize,
     offset: u64,
     what: String,
 }
 
+/// What the scanner finds at the position where the next batch should start.
 enum At {
     Batch(Header),
     Nothing,
     Torn(String),
 }
 
+/// Reads the batches of consecutive segments through one buffer.
 pub(super) struct Scanner<'a, F> {
     log_id: Hash,
     geometry: Geometry,
@@ -233,6 +242,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         }
     }
 
+    /// Follows the hash chain to its end, and then verifies that this is really the end and that no entry is missing.
     fn scan(&mut self, trimmed: LogIndex) -> Result<Sound, LogError> {
         let mut replay = Replay {
             checkpoint: trimmed,
@@ -257,6 +267,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         self.refused.max(1)
     }
 
+    /// Adds one batch after the other to `replay`, and returns where the chain ends.
     fn follow(&mut self, replay: &mut Replay) -> Result<End, LogError> {
         let mut end = End {
             segment: 0,
@@ -304,6 +315,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         Ok(end)
     }
 
+    /// Checks whether the batch that `replay` expects next starts at this position and is complete.
     fn batch_at(&mut self, segment: usize, offset: u64, replay: &Replay) -> Result<At, LogError> {
         if offset + BLOCK > self.geometry.segment_bytes {
             return Ok(At::Nothing);
@@ -318,6 +330,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
             Ok(Err(NoHeader::Other)) => return Ok(At::Nothing),
         };
         let number = self.segments[segment].number;
+        // A valid header with another id or number is left over from an earlier use of the file.
         let expected = replay.expects(number);
         if header.log_id != self.log_id || header.segment != number || expected.is_some_and(|n| n != header.batch) {
             return Ok(At::Nothing);
@@ -341,12 +354,14 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
             );
             return Ok(At::Torn(what));
         }
+        // A complete batch with the right number and the wrong chain cannot result from a torn write.
         if expected.is_some() && header.chain != replay.chain {
             return Err(self.damaged(segment, offset, "the batch does not follow the previous one".to_owned()));
         }
         Ok(At::Batch(header))
     }
 
+    /// Adds a batch that `batch_at` has verified to `replay`.
     fn replay(&mut self, header: &Header, segment: usize, offset: u64, replay: &mut Replay) -> Result<(), LogError> {
         let number = self.segments[segment].number;
         let bytes = self.bytes(segment, offset, header.disk_len())?;
@@ -427,6 +442,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
             let path = || segment_path(self.segments[segment].number);
             let file = &self.segments[segment].file;
             let mut read = file.read_at(&mut self.buffer[..count as usize], offset);
+            // The unreadable block may lie outside the requested range, so try again with only that range.
             if read.is_err() && count > len {
                 self.narrow = Some((segment, offset + count));
                 count = len;
@@ -490,6 +506,7 @@ impl Default for Replay {
     }
 }
 
+/// Returns `None` for the term 0, which stands for an unknown term in a header.
 fn known(term: Term) -> Option<Term> {
     (term != Term(0)).then_some(term)
 }
@@ -501,10 +518,12 @@ impl Replay {
         (self.batch != 0 || segment == 1).then_some(self.batch + 1)
     }
 
+    /// Adds one batch. `hash` is the hash of its header. An error describes how the batch contradicts the log.
     fn batch(&mut self, header: &Header, records: &[u8], location: Location, hash: Hash) -> Result<(), String> {
         if self.batch == 0 {
             self.index = Index::after(header.before.0, known(header.before.1));
         }
+        // The batch may replace older entries after a Raft conflict. Their bypasses are dropped with them.
         if header.entries > 0 {
             self.make_room(header)?;
             self.bypasses.split_off(&header.first);
@@ -560,6 +579,7 @@ impl Replay {
         Ok(())
     }
 
+    /// Makes the index end just before the batch's first entry, or fails if that would leave a gap.
     fn make_room(&mut self, header: &Header) -> Result<(), String> {
         let (before, term) = (header.before.0, known(header.before.1));
         let last = self.index.last();

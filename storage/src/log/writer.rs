@@ -122,16 +122,21 @@ impl<D: Disk> Log<D> {
         if self.failed {
             return Err(LogError::Failed);
         }
+        // Validate before anything is written, so that a refused append leaves the log as it was.
         let target = hard_state.unwrap_or(self.hard_state);
         self.check_order(entries, target.commit)?;
         let last = self.shared.read().index.last();
         let mut replaced_from = entries.first().map(|entry| entry.index).filter(|first| *first <= last);
+        // A Raft conflict replaces entries, which invalidates what the bypass writer knows about the files that they
+        // change.
         if let Some(first) = replaced_from {
             self.bypass_writer.restart_after(LogIndex(first.0 - 1));
         }
         // Bypasses above the checkpoint are limited to the log's size, so that this size still bounds how far
         // applying and checkpoints can fall behind.
         let may_bypass = replaced_from.is_none() && self.bypasses.bytes() < self.geometry.total_bytes();
+        // Bypassed blocks are synced before their records are written, so that no crash leaves a record without its
+        // blocks.
         let bypassed = self
             .bypass_writer
             .write_blocks(entries, thresholds.filter(|_| may_bypass));
@@ -177,6 +182,7 @@ impl<D: Disk> Log<D> {
         self.write_batch(state, now, bypassed).map(|()| now.len())
     }
 
+    /// Passes on a result of the bypass writer. After an error, the log writes nothing more.
     fn or_fail<T>(&mut self, reclaimed: Result<T, StoreError>) -> Result<T, LogError> {
         self.failed |= reclaimed.is_err();
         reclaimed.map_err(|error| LogError::Reclaim(Box::new(error)))
@@ -259,6 +265,8 @@ impl<D: Disk> Log<D> {
         MAX_BATCH.min(self.geometry.segment_bytes)
     }
 
+    /// Fails unless the entries are consecutive, continue the log or replace its end above the checkpoint, and leave no
+    /// committed entry missing.
     fn check_order(&self, entries: &[LogEntry], commit: LogIndex) -> Result<(), LogError> {
         let last = self.shared.read().index.last();
         let refuse = |index, why| Err(LogError::OutOfOrder { index, why });
@@ -307,6 +315,7 @@ impl<D: Disk> Log<D> {
         Ok(entries.len())
     }
 
+    /// Writes and syncs one batch, in a new segment if it does not fit into the current one.
     fn write_batch(
         &mut self,
         state: HardState,
@@ -319,9 +328,11 @@ impl<D: Disk> Log<D> {
         if self.cursor.offset + format::padded(len_with(needs_state(self)) as u64) > self.geometry.segment_bytes {
             self.take_segment()?;
         }
+        // Ask again, because a new segment must begin with the hard state.
         let with_state = needs_state(self);
         let len = len_with(with_state);
         let padded = format::padded(len as u64);
+        // The records come before the header, because the header holds their hash.
         self.fill_records(with_state.then_some(&state), entries, bypassed, len..padded as usize);
         let chain = self.fill_header(entries, len);
         let (number, file) = self.newest();
@@ -333,6 +344,7 @@ impl<D: Disk> Log<D> {
                 source,
             });
         }
+        // Readers see the batch, and the cursor moves, only after the batch is durable.
         self.show(entries, bypassed, number, padded);
         self.hard_state = state;
         self.written += padded;
@@ -344,6 +356,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
+    /// Writes the batch's records into the buffer, after the space for the header. `padding` is the range from the end
+    /// of the records to the end of the batch.
     fn fill_records(
         &mut self,
         state: Option<&HardState>,
@@ -382,6 +396,7 @@ impl<D: Disk> Log<D> {
         format::hash(&bytes)
     }
 
+    /// Returns the index and term of the entry before these entries, or of the log's last entry if there are none.
     fn before(&self, entries: &[LogEntry]) -> (LogIndex, Term) {
         let held = self.shared.read();
         let index = entries
@@ -390,6 +405,7 @@ impl<D: Disk> Log<D> {
         (index, held.index.term(index).unwrap_or_default())
     }
 
+    /// Returns the number and the file of the newest segment.
     fn newest(&self) -> (u64, Arc<D::File>) {
         let held = self.shared.read();
         let newest = held.segments.back().expect("a segment is taken before the first batch");

@@ -19,6 +19,7 @@ struct Extent {
     data: Option<Bytes>,
 }
 
+/// The extents, by the offset at which they start.
 #[derive(Default)]
 pub(super) struct Extents(BTreeMap<u64, Extent>);
 
@@ -38,6 +39,7 @@ impl Extents {
         if from >= to {
             return;
         }
+        // Split at both ends first, so that every older extent lies either completely inside the range or outside it.
         self.split(from);
         self.split(to);
         let hidden: Vec<u64> = self.0.range(from..to).map(|(start, _)| *start).collect();
@@ -73,6 +75,7 @@ impl Extents {
         self.0.retain(|_, extent| extent.index > index);
     }
 
+    /// Returns the parts of the extents that lie between two offsets, in order.
     pub(super) fn pieces(&self, from: u64, to: u64) -> Vec<Piece> {
         let before = self.0.range(..from).next_back().filter(|(_, extent)| extent.to > from);
         before

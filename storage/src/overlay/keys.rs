@@ -9,6 +9,7 @@ use std::ops::Bound;
 /// The number of keys in one generation of a shard's cache. The cache has two generations.
 const GENERATION: usize = 1024;
 
+/// What the overlay knows about a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Known {
     Value(Bytes),
@@ -30,6 +31,7 @@ fn own(part: &Bytes) -> Bytes {
 
 #[derive(Default)]
 pub(super) struct Keys {
+    /// The newest sequenced change of each key that is not applied yet, with its index. `None` is a delete.
     pending: BTreeMap<Key, (LogIndex, Option<Bytes>)>,
     /// The two generations of the cache. When `young` is full it replaces `old`, whose keys are dropped.
     young: HashMap<Key, Option<Bytes>>,
@@ -41,11 +43,15 @@ pub(super) struct Keys {
 }
 
 impl Keys {
+    /// Records a pending change, which replaces any earlier one of this key.
     pub(super) fn pend(&mut self, key: &Key, index: LogIndex, value: Option<Bytes>) {
         self.pending.insert(key.clone(), (index, value));
     }
 
+    /// Records that the entries up to `index` are applied, and have left `value` in the database. A pending change of a
+    /// later entry stays.
     pub(super) fn settle(&mut self, key: &Key, index: LogIndex, value: Option<&Bytes>) {
+        // A database read that is in progress may have seen the old value, so it must not be cached.
         self.filling.remove(key);
         let was_pending = match self.pending.get(key) {
             Some((pending, _)) if *pending <= index => self.pending.remove(key).is_some(),
@@ -84,6 +90,8 @@ impl Keys {
         }
     }
 
+    /// Returns a ticket for a read of the database, or `None` if the key is in memory. A key in the old generation of
+    /// the cache moves to the young one.
     pub(super) fn begin_fill(&mut self, key: &Key) -> Option<u64> {
         if self.pending.contains_key(key) || self.young.contains_key(key) {
             return None;
@@ -97,6 +105,7 @@ impl Keys {
         Some(self.next_ticket)
     }
 
+    /// Caches the value that was read, if the ticket is still valid.
     pub(super) fn filled(&mut self, key: &Key, ticket: u64, value: Option<Bytes>) {
         if self.filling.get(key) == Some(&ticket) {
             self.filling.remove(key);

@@ -73,6 +73,7 @@ pub struct Settled {
 }
 
 impl Settled {
+    /// Counts the memory that an applied effect used while it was pending.
     pub fn count(&mut self, index: LogIndex, effect: &Effect) {
         match self.costs.last_mut() {
             Some((last, sum)) if *last == index => *sum += cost(effect),
@@ -156,7 +157,9 @@ impl Overlay {
     }
 
     /// Drops the pending changes of the entries up to `last`, which are now applied. Changes of later entries stay.
+    /// Call it only after the changes are in the store, so that a reader always finds them in one of the two places.
     pub fn applied(&self, last: LogIndex, settled: &Settled) {
+        // Only the entries that this node has sequenced were added to `pending_bytes`.
         let since = self.since.load(Ordering::Acquire);
         let pended = settled.costs.iter().filter(|(index, _)| index.0 >= since);
         self.release(pended.map(|(_, cost)| cost).sum());
@@ -206,6 +209,7 @@ impl Overlay {
         self.keys_mut(key).begin_fill(key)
     }
 
+    /// Completes the read that `begin_fill` has announced.
     pub fn filled(&self, key: &Key, ticket: u64, value: Option<Bytes>) {
         self.keys_mut(key).filled(key, ticket, value);
     }
@@ -222,6 +226,7 @@ impl Overlay {
         self.cuts.so_far(ino)
     }
 
+    /// Returns true if the file was certainly not truncated since `cuts` returned `then`.
     pub fn no_cut_since(&self, ino: Ino, then: u64) -> bool {
         self.cuts.none_since(ino, then)
     }

@@ -67,6 +67,7 @@ pub fn plan(view: &impl View, now: Time, op: &Op) -> Planned {
     }
 }
 
+/// Runs the rules for one operation, which collect its changes in `scratch`.
 fn decide(scratch: &mut Scratch<'_>, op: &Op) -> Result<Reply, Stop> {
     match op {
         Op::Create {

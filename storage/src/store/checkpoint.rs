@@ -22,6 +22,7 @@ const LEN: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Slot {
+    /// Rises with each write of a slot, and so shows which slot is the newer one.
     sequence: u64,
     index: LogIndex,
 }
@@ -105,7 +106,9 @@ pub(crate) fn published<D: Disk>(disk: &D) -> Result<LogIndex, StoreError> {
     }
 }
 
+/// Makes `index` the durable checkpoint. Everything up to it must already be synced.
 pub(crate) fn publish<D: Disk>(disk: &D, index: LogIndex) -> Result<(), StoreError> {
+    // Overwrite the older slot, so that the newer one survives if a crash tears this write.
     let newest = newest(disk)?;
     let (number, sequence) = newest.map_or((0, 1), |(number, slot)| (1 - number, slot.sequence + 1));
     let path = SLOTS[number];
@@ -119,6 +122,7 @@ pub(crate) fn publish<D: Disk>(disk: &D, index: LogIndex) -> Result<(), StoreErr
     block[..LEN].copy_from_slice(&Slot { sequence, index }.encode());
     file.write_at(&block, 0).map_err(StoreError::disk("writing", path))?;
     file.sync_data().map_err(StoreError::disk("syncing", path))?;
+    // The file may have been created just now, so its name must be synced too.
     disk.sync_dir("")
         .map_err(StoreError::disk("syncing", "the store directory"))
 }
@@ -162,6 +166,7 @@ pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError
         return Ok(store.checkpointed());
     }
     let outcome = run_alone(store);
+    // The state from before a resync is needed only until a checkpoint has reached the end of that resync.
     if let (Ok(index), Some((kept, joined))) = (&outcome, &store.kept)
         && index >= joined
     {
@@ -171,14 +176,18 @@ pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError
     outcome
 }
 
+/// Does the work of `run`, for one thread at a time.
 fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
     let _turn = store.checkpointing.lock().unwrap_or_else(PoisonError::into_inner);
+    // Read the index before the syncs. They are certain to cover only what was applied before they began.
     let index = store.applied();
     let has_advanced = index != store.checkpointed();
     if has_advanced {
         store.data.sync()?;
         store.hashes.save(&store.meta, store.checkpointed(), index)?;
         store.meta.flush()?;
+        // If a sync of bypassed blocks has failed, the kernel may have dropped other pages of that file too. Redo must
+        // write them again, so the checkpoint must not advance.
         if store.placements.has_failed_sync() {
             return Err(StoreError::disk("syncing", "data")(data::earlier_sync_failed()));
         }
@@ -196,6 +205,7 @@ fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreErr
         // checkpoint. Redo must therefore never start at an earlier one, even if one slot becomes unreadable.
         publish(store.data.disk(), index)?;
     }
+    // This comes last, because it forgets the bypasses up to `index`, which are needed until the checkpoint is durable.
     store.set_checkpointed(index);
     Ok(index)
 }

@@ -142,6 +142,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
     pub(crate) fn set_applied(&self, index: LogIndex) {
         self.is_batch_awaited.store(false, Ordering::Relaxed);
         self.applied.store(index.0, Ordering::Release);
+        // Take the lock once before notifying. A reader that has seen the old index is then already waiting, and cannot
+        // miss the wake-up.
         drop(self.turn.lock());
         self.batch_written.notify_all();
     }
@@ -157,6 +159,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         let mut rotten = self.rotten.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *rotten).into_iter().collect()
     }
+    /// Records a corrupt block, so that it is repaired.
     pub(crate) fn met_rotten(&self, ino: Ino, block: u64) {
         let mut rotten = self.rotten.lock().unwrap_or_else(PoisonError::into_inner);
         // A block that does not fit into the set is reported again by a later read or scrub.
@@ -318,6 +321,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
 
     fn read_once(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, ReadError> {
+        // The size is read before the data. `Overlay::sequence` publishes them in the order that makes this safe.
         let inode = self.inode(ino)?;
         if inode.is_dir() {
             return Err(Refusal::IsDirectory.into());
@@ -326,7 +330,9 @@ impl<D: Disk, M: Meta> Store<D, M> {
         if offset >= end {
             return Ok(Bytes::new());
         }
+        // The overlay is read before the disk, so a write that is applied between the two reads is not missed.
         let pieces = self.overlay.pieces(ino, offset, end);
+        // A range that one pending write covers needs no disk access.
         if let [piece] = pieces.as_slice()
             && let Some(data) = &piece.data
             && piece.from == offset
@@ -404,6 +410,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
                 block.fill(0);
                 return None;
             }
+            // A block that pending changes cover completely may be half applied, but none of its bytes are used.
             let is_intact = *sum == found || (*sum != sums::DAMAGED && pending_in(pieces, number) == BLOCK);
             (!is_intact).then_some((number, *sum))
         }))
@@ -427,6 +434,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
             let (applied, pieces) = (self.applied(), pending());
             let mismatch = self.first_mismatch(ino, number..number + 1, &mut block, &pieces, *looks % 2 == 1)?;
             let Some((_, stored)) = mismatch else { return Ok(()) };
+            // A mismatch counts toward corruption only if no write to the block was pending and its checksum is
+            // unchanged.
             let is_changing = !pieces.is_empty() || !pending().is_empty();
             quiet_looks = if is_changing || stored != sum {
                 0
