@@ -219,7 +219,7 @@ impl Facts {
 
     /// Returns the findings that count against a node in its present role.
     pub fn findings(&self, node: Node) -> Findings {
-        let all = Findings::from_iter(self.node(node).findings.keys().copied());
+        let all: Findings = self.node(node).findings.keys().copied().collect();
         if self.holder() == Some(node) {
             all.while_active()
         } else {

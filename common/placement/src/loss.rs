@@ -22,8 +22,11 @@ impl Facts {
             return facts;
         }
         // The vetoes, the drain and the switchover concern the lost leader, so they end with it.
-        (facts.role, facts.vetoes, facts.is_alone) = (Role::NoLeader, Vetoes::default(), false);
-        (facts.orders.drain, facts.orders.switchover) = (None, None);
+        facts.role = Role::NoLeader;
+        facts.vetoes = Vetoes::default();
+        facts.is_alone = false;
+        facts.orders.drain = None;
+        facts.orders.switchover = None;
         // Survivors that cannot reach each other elect no leader, so their findings stay.
         if !facts.are_linked(survivors[0], survivors[1]) {
             return facts;

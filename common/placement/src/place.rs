@@ -166,16 +166,17 @@ impl Rules<'_> {
     /// a moment, and must not let the order move a working PBX to a worse node. A finding of the grade `Strained`
     /// counts at once.
     fn lasting_grade(&self, holder: Node) -> Grade {
-        let lasts = |(finding, age_ms): &(&Finding, &u64)| {
-            finding
-                .patience_ms()
-                .is_some_and(|ms| **age_ms >= ms || finding.grade() == Grade::Strained)
-        };
-        let lasting = self.facts.node(holder).findings.iter().filter(lasts);
-        lasting
-            .map(|(finding, _)| finding.grade())
-            .max()
-            .unwrap_or(Grade::Ready)
+        let mut worst = Grade::Ready;
+        for (finding, age_ms) in &self.facts.node(holder).findings {
+            // A finding without a patience counts only against a standby.
+            let Some(patience_ms) = finding.patience_ms() else {
+                continue;
+            };
+            if *age_ms >= patience_ms || finding.grade() == Grade::Strained {
+                worst = worst.max(finding.grade());
+            }
+        }
+        worst
     }
 
     /// Returns the key by which nodes are compared: the grade, then whether the node may have died, then the priority.
@@ -205,12 +206,11 @@ impl Rules<'_> {
             Role::NoLeader if !self.can_elect() => Vec::new(),
             // A node that is still starting or catching up may be ready by the time that the winner of the election
             // decides, so it is a possible successor too.
-            Role::NoLeader => Vec::from_iter(
-                Node::ALL
-                    .into_iter()
-                    .filter(|node| is_best(*node) || self.is_best_on_arrival(*node)),
-            ),
-            _ => Vec::from_iter(Node::ALL.into_iter().filter(|node| is_best(*node))),
+            Role::NoLeader => Node::ALL
+                .into_iter()
+                .filter(|node| is_best(*node) || self.is_best_on_arrival(*node))
+                .collect(),
+            _ => Node::ALL.into_iter().filter(|node| is_best(*node)).collect(),
         }
     }
 
@@ -218,7 +218,8 @@ impl Rules<'_> {
     /// caught up.
     fn is_best_on_arrival(&self, node: Node) -> bool {
         let rank = |node: Node| (self.grade_on_arrival(node), Reverse(self.facts.node(node).priority));
-        rank(node).0 < Grade::Unable && Node::ALL.into_iter().all(|other| rank(node) <= rank(other))
+        let is_able = self.grade_on_arrival(node) < Grade::Unable;
+        is_able && Node::ALL.into_iter().all(|other| rank(node) <= rank(other))
     }
 
     /// Returns true if two nodes can store entries and reach each other.
@@ -264,12 +265,12 @@ impl Rules<'_> {
         };
         let on = if yields { best } else { leader };
         // Choose the time. A node with a fault waits for a better one, which may be available soon.
+        let is_better_node_arriving = Node::ALL
+            .into_iter()
+            .any(|node| self.grade_on_arrival(node) < self.grade(on));
         let for_ms = if self.grade(on) >= Grade::Failed {
             last_resort_in_ms
-        } else if Node::ALL
-            .into_iter()
-            .any(|node| self.grade_on_arrival(node) < self.grade(on))
-        {
+        } else if is_better_node_arriving {
             ARRIVAL_MS.saturating_sub(vacant_ms)
         } else {
             0
@@ -311,12 +312,11 @@ impl Rules<'_> {
         // The drain counts only if it is newer than any stop or maintenance. A drain that is still waiting for a
         // standby must not undo a later order. The values are revisions, and `None` is less than every revision.
         let is_drained = orders.drain > orders.stop.max(orders.maintenance);
-        let equal_or_better = self
-            .candidates()
-            .find(|to| self.grade(*to) <= self.lasting_grade(holder));
-        let drain_move = equal_or_better
-            .filter(|_| is_drained && !orders.is_held_by_procedure)
-            .map(|to| self.schedule_move(0, to, Reason::Drained));
+        let drain_move = if is_drained && !orders.is_held_by_procedure {
+            self.move_for_drain(holder)
+        } else {
+            None
+        };
         // Rules 3 and 4: while the role is pinned, only a finding that ends the pin can move it.
         let fault_move = self.move_for_fault(holder, |finding| pin.is_none() || finding.ends_pin());
         // Take the move that is due first. The drain wins a tie.
@@ -328,23 +328,32 @@ impl Rules<'_> {
         let findings = self.facts.findings(holder);
         let is_incurable = |finding: &Finding| self.facts.vetoes.incurable.contains(*finding);
         let has_better_node = |finding: &Finding| self.candidates().any(|to| self.grade(to) < finding.grade());
-        let reason = match (
-            pin,
-            findings.iter().filter(is_incurable).find(has_better_node),
-            findings.worst(),
-        ) {
-            _ if is_drained && orders.is_held_by_procedure => Reason::AwaitsProcedure,
-            _ if is_drained => {
-                let updating = self.candidates().find(|to| self.is_only_updating(*to, holder));
-                updating.map_or(Reason::DrainWaits, Reason::AwaitsUpdate)
-            }
-            (Some(pin), ..) => Reason::Pinned(pin),
-            (None, Some(finding), _) => Reason::Incurable(finding),
-            (None, None, Some(finding)) => Reason::NoBetterNode(finding),
-            _ if orders.is_waiting => Reason::WaitingOrder,
-            _ => return self.fail_back(holder),
+        let reason = if is_drained && orders.is_held_by_procedure {
+            Reason::AwaitsProcedure
+        } else if is_drained {
+            let updating = self.candidates().find(|to| self.is_only_updating(*to, holder));
+            updating.map_or(Reason::DrainWaits, Reason::AwaitsUpdate)
+        } else if let Some(pin) = pin {
+            Reason::Pinned(pin)
+        } else if let Some(finding) = findings.iter().filter(is_incurable).find(has_better_node) {
+            Reason::Incurable(finding)
+        } else if let Some(finding) = findings.worst() {
+            Reason::NoBetterNode(finding)
+        } else if orders.is_waiting {
+            // Rule 5: the waiting command itself acts when the calls have ended.
+            Reason::WaitingOrder
+        } else {
+            return self.fail_back(holder);
         };
         (Action::Stay, reason)
+    }
+
+    /// Applies rule 2 to a drain. Returns the move to the best standby that is at least as good as the holder, if there
+    /// is one.
+    fn move_for_drain(&self, holder: Node) -> Option<Outcome> {
+        let required_grade = self.lasting_grade(holder);
+        let to = self.candidates().find(|to| self.grade(*to) <= required_grade)?;
+        Some(self.schedule_move(0, to, Reason::Drained))
     }
 
     /// Applies rule 2 to a switchover or a shutdown. A refusal names the target, so that the caller can report its
@@ -383,9 +392,9 @@ impl Rules<'_> {
             // equally early moves, the first finding is the one that is reported.
             for (finding, age_ms) in self.facts.node(holder).findings.iter().rev() {
                 let is_cured = self.grade(to) < finding.grade() && !self.facts.vetoes.incurable.contains(*finding);
-                if let Some(wait_ms) = self
-                    .fault_wait_ms(*finding, *age_ms, to)
-                    .filter(|_| is_cured && may_move_role(*finding))
+                if is_cured
+                    && may_move_role(*finding)
+                    && let Some(wait_ms) = self.fault_wait_ms(*finding, *age_ms, to)
                 {
                     moves.push(self.schedule_move(wait_ms, to, Reason::Fault(*finding)));
                 }
@@ -402,7 +411,8 @@ impl Rules<'_> {
             _ => finding.patience_ms()?,
         };
         let better_for_ms = self.facts.node(to).better_for_ms(finding.grade());
-        let steady_ms = if better_for_ms < age_ms {
+        let improved_after_fault = better_for_ms < age_ms;
+        let steady_ms = if improved_after_fault {
             STEADY_MS.saturating_sub(better_for_ms)
         } else {
             0
@@ -423,10 +433,10 @@ impl Rules<'_> {
         let is_preferred = |to: &Node| {
             self.grade(*to) == Grade::Ready && self.facts.node(*to).priority > self.facts.node(holder).priority
         };
-        let (Some(after_ms), Some(to)) = (
-            self.facts.orders.failback_after_ms,
-            self.candidates().find(is_preferred),
-        ) else {
+        let Some(after_ms) = self.facts.orders.failback_after_ms else {
+            return (Action::Stay, Reason::Healthy);
+        };
+        let Some(to) = self.candidates().find(is_preferred) else {
             return (Action::Stay, Reason::Healthy);
         };
         // A failback would interrupt calls although nothing is wrong, so an unknown number of calls prevents it too.
@@ -448,11 +458,12 @@ impl Rules<'_> {
         // A fault without any patience leaves no working PBX that another attempt could disturb, so it does not wait
         // for the retry.
         let is_urgent = matches!(reason, Reason::Fault(finding) if finding.patience_ms() == Some(0));
-        match if is_urgent {
+        let due_in_ms = if is_urgent {
             wait_ms
         } else {
             wait_ms.max(self.facts.vetoes.retry_in_ms)
-        } {
+        };
+        match due_in_ms {
             0 => (Action::Move { to }, reason),
             for_ms => (Action::Wait { to, for_ms }, reason),
         }

@@ -94,7 +94,8 @@ pub(crate) use catalog;
 /// `Findings`.
 pub(crate) const fn by_bit<const N: usize>(findings: [crate::Finding; N]) -> [crate::Finding; N] {
     assert!(N <= u64::BITS as usize, "`Findings` has no bit left");
-    let (mut sorted, mut next) = (findings, 0);
+    let mut sorted = findings;
+    let mut next = 0;
     while next < N {
         assert!((findings[next] as usize) < N, "a finding must take the next free bit");
         sorted[findings[next] as usize] = findings[next];
