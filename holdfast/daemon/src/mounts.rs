@@ -1,6 +1,12 @@
 //! Keeps the mount in line with the node's role. The active node mounts the replicated file system, and every other
-//! node mounts a notice that names the active node. A role always ends by aborting its FUSE connection, and the next
-//! one begins on a new connection.
+//! node mounts a notice that names the active node.
+//!
+//! Each period as the active node is a *role epoch* and has its own FUSE connection. The period always ends by aborting
+//! that connection, because the kernel's cached inodes could not be invalidated quickly enough.
+//!
+//! The replicator decides the role, and waits for two reports from [`follow`]: that the file system is mounted, before
+//! the node becomes active, and that the node is *fenced*, before it becomes a standby again. Fenced means that the
+//! mount is aborted and the PBX is dead.
 
 use crate::agent::AgentLink;
 use crate::local::LocalNode;
@@ -20,15 +26,17 @@ use std::time::Duration;
 
 /// How long a node that has lost the active role waits for the agent to report that the PBX is dead.
 const FENCE_MS: u64 = 5_000;
-/// How often the mount path is checked. The loop runs at least every `RETRY`, so a lost mount is noticed within a
-/// second.
+/// How often the daemon checks that the mount path still leads to its mount. The loop runs at least every `RETRY`, so a
+/// lost mount is noticed within a second.
 const REACH_EVERY_MS: u64 = 400;
+/// The longest pause between two passes of the loop in `follow`.
 const RETRY: Duration = Duration::from_millis(500);
 
+/// What is mounted, and the faults of the mount that status reports.
 #[derive(Default)]
 pub(crate) struct MountState {
     pub(crate) mount: Option<(MountKind, Arc<Mounted>)>,
-    /// Why mounting fails, and since when.
+    /// Why mounting fails, and since when, in milliseconds since the Unix epoch.
     pub(crate) mount_fault: Option<(String, u64)>,
     /// When another program last unmounted or covered the active mount, on `CLOCK_BOOTTIME`.
     pub(crate) mount_lost_ms: Option<u64>,
@@ -40,9 +48,11 @@ pub(crate) struct MountState {
 pub(crate) enum MountKind {
     /// The read-write mount of this role epoch, which is one period as the active node.
     Active(RoleEpoch),
+    /// The mount that holds only the notice.
     Standby,
 }
 
+/// The current mount, and the parts of the daemon that mounting and fencing involve.
 pub(crate) struct Mounts {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) agent: Arc<AgentLink>,
@@ -56,10 +66,13 @@ impl Mounts {
         lock(&self.state)
     }
 
+    /// Aborts and detaches the current mount, if there is one.
     pub(crate) async fn end_mount(&self) {
+        // End the work on recordings first, because it belongs to this mount.
         self.recordings.end();
         let mount = self.state().mount.take();
         if let Some((_, mount)) = mount {
+            // Ending a mount blocks while it waits for the mount's threads.
             let _ = tokio::task::spawn_blocking(move || end(mount)).await;
         }
     }
@@ -72,8 +85,8 @@ fn end(mount: Arc<Mounted>) {
     }
 }
 
-/// Detaches the binds whose file system has ended, which makes the local directories visible again. The daemon does
-/// this too because vip-agent may not be running.
+/// Detaches the binds whose file system has ended, which makes the local directories visible again. A bind is a
+/// replicated directory that is mounted over a local one. vip-agent detaches them too, but it may not be running.
 pub(crate) fn detach_dead_binds() {
     if let Err(error) = holdfast_config::binds::detach_dead(&[]) {
         tracing::warn!(%error, "cannot detach the replicated directories");
@@ -92,12 +105,14 @@ pub(crate) fn check_path(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Mounts and unmounts as the node's role changes, until the replicator stops.
 pub(crate) async fn follow(mounts: Arc<Mounts>) {
     let mut view = mounts.local.handle.view();
     let mut lost_since = None;
     let mut checked_ms = 0;
     let mut switches = None;
     loop {
+        // The configuration can be reloaded, so pass each change of these two settings to the replicator.
         let wanted @ (write_behind, keep_ctime) = {
             let recordings = &mounts.local.live.now().config.recordings;
             (recordings.write_behind, recordings.keep_ctime)
@@ -106,11 +121,13 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
             mounts.local.handle.set_write_behind(write_behind);
             mounts.local.handle.set_keep_ctime(keep_ctime);
         }
+        // Check the mount path before acting on the role, so that this pass already handles a mount that was lost.
         if boottime_ms() >= checked_ms + REACH_EVERY_MS {
             checked_ms = boottime_ms();
             check_reach(&mounts).await;
         }
         let now = view.take();
+        // Begin or end the work on recordings before the mount changes below, because that work belongs to the mount.
         let files = || {
             let (kind, mount) = mounts.state().mount.clone()?;
             mount
@@ -130,21 +147,29 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
         // Each role epoch has its own mount, even if two of them follow each other within one term.
         let (role, active) = (now.role, MountKind::Active(now.reign));
         match role {
+            // The node has been elected, and becomes active only after this report. If mounting fails, the next pass
+            // tries again.
             Role::Promoting { term } => {
                 lost_since = None;
                 if ensure(&mounts, active).await {
                     mounts.local.handle.mounted(now.reign, term);
                 }
             }
+            // Another program has unmounted, aborted or covered the mount, so the node must give up the role.
             Role::Active { term } | Role::HandOver { term } if !has(&mounts, active) => {
                 mounts.local.handle.mount_ended(term);
             }
             Role::Active { .. } | Role::Suspended { .. } | Role::HandOver { .. } => {}
+            // The role is over. The node stays in this state until it reports that it is fenced.
             Role::Lost { term } => {
                 let since = *lost_since.get_or_insert_with(boottime_ms);
+                // Abort the mount before waiting for the PBX to die. That releases the processes that are blocked on
+                // it.
                 if has_active(&mounts) {
                     mounts.end_mount().await;
                 }
+                // The wait is limited, because an agent that is not running never reports. By now the PBX has lost its
+                // files in any case.
                 if fenced(&mounts, term) || boottime_ms() >= since + FENCE_MS {
                     mounts.local.handle.fenced(term);
                 }
@@ -172,6 +197,7 @@ async fn check_reach(mounts: &Mounts) {
     } else {
         Ok(Reach::Lost)
     };
+    // `end_mount` can end the mount only if no other reference to it exists.
     drop(mount);
     match reach {
         Ok(Reach::Reached { foreign }) => mounts.state().foreign_mounts = foreign,
@@ -186,7 +212,8 @@ async fn check_reach(mounts: &Mounts) {
     }
 }
 
-/// Returns true if the agent has stopped the PBX that ran in this term, or if this node needs no agent.
+/// Returns true if vip-agent has stopped the PBX that ran in this term and removed the VIP, or if this node needs no
+/// agent.
 fn fenced(mounts: &Mounts, term: u64) -> bool {
     !mounts.local.needs_agent()
         || mounts
@@ -204,6 +231,7 @@ fn has_active(mounts: &Mounts) -> bool {
     mount.any(|(is, mount)| matches!(is, MountKind::Active(_)) && mount.is_alive())
 }
 
+/// Returns true if a mount of exactly this kind is alive.
 fn has(mounts: &Mounts, kind: MountKind) -> bool {
     mounts
         .state()
@@ -220,6 +248,8 @@ async fn ensure(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
     }
     let begin = mounts.clone();
     let begun = tokio::task::spawn_blocking(move || {
+        // Both mounts use the same path, so the old one must end first. Its binds are dead from then on, and can be
+        // detached.
         let old = begin.state().mount.take();
         if let Some((_, old)) = old {
             end(old);
@@ -241,6 +271,8 @@ async fn ensure(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
         }
         Err(error) => {
             let error = holdfast_storage::error::chain(&error);
+            // Mounting is retried in every pass, so log an error only when it changes, and keep the time of the first
+            // failure.
             if state.mount_fault.as_ref().is_none_or(|(known, _)| *known != error) {
                 tracing::error!(
                     error,
@@ -254,12 +286,16 @@ async fn ensure(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
     let mounted = fault.is_none();
     state.mount_fault = fault;
     drop(state);
+    // A node that cannot mount must not be chosen to run the PBX, so the replicator learns of the result.
     mounts.agent.set_mountable(mounted);
     mounted
 }
 
-/// Long timers are meant to outlast a pause, so a request must outlast it too. The key for the deadline is each node's own,
-/// which `holdfast config timers` cannot change.
+/// Returns how long a request to the mount may wait before it fails.
+///
+/// An operator sets a long election timeout so that the cluster outlasts a pause of a machine, and a request must then
+/// outlast that pause too. `holdfast config timers` cannot raise `mount.request_deadline_ms` for that, because each
+/// node has its own value.
 fn request_deadline(config: &holdfast_config::Config) -> Duration {
     let election_timeout = config.timers.election_timeout();
     if election_timeout < holdfast_config::Timers::FOR_RESTORED_CALLS {
@@ -268,6 +304,7 @@ fn request_deadline(config: &holdfast_config::Config) -> Duration {
     config.mount.request_deadline.max(5 * election_timeout)
 }
 
+/// Mounts the replicated file system or the standby's notice at the mount path. This function blocks.
 fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError> {
     let path = &local.config.mount.path;
     match kind {

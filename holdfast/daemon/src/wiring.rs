@@ -1,4 +1,7 @@
 //! Creates the parts of a serving node, and gives each task and service only the parts that it needs.
+//!
+//! `serve` in `lib.rs` calls [`create`] for the shared parts, [`routes`] for the gRPC services and [`Tasks::start`] for
+//! the background tasks.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -72,7 +75,8 @@ use holdfast_proto::control::waiting_orders_server::WaitingOrdersServer;
 use holdfast_proto::internal::backups::holds_server::HoldsServer;
 use holdfast_status::internal::Key;
 
-/// Creates the parts. Returns them as the `Sources` that the status reads, together with the repairer.
+/// Creates the parts that tasks and services share. They are returned as `Sources`, because the node's status is built
+/// from them. Status does not read the repairer, so that is returned separately.
 pub(crate) fn create(
     local: Arc<LocalNode>,
     monitor: Arc<Monitor>,
@@ -89,6 +93,8 @@ pub(crate) fn create(
         monitor.clone(),
     ));
     let confirmed = Arc::new(crate::recordings::Confirmed::new(local.live.clone(), register.clone()));
+    // The work on recordings reads its settings through `Confirmed`, so that an edit of the file deletes no further
+    // recordings before the operator has confirmed it.
     let (rules, backup) = (confirmed.clone(), Arc::<backup::Facts>::default());
     let recordings = Arc::new(Sessions::new(
         local.handle.clone(),
@@ -132,7 +138,8 @@ pub(crate) fn create(
     Ok((Arc::new(parts), repairer))
 }
 
-/// Returns the services of the Unix socket and those of the control port.
+/// Returns the gRPC services of the Unix socket and those of the control port, in that order. Local commands and
+/// vip-agent use the socket, and the other nodes use the port.
 pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacements: &Replacements) -> (Routes, Routes) {
     let (local, peers, register) = (
         || parts.local.clone(),
@@ -146,6 +153,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
         peers: peers(),
         register: register(),
     };
+    // These services are offered on both the socket and the port.
     let both = Routes::new(ControlServer::new(ControlService {
         local: local(),
         peers: peers(),
@@ -187,6 +195,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
         snapshots: parts.snapshots.clone(),
         claimed: Default::default(),
     });
+    // These services are only for programs on this node.
     let socket = both
         .clone()
         .add_service(CoordinatorServer::new(CoordinatorService {
@@ -207,6 +216,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
         .add_service(backup::server(&parts.register))
         .add_service(RecordingsServer::new(RecordingsService(parts.recordings.clone())))
         .add_service(AgentServer::new(AgentService(parts.agent.clone())));
+    // These services are only for other nodes.
     let port = both
         .add_service(ExitsServer::new(ExitService(local())))
         .add_service(MovesServer::new(MovesService {
@@ -222,6 +232,7 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
     (socket, port)
 }
 
+/// Creates the service through which a new machine joins in place of a node.
 pub(crate) fn replacements(parts: &Sources) -> Replacements {
     Replacements {
         local: parts.local.clone(),
@@ -241,6 +252,7 @@ impl Tasks {
         reach: &watch::Sender<Arc<Reach>>,
     ) -> Self {
         let mut tasks = Self(JoinSet::new());
+        // A panic in one of these two tasks aborts the daemon. All other tasks are started again after a panic.
         tasks.0.spawn(essential(mounts::follow(parts.mounts.clone())));
         tasks
             .0
@@ -320,6 +332,8 @@ fn hear(parts: &Sources, from: NodeId, status: &NodeStatus) {
     }
 }
 
+/// Follows the register, the values that the nodes share outside the log. It withdraws a stale announcement of a drill
+/// by this node, and tells the monitor which term's active node a drill has isolated.
 async fn report_drills(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Monitor>) {
     let mut changes = register.changes();
     crate::drill::end_unless_running(&local, &register);

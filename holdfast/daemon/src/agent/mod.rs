@@ -1,5 +1,11 @@
-//! Holds vip-agent's last report, and passes it to the replicator together with the daemon's own findings and the
-//! operator's orders.
+//! Connects the daemon with vip-agent, the separate process that manages the VIP and the PBX.
+//!
+//! `service` sends the agent the role, the lease and the operator's orders, and receives its reports. This module holds
+//! the last report. It passes the report's findings to the replicator, together with the daemon's own findings and the
+//! orders, and the replicator decides from them where the PBX runs.
+//!
+//! A *finding* is one fault or drawback of a node. The *register* is the small key-value store through which the nodes
+//! share the orders outside the replicated log.
 
 mod reload;
 mod service;
@@ -25,30 +31,38 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::MutexGuard;
 
+/// The agent's last report, and what the daemon itself has found out about this node's ability to run the PBX.
 pub(crate) struct AgentState {
     /// The last report, or `None` while the agent is not connected.
     pub(crate) agent: Option<AgentReport>,
+    /// Since when the agent has been disconnected, in milliseconds since the Unix epoch.
     pub(crate) agent_gone_since: Option<u64>,
     /// The software that the most recently active node reported for its units.
     active_software: Vec<proto::Software>,
+    /// False if the last attempt to mount has failed.
     is_mountable: bool,
+    /// True while a restore from a backup is unfinished, which keeps the PBX stopped.
     is_restoring: bool,
     /// On the active node, the users and groups that own the replicated files.
     pub(crate) accounts: Vec<proto::Account>,
     /// On a standby, the ports and accounts that differ from the active node.
     pub(crate) differences: Vec<proto::Notice>,
-    /// How this server's own settings differ from those that callers are used to. It does not affect the grade.
+    /// How this server's settings, such as its time zone, differ from those of the server that callers are used to.
+    /// This is only an alarm, and does not affect where the PBX runs.
     pub(crate) server_alarm: Option<proto::Notice>,
     /// Why a container image that this node lacks could not be copied.
     pub(crate) image_failure: Option<String>,
 }
 
+/// The daemon's end of the link to vip-agent. It exists whether or not an agent is connected.
 pub(crate) struct AgentLink {
     local: Arc<LocalNode>,
     peers: Arc<Peers>,
     register: Arc<Register>,
     state: Mutex<AgentState>,
     reload: reload::Reload,
+    /// True if the store was empty when this link was created. vip-agent then treats a VIP as new to the cluster,
+    /// unless the register has a record of the VIPs.
     began_empty: bool,
 }
 
@@ -79,10 +93,11 @@ impl AgentLink {
         lock(&self.state)
     }
 
-    /// `None` means that the agent has disconnected.
+    /// Stores the agent's report and informs the replicator. `None` means that the agent has disconnected.
     fn set_report(&self, report: Option<AgentReport>) {
         let mut state = self.state();
         (state.agent_gone_since, state.agent) = (report.is_none().then(unix_ms), report);
+        // The next call takes the lock again.
         drop(state);
         self.tell_agent_facts();
     }
@@ -92,6 +107,7 @@ impl AgentLink {
         self.tell_agent_facts();
     }
 
+    /// Stores `AgentState::accounts` and `AgentState::differences`, and informs the replicator.
     pub(crate) fn set_readiness(&self, accounts: Vec<proto::Account>, differences: Vec<proto::Notice>) {
         let mut state = self.state();
         (state.accounts, state.differences) = (accounts, differences);
@@ -116,6 +132,7 @@ impl AgentLink {
     /// Passes each change of the operator's orders on to the replicator.
     pub(crate) async fn obey_orders(self: Arc<Self>) {
         let mut changes = self.register.changes();
+        // The first pass sends the orders that are already in force.
         changes.mark_changed();
         while changes.changed().await.is_ok() {
             self.tell_agent_facts();
@@ -128,6 +145,7 @@ impl AgentLink {
         !self.local.config.never_serves() && self.units_config().is_some_and(|units| units.probes_only)
     }
 
+    /// Remembers the software that the active peer reports, with which this node compares its own.
     pub(crate) fn hear_active(&self, agent: &AgentReport) {
         self.state().active_software.clone_from(&agent.software);
     }
@@ -137,6 +155,8 @@ impl AgentLink {
         let has_role = self.local.view().role != Role::None;
         let state = &mut *self.state();
         let own = state.agent.as_ref().map_or(&[][..], |agent| &agent.software);
+        // A node that has the role is the reference itself, so it has no differences. It keeps its own list as the
+        // reference until another active node reports.
         if has_role {
             own.clone_into(&mut state.active_software);
         }
@@ -144,8 +164,10 @@ impl AgentLink {
     }
 
     /// Returns true while `holdfast switchover --force` moves the active role to this node. A leader of an older
-    /// release allows that only if this node reports no differences. The switchover takes one election, so the order is
-    /// valid for its own term and the next.
+    /// release allows that only if this node reports no differences.
+    ///
+    /// The order's value is the term in which it was given. The switchover takes one election, so the order is valid
+    /// for that term and the next.
     fn is_forced(&self) -> bool {
         let term = self
             .register
@@ -172,6 +194,7 @@ impl AgentLink {
     /// Sends the replicator the agent's findings, this node's differences from the active node, and the operator's
     /// orders.
     pub(crate) fn tell_agent_facts(&self) {
+        // Gather the inputs before locking the state, because `software_differences` takes the same lock.
         let (has_other_software, lacks_units) = (!self.software_differences().is_empty(), self.lacks_units());
         let (is_forced, orders, config) = (self.is_forced(), self.register.current(), self.local.live.now());
         let is_held_by_procedure = self.is_held_by_procedure(&orders);
@@ -182,12 +205,15 @@ impl AgentLink {
         facts.differences = Findings::NONE
             .with_if(has_other_software || has_obstacles, Finding::OtherSoftware)
             .with_if(!state.differences.is_empty(), Finding::OtherAccounts);
+        // Hide what would make a leader of an older release refuse the forced switchover.
         if is_forced {
             facts.differences = Findings::NONE;
             facts.findings = facts.findings.map(|it| it.except(Rule::HiddenByForce));
         }
+        // Add this finding afterwards, so that `--force` does not hide it. Such an agent would start no PBX.
         facts.differences = facts.differences.with_if(lacks_units, Finding::AgentWithoutUnits);
         facts.priority = config.config.priority();
+        // A node that started without a VIP may have taken one from its configuration file since.
         let adopted = self
             .local
             .live
@@ -209,8 +235,10 @@ impl AgentLink {
     }
 }
 
-/// Returns true if the register keeps a critical unit or service down on every node.
+/// Returns true if the register records that somebody has stopped a critical unit or service, or that its upgrade is
+/// unfinished. Such a record keeps that part down on every node.
 fn is_stopped_by_hand(orders: &proto::Orders, units: &[Unit]) -> bool {
+    // The path is `UNIT` or `UNIT/SERVICE`.
     let is_critical = |path: &str| {
         let (name, service) = path.split_once('/').unwrap_or((path, ""));
         let unit = units.iter().find(|unit| unit.name == name && unit.critical);

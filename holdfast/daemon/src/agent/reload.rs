@@ -9,15 +9,17 @@ use holdfast_proto::control::{AgentReport, UnitsConfig};
 use holdfast_replicator::runtime::clock::unix_ms;
 use tokio::sync::watch;
 
+/// The daemon's last request to reload the units, and the agent's last answer.
 #[derive(Default)]
 pub(crate) struct Reload {
+    /// Each new value asks the agent to reload its units. It is 0 until the first request.
     revision: watch::Sender<u64>,
     /// The units that the agent reported last. They are kept while the agent restarts.
     units: watch::Sender<Option<UnitsConfig>>,
 }
 
 impl Reload {
-    /// The value of `LeaseFacts.config_revision`.
+    /// Returns the revision of the last request, which the agent receives as `LeaseFacts.config_revision`.
     pub(crate) fn revision(&self) -> u64 {
         *self.revision.borrow()
     }
@@ -26,6 +28,7 @@ impl Reload {
         self.revision.subscribe()
     }
 
+    /// Remembers the units that the agent uses according to this report.
     pub(crate) fn hear(&self, report: &AgentReport) {
         self.units.send_replace(report.units_config.clone());
     }
@@ -41,13 +44,17 @@ impl super::AgentLink {
         self.reload.revision()
     }
 
-    /// The units that vip-agent uses. `None` if no agent has reported them, in which case `config.units` applies.
+    /// Returns the units that vip-agent uses, or `None` if no agent has reported them, in which case `config.units`
+    /// applies.
     pub(crate) fn units_config(&self) -> Option<UnitsConfig> {
         self.reload.units.borrow().clone()
     }
 
-    /// Returns the settings in effect that must be equal on all nodes.
+    /// Returns the settings in effect that must be equal on all nodes, by their name. Status compares them with those
+    /// of the peers.
     pub(crate) fn settings(&self) -> HashMap<String, String> {
+        // Begin with the configuration that the daemon runs with. Then replace the settings that a reload can change
+        // with their current values.
         let mut settings = summary::settings(&holdfast_config::Config {
             classes: self.local.live.now().config.classes.clone(),
             ..holdfast_config::Config::clone(&self.local.running())

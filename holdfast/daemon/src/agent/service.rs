@@ -1,4 +1,8 @@
-//! The `Agent` service, which streams the state of the lease to vip-agent and receives the agent's reports.
+//! The gRPC service `Agent`, to which vip-agent connects on the daemon's Unix socket.
+//!
+//! Each connection has two tasks. One streams `LeaseFacts` to the agent: the node's role, its lease and the operator's
+//! orders. The agent holds the VIP and runs the PBX only as far as these allow. The other task receives the agent's
+//! reports.
 
 use super::AgentLink;
 use crate::backup::RestoreGuard;
@@ -26,6 +30,8 @@ impl Agent for AgentService {
     async fn follow(&self, request: Request<Streaming<AgentReport>>) -> Result<Response<Self::FollowStream>, Status> {
         let (facts, stream) = mpsc::channel(8);
         tracing::info!("vip-agent is connected");
+        // Nothing is sent on this channel. The receiving task drops its end when it stops, which stops the sending
+        // task.
         let (here, gone) = oneshot::channel();
         tokio::spawn(receive(
             Connection {
@@ -61,11 +67,14 @@ async fn next_report(reports: &mut Streaming<AgentReport>) -> Option<AgentReport
     None
 }
 
+/// Processes the agent's reports until it disconnects or falls silent.
 async fn receive(connection: Connection, mut reports: Streaming<AgentReport>) {
     let link = &*connection.link;
     // An agent that hangs is treated as disconnected. If it resumes, it finds the connection closed and reconnects.
     while let Some(report) = next_report(&mut reports).await {
         link.reload.hear(&report);
+        // A report carries records that the agent wants the cluster to remember. A standby's agent may write only the
+        // record about its own node.
         let is_active = link.local.view().role.accepts();
         for (key, value) in register::records(&report, &link.local.node().name, is_active) {
             link.register.set_record(&key, value);
@@ -78,6 +87,7 @@ async fn receive(connection: Connection, mut reports: Streaming<AgentReport>) {
 /// Withdraws the agent's report when the connection ends, even by a panic.
 struct Connection {
     link: Arc<AgentLink>,
+    /// Dropping this ends the task that sends to the agent.
     _here: oneshot::Sender<()>,
 }
 
@@ -97,6 +107,7 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
     let mut restore = RestoreGuard::default();
     let (mut sampled_ms, mut scans, mut is_scanned) = (boottime_ms(), traffic::scans(), false);
     loop {
+        // Measure the rate of file accesses over at least a second.
         if let elapsed_ms @ 1000.. = boottime_ms() - sampled_ms {
             let before = std::mem::replace(&mut scans, traffic::scans());
             is_scanned = (scans - before) * 1000 / elapsed_ms >= SCANS_PER_S_MIN;
@@ -112,11 +123,13 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
         let lacks_lease = latest.role != Role::None && latest.lease_until_ms == 0;
         if told.as_ref() != Some(&now) || lacks_lease {
             told = Some(now.clone());
+            // The agent may have stopped reading, so the end of the connection must interrupt the send.
             tokio::select! {
                 sent = facts.send(Ok(now)) => if sent.is_err() { return },
                 _ = &mut gone => return,
             }
         }
+        // Wait until one of the inputs of the facts may have changed.
         tokio::select! {
             changed = view.changed() => if !changed { return },
             Ok(()) = orders.changed() => {}
@@ -127,6 +140,7 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
     }
 }
 
+/// Builds the facts for the agent from the replicator's view, the peers' status and the register.
 fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> LeaseFacts {
     // The register holds the operator's orders, such as `holdfast pbx stop`. A newly active node confirms them by
     // reading its peers' copies, and starts no unit before that. Read the confirmation first and the orders afterwards,
@@ -153,11 +167,14 @@ fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> Lea
         ..view.lease_facts()
     };
     let orders = link.register.current();
+    // A restore raises one of these revisions after it has set its marker in the file system. `RestoreGuard` uses their
+    // sum to avoid reading the marker at every renewal of the lease.
     let revision = register::stop_revision(&orders, &facts.node) + Key::Reserved.revision(&orders);
     restore.refresh(&link.local, &facts, revision);
     register::with_intent(facts, &orders, restore.is_unfinished)
 }
 
+/// Returns what the agents of the answering peers report about the gateways and targets that they reach.
 fn peer_reach(link: &AgentLink) -> Vec<control::ReachReport> {
     let state = link.peers.state();
     let answering = state.peers.iter().filter(|(name, _)| !state.silent.contains_key(*name));

@@ -1,4 +1,7 @@
-//! Gives the legal holds and retention times to a backup, and takes them from a restore.
+//! Exports the recordings' legal holds and retention times to a backup, and imports them during a restore.
+//!
+//! A legal hold keeps a recording from being deleted. Without this list, a restored cluster could delete a recording
+//! that is under a hold. `holdfast_recordings::carried` has the rules.
 
 use anyhow::Result;
 use holdfast_fuse_mount::recordings::session::Session;
@@ -35,20 +38,24 @@ impl Holds for RetentionService {
     }
 }
 
+/// Stores one part of a backup's list. After the last part, it applies the whole list.
 async fn import(session: &Session, request: ImportRequest) -> Result<Imported> {
     let (part, mut answer) = (request.part.unwrap_or_default(), Imported::default());
     carried::import(session, &part)?;
     if !request.is_last {
         return Ok(answer);
     }
+    // The backup's list may be incomplete. The archive's index has the holds too, so wait until it has been read.
     if part.may_lack_holds {
-        // An index that has not been read by then supplies nothing.
+        // After a timeout, the index counts as having no holds.
         let _ = tokio::time::timeout(REINDEX_WITHIN, await_index(session, false)).await;
         answer.expiry_waits = !carried::has_archive_from(session, request.backup_unix_ms)?;
     }
+    // Holds may be missing, so nothing may expire until the operator confirms the retention again.
     if answer.expiry_waits {
         policy::note_lost_holds(session)?;
     }
+    // The lock keeps a purge from removing a recording while the list is applied.
     let _shared = session.work().catalog.read().await;
     carried::apply_to_catalog(session)?;
     session.sync()?;

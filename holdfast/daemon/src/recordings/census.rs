@@ -23,7 +23,8 @@ pub(super) async fn run(session: &Session) {
     loop {
         let (began, settings) = (session.boottime(), session.settings().archive);
         let mut factor = PAUSE_FACTOR_WHILE_EMPTY;
-        // An error is ignored here, because `run_upkeep` reports a store that cannot be read.
+        // An error is ignored here, because `run_upkeep` reports a store that cannot be read. A count is discarded if
+        // the archive's settings have changed meanwhile.
         if let Ok(census) = count(session)
             && session.settings().archive == settings
         {
@@ -36,6 +37,7 @@ pub(super) async fn run(session: &Session) {
     }
 }
 
+/// Counts the local recordings, and the intact copies in the configured archive.
 fn count(session: &Session) -> Result<ArchiveCensus> {
     let mut census = ArchiveCensus {
         counted_unix_ms: session.unix_ms(),

@@ -1,4 +1,7 @@
-//! Keeps the confirmed `DeletionRules` in the register. Only the active node writes them.
+//! Keeps an edit of the configuration file from deleting more recordings until the operator has confirmed it.
+//!
+//! The confirmed `DeletionRules` are stored in the register, the key-value store that the nodes share outside the log.
+//! Only the active node writes them.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,14 +15,16 @@ use crate::live::Live;
 use crate::orders::Register;
 use crate::sync::lock;
 
-/// The daemon looks at its file once a second, so a confirmation may arrive before the rules that it confirms.
+/// The daemon checks its configuration file once a second, so a confirmation may arrive before the rules that it
+/// confirms. `confirm` looks for them this many times.
 const RELOAD_ATTEMPTS: u32 = 50;
 const RELOAD_PAUSE: Duration = Duration::from_millis(100);
 
+/// Combines the deletion rules in the configuration file with the confirmed ones.
 pub(crate) struct Confirmed {
     live: Arc<Live>,
     register: Arc<Register>,
-    /// This is held from reading the rules until they are written.
+    /// This lock keeps `follow_file` from overwriting a confirmation that arrives between its read and its write.
     writing: Mutex<()>,
 }
 
@@ -36,24 +41,26 @@ impl Confirmed {
         DeletionRules::of(&self.live.now().config.recordings)
     }
 
-    /// A new or upgraded cluster has no record, and the rules in its file are in force.
+    /// Returns the confirmed rules. A new or upgraded cluster has none in the register, so the rules in its file count.
     fn rules(&self) -> DeletionRules {
         let stored = self.register.value(Key::DeletionRules).unwrap_or_default();
         DeletionRules::parse(&stored).unwrap_or_else(|| self.in_file())
     }
 
-    /// Returns the settings that are in effect.
+    /// Returns the file's settings, restricted so that they delete no more than the confirmed rules.
     pub(crate) fn settings(&self) -> Settings {
         self.rules().restrict(self.live.now().config.recordings.clone())
     }
 
-    /// Names the keys of the file that wait for a confirmation.
+    /// Returns the names of the settings in the file that wait for a confirmation, if there are any.
     pub(super) fn waiting_keys(&self) -> Option<String> {
         self.rules().exceeded_by(&self.in_file())
     }
 
-    /// Records the rules that are in force. Once the file has deleted less, going back needs a confirmation again.
-    /// An edit that waits for its confirmation can still be undone.
+    /// Stores the file's rules as confirmed if they delete no more than the confirmed ones. Going back to rules that
+    /// delete more then needs a new confirmation.
+    ///
+    /// Rules that delete more are not stored, so an edit that waits for its confirmation can still be undone.
     pub(super) fn follow_file(&self) {
         let _writing = lock(&self.writing);
         let wanted = self.in_file();
@@ -62,6 +69,8 @@ impl Confirmed {
         }
     }
 
+    /// Stores the rules that the operator was shown and has confirmed. It fails unless this node's file has the same
+    /// rules.
     pub(super) async fn confirm(&self, text: &str) -> Result<()> {
         let shown = DeletionRules::parse(text).context("the rules are those of another release")?;
         for _ in 0..RELOAD_ATTEMPTS {

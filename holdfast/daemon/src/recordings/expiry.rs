@@ -1,5 +1,8 @@
-//! Purges, in batches, the recordings that are older than `archive.keep_for`. Before each removal, `policy` is asked
-//! again whether it is allowed.
+//! Purges, in batches, the recordings that are older than `archive.keep_for`.
+//!
+//! `holdfast_recordings::policy` decides whether recordings may expire, and is asked again before each removal. The
+//! *catalog* is the cluster's list of archived copies. A *round* is one pass over the catalog. A recording is *stuck*
+//! if it has expired but cannot be deleted.
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;
@@ -25,13 +28,17 @@ use crate::peers::Peers;
 const TICK: Duration = Duration::from_secs(1);
 /// The longest interval between two rounds. Rounds are rare because each round and each batch reads the whole catalog.
 const ROUND_EVERY_MS_MAX: u64 = 3_600_000;
+/// The longest interval after a round that has failed.
 const RETRY_MS_MAX: u64 = 300_000;
 const BATCH: usize = 5000;
+/// Expiry pauses while a peer's wall clock differs from this node's by more than this.
 const CLOCKS_APART_MS: u64 = 60_000;
-/// This record exists once all nodes have been seen with a release that knows legal holds.
+/// The key of a record in the replicated metadata. The record exists once all nodes have been seen with a release that
+/// knows legal holds.
 const HOLDS_KNOWN: Bytes = Bytes::from_static(b"mrec/holds-known");
 
-/// The state of the rest of the daemon and the cluster that retention depends on.
+/// The parts of the daemon that expiry and legal holds consult: the configuration, the peers' status, whether a restore
+/// is running, and the confirmed deletion rules.
 #[derive(Clone)]
 pub(crate) struct Surroundings {
     pub(crate) live: Arc<Live>,
@@ -41,6 +48,7 @@ pub(crate) struct Surroundings {
 }
 
 impl Surroundings {
+    /// Fails if the wall clock of an answering peer differs too much from this node's.
     pub(super) fn ensure_clocks_agree(&self) -> Result<()> {
         let state = self.peers.state();
         for (peer, heard) in state.peers.iter().filter(|(peer, _)| !state.silent.contains_key(*peer)) {
@@ -61,6 +69,7 @@ impl Surroundings {
             .iter()
             .filter(|peer| !self.live.now().is_removed(peer))
         {
+            // The status of a node that is being resynced has no orders, and does not tell what its release knows.
             let status = self.peers.heard(peer).filter(|it| it.orders.is_some());
             ensure!(
                 status.map_or(is_recorded, |it| it.knows_legal_holds),
@@ -74,6 +83,7 @@ impl Surroundings {
     }
 }
 
+/// Returns the expiry policy that the settings ask for, if any.
 pub(super) fn wanted(session: &Session) -> Result<Option<ExpiryPolicy>> {
     Ok(session
         .settings()
@@ -81,8 +91,9 @@ pub(super) fn wanted(session: &Session) -> Result<Option<ExpiryPolicy>> {
         .map_or(Ok(None), |it| policy::wanted(session, &it))?)
 }
 
-/// Returns a line for each kind of reason, with one example.
+/// Explains why these recordings cannot be deleted. Returns a line for each kind of reason, with one example.
 pub(super) fn describe(stuck: &[Stuck]) -> Vec<String> {
+    // Each group has its first recording and the number of further ones.
     let mut groups = Vec::<(&Stuck, u64)>::new();
     for it in stuck {
         match groups
@@ -100,14 +111,16 @@ pub(super) fn describe(stuck: &[Stuck]) -> Vec<String> {
     groups.into_iter().map(|it| words::abridge(&line(it))).collect()
 }
 
+/// The state of the expiry during one period as the active node.
 struct Expirer<'a> {
     session: &'a Session,
     surroundings: &'a Surroundings,
     timekeeper: Timekeeper,
-    /// The expired recordings that the last round has left.
+    /// The paths of the expired recordings that the last round could not delete.
     stuck: BTreeSet<Bytes>,
 }
 
+/// Runs rounds of expiry until the future is dropped, and keeps the last failure for status.
 pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
     let (mut expirer, mut due_ms) = (
         Expirer {
@@ -133,8 +146,10 @@ pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
             let _ = surroundings.ensure_holds_are_known(session);
         }
         match expirer.permit() {
+            // A round runs when it is due, and at once if the policy deletes more than that of the last round.
             Ok(Some((policy, until))) if session.boottime_ms() >= due_ms || !policy::covers(&last, &policy) => {
                 last.clone_from(&policy);
+                // This is the first round since the start or a pause, so the reason for that pause is over.
                 if due_ms == 0 {
                     report(None);
                 }
@@ -148,6 +163,7 @@ pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
                 report(failure.filter(|_| session.is_serving()));
             }
             Ok(Some(_)) => {}
+            // Expiry is off or paused. A round runs as soon as it is allowed again.
             paused => {
                 due_ms = 0;
                 report(paused.err());
@@ -157,8 +173,8 @@ pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
 }
 
 impl Expirer<'_> {
-    /// Returns the policy, and the time up to which uploads have expired. An error means that expiry is paused for a
-    /// reason that must be reported.
+    /// Returns the policy, and the time up to which uploads have expired. `None` means that expiry is off, or paused
+    /// for a reason that needs no report. An error means that it is paused for a reason that must be reported.
     fn permit(&mut self) -> Result<Option<(ExpiryPolicy, u64)>> {
         let (session, wanted) = (self.session, wanted(self.session)?);
         match self
@@ -187,17 +203,20 @@ impl Expirer<'_> {
         }
     }
 
-    /// Fails if an expired recording stays.
+    /// Purges all recordings that were first uploaded up to the time `until`. Fails if an expired recording stays.
     async fn round(&mut self, policy: &ExpiryPolicy, until: u64) -> Result<()> {
         let (session, work) = (self.session, self.session.work());
         let (deadline, mut survey) = (Deadline::new(policy, until), Survey::default());
         loop {
+            // A purge must know all archived copies, so no reindex may run until this batch has been removed.
             let (_no_reindex, shared) = (work.indexing.read().await, work.catalog.read().await);
             let plan = survey.next_plan(session, &deadline, BATCH)?;
+            // A copy whose upload time cannot be right begins its retention period now.
             for mut listed in survey.misdated.drain(..) {
                 let failure = policy::redate(session, &mut listed).err();
                 survey.stuck.extend(failure.map(|why| Stuck { path: listed.path, why }));
             }
+            // Each removal takes the catalog's lock exclusively.
             drop(shared);
             let Some(purge) = plan else { break };
             if !self.remove(policy, purge, &mut survey.stuck).await? {
@@ -205,6 +224,8 @@ impl Expirer<'_> {
             }
         }
         deletions::forget_old(session)?;
+        // Some obstacles are usually brief, such as an open file. Report those only if the last round could not delete
+        // the recording either.
         let stuck_before = std::mem::replace(&mut self.stuck, survey.stuck.iter().map(|it| it.path.clone()).collect());
         let may_pass = |it: &Stuck| matches!(it.why, Error::Changed | Error::Held | Error::Open | Error::NotArchived);
         survey
@@ -221,6 +242,7 @@ impl Expirer<'_> {
         let (archives, mut count) = (super::purge::archives(session, &purge).await?, 0_u64);
         let is_complete = loop {
             let _exclusive = work.catalog.write().await;
+            // A batch can take long. Ask again for each recording, because the settings or the clocks may have changed.
             if !self.permit()?.is_some_and(|(now, _)| policy::covers(&now, policy)) {
                 break false;
             }

@@ -1,6 +1,8 @@
-//! Starts the work on recordings when this node becomes active, and ends it with the role.
+//! Starts the work on call recordings when this node becomes active, and ends it with the role.
 //!
-//! The crate `holdfast-recordings` decides what is uploaded and deleted, and the mount's `Session` accesses the files.
+//! That work uploads recordings to the archive, deletes expired ones and answers `holdfast recordings`. The crate
+//! `holdfast-recordings` decides what is uploaded and deleted. A `Session` of the mount gives access to the files for
+//! one period as the active node.
 
 mod carried;
 mod census;
@@ -40,6 +42,7 @@ use threads::{OnPanic, Threads};
 
 const TICK: Duration = Duration::from_millis(500);
 
+/// The session of one period as the active node, and the threads that work on it.
 struct Running {
     epoch: RoleEpoch,
     session: Arc<Session>,
@@ -97,6 +100,8 @@ impl Sessions {
     ) {
         let term = match view.role {
             Role::Active { term } => term,
+            // The node may become active again with the same mount, so the session stays. Its background work pauses
+            // while `Session::is_serving` is false.
             Role::Suspended { .. } | Role::HandOver { .. } => return,
             Role::Promoting { .. } | Role::Lost { .. } | Role::None => return self.end(),
         };
@@ -106,6 +111,7 @@ impl Sessions {
         {
             return;
         }
+        // A session that is still running belongs to an earlier period.
         self.end();
         let Some(files) = files() else { return };
         self.surroundings.confirmed.follow_file();
@@ -138,6 +144,7 @@ impl Sessions {
         *lock(&self.running) = Some(running);
     }
 
+    /// Returns the state of the recordings and the archive for status, or `None` if this node has no session.
     pub(crate) fn status(&self) -> Option<RecordingsStatus> {
         let session = self.current()?;
         let report = lock(&session.work().report).clone();
@@ -175,6 +182,7 @@ async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic) {
     let mut last_error = String::new();
     loop {
         upkeep.follow_settings(|archive| {
+            // Dropping the previous group cancels the threads that work with the old settings.
             archiving = Threads::new(on_panic);
             if let Some(archive) = archive {
                 let (session, counted) = (Arc::clone(session), Arc::clone(session));
@@ -182,6 +190,7 @@ async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic) {
                 archiving.keep_running("archive", async move || archiver::run(&*session, archive.clone()).await);
             }
         });
+        // An error is logged only if the node still serves after it, and only if it differs from the last one.
         if session.is_serving()
             && let Err(error) = upkeep.tick()
             && session.is_serving()

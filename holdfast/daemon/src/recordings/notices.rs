@@ -1,4 +1,5 @@
-//! Builds the status notices about recordings from a `Facts` value, without I/O.
+//! Builds the notices about recordings and their archive, without I/O. A notice is a node's report of a problem, which
+//! status shows.
 
 use bytes::Bytes;
 use holdfast_config::recordings::Archive;
@@ -15,12 +16,16 @@ const OUTAGE_MS: u64 = 6000;
 /// A failure to keep a recording's previous version is reported for this long, or until `holdfast clear`.
 const NOT_KEPT_MS: u64 = 24 * 3_600_000;
 
+/// A copy of the session's state from which the notices are built.
 pub(super) struct Facts {
     now_unix_ms: u64,
     archive: Option<Archive>,
     report: Report,
+    /// The number of recordings that wait for their upload.
     waiting_files: u64,
+    /// The settings whose edit would delete more recordings and waits for a confirmation.
     unconfirmed_keys: Option<String>,
+    /// Why uploads fail, with the wall time of the failure.
     upload_failure: Option<(String, u64)>,
     /// The number of copies that are missing from the archive, and the path of the first.
     missing: Option<(u64, Bytes)>,
@@ -49,11 +54,13 @@ impl Facts {
     }
 }
 
+/// Returns a sentence about the files that are not deleted because their directory also holds other files of the PBX.
 pub(super) fn protected(files: u64, archive: &Archive) -> String {
     let (files, mixed) = (words::count(files, "file"), archive.mixed_directories().join(", "));
     format!("archive.delete_after_s does not delete {files} in {mixed}, where the PBX also keeps prompts and logos")
 }
 
+/// Returns the notices. `is_cleared` tells whether `holdfast clear` has acknowledged an event at the given wall time.
 pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Notice> {
     let report = facts.report;
     let mut notices = Vec::new();
@@ -65,6 +72,7 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
     };
     let outage = report.outage.filter(|(_, since)| facts.now_unix_ms > since + OUTAGE_MS);
     let unchecked = report.audit_failure.filter(|(_, at)| !is_cleared(*at));
+    // A failure of the archive explains a backlog, so only one of the two is reported.
     if let Some((why, since)) = outage.or(facts.upload_failure).or(report.expiry_failure).or(unchecked) {
         raise(Kind::ArchiveFailing, format!("archiving fails: {why}"), since);
     } else if report.backlog_age_ms > BACKLOG_AGE_MS_MAX {

@@ -22,6 +22,7 @@ const WITHIN: Duration = Duration::from_secs(4);
 
 /// Checks the archive settings, and adds notes or a refusal to `prepared`. This function blocks.
 pub(crate) fn preview(sessions: &Sessions, settings: &Settings, force: bool, prepared: &mut Prepared) {
+    // The check works on a copy of `prepared` and on a thread of its own, so a panic in it only adds a warning.
     let (session, settings, mut checked) = (sessions.current(), settings.clone(), prepared.clone());
     let (threads, (done, outcome)) = (Threads::new(&sessions.on_panic), std::sync::mpsc::channel());
     threads.run_once("archive-check", async move || {
@@ -36,12 +37,14 @@ pub(crate) fn preview(sessions: &Sessions, settings: &Settings, force: bool, pre
     }
 }
 
+/// Probes the archive, and counts the affected recordings if this node is active and so has a session.
 async fn check(session: Option<&Session>, settings: &Settings, force: bool, prepared: &mut Prepared) {
     match store::probe(settings, WITHIN).await {
         Err(Error::Rejected(why)) if why.wrong_setting().is_some() && !force => {
             prepared.refusal = format!("the archive cannot be used: {why}; --force applies the settings anyway");
         }
         Err(error) => prepared.notes.push(format!("Warning: the archive cannot be used now: {error}.")),
+        // The marker is the file that holds an archive's id. An archive without one has not been used yet.
         Ok(None) if is_on_system_disk(&settings.location) => prepared.notes.push(
             "Warning: the archive's directory has no marker and is on the root file system. Check that the share is mounted.".into(),
         ),
@@ -63,6 +66,7 @@ async fn check(session: Option<&Session>, settings: &Settings, force: bool, prep
     }
 }
 
+/// Returns true if the archive is a directory on the root file system.
 fn is_on_system_disk(location: &Location) -> bool {
     let device = |path: &std::path::Path| path.metadata().ok().map(|found| found.dev());
     matches!(location, Location::Directory(path) if device(path) == device("/".as_ref()))

@@ -21,6 +21,7 @@ use super::tally::Tally;
 /// recordings that the cluster does not list yet.
 pub(super) const REINDEX_WITHIN: Duration = Duration::from_secs(20);
 
+/// Runs `holdfast recordings purge`, and sends an item for each file, version or copy that it removes or refuses.
 pub(super) async fn purge(
     session: &Session,
     request: &PurgeRequest,
@@ -28,6 +29,8 @@ pub(super) async fn purge(
     tally: &Tally,
 ) -> Result<()> {
     let work = session.work();
+    // The purge must know all archived copies. Wait until the archive's index has been read, and keep a reindex from
+    // running until the purge has ended.
     let _no_reindex = match request.dry_run {
         true => None,
         false => Some(timeout(REINDEX_WITHIN, await_index(session, request.forget_unreachable)).await.ok().context(
@@ -41,6 +44,7 @@ pub(super) async fn purge(
         let _shared = work.catalog.read().await;
         Purge::select(session, &request.paths, choice)?
     };
+    // Check the whole selection before the first removal, so that a refusal leaves everything in place.
     let mut archives = archives(session, &purge).await.context("nothing was removed")?;
     let refusals = purge
         .check(session, &Vec::from_iter(&archives), request.forget_unreachable)
@@ -62,6 +66,8 @@ pub(super) async fn purge(
         // opened, the purge fails only for such a file.
         archives.extend(session.attach(false).await);
     }
+    // Remove one recording at a time. The catalog, which lists the archived copies, is locked only for that step, so
+    // other work goes on and an interrupted command stops between two recordings.
     loop {
         let exclusive = work.catalog.write().await;
         if sender.is_closed() {
@@ -70,6 +76,7 @@ pub(super) async fn purge(
         let Some(outcomes) = purge.remove_next(session, &Vec::from_iter(&archives)).await? else {
             return Ok(());
         };
+        // Release the lock before sending, because a slow client can block the channel.
         drop(exclusive);
         let items = Vec::from_iter(outcomes.into_iter().map(describe));
         let failure = items.last().map_or("", |item| &item.failure);
@@ -95,6 +102,7 @@ pub(super) async fn await_index(session: &Session, may_be_unread: bool) -> Resul
 
 /// Opens the archives that hold the selected copies: the configured one, and each earlier one that can be reached.
 pub(super) async fn archives(session: &Session, purge: &Purge) -> Result<Vec<Archive>> {
+    // One copy from each archive is enough to find that archive.
     let samples = BTreeMap::from_iter(purge.copies().map(|it| ((&it.copy.archive, &it.copy.url), &it.copy)));
     let mut archives = Vec::new();
     if !samples.is_empty() && session.settings().archive.is_some() {
@@ -114,6 +122,7 @@ pub(super) async fn archives(session: &Session, purge: &Purge) -> Result<Vec<Arc
     Ok(archives)
 }
 
+/// Converts the outcome for one file, version or copy into the item that the command prints.
 fn describe(outcome: Outcome) -> Item {
     let local = |path, state: State| Item {
         path,

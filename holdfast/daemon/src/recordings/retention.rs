@@ -1,4 +1,7 @@
 //! Answers `holdfast recordings hold`, `release` and `retention`, and tells a restore what has been purged.
+//!
+//! A legal hold keeps a recording from expiring or being purged. The *catalog* is the cluster's list of archived
+//! copies. A *reindex* reads the archive's own index, and adds the copies that the catalog lacks.
 
 use std::time::Duration;
 
@@ -29,14 +32,16 @@ const REASON_BYTES_MAX: usize = 500;
 /// must be recent.
 const ANSWER_WITHIN_MS: u64 = 3_600_000;
 const DELETIONS_PER_PIECE: usize = 1000;
-/// Each batch reads the whole catalog, so a review takes larger ones than the expiry.
+/// Each batch reads the whole catalog, so a review uses larger batches than the expiry does.
 const REVIEW_BATCH: usize = 100_000;
 const NOT_INDEXED: &str =
     "the archive's index has not been read yet; run the command again later, or see `holdfast status`";
 
+/// Implements the gRPC services `Retention` and `Holds`, which peers may call too.
 pub(crate) struct RetentionService(pub(crate) RecordingsService);
 
 impl RetentionService {
+    /// Checks that the caller is a local program or a current peer, and returns what the handlers need.
     pub(super) fn admit<T>(&self, request: &Request<T>) -> Result<Surroundings, Status> {
         let surroundings = &self.0.0.surroundings;
         crate::peers::admit(&surroundings.live, request).map(|()| surroundings.clone())
@@ -61,6 +66,7 @@ impl Retention for RetentionService {
 
     async fn review(&self, request: Request<ReviewRequest>) -> Result<Response<Answers<Reviewed>>, Status> {
         let surroundings = self.admit(&request)?;
+        // The same call also confirms an edit of the rules that delete local recordings, which needs no review.
         if !request.get_ref().confirmed_rules.is_empty() {
             let rules = request.into_inner().confirmed_rules;
             return self.0.answer(move |_, sender| async move {
@@ -100,6 +106,7 @@ impl Retention for RetentionService {
     }
 }
 
+/// Sets or releases the legal hold on the recordings at the request's paths, and sends an item for each.
 async fn hold(
     session: &Session,
     surroundings: &Surroundings,
@@ -112,6 +119,8 @@ async fn hold(
         (1..=REASON_BYTES_MAX).contains(&reason.len()),
         "--reason: expected 1 to {REASON_BYTES_MAX} bytes of text"
     );
+    // Check all preconditions before the first change. A node with an older release would ignore a hold once it becomes
+    // active.
     surroundings.ensure_holds_are_known(session)?;
     let hold = (!request.release).then(|| LegalHold {
         reason,
@@ -125,6 +134,7 @@ async fn hold(
         .await
         .ok()
         .context(NOT_INDEXED)??;
+    // A hold is stored with the archived copy, so wait a moment for selected files that are not uploaded yet.
     let until = session.boottime() + UPLOAD_WITHIN;
     let mut selected = loop {
         let shared = session.work().catalog.read().await;
@@ -150,15 +160,18 @@ async fn hold(
         )
         .await
     };
+    // A restore may have imported holds whose recordings were not restored. Those are released too.
     let released = if request.release {
         carried::release(session, &request.paths)?
     } else {
         Vec::new()
     };
+    // A path without recordings is an error, unless such an imported hold was just released there.
     for path in request.paths.iter().filter(|path| !selected.has_any_within(path)) {
         let was_held = released.iter().any(|it| is_within(it, path));
         report(path.clone(), was_held.then_some(true).ok_or(Error::NoSuchRecording)).await?;
     }
+    // Change one recording at a time. Nothing else may change the catalog or the archive during that step.
     loop {
         let exclusive = session.work().catalog.write().await;
         let Some((path, outcome)) = selected.hold_next(session, &archive, hold.as_ref()).await else {
@@ -169,7 +182,10 @@ async fn hold(
     }
 }
 
+/// Counts the recordings that the configured `archive.keep_for` would delete. If `shown` is set, the operator has
+/// confirmed that policy, and the confirmation is recorded.
 async fn review(session: &Session, surroundings: &Surroundings, shown: Option<ExpiryPolicy>) -> Result<Reviewed> {
+    // Wait until the archive's index has been read, because it may have copies and holds that the catalog lacks.
     let until = session.boottime() + REINDEX_WITHIN;
     let wanted = loop {
         match wanted(session)? {
@@ -179,6 +195,7 @@ async fn review(session: &Session, surroundings: &Surroundings, shown: Option<Ex
         }
         sleep(Duration::from_millis(200)).await;
     };
+    // Plan the expiry without running it. The survey counts the recordings as it goes.
     let deadline = Deadline::new(&wanted, wanted.unix_ms.saturating_sub(wanted.period_ms));
     let (shared, mut survey) = (session.work().catalog.read().await, Survey::default());
     while survey.next_plan(session, &deadline, REVIEW_BATCH)?.is_some() {}
@@ -193,6 +210,7 @@ async fn review(session: &Session, surroundings: &Surroundings, shown: Option<Ex
         may_lack_holds: policy::may_lack_holds(session)?,
         ..Reviewed::default()
     };
+    // Accept the confirmation only if it is recent, and the current policy deletes no more than the one that was shown.
     if let Some(shown) = shown {
         surroundings.ensure_clocks_agree()?;
         ensure!(

@@ -1,4 +1,8 @@
-//! Answers `holdfast recordings`. Each call runs on a thread of its own and streams its results.
+//! The gRPC service `Recordings`, which answers `holdfast recordings`. Each call runs on a thread of its own and
+//! streams its results.
+//!
+//! A recording may have a local file, *kept versions* with its earlier contents, and copies in the archive. The
+//! *catalog* is the cluster's list of those copies. A *seal* is the hash of a closed recording.
 
 use std::sync::Arc;
 
@@ -23,8 +27,10 @@ use super::{Sessions, purge};
 
 pub(crate) struct RecordingsService(pub(crate) Arc<Sessions>);
 
+/// The stream of messages with which a call answers.
 pub(super) type Answers<T> = BoxStream<'static, Result<T, Status>>;
 
+/// Sends one message to the client. It fails if the client has gone.
 pub(super) async fn send<T>(sender: &mpsc::Sender<T>, message: T) -> Result<()> {
     sender
         .send(message)
@@ -32,8 +38,10 @@ pub(super) async fn send<T>(sender: &mpsc::Sender<T>, message: T) -> Result<()> 
         .map_err(|_| anyhow!("the command was interrupted"))
 }
 
+/// Sends the items of a call, and notices a requested path that has none.
 struct Output {
     sender: mpsc::Sender<Item>,
+    /// The number of items that were sent for the current path.
     count: u64,
 }
 
@@ -98,6 +106,7 @@ impl RecordingsService {
             let _ = done.send(work(session, sender).await);
         });
         let is_active = move || watched.upgrade().is_some_and(|session| !session.has_ended());
+        // If `work` never returns, it has either panicked or was cancelled at the end of the session.
         let failure = stream::once(async move {
             let why = match outcome.await {
                 Ok(outcome) => format!("{:#}", outcome.err()?),
@@ -171,6 +180,7 @@ impl Recordings for RecordingsService {
         })
     }
 
+    /// Links files that were just restored from the archive to their archived copies again.
     async fn restored(&self, request: Request<FetchRequest>) -> Result<Response<Answers<Item>>, Status> {
         let request = request.into_inner();
         self.answer(move |session, _| async move {
@@ -186,6 +196,7 @@ impl Recordings for RecordingsService {
                 else {
                     continue;
                 };
+                // A copy is matched by its hash, so the file needs a seal first.
                 if file.seal.is_none() && !catalog::at(&*session, path)?.is_empty() {
                     session.seal(found.ino, &found.inode)?;
                 }
@@ -209,7 +220,9 @@ impl Recordings for RecordingsService {
     }
 }
 
+/// Sends an item for each local file, archived copy and kept version at or below `path`, in that order.
 async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut Output) -> Result<()> {
+    // Apply pending renames of directories first, so that the copies are listed under their current paths.
     session.follow_directories().await?;
     let (mut archive, mut births) = (None, Births::new());
     let mut walk = session.walk(path)?;
@@ -220,11 +233,13 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
         {
             verify(session, &mut archive, &listed, &mut item).await;
         }
+        // A kept version has the birth time of its recording, which finds it below even if the file was renamed.
         if file.place.path == path {
             births.insert(file.inode.btime, path.clone());
         }
         out.send(item).await?;
     }
+    // Take all copies of one path together, because `catalog::shown` chooses among them.
     let (configured, mut copies) = (session.configured_archive()?, catalog::within(session, path).peekable());
     while let Some(first) = copies.next() {
         let mut same_path = vec![first?];
@@ -250,7 +265,10 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
     Ok(())
 }
 
+/// Reads the archive's index, and adds the copies that the catalog lacks. `is_replaced` accepts a new archive at an
+/// address that has been used before.
 async fn reindex(session: &Session, is_replaced: bool, sender: &mpsc::Sender<Reindexed>, tally: &Tally) -> Result<()> {
+    // A purge must know all copies, so none may run meanwhile.
     let _alone = session.work().indexing.write().await;
     let archive = session.attach(is_replaced).await?;
     let (added, failures) = archive.read_index(session, &tokio::task::yield_now).await?;
@@ -261,6 +279,7 @@ async fn reindex(session: &Session, is_replaced: bool, sender: &mpsc::Sender<Rei
     send(sender, Reindexed { added, failures }).await
 }
 
+/// Repairs the recordings at or below `path`, or undoes their repair, and sends an item for each.
 async fn repair(
     session: &Session,
     request: &RepairRequest,
@@ -288,7 +307,9 @@ async fn repair(
     Ok(())
 }
 
+/// Streams the content of a kept version. The stream fails at its end if the content does not match the seal.
 async fn fetch_version(session: &Session, request: &FetchRequest, sender: &mpsc::Sender<Piece>) -> Result<()> {
+    // An error matches too, so that the search stops there and returns it.
     let is_wanted = |version: &Result<_>| {
         version
             .as_ref()
@@ -311,6 +332,8 @@ async fn fetch_version(session: &Session, request: &FetchRequest, sender: &mpsc:
     Ok(())
 }
 
+/// Streams the content of an archived copy from the first archive that has it. If none has, it returns the first
+/// failure.
 async fn fetch_copy(session: &Session, request: &FetchRequest, sender: &mpsc::Sender<Piece>) -> Result<()> {
     let mut failure = None;
     for listed in catalog::at(session, &request.path)?
@@ -335,6 +358,7 @@ async fn fetch_copy(session: &Session, request: &FetchRequest, sender: &mpsc::Se
     Err(failure.context("the archived copy has been purged, or [archive] is not configured")?)
 }
 
+/// Forwards a download to the client, and fails at its end if the content does not match the copy's hash.
 async fn send_copy(mut pieces: store::Pieces<'_>, listed: &Listed, sender: &mpsc::Sender<Piece>) -> Result<()> {
     let mut hasher = blake3::Hasher::new();
     while let Some(data) = pieces.next().await.transpose()? {

@@ -1,4 +1,4 @@
-//! The result of a command that changes recordings.
+//! Summarizes a command that changes recordings for the event history, such as "removed 3 recordings".
 
 use std::cell::{Cell, OnceCell};
 
@@ -9,8 +9,9 @@ use tonic::Request;
 
 /// Counts what a command changes, and gives the result to the event history when it is dropped.
 pub(super) struct Tally {
-    /// `None` for a command that changes nothing.
+    /// Where the result is reported. It is `None` for a command that changes nothing.
     outcome: Option<commands::Outcome>,
+    /// The beginning of the summary, such as "removed".
     verb: &'static str,
     pub(super) changed: Cell<u64>,
     failed: Cell<u64>,
@@ -40,6 +41,7 @@ impl Tally {
         }
     }
 
+    /// Records how the command has ended, reports the summary, and passes `result` on.
     pub(super) fn finish(mut self, result: Result<()>) -> Result<()> {
         self.stop = result.as_ref().err().map(|error| format!("{error:#}"));
         result

@@ -17,6 +17,7 @@ pub(crate) type OnPanic = Arc<dyn Fn(&'static str) + Send + Sync>;
 pub(super) struct Threads {
     on_panic: OnPanic,
     restart_after: Duration,
+    /// Nothing is sent on this channel. The threads stop when it closes.
     alive: watch::Sender<()>,
 }
 
