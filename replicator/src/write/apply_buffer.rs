@@ -6,11 +6,11 @@ use holdfast_storage::log::effects;
 use holdfast_storage::types::LogIndex;
 
 /// The longest delay. A recording is written five times a second, and only writes in the same batch are merged.
-const LONGEST_MS: u64 = 1000;
+const DELAY_MS_MAX: u64 = 1000;
 /// The batch is released after a pause of this length, because no more entries are expected.
 const QUIET_MS: u64 = 250;
 /// The largest batch. A new active node must apply it before it serves, and that must be quick.
-const BYTES: usize = 16 << 20;
+const BATCH_BYTES_MAX: usize = 16 << 20;
 /// A batch is also limited to this fraction of the log, which has to retain it.
 const SHARE_OF_LOG: u64 = 16;
 /// An entry of this size gains nothing from batching.
@@ -22,18 +22,18 @@ pub struct ApplyBuffer {
     bytes: usize,
     bytes_max: usize,
     /// When the oldest entry of the batch arrived.
-    since_ms: u64,
+    oldest_ms: u64,
     /// When the newest entry of the batch arrived.
     newest_ms: u64,
     /// True if the batch holds a large entry, a check of the replicas or the last missed entry.
     urgent: bool,
     /// The last entry that this node missed while it was away. It is cleared when that entry arrives.
-    missed: Option<LogIndex>,
+    last_missed: Option<LogIndex>,
 }
 
 /// Returns the size of the largest batch for a log of this size.
 pub(crate) fn batch_bytes(log_bytes: u64) -> usize {
-    usize::try_from(log_bytes / SHARE_OF_LOG).map_or(BYTES, |share| share.min(BYTES))
+    usize::try_from(log_bytes / SHARE_OF_LOG).map_or(BATCH_BYTES_MAX, |share| share.min(BATCH_BYTES_MAX))
 }
 
 impl ApplyBuffer {
@@ -42,22 +42,22 @@ impl ApplyBuffer {
             entries: Vec::new(),
             bytes: 0,
             bytes_max: batch_bytes(log_bytes),
-            since_ms: 0,
+            oldest_ms: 0,
             newest_ms: 0,
             urgent: false,
-            missed: None,
+            last_missed: None,
         }
     }
 
     /// Records that this node is catching up. The missed entries are applied as soon as the last of them arrives.
     pub fn missed_up_to(&mut self, index: LogIndex) {
-        self.missed = Some(index);
+        self.last_missed = Some(index);
     }
 
     /// Adds newly committed entries to the batch. `committed` may be empty.
     pub fn push(&mut self, committed: Vec<Committed>, now_ms: u64) {
         if self.entries.is_empty() {
-            self.since_ms = now_ms;
+            self.oldest_ms = now_ms;
         }
         if !committed.is_empty() {
             self.newest_ms = now_ms;
@@ -65,7 +65,7 @@ impl ApplyBuffer {
         for entry in &committed {
             self.bytes += entry.data.len();
             self.urgent |= entry.data.len() >= LARGE || effects::is_check(&entry.data);
-            self.urgent |= self.missed.take_if(|missed| *missed <= entry.index).is_some();
+            self.urgent |= self.last_missed.take_if(|missed| *missed <= entry.index).is_some();
         }
         if self.entries.is_empty() {
             self.entries = committed;
@@ -76,8 +76,8 @@ impl ApplyBuffer {
 
     /// Takes the batch if it is due. It is always due if `awaited` is true, which means that something waits for it.
     pub fn due(&mut self, now_ms: u64, awaited: bool) -> Option<Vec<Committed>> {
-        let now = awaited || self.urgent || self.bytes >= self.bytes_max || now_ms >= self.until_ms();
-        if self.entries.is_empty() || !now {
+        let is_due = awaited || self.urgent || self.bytes >= self.bytes_max || now_ms >= self.due_at_ms();
+        if self.entries.is_empty() || !is_due {
             return None;
         }
         (self.bytes, self.urgent) = (0, false);
@@ -86,12 +86,12 @@ impl ApplyBuffer {
 
     /// Returns the remaining delay, or `None` if the buffer is empty.
     pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
-        (!self.entries.is_empty()).then(|| self.until_ms().saturating_sub(now_ms))
+        (!self.entries.is_empty()).then(|| self.due_at_ms().saturating_sub(now_ms))
     }
 
     /// Returns the time at which the batch is due at the latest.
-    fn until_ms(&self) -> u64 {
-        (self.since_ms + LONGEST_MS).min(self.newest_ms + QUIET_MS)
+    fn due_at_ms(&self) -> u64 {
+        (self.oldest_ms + DELAY_MS_MAX).min(self.newest_ms + QUIET_MS)
     }
 }
 
@@ -132,55 +132,55 @@ mod tests {
 
     #[test]
     fn small_writes_are_batched_while_more_arrive_and_no_caller_waits() {
-        let mut unapplied = ApplyBuffer::new(u64::MAX);
-        assert_eq!(unapplied.left_ms(100), None);
-        unapplied.push(vec![write(1, 10)], 100);
-        unapplied.push(vec![write(2, 10), write(3, 10)], 200);
-        unapplied.push(Vec::new(), 300);
-        assert_eq!(unapplied.left_ms(300), Some(QUIET_MS - 100));
-        assert!(unapplied.due(199 + QUIET_MS, false).is_none());
-        assert_eq!(indexes(unapplied.due(200 + QUIET_MS, false)), [1, 2, 3]);
-        let times = (0..=LONGEST_MS).step_by(100);
+        let mut buffer = ApplyBuffer::new(u64::MAX);
+        assert_eq!(buffer.left_ms(100), None);
+        buffer.push(vec![write(1, 10)], 100);
+        buffer.push(vec![write(2, 10), write(3, 10)], 200);
+        buffer.push(Vec::new(), 300);
+        assert_eq!(buffer.left_ms(300), Some(QUIET_MS - 100));
+        assert!(buffer.due(199 + QUIET_MS, false).is_none());
+        assert_eq!(indexes(buffer.due(200 + QUIET_MS, false)), [1, 2, 3]);
+        let times = (0..=DELAY_MS_MAX).step_by(100);
         let due = times.map(|ms| {
-            unapplied.push(vec![write(4, 10)], 2000 + ms);
-            unapplied.due(2000 + ms, false).is_some()
+            buffer.push(vec![write(4, 10)], 2000 + ms);
+            buffer.due(2000 + ms, false).is_some()
         });
         assert_eq!(due.collect::<Vec<_>>(), [[false; 10].as_slice(), &[true]].concat());
-        unapplied.push(vec![write(5, 10)], 5000);
-        assert_eq!(indexes(unapplied.due(5000, true)), [5]);
-        assert!(unapplied.due(9999, true).is_none());
+        buffer.push(vec![write(5, 10)], 5000);
+        assert_eq!(indexes(buffer.due(5000, true)), [5]);
+        assert!(buffer.due(9999, true).is_none());
     }
 
     #[test]
     fn missed_entries_are_applied_when_the_last_one_arrives() {
-        let mut unapplied = ApplyBuffer::new(u64::MAX);
-        unapplied.missed_up_to(LogIndex(1));
-        unapplied.missed_up_to(LogIndex(3));
-        unapplied.push(vec![write(1, 10), write(2, 10)], 100);
-        assert!(unapplied.due(100, false).is_none());
-        unapplied.push(vec![write(3, 10), write(4, 10)], 100);
-        assert_eq!(indexes(unapplied.due(100, false)), [1, 2, 3, 4]);
-        unapplied.push(vec![write(5, 10)], 100);
-        assert!(unapplied.due(100, false).is_none(), "it has caught up");
+        let mut buffer = ApplyBuffer::new(u64::MAX);
+        buffer.missed_up_to(LogIndex(1));
+        buffer.missed_up_to(LogIndex(3));
+        buffer.push(vec![write(1, 10), write(2, 10)], 100);
+        assert!(buffer.due(100, false).is_none());
+        buffer.push(vec![write(3, 10), write(4, 10)], 100);
+        assert_eq!(indexes(buffer.due(100, false)), [1, 2, 3, 4]);
+        buffer.push(vec![write(5, 10)], 100);
+        assert!(buffer.due(100, false).is_none(), "it has caught up");
     }
 
     #[test]
     fn large_batches_and_checks_are_not_delayed() {
-        let mut unapplied = ApplyBuffer::new(16 * (1 << 20));
-        unapplied.push(vec![write(1, 10), write(2, LARGE)], 100);
-        assert_eq!(indexes(unapplied.due(100, false)), [1, 2]);
+        let mut buffer = ApplyBuffer::new(16 * (1 << 20));
+        buffer.push(vec![write(1, 10), write(2, LARGE)], 100);
+        assert_eq!(indexes(buffer.due(100, false)), [1, 2]);
         let due = (1..=40).find_map(|index| {
-            unapplied.push(vec![write(index, 32 << 10)], 100);
-            unapplied.due(100, false)
+            buffer.push(vec![write(index, 32 << 10)], 100);
+            buffer.due(100, false)
         });
         assert_eq!(due.map(|due| due.len()), Some(32), "a sixteenth of the log");
         let part = CheckPart::Meta {
             from: Bytes::new(),
             limit: 1,
         };
-        unapplied.push(vec![write(100, 10), entry(101, Effect::Check { id: 1, part })], 100);
-        assert_eq!(indexes(unapplied.due(100, false)), [100, 101]);
-        unapplied.push(vec![write(102, 10)], 100);
-        assert!(unapplied.due(100, false).is_none(), "the hurry was for those before");
+        buffer.push(vec![write(100, 10), entry(101, Effect::Check { id: 1, part })], 100);
+        assert_eq!(indexes(buffer.due(100, false)), [100, 101]);
+        buffer.push(vec![write(102, 10)], 100);
+        assert!(buffer.due(100, false).is_none(), "the hurry was for those before");
     }
 }

@@ -13,7 +13,7 @@ use holdfast_storage::plan::view::{Seen, View};
 use holdfast_storage::types::{Ino, LogIndex};
 
 /// The set-user-ID and set-group-ID bits, which a write by a user other than root clears.
-const SET_ID: u32 = 0o6000;
+const SET_ID_BITS: u32 = 0o6000;
 
 /// Returns the inode, or `None` if it is absent, not in memory or undecodable.
 fn inode_of(view: &impl View, ino: Ino) -> Option<Inode> {
@@ -67,7 +67,7 @@ impl CtimeChanges {
             _ if unchanged_inode(before, op, (effects, reply)).is_some() => return self.unreceived.is_none(),
             // A write changes the mode only if it clears a set-id bit.
             Op::Write { clear_setid: false, .. } => {}
-            Op::Write { ino, .. } if inode_of(before, *ino).is_some_and(|inode| inode.mode & SET_ID == 0) => {}
+            Op::Write { ino, .. } if inode_of(before, *ino).is_some_and(|inode| inode.mode & SET_ID_BITS == 0) => {}
             // Any other operation may have changed a mode or an owner.
             _ => self.unreceived = Some(index),
         }

@@ -24,7 +24,7 @@ const INTERVAL_MS: u64 = 25;
 /// The most that a stalled standby or disk can add to a caller's wait.
 const STALL_MS: u64 = 4;
 /// This many bytes gain nothing from further batching.
-const BYTES: usize = 128 << 10;
+const BATCH_BYTES: usize = 128 << 10;
 /// A standby stays the preferred one for at least this long, because just after a switch the previous one is still
 /// ahead.
 const KEEP_PREFERRED_MS: u64 = 100;
@@ -62,20 +62,20 @@ impl Waits {
 #[derive(Default)]
 struct Lane {
     /// The waits for the preferred standby to receive the entries that this lane holds back.
-    receipts: Waits,
+    receipt_waits: Waits,
     /// The waits for the commit of the entries for which this lane holds back a sync request.
-    commits: Waits,
+    commit_waits: Waits,
     /// The last index that the held sync request covers, or 0.
-    to_sync: u64,
+    sync_index: u64,
     appends: Vec<PeerMessage>,
     /// The total size of `appends`.
     bytes: usize,
     sync: Option<SyncNow>,
     /// The highest index that was ever pushed to this lane.
-    last: u64,
+    last_pushed: u64,
     /// The last index that was sent. The preferred standby gets more entries once it has received this one. It is 0
     /// after a sync request.
-    awaited: u64,
+    last_awaited: u64,
     /// When entries were last sent.
     sent_ms: u64,
 }
@@ -89,14 +89,14 @@ impl Lane {
     fn due_ms(&self, is_preferred: bool) -> u64 {
         let interval_ms = if is_preferred { STALL_MS } else { INTERVAL_MS };
         (self.sent_ms + interval_ms)
-            .min(self.receipts.overdue_ms())
-            .min(self.commits.overdue_ms())
+            .min(self.receipt_waits.overdue_ms())
+            .min(self.commit_waits.overdue_ms())
     }
 
     fn is_due(&self, now_ms: u64, is_preferred: bool, confirmed: Confirmed) -> bool {
-        let is_wanted = is_preferred && (self.sync.is_some() || confirmed.received >= self.awaited);
+        let is_wanted = is_preferred && (self.sync.is_some() || confirmed.received >= self.last_awaited);
         // A lane without appends holds only a sync request for entries that were already sent, which is not delayed.
-        is_wanted || self.appends.is_empty() || self.bytes >= BYTES || now_ms >= self.due_ms(is_preferred)
+        is_wanted || self.appends.is_empty() || self.bytes >= BATCH_BYTES || now_ms >= self.due_ms(is_preferred)
     }
 }
 
@@ -118,7 +118,7 @@ impl Fanout {
         match message {
             PeerMessage::SyncNow(sync) => {
                 let lane = self.lanes.entry(to).or_default();
-                (lane.sync, lane.to_sync) = (Some(sync), lane.last);
+                (lane.sync, lane.sync_index) = (Some(sync), lane.last_pushed);
             }
             PeerMessage::Raft(mut raft) if raft.message.msg_type == MessageType::MsgAppend => {
                 let lane = self.lanes.entry(to).or_default();
@@ -130,15 +130,17 @@ impl Fanout {
                 }
                 // Merge this append into the previous one if possible. A retransmission must stay separate, because the
                 // standby drops a message that starts before its commit index.
-                let is_new = raft.message.index >= lane.last;
-                lane.last = lane.last.max(raft.message.index + raft.message.entries.len() as u64);
-                if let Some(PeerMessage::Raft(before)) = lane.appends.last_mut()
+                let is_new = raft.message.index >= lane.last_pushed;
+                lane.last_pushed = lane
+                    .last_pushed
+                    .max(raft.message.index + raft.message.entries.len() as u64);
+                if let Some(PeerMessage::Raft(previous)) = lane.appends.last_mut()
                     && is_new
-                    && before.message.index >= lane.awaited
-                    && fingerprints::covers(&raft.message, &before.message)
-                    && join::extend(&mut before.message, &mut raft.message)
+                    && previous.message.index >= lane.last_awaited
+                    && fingerprints::covers(&raft.message, &previous.message)
+                    && join::extend(&mut previous.message, &mut raft.message)
                 {
-                    (before.last_index, before.message.context) = (raft.last_index, raft.message.context);
+                    (previous.last_index, previous.message.context) = (raft.last_index, raft.message.context);
                 } else {
                     lane.appends.push(PeerMessage::Raft(raft));
                 }
@@ -160,11 +162,11 @@ impl Fanout {
             return;
         }
         // Update the waits before deciding what is due. They make a lane due if the preferred standby or a disk stalls.
-        let preferred = self.choose(now_ms, &confirmed);
+        let preferred = self.choose_preferred(now_ms, &confirmed);
         let received = confirmed(preferred).received;
         for lane in self.lanes.values_mut().filter(|lane| !lane.is_empty()) {
-            lane.receipts.update(now_ms, lane.last, received);
-            lane.commits.update(now_ms, lane.to_sync, self.committed);
+            lane.receipt_waits.update(now_ms, lane.last_pushed, received);
+            lane.commit_waits.update(now_ms, lane.sync_index, self.committed);
         }
         // The preferred standby comes first, so that it does not wait while the other one's copy is encrypted.
         for is_preferred in [true, false] {
@@ -177,16 +179,16 @@ impl Fanout {
                     continue;
                 }
                 if !lane.appends.is_empty() {
-                    (lane.sent_ms, lane.awaited, lane.bytes) = (now_ms, lane.last, 0);
+                    (lane.sent_ms, lane.last_awaited, lane.bytes) = (now_ms, lane.last_pushed, 0);
                 }
-                lane.receipts.0.clear();
-                lane.commits.0.clear();
-                lane.to_sync = 0;
+                lane.receipt_waits.0.clear();
+                lane.commit_waits.0.clear();
+                lane.sync_index = 0;
                 // The entries go before the sync request, because it covers only what the standby has received by then.
                 lane.appends.drain(..).for_each(|append| send(*id, append));
                 if let Some(sync) = lane.sync.take() {
                     // The standby may answer only after its sync, and later entries must not wait for its disk.
-                    lane.awaited = 0;
+                    lane.last_awaited = 0;
                     send(*id, PeerMessage::SyncNow(sync));
                 }
             }
@@ -194,13 +196,14 @@ impl Fanout {
     }
 
     /// Returns the preferred standby, after switching to the other one if that is ahead. There must be a lane.
-    fn choose(&mut self, now_ms: u64, confirmed: impl Fn(NodeId) -> Confirmed) -> NodeId {
+    fn choose_preferred(&mut self, now_ms: u64, confirmed: impl Fn(NodeId) -> Confirmed) -> NodeId {
         let mut standbys = self.lanes.keys().copied();
         let (preferred, since_ms) = *self
             .preferred
             .get_or_insert_with(|| (standbys.next().expect("a lane has messages"), 0));
-        let own = confirmed(preferred);
-        let is_ahead = |other: Confirmed| other.received > own.received || other.durable > own.durable;
+        let of_preferred = confirmed(preferred);
+        let is_ahead =
+            |other: Confirmed| other.received > of_preferred.received || other.durable > of_preferred.durable;
         match standbys.find(|id| is_ahead(confirmed(*id))) {
             Some(other) if now_ms >= since_ms + KEEP_PREFERRED_MS => self.preferred.insert((other, now_ms)).0,
             _ => preferred,
@@ -288,7 +291,7 @@ mod tests {
         assert_eq!(leader.sent(1000), [(2, vec![1]), (3, vec![1])]);
         leader.sync();
         assert_eq!(leader.sent(1000), [(2, vec![]), (3, vec![])]);
-        leader.write(BYTES);
+        leader.write(BATCH_BYTES);
         assert_eq!(leader.sent(1000), [(2, vec![2]), (3, vec![2])]);
         assert_eq!(leader.fanout.left_ms(1000), None);
     }

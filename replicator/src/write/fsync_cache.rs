@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 /// The number of slots. Files that share a slot also wait for each other's last change.
 const SLOTS: u64 = 4096;
-/// The value of `FsyncCache::reign` while the cache answers for no role epoch.
-const NO_REIGN: u64 = u64::MAX;
+/// The value of `FsyncCache::epoch` while the cache answers for no role epoch.
+const NO_EPOCH: u64 = u64::MAX;
 
 /// What is known about the files whose inode numbers are equal modulo `SLOTS`.
 #[derive(Default)]
@@ -18,25 +18,25 @@ struct Slot {
     changed: AtomicU64,
     /// The inode number of the file whose `fsync` was last answered from this slot, or 0. The sequencer passes it to
     /// the fsync predictor at the file's next write.
-    asked: AtomicU64,
+    answered_ino: AtomicU64,
 }
 
 /// The log indexes that an `fsync` must wait for, and the commit index to compare them with.
 pub struct FsyncCache {
-    /// The role epoch that the indexes belong to, or `NO_REIGN`.
-    reign: AtomicU64,
+    /// The role epoch that the indexes belong to, or `NO_EPOCH`.
+    epoch: AtomicU64,
     committed: AtomicU64,
     /// The last index that changed any directory entry.
-    names: AtomicU64,
+    names_changed: AtomicU64,
     slots: Box<[Slot]>,
 }
 
 impl Default for FsyncCache {
     fn default() -> Self {
         Self {
-            reign: AtomicU64::new(NO_REIGN),
+            epoch: AtomicU64::new(NO_EPOCH),
             committed: AtomicU64::new(0),
-            names: AtomicU64::new(0),
+            names_changed: AtomicU64::new(0),
             slots: (0..SLOTS).map(|_| Slot::default()).collect(),
         }
     }
@@ -55,12 +55,12 @@ impl FsyncCache {
     /// Records a change to any directory entry. Every later `fsync` waits for it, because it may be a name that leads
     /// to the file.
     pub fn changed_names(&self, index: u64) {
-        self.names.store(index, Ordering::Release);
+        self.names_changed.store(index, Ordering::Release);
     }
 
     /// Returns the last index that changed any directory entry.
     pub fn names(&self) -> u64 {
-        self.names.load(Ordering::Acquire)
+        self.names_changed.load(Ordering::Acquire)
     }
 
     /// Records the commit index.
@@ -74,43 +74,43 @@ impl FsyncCache {
     }
 
     /// Returns true if an `fsync` of the file has nothing to wait for. Otherwise the caller must ask the loop.
-    pub fn is_durable(&self, ino: Ino, reign: RoleEpoch) -> bool {
-        if self.reign.load(Ordering::Acquire) != reign.number()
+    pub fn is_durable(&self, ino: Ino, epoch: RoleEpoch) -> bool {
+        if self.epoch.load(Ordering::Acquire) != epoch.number()
             || self.needs(ino) > self.committed.load(Ordering::Acquire)
         {
             return false;
         }
         // Check the epoch again. `end` may have cleared the indexes in the meantime, and a cleared index looks durable.
         fence(Ordering::Acquire);
-        let is_same = self.reign.load(Ordering::Relaxed) == reign.number();
+        let is_same = self.epoch.load(Ordering::Relaxed) == epoch.number();
         if is_same {
-            self.slot(ino).asked.store(ino.0, Ordering::Relaxed);
+            self.slot(ino).answered_ino.store(ino.0, Ordering::Relaxed);
         }
         is_same
     }
 
     /// Returns true if an `fsync` of the file was answered from the cache since the last call.
     pub fn take_asked(&self, ino: Ino) -> bool {
-        let asked = &self.slot(ino).asked;
-        asked.load(Ordering::Relaxed) == ino.0 && asked.swap(0, Ordering::Relaxed) == ino.0
+        let answered_ino = &self.slot(ino).answered_ino;
+        answered_ino.load(Ordering::Relaxed) == ino.0 && answered_ino.swap(0, Ordering::Relaxed) == ino.0
     }
 
     /// Clears the cache at the end of a role, because its indexes may be assigned again.
     pub fn end(&self) {
         // Withdraw the epoch first. This fence pairs with the one in `is_durable`, so a thread that reads a cleared
         // index also sees that the epoch has ended.
-        self.reign.store(NO_REIGN, Ordering::Relaxed);
+        self.epoch.store(NO_EPOCH, Ordering::Relaxed);
         fence(Ordering::Release);
         self.committed.store(0, Ordering::Relaxed);
-        self.names.store(0, Ordering::Relaxed);
+        self.names_changed.store(0, Ordering::Relaxed);
         for slot in &self.slots {
             slot.changed.store(0, Ordering::Relaxed);
         }
     }
 
     /// Starts to answer for this role epoch.
-    pub fn begin(&self, reign: RoleEpoch) {
-        self.reign.store(reign.number(), Ordering::Release);
+    pub fn begin(&self, epoch: RoleEpoch) {
+        self.epoch.store(epoch.number(), Ordering::Release);
     }
 }
 
@@ -121,51 +121,51 @@ mod tests {
     const FILE: Ino = Ino(7);
 
     fn begun() -> (FsyncCache, RoleEpoch) {
-        let (synced, reign) = (FsyncCache::default(), RoleEpoch::default().next());
-        assert!(!synced.is_durable(FILE, reign), "no role has begun");
-        synced.begin(reign);
-        (synced, reign)
+        let (cache, epoch) = (FsyncCache::default(), RoleEpoch::default().next());
+        assert!(!cache.is_durable(FILE, epoch), "no role has begun");
+        cache.begin(epoch);
+        (cache, epoch)
     }
 
     #[test]
     fn a_file_is_durable_once_its_changes_and_all_name_changes_are_committed() {
-        let (synced, reign) = begun();
-        assert!(synced.is_durable(FILE, reign));
-        synced.changed(FILE, 5);
-        synced.committed(4);
-        assert!(!synced.is_durable(FILE, reign));
-        synced.committed(5);
-        assert!(synced.is_durable(FILE, reign));
-        synced.changed_names(6);
-        assert!(!synced.is_durable(FILE, reign));
-        synced.committed(6);
-        synced.changed(Ino(FILE.0 + 1), 7);
-        assert!(synced.is_durable(FILE, reign), "another file changed");
-        synced.changed(Ino(FILE.0 + SLOTS), 8);
-        assert!(!synced.is_durable(FILE, reign), "they can't be told apart");
+        let (cache, epoch) = begun();
+        assert!(cache.is_durable(FILE, epoch));
+        cache.changed(FILE, 5);
+        cache.committed(4);
+        assert!(!cache.is_durable(FILE, epoch));
+        cache.committed(5);
+        assert!(cache.is_durable(FILE, epoch));
+        cache.changed_names(6);
+        assert!(!cache.is_durable(FILE, epoch));
+        cache.committed(6);
+        cache.changed(Ino(FILE.0 + 1), 7);
+        assert!(cache.is_durable(FILE, epoch), "another file changed");
+        cache.changed(Ino(FILE.0 + SLOTS), 8);
+        assert!(!cache.is_durable(FILE, epoch), "they can't be told apart");
     }
 
     #[test]
     fn the_state_of_one_role_does_not_carry_over_to_the_next() {
-        let (synced, reign) = begun();
-        synced.changed(FILE, 5);
-        synced.committed(9);
-        synced.end();
-        assert!(!synced.is_durable(FILE, reign));
-        synced.begin(reign.next());
-        assert!(!synced.is_durable(FILE, reign), "asked by the mount before");
-        assert_eq!(synced.needs(FILE), 0);
-        synced.changed(FILE, 6);
-        assert!(!synced.is_durable(FILE, reign.next()), "9 was the role's before");
+        let (cache, epoch) = begun();
+        cache.changed(FILE, 5);
+        cache.committed(9);
+        cache.end();
+        assert!(!cache.is_durable(FILE, epoch));
+        cache.begin(epoch.next());
+        assert!(!cache.is_durable(FILE, epoch), "asked by the mount before");
+        assert_eq!(cache.needs(FILE), 0);
+        cache.changed(FILE, 6);
+        assert!(!cache.is_durable(FILE, epoch.next()), "9 was the role's before");
     }
 
     #[test]
     fn the_loop_learns_once_that_a_file_was_synced_without_it() {
-        let (synced, reign) = begun();
-        assert!(!synced.take_asked(FILE));
-        synced.is_durable(FILE, reign);
-        assert!(!synced.take_asked(Ino(FILE.0 + SLOTS)));
-        assert!(synced.take_asked(FILE));
-        assert!(!synced.take_asked(FILE));
+        let (cache, epoch) = begun();
+        assert!(!cache.take_asked(FILE));
+        cache.is_durable(FILE, epoch);
+        assert!(!cache.take_asked(Ino(FILE.0 + SLOTS)));
+        assert!(cache.take_asked(FILE));
+        assert!(!cache.take_asked(FILE));
     }
 }

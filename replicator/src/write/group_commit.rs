@@ -5,9 +5,9 @@ use crate::raft::core::Persist;
 use holdfast_storage::log::{HardState, effects};
 
 /// The longest delay. It limits how much received but unsynced data the batching exposes to a crash of all three nodes.
-const LONGEST_MS: u64 = 25;
+const DELAY_MS_MAX: u64 = 25;
 /// A batch of this size is written without further delay.
-const BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 
 /// The writes that the Raft core has requested and that have not been handed to the log worker yet.
 #[derive(Default)]
@@ -18,14 +18,14 @@ pub struct GroupCommit {
     since_ms: u64,
     urgent: bool,
     /// The term and vote that were pushed last.
-    elected: (u64, u64),
+    term_and_vote: (u64, u64),
 }
 
 impl GroupCommit {
     /// `stable` is the hard state that is already on disk.
     pub fn new(stable: &HardState) -> Self {
         Self {
-            elected: (stable.term.0, stable.vote),
+            term_and_vote: (stable.term.0, stable.vote),
             ..Self::default()
         }
     }
@@ -34,8 +34,8 @@ impl GroupCommit {
         // Three kinds of writes are urgent. Peers wait for a new term or vote. A promotion waits for the empty entry
         // that begins a term. A check of the replicas waits for each of its entries.
         if let Some(state) = &persist.hard_state {
-            self.urgent |= self.elected != (state.term.0, state.vote);
-            self.elected = (state.term.0, state.vote);
+            self.urgent |= self.term_and_vote != (state.term.0, state.vote);
+            self.term_and_vote = (state.term.0, state.vote);
         }
         self.urgent |= persist
             .entries
@@ -55,7 +55,9 @@ impl GroupCommit {
 
     /// Takes the batch, in order, if it is due.
     pub fn due(&mut self, now_ms: u64) -> Option<Vec<Persist>> {
-        if self.persists.is_empty() || !(self.urgent || self.bytes >= BYTES || now_ms >= self.since_ms + LONGEST_MS) {
+        if self.persists.is_empty()
+            || !(self.urgent || self.bytes >= BATCH_BYTES || now_ms >= self.since_ms + DELAY_MS_MAX)
+        {
             return None;
         }
         (self.urgent, self.bytes) = (false, 0);
@@ -70,7 +72,7 @@ impl GroupCommit {
 
     /// Returns the remaining delay, or `None` if the batch is empty.
     pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
-        (!self.persists.is_empty()).then(|| (self.since_ms + LONGEST_MS).saturating_sub(now_ms))
+        (!self.persists.is_empty()).then(|| (self.since_ms + DELAY_MS_MAX).saturating_sub(now_ms))
     }
 }
 
@@ -99,35 +101,35 @@ mod tests {
 
     #[test]
     fn writes_without_a_waiter_are_batched() {
-        let mut gather = GroupCommit::default();
-        gather.push(entry(1, 10), 100);
-        gather.push(entry(2, 10), 103);
-        assert_eq!(gather.left_ms(103), Some(22));
-        assert!(gather.due(124).is_none());
-        assert_eq!(numbers(gather.due(125)), [1, 2]);
-        assert_eq!(gather.left_ms(125), None);
+        let mut group_commit = GroupCommit::default();
+        group_commit.push(entry(1, 10), 100);
+        group_commit.push(entry(2, 10), 103);
+        assert_eq!(group_commit.left_ms(103), Some(22));
+        assert!(group_commit.due(124).is_none());
+        assert_eq!(numbers(group_commit.due(125)), [1, 2]);
+        assert_eq!(group_commit.left_ms(125), None);
     }
 
     #[test]
     fn hurry_releases_only_the_current_batch() {
-        let mut gather = GroupCommit::default();
-        gather.hurry();
-        gather.push(entry(1, 10), 100);
-        assert!(gather.due(100).is_none(), "nobody waits for what came later");
-        gather.push(entry(2, 10), 100);
-        gather.hurry();
-        assert_eq!(numbers(gather.due(100)), [1, 2]);
-        gather.push(entry(3, 10), 100);
-        assert!(gather.due(100).is_none());
+        let mut group_commit = GroupCommit::default();
+        group_commit.hurry();
+        group_commit.push(entry(1, 10), 100);
+        assert!(group_commit.due(100).is_none(), "nobody waits for what came later");
+        group_commit.push(entry(2, 10), 100);
+        group_commit.hurry();
+        assert_eq!(numbers(group_commit.due(100)), [1, 2]);
+        group_commit.push(entry(3, 10), 100);
+        assert!(group_commit.due(100).is_none());
     }
 
     #[test]
     fn votes_first_entries_and_large_batches_are_not_delayed() {
-        let mut gather = GroupCommit::default();
-        gather.push(entry(1, 0), 100);
-        assert_eq!(numbers(gather.due(100)), [1]);
-        gather.push(entry(2, BYTES), 100);
-        assert_eq!(numbers(gather.due(100)), [2]);
+        let mut group_commit = GroupCommit::default();
+        group_commit.push(entry(1, 0), 100);
+        assert_eq!(numbers(group_commit.due(100)), [1]);
+        group_commit.push(entry(2, BATCH_BYTES), 100);
+        assert_eq!(numbers(group_commit.due(100)), [2]);
         let state = HardState {
             term: Term(2),
             vote: 3,
@@ -138,9 +140,9 @@ mod tests {
             hard_state: Some(HardState { commit, ..state }),
             entries: entry(number, 1).entries,
         };
-        gather.push(vote(3, LogIndex(1)), 100);
-        assert_eq!(numbers(gather.due(100)), [3]);
-        gather.push(vote(4, LogIndex(2)), 100);
-        assert!(gather.due(100).is_none(), "the commit alone hurries nobody");
+        group_commit.push(vote(3, LogIndex(1)), 100);
+        assert_eq!(numbers(group_commit.due(100)), [3]);
+        group_commit.push(vote(4, LogIndex(2)), 100);
+        assert!(group_commit.due(100).is_none(), "the commit alone hurries nobody");
     }
 }

@@ -2,10 +2,10 @@
 //! apply worker get them in batches. Sending to a peer and waking it cost little more for ten changes than for one.
 
 /// The longest delay. It is far below the time by which acknowledgements may run ahead of the standbys
-/// (`sequencer::ALONE_MAX`).
-const LONGEST_MS: u64 = 4;
+/// (`sequencer::UNRECEIVED_MAX`).
+const DELAY_MS_MAX: u64 = 4;
 /// Changes of this total size are not delayed further.
-const BYTES: u64 = 512 << 10;
+const BATCH_BYTES: u64 = 512 << 10;
 
 /// Tracks the changes that are sequenced but not yet taken from the Raft core.
 #[derive(Default)]
@@ -25,12 +25,12 @@ impl Linger {
 
     /// Returns true if there are changes and they may be delayed further.
     pub fn may_stay(&self, now_ms: u64) -> bool {
-        self.left_ms(now_ms).is_some_and(|left| left > 0) && self.bytes < BYTES
+        self.left_ms(now_ms).is_some_and(|left| left > 0) && self.bytes < BATCH_BYTES
     }
 
     /// Returns the remaining delay, or `None` if there are no changes.
     pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
-        (self.bytes > 0).then(|| (self.since_ms + LONGEST_MS).saturating_sub(now_ms))
+        (self.bytes > 0).then(|| (self.since_ms + DELAY_MS_MAX).saturating_sub(now_ms))
     }
 
     /// Records that the core's output was taken, so no change lingers any more.
@@ -49,11 +49,11 @@ mod tests {
         assert!(!linger.may_stay(100), "nothing is there");
         linger.push(10, 100);
         assert!(linger.may_stay(100));
-        linger.push(10, 100 + LONGEST_MS);
-        assert!(!linger.may_stay(100 + LONGEST_MS), "the first one's time is over");
+        linger.push(10, 100 + DELAY_MS_MAX);
+        assert!(!linger.may_stay(100 + DELAY_MS_MAX), "the first one's time is over");
         linger.handed_out();
         assert_eq!(linger.left_ms(200), None);
-        linger.push(BYTES, 200);
+        linger.push(BATCH_BYTES, 200);
         assert!(!linger.may_stay(200));
     }
 }

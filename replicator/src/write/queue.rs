@@ -5,49 +5,51 @@ use crate::write::request::{Failure, Request};
 use std::collections::VecDeque;
 
 /// How long a low-priority request lets others overtake it. This is far below any request's deadline.
-const PATIENCE_MS: u64 = 1000;
+const OVERTAKEN_MS_MAX: u64 = 1000;
 
 #[derive(Default)]
 pub(crate) struct Queue {
     /// The requests with normal priority, each with its arrival time.
-    first: VecDeque<(u64, Request)>,
+    normal: VecDeque<(u64, Request)>,
     /// The requests with low priority, each with its arrival time.
-    last: VecDeque<(u64, Request)>,
+    low_priority: VecDeque<(u64, Request)>,
 }
 
 impl Queue {
-    pub(crate) fn push(&mut self, request: Request, last: bool, now_ms: u64) {
-        if last {
-            self.last.push_back((now_ms, request));
+    pub(crate) fn push(&mut self, request: Request, is_low_priority: bool, now_ms: u64) {
+        if is_low_priority {
+            self.low_priority.push_back((now_ms, request));
         } else {
-            self.first.push_back((now_ms, request));
+            self.normal.push_back((now_ms, request));
         }
     }
 
     /// Puts a popped request that could not be admitted back at the front of the queue.
     pub(crate) fn put_back(&mut self, request: Request) {
         // With the arrival time 0, no low-priority request counts as old enough to go before it.
-        self.first.push_front((0, request));
+        self.normal.push_front((0, request));
     }
 
     /// Takes the next request. A low-priority request goes before a normal one only if it arrived at least
-    /// `PATIENCE_MS` earlier.
+    /// `OVERTAKEN_MS_MAX` earlier.
     pub(crate) fn pop(&mut self) -> Option<Request> {
-        let last_is_next = match (self.first.front(), self.last.front()) {
-            (Some((first, _)), Some((last, _))) => last.saturating_add(PATIENCE_MS) <= *first,
+        let low_is_next = match (self.normal.front(), self.low_priority.front()) {
+            (Some((normal_since_ms, _)), Some((low_since_ms, _))) => {
+                low_since_ms.saturating_add(OVERTAKEN_MS_MAX) <= *normal_since_ms
+            }
             (None, _) => true,
             (_, None) => false,
         };
-        let next = if last_is_next {
-            self.last.pop_front()
+        let next = if low_is_next {
+            self.low_priority.pop_front()
         } else {
-            self.first.pop_front()
+            self.normal.pop_front()
         };
         next.map(|(_, request)| request)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.first.len() + self.last.len()
+        self.normal.len() + self.low_priority.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -56,7 +58,7 @@ impl Queue {
 
     /// Fails the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        for queue in [&mut self.first, &mut self.last] {
+        for queue in [&mut self.normal, &mut self.low_priority] {
             if queue.iter().any(|(_, request)| request.deadline_ms <= now_ms) {
                 for (since_ms, request) in std::mem::take(queue) {
                     if request.deadline_ms <= now_ms {
@@ -70,7 +72,7 @@ impl Queue {
     }
 
     pub(crate) fn fail_all(&mut self, failure: Failure) {
-        for queue in [&mut self.first, &mut self.last] {
+        for queue in [&mut self.normal, &mut self.low_priority] {
             for (_, request) in std::mem::take(queue) {
                 (request.done)(Err(failure));
             }
@@ -106,9 +108,9 @@ mod tests {
         let mut queue = Queue::default();
         queue.push(request(1), true, 0);
         queue.push(request(2), false, 0);
-        queue.push(request(3), false, PATIENCE_MS - 1);
-        queue.push(request(4), false, PATIENCE_MS);
-        queue.push(request(5), true, PATIENCE_MS);
+        queue.push(request(3), false, OVERTAKEN_MS_MAX - 1);
+        queue.push(request(4), false, OVERTAKEN_MS_MAX);
+        queue.push(request(5), true, OVERTAKEN_MS_MAX);
         let order: Vec<_> = std::iter::from_fn(|| number(queue.pop())).collect();
         assert_eq!(order, [2, 3, 1, 4, 5]);
     }
@@ -128,7 +130,7 @@ mod tests {
         queue.push(request(1), true, 0);
         let popped = queue.pop().unwrap();
         queue.push(request(2), true, 0);
-        queue.push(request(3), false, 5 * PATIENCE_MS);
+        queue.push(request(3), false, 5 * OVERTAKEN_MS_MAX);
         queue.put_back(popped);
         assert_eq!(number(queue.pop()), Some(1));
     }

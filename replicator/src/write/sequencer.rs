@@ -15,7 +15,7 @@ use crate::write::queue::Queue;
 use crate::write::request::{Failure, Request, Scope, Wait};
 use crate::write::space::{Demand, Growth, Shortage, makes_room};
 use crate::write::waiters::{Answer, Waiting};
-use crate::write::write_behind::Unwaited;
+use crate::write::write_behind::WriteBehindWindow;
 use holdfast_proto::stream;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::disk::real::RealDisk;
@@ -35,21 +35,21 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The memory limit for changes that are sequenced but not applied. Above it, new requests wait.
-const PENDING_MAX: u64 = 64 << 20;
+const PENDING_BYTES_MAX: u64 = 64 << 20;
 
 /// Limits the changes that are acknowledged before a standby has received them. Beyond this size or age, a change waits
 /// for a standby.
-const ALONE_MAX: Behind = Behind {
+const UNRECEIVED_MAX: Behind = Behind {
     bytes: 4 << 20,
     ms: 100,
 };
 
 /// How long a request waits for space after a removal. The disks free the space a moment later, and the standbys report
 /// it later still. A program that frees space and then writes should not get ENOSPC.
-const ROOM_WITHIN_MS: u64 = 2000;
+const SPACE_WAIT_MS: u64 = 2000;
 /// The shortest interval between two removals that make requests wait for space. Such waits must be rare, because the
 /// kernel keeps the directory of a waiting request locked, which blocks removals in it.
-const FREED_AGAIN_MS: u64 = 20_000;
+const SPACE_WAIT_INTERVAL_MS: u64 = 20_000;
 
 /// The result of submitting a request.
 pub enum Submitted {
@@ -81,27 +81,27 @@ pub struct Sequencer<D: Disk = RealDisk, M: Meta = Rocks> {
     /// The requests that wait for memory, or for the Raft core to accept entries again.
     queue: Queue,
     /// The requests that wait for disk space that may be freed shortly.
-    roomless: VecDeque<Request>,
-    /// When the last removal was sequenced for whose space requests may wait (see `ROOM_WITHIN_MS`).
-    freed_ms: u64,
+    awaiting_space: VecDeque<Request>,
+    /// When the last removal was sequenced for whose space requests may wait (see `SPACE_WAIT_MS`).
+    removal_ms: u64,
     /// The changes that are acknowledged but not received by a second node.
-    alone: Unwaited,
+    unreceived: WriteBehindWindow,
     /// The changes that are acknowledged but not durable, for classes that limit them.
-    undurable: Unwaited,
+    uncommitted: WriteBehindWindow,
     ctime_changes: CtimeChanges,
     /// The callers that wait for a standby to receive their change.
-    received: Waiting,
+    awaiting_receipt: Waiting,
     /// The callers that wait for a commit.
-    committed: Waiting,
+    awaiting_commit: Waiting,
     /// The callers that need only a receipt, but are answered on commit because their `fsync` is expected to follow.
     /// That takes one response from each standby instead of two.
-    expected: Waiting,
-    /// The highest index in `expected` at the last tick.
-    expected_then: u64,
+    awaiting_predicted_commit: Waiting,
+    /// The highest index in `awaiting_predicted_commit` at the last tick.
+    predicted_at_last_tick: u64,
     /// Records which index an `fsync` of each file must wait for.
     pub synced: Arc<FsyncCache>,
     /// The timestamp that was used for planning last.
-    newest: Time,
+    last_timestamp: Time,
     /// Decides whether the new changes are synced at once.
     pub urgency: FsyncPredictor,
     /// The changes that were sequenced since the core's output was last handed out.
@@ -131,17 +131,17 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         Self {
             store,
             queue: Queue::default(),
-            roomless: VecDeque::new(),
-            freed_ms: 0,
-            alone: Unwaited::default(),
-            undurable: Unwaited::default(),
+            awaiting_space: VecDeque::new(),
+            removal_ms: 0,
+            unreceived: WriteBehindWindow::default(),
+            uncommitted: WriteBehindWindow::default(),
             ctime_changes: CtimeChanges::default(),
-            received: Waiting::default(),
-            committed: Waiting::default(),
-            expected: Waiting::default(),
-            expected_then: 0,
+            awaiting_receipt: Waiting::default(),
+            awaiting_commit: Waiting::default(),
+            awaiting_predicted_commit: Waiting::default(),
+            predicted_at_last_tick: 0,
             synced,
-            newest: Time::default(),
+            last_timestamp: Time::default(),
             urgency: FsyncPredictor::default(),
             linger: Linger::default(),
             full: false,
@@ -159,9 +159,9 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     /// Sequences a request, or queues it if the overlay uses too much memory. Call it only while the lease is valid.
     pub fn submit(&mut self, request: Request, core: &mut impl Propose, term: Term, now: Now) -> Submitted {
         // A new request must not overtake the queued ones, even if there is memory for it.
-        if self.store.overlay.pending_bytes() > PENDING_MAX || !self.queue.is_empty() {
-            let last = is_last(&*self.store, &request.op);
-            self.queue.push(request, last, now.boot_ms);
+        if self.store.overlay.pending_bytes() > PENDING_BYTES_MAX || !self.queue.is_empty() {
+            let is_low_priority = has_low_priority(&*self.store, &request.op);
+            self.queue.push(request, is_low_priority, now.boot_ms);
             return Submitted::Done;
         }
         self.admit(request, core, term, now)
@@ -171,25 +171,25 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     pub fn drain(&mut self, core: &mut impl Propose, term: Term, now: Now, fetch: &mut Vec<(Request, Vec<Key>)>) {
         // The wait for disk space ends when there is space or the time is over. `admit` then accepts or refuses each of
         // these requests.
-        if !self.full || now.boot_ms >= self.freed_ms + ROOM_WITHIN_MS {
-            for request in std::mem::take(&mut self.roomless) {
-                let last = is_last(&*self.store, &request.op);
-                self.queue.push(request, last, now.boot_ms);
+        if !self.full || now.boot_ms >= self.removal_ms + SPACE_WAIT_MS {
+            for request in std::mem::take(&mut self.awaiting_space) {
+                let is_low_priority = has_low_priority(&*self.store, &request.op);
+                self.queue.push(request, is_low_priority, now.boot_ms);
             }
         }
         for _ in 0..self.queue.len() {
-            if self.store.overlay.pending_bytes() > PENDING_MAX {
+            if self.store.overlay.pending_bytes() > PENDING_BYTES_MAX {
                 break;
             }
             let Some(request) = self.queue.pop() else {
                 break;
             };
-            let before = self.queue.len();
+            let queued_before = self.queue.len();
             if let Submitted::Fetch(request, keys) = self.admit(request, core, term, now) {
                 fetch.push((request, keys));
             }
             // If `admit` has put the request back, the Raft core accepts no entry at present.
-            if self.queue.len() > before {
+            if self.queue.len() > queued_before {
                 break;
             }
         }
@@ -206,8 +206,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         }
         // When the disks are full, a request that needs space waits only if a recent removal may still free some.
         if self.full && !demand.fits_reserve(self.spent) {
-            if now.boot_ms < self.freed_ms + ROOM_WITHIN_MS {
-                self.roomless.push_back(request);
+            if now.boot_ms < self.removal_ms + SPACE_WAIT_MS {
+                self.awaiting_space.push_back(request);
             } else {
                 (request.done)(Err(Failure::Refused(Refusal::NoSpace)));
             }
@@ -215,8 +215,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         }
         // Plan on top of all sequenced changes. Planning changes nothing in the store, so a request that stops before
         // it is proposed can be admitted again later.
-        self.newest = after(self.newest, now.wall);
-        let time = self.newest;
+        self.last_timestamp = next_timestamp(self.last_timestamp, now.wall);
+        let time = self.last_timestamp;
         let (effects, reply, class) = match plan(&*self.store, time, &request.op) {
             Planned::Do { effects, reply, class } => (effects, reply, class),
             Planned::Refused(refusal) => {
@@ -234,7 +234,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             && matches!(&request.op, Op::SetAttr { set, .. } if set.size.is_none())
             && let Some((ino, inode)) = unchanged_inode(&*self.store, &request.op, (&effects, &reply))
         {
-            self.confirm(request, ino, inode);
+            self.answer_unchanged(request, ino, inode);
             return Submitted::Done;
         }
         // Refuse an entry that a node could not log or apply. Once it is proposed, every node has to take it.
@@ -263,21 +263,21 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         // Record the change before the caller is answered, so that its next read sees it and its next fsync waits for
         // it.
         self.store.overlay.sequence(index, &entry.effects);
-        self.note(index, &request.op, &entry.effects);
+        self.record_for_fsync(index, &request.op, &entry.effects);
         self.growth.add(demand);
         // A removal on full disks lets the following requests wait for its space instead of failing.
-        if self.full && makes_room(&request.op) && now.boot_ms >= self.freed_ms + FREED_AGAIN_MS {
-            self.freed_ms = now.boot_ms;
+        if self.full && makes_room(&request.op) && now.boot_ms >= self.removal_ms + SPACE_WAIT_INTERVAL_MS {
+            self.removal_ms = now.boot_ms;
         }
         // The answer comes last, because it may be given at once.
-        let wait = self.wait_of(&request, class, is_only_ctime, (index, bytes), now.boot_ms);
-        self.wait(index, wait, request, reply);
+        let wait = self.required_wait(&request, class, is_only_ctime, (index, bytes), now.boot_ms);
+        self.answer_when(index, wait, request, reply);
         Submitted::Done
     }
 
     /// Answers a `chmod` or `chown` to the values that the inode already has, without making an entry. The answer waits
     /// until the earlier change that set those values is as safe as the request and the inode's class require.
-    fn confirm(&mut self, request: Request, ino: Ino, inode: Inode) {
+    fn answer_unchanged(&mut self, request: Request, ino: Ino, inode: Inode) {
         let (wait, index) = match (
             request.wait.max(inode.class.profile().write),
             self.ctime_changes.unreceived,
@@ -287,12 +287,12 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             // A standby already has every change of a mode or an owner.
             (_, None) => (Wait::Sequenced, LogIndex(0)),
         };
-        self.wait(index, wait, request, Reply::Inode(ino, inode));
+        self.answer_when(index, wait, request, Reply::Inode(ino, inode));
     }
 
     /// Returns what a change must wait for. That is at least what the caller asks for, and normally what its class
     /// requires. A change that does not wait is counted against the limits on such changes.
-    fn wait_of(
+    fn required_wait(
         &mut self,
         request: &Request,
         class: Option<Class>,
@@ -305,28 +305,29 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         };
         // Two kinds of changes wait less than their class requires: writes to recordings if write-behind is on, and
         // changes of nothing but a ctime, unless the class commits every change.
-        let is_audio = class == Some(Class::Recordings) && matches!(request.op, Op::Write { .. });
-        let mut wait = if (is_audio && self.write_behind) || (is_only_ctime && profile.write < Wait::Committed) {
-            request.wait
-        } else {
-            request.wait.max(profile.write)
-        };
+        let is_recording_write = class == Some(Class::Recordings) && matches!(request.op, Op::Write { .. });
+        let mut wait =
+            if (is_recording_write && self.write_behind) || (is_only_ctime && profile.write < Wait::Committed) {
+                request.wait
+            } else {
+                request.wait.max(profile.write)
+            };
         // A class may limit how much is acknowledged before it is committed. Beyond that limit, the change waits.
         if wait < Wait::Committed
             && let Some(limit) = profile.behind
-            && !self.undurable.admit(limit, index, bytes, now_ms)
+            && !self.uncommitted.admit(limit, index, bytes, now_ms)
         {
             wait = Wait::Committed;
         }
         // Without a limit, one writer could saturate the links and delay heartbeats and every fsync.
-        if wait == Wait::Sequenced && !self.alone.admit(ALONE_MAX, index, bytes, now_ms) {
+        if wait == Wait::Sequenced && !self.unreceived.admit(UNRECEIVED_MAX, index, bytes, now_ms) {
             wait = Wait::Received;
         }
         wait
     }
 
     /// Records what a later fsync must wait for, and reports the change to the fsync predictor.
-    fn note(&mut self, index: LogIndex, op: &Op, effects: &[Effect]) {
+    fn record_for_fsync(&mut self, index: LogIndex, op: &Op, effects: &[Effect]) {
         if changes_names(op) {
             self.synced.changed_names(index.0);
         }
@@ -366,40 +367,43 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     }
 
     /// Answers the request at once, or when the entry at `index` has reached the state `wait`.
-    fn wait(&mut self, index: LogIndex, wait: Wait, request: Request, reply: Reply) {
+    fn answer_when(&mut self, index: LogIndex, wait: Wait, request: Request, reply: Reply) {
         let is_one_by_one = matches!(&request.op, Op::Write { ino, .. } if self.urgency.is_one_by_one(*ino));
         let done = request.done;
         let answer: Answer = Box::new(move |outcome| done(outcome.map(|()| reply)));
         match wait {
             Wait::Sequenced if self.defers_reply => self.deferred_reply = Some(answer),
             Wait::Sequenced => answer(Ok(())),
-            Wait::Received if is_one_by_one => self.expected.push(index.0, request.deadline_ms, answer),
-            Wait::Received => self.received.push(index.0, request.deadline_ms, answer),
+            Wait::Received if is_one_by_one => {
+                self.awaiting_predicted_commit
+                    .push(index.0, request.deadline_ms, answer)
+            }
+            Wait::Received => self.awaiting_receipt.push(index.0, request.deadline_ms, answer),
             Wait::Committed => {
                 // Start the sync at once. Like an fsync, this wait also covers the names that lead to the file.
                 self.urgency.now();
-                self.committed
+                self.awaiting_commit
                     .push(index.0.max(self.synced.names()), request.deadline_ms, answer);
             }
         }
     }
 
-    /// Answers when all current changes in the scope are durable on a quorum. `last` is the last index of the log.
-    pub fn sync(&mut self, scope: Scope, last: u64, deadline_ms: u64, answer: Answer) {
+    /// Answers when all current changes in the scope are durable on a quorum. `last_index` is the last index of the log.
+    pub fn sync(&mut self, scope: Scope, last_index: u64, deadline_ms: u64, answer: Answer) {
         let (index, file) = match scope {
-            Scope::All => (last, None),
+            Scope::All => (last_index, None),
             Scope::File(ino) => (self.synced.needs(ino), Some(ino)),
         };
         self.urgency.synced(file);
-        self.committed.push(index, deadline_ms, answer);
+        self.awaiting_commit.push(index, deadline_ms, answer);
     }
 
     /// Returns true if sending the new changes to the peers may be delayed, because no caller waits for them.
     pub fn may_linger(&self, now_ms: u64) -> bool {
         self.linger.may_stay(now_ms)
-            && self.received.is_empty()
-            && self.committed.is_empty()
-            && self.expected.is_empty()
+            && self.awaiting_receipt.is_empty()
+            && self.awaiting_commit.is_empty()
+            && self.awaiting_predicted_commit.is_empty()
             && self.queue.is_empty()
             && !self.urgency.is_urgent()
     }
@@ -409,7 +413,7 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     /// a synced write.
     pub fn sync_now(&self) -> stream::SyncNow {
         stream::SyncNow {
-            synced_only: self.received.is_empty(),
+            synced_only: self.awaiting_receipt.is_empty(),
         }
     }
 
@@ -418,44 +422,46 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     pub fn progress(&mut self, received: u64, committed: u64) {
         // Update the cache before answering, so that an fsync that follows an answer finds the new commit index.
         self.synced.committed(committed);
-        let answered =
-            self.received.reached(received) + self.committed.reached(committed) + self.expected.reached(committed);
+        let answered = self.awaiting_receipt.reached(received)
+            + self.awaiting_commit.reached(committed)
+            + self.awaiting_predicted_commit.reached(committed);
         self.acknowledged += answered as u64;
-        self.alone.reached(LogIndex(received));
+        self.unreceived.reached(LogIndex(received));
         self.ctime_changes.received(LogIndex(received));
-        self.undurable.reached(LogIndex(committed));
+        self.uncommitted.reached(LogIndex(committed));
     }
 
     /// Fails the requests whose deadline has passed. Call it at each tick.
     pub fn expire(&mut self, now_ms: u64) {
         // A slow disk must not delay the callers that need only a receipt. Those that have waited for a commit since
         // the previous tick are therefore answered on receipt.
-        self.received.take_over(&mut self.expected, self.expected_then);
-        self.expected_then = self.expected.last();
-        self.received.expire(now_ms);
-        self.committed.expire(now_ms);
+        self.awaiting_receipt
+            .take_over(&mut self.awaiting_predicted_commit, self.predicted_at_last_tick);
+        self.predicted_at_last_tick = self.awaiting_predicted_commit.last();
+        self.awaiting_receipt.expire(now_ms);
+        self.awaiting_commit.expire(now_ms);
         self.queue.expire(now_ms);
-        for request in std::mem::take(&mut self.roomless) {
+        for request in std::mem::take(&mut self.awaiting_space) {
             if request.deadline_ms <= now_ms {
                 (request.done)(Err(Failure::Deadline));
             } else {
-                self.roomless.push_back(request);
+                self.awaiting_space.push_back(request);
             }
         }
     }
 
     /// Ends the role. Waiting requests fail with `Lost`, because their outcome is unknown.
     pub fn end(&mut self) {
-        self.received.fail_all(Failure::Lost);
-        self.committed.fail_all(Failure::Lost);
-        self.expected.fail_all(Failure::Lost);
+        self.awaiting_receipt.fail_all(Failure::Lost);
+        self.awaiting_commit.fail_all(Failure::Lost);
+        self.awaiting_predicted_commit.fail_all(Failure::Lost);
         self.queue.fail_all(Failure::Lost);
-        for request in std::mem::take(&mut self.roomless) {
+        for request in std::mem::take(&mut self.awaiting_space) {
             (request.done)(Err(Failure::Lost));
         }
         // Forget everything that refers to this role's indexes, because another leader may assign them again.
-        self.alone = Unwaited::default();
-        self.undurable = Unwaited::default();
+        self.unreceived = WriteBehindWindow::default();
+        self.uncommitted = WriteBehindWindow::default();
         self.ctime_changes = CtimeChanges::default();
         self.synced.end();
         self.acknowledged = 0;
@@ -471,17 +477,21 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
 
     /// Returns the number of requests that have not been answered yet.
     pub fn waiting(&self) -> usize {
-        self.received.len() + self.committed.len() + self.expected.len() + self.queue.len() + self.roomless.len()
+        self.awaiting_receipt.len()
+            + self.awaiting_commit.len()
+            + self.awaiting_predicted_commit.len()
+            + self.queue.len()
+            + self.awaiting_space.len()
     }
 }
 
 /// Returns the timestamp for the next change. A clock step back of up to two seconds, as after a failover, is hidden; a
 /// larger one is followed. No two changes get the same time, so a file's ctime shows whether it has changed.
-fn after(newest: Time, wall: Time) -> Time {
-    if wall > newest || newest.secs - wall.secs > 2 {
+fn next_timestamp(previous: Time, wall: Time) -> Time {
+    if wall > previous || previous.secs - wall.secs > 2 {
         wall
     } else {
-        newest.next()
+        previous.next()
     }
 }
 
@@ -494,7 +504,7 @@ fn changes_names(op: &Op) -> bool {
 }
 
 /// Returns true if the operation's class has low priority. An inode that is not in memory gets normal priority.
-fn is_last(store: &impl View, op: &Op) -> bool {
+fn has_low_priority(store: &impl View, op: &Op) -> bool {
     let ino = match op {
         Op::Create { parent, .. }
         | Op::CreateUnnamed { parent, .. }
@@ -536,10 +546,10 @@ mod tests {
     #[test]
     fn a_small_step_back_of_the_clock_is_smoothed_and_a_large_one_followed() {
         let at = |secs, nanos| Time { secs, nanos };
-        assert_eq!(after(at(100, 5), at(100, 6)), at(100, 6));
-        assert_eq!(after(at(100, 5), at(100, 5)), at(100, 6));
-        assert_eq!(after(at(100, 999_999_999), at(98, 0)), at(101, 0));
-        assert_eq!(after(at(100, 5), at(97, 9)), at(97, 9));
+        assert_eq!(next_timestamp(at(100, 5), at(100, 6)), at(100, 6));
+        assert_eq!(next_timestamp(at(100, 5), at(100, 5)), at(100, 6));
+        assert_eq!(next_timestamp(at(100, 999_999_999), at(98, 0)), at(101, 0));
+        assert_eq!(next_timestamp(at(100, 5), at(97, 9)), at(97, 9));
     }
 
     #[test]
@@ -556,7 +566,7 @@ mod tests {
                 parent: ino,
                 name: "name".into(),
             };
-            [write, link].map(|op| is_last(&Logs, &op))
+            [write, link].map(|op| has_low_priority(&Logs, &op))
         };
         assert_eq!(of(LOGS), [true; 2]);
         assert_eq!(of(Ino::ROOT), [false; 2]);

@@ -17,13 +17,14 @@ pub(crate) struct Waiting {
     /// The key is the awaited index and a serial number, which keeps the requests for one index in order of arrival.
     waiters: BTreeMap<(u64, u64), Waiter>,
     /// The last serial number that was used.
-    next: u64,
+    last_serial: u64,
 }
 
 impl Waiting {
     pub(crate) fn push(&mut self, index: u64, deadline_ms: u64, answer: Answer) {
-        self.next += 1;
-        self.waiters.insert((index, self.next), Waiter { deadline_ms, answer });
+        self.last_serial += 1;
+        self.waiters
+            .insert((index, self.last_serial), Waiter { deadline_ms, answer });
     }
 
     /// Answers the requests that wait for this index or an earlier one, and returns their number.
@@ -54,14 +55,14 @@ impl Waiting {
 
     /// Fails the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        let late: Vec<_> = self
+        let expired: Vec<_> = self
             .waiters
             .iter()
             .filter(|(_, waiter)| waiter.deadline_ms <= now_ms)
-            .map(|(at, _)| *at)
+            .map(|(key, _)| *key)
             .collect();
-        for at in late {
-            if let Some(waiter) = self.waiters.remove(&at) {
+        for key in expired {
+            if let Some(waiter) = self.waiters.remove(&key) {
                 (waiter.answer)(Err(Failure::Deadline));
             }
         }

@@ -13,20 +13,20 @@ struct Entry {
 /// The changes that are acknowledged but not yet *safe*, in log order. The sequencer has one such list in which safe
 /// means received by a standby, and one in which it means committed.
 #[derive(Default)]
-pub(crate) struct Unwaited {
+pub(crate) struct WriteBehindWindow {
     entries: VecDeque<Entry>,
     bytes: u64,
 }
 
-impl Unwaited {
+impl WriteBehindWindow {
     /// Returns true, and records the change, if it may be acknowledged at once. Otherwise it must wait until it is safe
     /// itself, which implies that all earlier changes are safe.
     pub(crate) fn admit(&mut self, limit: Behind, index: LogIndex, bytes: u64, now_ms: u64) -> bool {
-        let late = self
+        let is_overdue = self
             .entries
             .front()
             .is_some_and(|oldest| oldest.since_ms.saturating_add(limit.ms) <= now_ms);
-        if late || self.bytes + bytes > limit.bytes {
+        if is_overdue || self.bytes + bytes > limit.bytes {
             return false;
         }
         self.bytes += bytes;
@@ -56,12 +56,12 @@ mod tests {
 
     #[test]
     fn an_overdue_change_blocks_the_next_one() {
-        let mut unwaited = Unwaited::default();
-        assert!(unwaited.admit(LIMIT, LogIndex(1), 1, 0));
-        assert!(unwaited.admit(LIMIT, LogIndex(2), 1, 99));
-        assert!(!unwaited.admit(LIMIT, LogIndex(3), 1, 100));
-        unwaited.reached(LogIndex(1));
-        assert!(unwaited.admit(LIMIT, LogIndex(4), 1, 100));
+        let mut window = WriteBehindWindow::default();
+        assert!(window.admit(LIMIT, LogIndex(1), 1, 0));
+        assert!(window.admit(LIMIT, LogIndex(2), 1, 99));
+        assert!(!window.admit(LIMIT, LogIndex(3), 1, 100));
+        window.reached(LogIndex(1));
+        assert!(window.admit(LIMIT, LogIndex(4), 1, 100));
     }
 
     proptest! {
@@ -69,17 +69,17 @@ mod tests {
         fn acknowledged_changes_never_exceed_the_limit(
             steps in proptest::collection::vec((1_u64..600, 0_u64..80, 0_u64..4), 1..200),
         ) {
-            let mut unwaited = Unwaited::default();
+            let mut window = WriteBehindWindow::default();
             let mut model: Vec<(u64, u64, u64)> = Vec::new();
             let (mut now, mut durable) = (0, 0);
             for (index, (bytes, pause, ahead)) in (1_u64..).zip(steps) {
                 now += pause;
                 durable = durable.max(index.saturating_sub(ahead * 2 + 1));
-                unwaited.reached(LogIndex(durable));
+                window.reached(LogIndex(durable));
                 model.retain(|(index, ..)| *index > durable);
                 let room = model.iter().map(|(_, bytes, _)| bytes).sum::<u64>() + bytes <= LIMIT.bytes;
                 let fresh = model.iter().all(|(.., since)| since + LIMIT.ms > now);
-                let admitted = unwaited.admit(LIMIT, LogIndex(index), bytes, now);
+                let admitted = window.admit(LIMIT, LogIndex(index), bytes, now);
                 prop_assert_eq!(admitted, room && fresh);
                 if admitted {
                     model.push((index, bytes, now));
