@@ -18,21 +18,21 @@ use tracing::error;
 /// Runs a read of the store. The replicator times it, to detect a stalled disk.
 fn read<T>(replica: &Handle, read: impl FnOnce(&RealStore) -> Result<T, ReadError>) -> Result<T, Failure> {
     let read = replica.reading(|| read(replica.store()));
-    read.map_err(|error| failure(replica, error))
+    read.map_err(|error| to_failure(replica, error))
 }
 
-fn failure(replica: &Handle, error: ReadError) -> Failure {
+fn to_failure(replica: &Handle, error: ReadError) -> Failure {
     match error {
         ReadError::Refused(refusal) => Failure::Refused(refusal),
         // Nothing is logged here, because the repair reports the corruption once. A block that only looks corrupt
         // because it is being written (`InFlux`) takes the same path and is read again.
         ReadError::Store(StoreError::Rot { .. } | StoreError::InFlux { .. }) => Failure::Rotten,
-        ReadError::Store(error) => unreadable(replica, &error),
+        ReadError::Store(error) => report_unreadable(replica, &error),
     }
 }
 
 /// Reports the cause of a failed read to the operator. The application only gets `EIO`.
-fn unreadable(replica: &Handle, error: &StoreError) -> Failure {
+fn report_unreadable(replica: &Handle, error: &StoreError) -> Failure {
     error!(error = chain(error), "a read failed");
     replica.read_failed(error);
     Failure::Unreadable
@@ -84,11 +84,11 @@ impl Backend for Handle {
 
     fn taken(&self, ino: Ino, size: u64) -> Result<u64, Failure> {
         let taken = self.reading(|| self.store().taken(ino, size));
-        taken.map_err(|error| unreadable(self, &error))
+        taken.map_err(|error| report_unreadable(self, &error))
     }
 
     fn space(&self) -> Result<Space, Failure> {
-        let space = self.store().space().map_err(|error| unreadable(self, &error))?;
+        let space = self.store().space().map_err(|error| report_unreadable(self, &error))?;
         let free = self.view().latest().room.min(space.total);
         // Without room for bytes, report no free inodes either. `room` is already 0 if only reserved inodes are left.
         let free_files = if free == 0 { 0 } else { space.free_files };
@@ -106,7 +106,7 @@ impl Backend for Handle {
     fn seek_hole(&self, ino: Ino, offset: u64) -> Result<u64, Failure> {
         // This call examines every block before the hole, so it gets more time before the disk counts as stalled.
         self.scanning(|| self.store().seek_hole(ino, offset))
-            .map_err(|error| failure(self, error))
+            .map_err(|error| to_failure(self, error))
     }
 
     fn records(&self, prefix: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, Failure> {
@@ -115,7 +115,7 @@ impl Backend for Handle {
 
     fn orphans(&self) -> Result<Vec<Ino>, Failure> {
         self.scanning(|| self.store().orphans())
-            .map_err(|error| unreadable(self, &error))
+            .map_err(|error| report_unreadable(self, &error))
     }
 
     fn now_ms(&self) -> u64 {

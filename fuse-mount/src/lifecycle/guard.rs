@@ -22,7 +22,7 @@ const SCRIPT: &str = "trap '' HUP INT QUIT ABRT TERM; read -r nothing; echo 1";
 /// The handle of the guard process. Dropping it ends the process without aborting the connection.
 pub(crate) struct Guard {
     /// Dropping this sender wakes the thread that owns the guard process.
-    _lives: Sender<Infallible>,
+    _alive: Sender<Infallible>,
 }
 
 impl Guard {
@@ -32,21 +32,21 @@ impl Guard {
         // threads to stop and keeps their descriptors open, even if the core size limit is zero. A thread that waits
         // for a page would never stop, so the guard would never see its pipe close.
         set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-        let (lives, ended) = channel();
+        let (alive, ended) = channel();
         thread::Builder::new().name("fuse-guard".into()).spawn(move || {
-            if let Err(error) = keep(connection, &ended) {
+            if let Err(error) = run_guard(connection, &ended) {
                 warn!(%error, "cannot start holdfast-guard; if this daemon is killed and does not exit, run `umount -f` on the \
                      mount point");
             }
         })?;
-        Ok(Self { _lives: lives })
+        Ok(Self { _alive: alive })
     }
 }
 
 /// Runs the guard process until the sender of `ended` is dropped.
-fn keep(connection: u32, ended: &Receiver<Infallible>) -> io::Result<()> {
+fn run_guard(connection: u32, ended: &Receiver<Infallible>) -> io::Result<()> {
     // With a private descriptor table, the pipe closes when this thread dies, even if other threads are stuck.
-    own_descriptors()?;
+    unshare_descriptors()?;
     let mut guard = holdfast_system::program::unlimited("/bin/sh")
         .args(["-c", SCRIPT, "holdfast-guard"])
         .stdin(Stdio::piped())
@@ -61,7 +61,7 @@ fn keep(connection: u32, ended: &Receiver<Infallible>) -> io::Result<()> {
 
 /// Gives this thread a private descriptor table that holds only the standard streams. It also blocks all signals on
 /// this thread, because their handlers use descriptors of the shared table.
-fn own_descriptors() -> io::Result<()> {
+fn unshare_descriptors() -> io::Result<()> {
     let mut all = MaybeUninit::uninit();
     // SAFETY: The signal set is filled before it is read. This thread owns no descriptor and passes none to another
     // thread.

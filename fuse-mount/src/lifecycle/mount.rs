@@ -43,10 +43,10 @@ const SOURCE: &str = "holdfast";
 const PASSES_SYNC: Version = [6, 18, 0];
 
 /// How long the FUSE threads may take to exit after the connection is aborted. One may be reading from a slow disk.
-const LEAVE: Duration = Duration::from_secs(5);
+const THREADS_EXIT_WITHIN: Duration = Duration::from_secs(5);
 
 /// The number of FUSE threads that stay free for changes while all the others read from the store.
-const NEVER_READING: usize = 2;
+const THREADS_FOR_CHANGES: usize = 2;
 
 /// One thread is enough for a standby's mount, which serves only a short notice file.
 const STANDBY_THREADS: usize = 1;
@@ -72,7 +72,7 @@ impl Mounted {
     pub fn active<B: Backend>(path: &Path, backend: Arc<B>, options: Options) -> Result<Self, MountError> {
         // Build the state that the requests share first, because they can arrive as soon as the mount exists.
         let (invalidator, queues) = Invalidator::new();
-        let (forgetting, forgotten) = mpsc::channel();
+        let (to_reaper, forgotten) = mpsc::channel();
         let (alive, ended) = mpsc::channel();
         let session_failed = |source| MountError::Session {
             path: path.to_owned(),
@@ -85,7 +85,7 @@ impl Mounted {
         let open_files = Arc::new(OpenFiles::default());
         let read_pool = Arc::new(ReadPool::new(readers));
         let orphans = Arc::<Orphans>::default();
-        let reaper = (Arc::clone(&orphans), forgetting.clone());
+        let reaper = (Arc::clone(&orphans), to_reaper.clone());
         let recordings = Arc::new(Recordings::new(
             backend.clone(),
             Arc::clone(&open_files),
@@ -107,7 +107,7 @@ impl Mounted {
             options,
             invalidator,
             punches: Arc::default(),
-            forgotten: forgetting,
+            forgotten: to_reaper,
             seals,
             read_pool: Arc::clone(&read_pool),
             _alive: alive,
@@ -118,7 +118,7 @@ impl Mounted {
             path,
             ActiveFilesystem::new(Arc::clone(&dispatcher)),
             flags,
-            readers + NEVER_READING,
+            readers + THREADS_FOR_CHANGES,
         )?;
         // From here on, an error drops `mounted`, which aborts and detaches the mount.
         mounted.read_pool = Some(read_pool);
@@ -154,8 +154,8 @@ impl Mounted {
     /// Releases all processes that are blocked on the mount, detaches it, and waits a few seconds for its threads.
     pub fn end(mut self) {
         self.stop();
-        if !self.ended.wait(LEAVE) {
-            warn!(path = %self.path.display(), "a FUSE thread is still busy {LEAVE:?} after the mount ended");
+        if !self.ended.wait(THREADS_EXIT_WITHIN) {
+            warn!(path = %self.path.display(), "a FUSE thread is still busy {THREADS_EXIT_WITHIN:?} after the mount ended");
         }
     }
 
@@ -177,10 +177,10 @@ impl Mounted {
     /// Checks whether the mount path still leads to this mount. `is_alive` cannot tell, because a mount that was
     /// detached or covered by another stays alive while a file in it is open.
     pub fn reach(&self) -> Result<Reach, MountError> {
-        let look = || Ok(reach::of(&mount_table::read()?, self.connection, &self.path));
-        match look()? {
+        let check = || Ok(reach::of(&mount_table::read()?, self.connection, &self.path));
+        match check()? {
             // Check twice, because the table is not read atomically and a wrong result would end the active role.
-            Reach::Lost => look(),
+            Reach::Lost => check(),
             reached @ Reach::Reached { .. } => Ok(reached),
         }
     }
@@ -248,11 +248,15 @@ pub(crate) fn begin_on(
     let connection = entry.device();
     connection::ensure_control(connection);
     // The session takes the descriptor, so `Mounted` and `Kernel` each get a duplicate first.
-    let begun = device
-        .try_clone()
-        .and_then(|own| Ok((own.try_clone()?, own, session::serve(files, device, threads)?)));
+    let begun = device.try_clone().and_then(|for_kernel| {
+        Ok((
+            for_kernel.try_clone()?,
+            for_kernel,
+            session::serve(files, device, threads)?,
+        ))
+    });
     match begun {
-        Ok((device, own, (ended, notifier))) => {
+        Ok((device, for_kernel, (ended, notifier))) => {
             connection::read_ahead(&entry);
             info!(path = %path.display(), connection, "mounted");
             Ok((
@@ -266,7 +270,7 @@ pub(crate) fn begin_on(
                     guard: None,
                     stopped: false,
                 },
-                Kernel::new(notifier, own),
+                Kernel::new(notifier, for_kernel),
             ))
         }
         Err(source) => {

@@ -96,15 +96,15 @@ impl<B: Backend> Dispatcher<B> {
         // The read and the deadline compete for the reply. The first to take it answers, so a stalled disk cannot keep
         // the request waiting.
         let pending = Arc::new(PendingReply::new(reply));
-        let (dispatcher, also) = (Arc::clone(self), Arc::clone(&pending));
+        let (dispatcher, pending_for_read) = (Arc::clone(self), Arc::clone(&pending));
         self.read_pool.run(deadline_ms, pending, move || {
             let found = find(&dispatcher);
             // The lease is checked after the read. It may have expired during the read, and another node may have
             // changed the data since.
-            if let Some(reply) = also.take() {
-                let then = Arc::clone(&dispatcher);
+            if let Some(reply) = pending_for_read.take() {
+                let for_reply = Arc::clone(&dispatcher);
                 dispatcher.answer(deadline_ms, reply, found, move |found, reply| {
-                    respond(&then, found, reply);
+                    respond(&for_reply, found, reply);
                 });
             }
         });
