@@ -62,7 +62,7 @@ pub struct Applier<D: Disk, M: Meta> {
     /// The block checksums that this batch has read or changed.
     sums: Working,
     /// The deletions of whole ranges of checksums that belong to this batch.
-    ranges: Vec<Change>,
+    range_deletes: Vec<Change>,
     /// The writes of this batch that have not reached their data files yet. Adjacent and overlapping writes to a file
     /// are merged into one *run*.
     runs: Runs,
@@ -94,7 +94,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         Ok(Self {
             store,
             sums: Working::default(),
-            ranges: Vec::new(),
+            range_deletes: Vec::new(),
             runs: Runs::default(),
             settled: Settled::default(),
             redo,
@@ -154,7 +154,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         };
         // Only the newest `CHECKS_MAX` checks get a real answer.
         let checks = entries.iter().filter(|entry| effects::is_check(&entry.data)).count();
-        let mut too_late = checks.saturating_sub(CHECKS_MAX);
+        let mut checks_to_skip = checks.saturating_sub(CHECKS_MAX);
         let mut applied = self.store.applied();
         // Consecutive checks are collected and answered together.
         let mut questions = Vec::new();
@@ -169,7 +169,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             // The log has no copy of bypassed blocks. Before an entry changes such blocks, a checkpoint must ensure
             // that redo no longer needs them.
             if self.store.placements.is_changed_by(entry.index, &entry.data) {
-                self.answer(&mut questions, &mut answer, pause)?;
+                self.answer_checks(&mut questions, &mut answer, pause)?;
                 self.commit(applied, pause)?;
                 checkpoint::run(&self.store)?;
             }
@@ -178,7 +178,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             // writes would otherwise be treated as redo, which tolerates checksum mismatches in old blocks.
             self.redo.meet(entry.index, entry.term);
             if entry.index == self.redo.until.next() {
-                self.write_runs(pause)?;
+                self.write_all_queued(pause)?;
             }
             // The entry at the start of a term or a section is empty.
             let effects = match entry.data.is_empty() {
@@ -191,29 +191,29 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 let index = entry.index;
                 // The collected checks must see the state before this change.
                 if !matches!(effect, Effect::Check { .. }) {
-                    self.answer(&mut questions, &mut answer, pause)?;
+                    self.answer_checks(&mut questions, &mut answer, pause)?;
                 }
                 self.settled.count(index, &effect);
                 let Effect::Check { id, part } = effect else {
-                    self.effect(index, effect)?;
+                    self.apply_effect(index, effect)?;
                     continue;
                 };
-                if index <= self.redo.until || too_late > 0 || !self.answers {
+                if index <= self.redo.until || checks_to_skip > 0 || !self.answers {
                     let why = if index <= self.redo.until { REDOING } else { BEHIND };
                     let found = Err(why.into());
                     answer(Part { id, index, found });
                 } else {
                     questions.push(Question { id, index, part });
                 }
-                too_late = too_late.saturating_sub(1);
+                checks_to_skip = checks_to_skip.saturating_sub(1);
             }
         }
-        self.answer(&mut questions, &mut answer, pause)?;
+        self.answer_checks(&mut questions, &mut answer, pause)?;
         self.commit(applied, pause)
     }
 
     /// Answers the collected checks. All earlier entries are stored first, and no later entry has been applied yet.
-    fn answer(
+    fn answer_checks(
         &mut self,
         questions: &mut Vec<Question>,
         answer: &mut impl FnMut(Part),
@@ -242,13 +242,13 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// Writes the queued file data, stores the collected metadata in one atomic batch, and advances the applied index.
     fn commit(&mut self, index: LogIndex, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
         // Write the data first, because that computes the checksums that belong in the batch.
-        self.write_runs(pause)?;
-        // Save the list of unverified blocks, whose checksums did not match during redo (see `load`), before the new
+        self.write_all_queued(pause)?;
+        // Save the list of unverified blocks, whose checksums did not match during redo (see `load_block`), before the new
         // checksums are stored. After that, a second redo no longer sees the mismatches.
         self.store.unverified.save(self.store.data.disk())?;
         // Build one batch, so that the keys, the checksums, the digest and the applied index always change together.
         // The digest is updated before the batch is written, because it needs the old values.
-        let mut changes = std::mem::take(&mut self.ranges);
+        let mut changes = std::mem::take(&mut self.range_deletes);
         self.sums.flush(&mut changes, &mut self.digest);
         for (key, value) in &self.settled.keys {
             pause();
@@ -278,7 +278,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     /// Adds one effect to the batch. Writes are queued. A truncation, a hole or a purge changes the data file at once,
     /// after the file's queued writes, so that the order of the log is kept.
-    fn effect(&mut self, index: LogIndex, effect: Effect) -> Result<(), StoreError> {
+    fn apply_effect(&mut self, index: LogIndex, effect: Effect) -> Result<(), StoreError> {
         // Snapshots save the old data before the effect destroys it.
         self.snapshots.preserve(&effect);
         match effect {
@@ -303,7 +303,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 self.runs.take(ino);
                 self.write_all_of(ino)?;
                 self.sums
-                    .purge(&self.store.meta, ino, &mut self.ranges, &mut self.digest)?;
+                    .purge(&self.store.meta, ino, &mut self.range_deletes, &mut self.digest)?;
                 self.store.data.remove(ino)?;
             }
             Effect::Check { .. } => {}
@@ -357,8 +357,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         if let Some(run) = self.runs.push(index, ino, offset, data) {
             self.write_run(ino, &run)?;
         }
-        if self.runs.are_many() {
-            self.write_runs(&mut || {})?;
+        if self.runs.is_full() {
+            self.write_all_queued(&mut || {})?;
         }
         Ok(())
     }
@@ -391,7 +391,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     }
 
     /// Writes everything that is queued, including the large writes.
-    fn write_runs(&mut self, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
+    fn write_all_queued(&mut self, pause: &mut dyn FnMut()) -> Result<(), StoreError> {
         self.write_large()?;
         for (ino, run) in self.runs.take_all() {
             pause();
@@ -424,17 +424,17 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             .set_all(&self.store.meta, ino, offset.div_ceil(BLOCK), &sums)?;
         for (part, at) in [(head, offset), (tail, offset + (head.len() + whole.len()) as u64)] {
             if !part.is_empty() {
-                let sum = self.sum_with(index, ino, at / BLOCK, (at % BLOCK) as usize, part)?;
+                let sum = self.checksum_after_write(index, ino, at / BLOCK, (at % BLOCK) as usize, part)?;
                 self.sums.set(&self.store.meta, ino, at / BLOCK, sum)?;
             }
         }
-        // The write comes last, because `sum_with` must read the old content of the blocks.
+        // The write comes last, because `checksum_after_write` must read the old content of the blocks.
         self.store.data.write_any(ino, data, offset)
     }
 
     /// Returns the checksum that a block has after `part` is written at the offset `inside`. The old block is verified
     /// first, and a corrupt one gives `DAMAGED`, so that corruption never gets a valid checksum.
-    fn sum_with(
+    fn checksum_after_write(
         &mut self,
         index: LogIndex,
         ino: Ino,
@@ -442,7 +442,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         inside: usize,
         part: &[u8],
     ) -> Result<sums::Sum, StoreError> {
-        if !self.load(index, ino, block)? {
+        if !self.load_block(index, ino, block)? {
             return Ok(sums::DAMAGED);
         }
         self.block[inside..inside + part.len()].copy_from_slice(part);
@@ -451,7 +451,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     /// Reads a block into `self.block`. Returns false if it is corrupt or damaged. During redo, a checksum mismatch
     /// only adds the block to the list of unverified blocks.
-    fn load(&mut self, index: LogIndex, ino: Ino, block: u64) -> Result<bool, StoreError> {
+    fn load_block(&mut self, index: LogIndex, ino: Ino, block: u64) -> Result<bool, StoreError> {
         let old = self.sums.get(&self.store.meta, ino, block)?;
         if old == sums::HOLE {
             // During redo, the data file may hold bytes of a later entry here. Redo will write them again.
@@ -481,16 +481,21 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         let (block, inside) = (size / BLOCK, (size % BLOCK) as usize);
         if inside == 0 {
             self.sums
-                .cut(&self.store.meta, ino, block, &mut self.ranges, &mut self.digest)?;
+                .cut(&self.store.meta, ino, block, &mut self.range_deletes, &mut self.digest)?;
         } else {
             let old = self.sums.get(&self.store.meta, ino, block)?;
             let sum = if old == sums::HOLE {
                 old
             } else {
-                self.sum_with(index, ino, block, inside, &ZEROS[inside..])?
+                self.checksum_after_write(index, ino, block, inside, &ZEROS[inside..])?
             };
-            self.sums
-                .cut(&self.store.meta, ino, block + 1, &mut self.ranges, &mut self.digest)?;
+            self.sums.cut(
+                &self.store.meta,
+                ino,
+                block + 1,
+                &mut self.range_deletes,
+                &mut self.digest,
+            )?;
             self.sums.set(&self.store.meta, ino, block, sum)?;
         }
         self.store.data.truncate(ino, size)
@@ -508,8 +513,13 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         }
         self.zero_inside(index, ino, offset, whole.start * BLOCK)?;
         self.zero_inside(index, ino, whole.end * BLOCK, end)?;
-        self.sums
-            .clear(&self.store.meta, ino, whole.clone(), &mut self.ranges, &mut self.digest)?;
+        self.sums.clear(
+            &self.store.meta,
+            ino,
+            whole.clone(),
+            &mut self.range_deletes,
+            &mut self.digest,
+        )?;
         self.store
             .data
             .punch(ino, whole.start * BLOCK, (whole.end - whole.start) * BLOCK)

@@ -56,23 +56,23 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         let _paused = bypasses.pause();
         // Write all blocks first, so that each file is synced only once.
         let mut outcomes = Vec::with_capacity(blocks.len());
-        let mut files = BTreeSet::new();
+        let mut unsynced_files = BTreeSet::new();
         for block in blocks {
-            let outcome = self.put(block, since)?;
+            let outcome = self.write_block(block, since)?;
             if outcome == Mended::Done {
-                files.insert(block.ino);
+                unsynced_files.insert(block.ino);
             }
             outcomes.push(outcome);
         }
         // Sync the files, and keep only those whose sync fails.
-        files.retain(|ino| !said(&self.store.data.sync_through(*ino)));
+        unsynced_files.retain(|ino| !log_if_failed(&self.store.data.sync_through(*ino)));
         // Read each block back before its checksum is set, because a faulty disk may not have stored it.
         for (block, outcome) in blocks.iter().zip(&mut outcomes) {
             let (ino, number) = (block.ino, block.number);
             if *outcome != Mended::Done {
                 continue;
             }
-            if files.contains(&ino) || !(block.is == sums::HOLE || self.has_on_disk(ino, number, block.is)) {
+            if unsynced_files.contains(&ino) || !(block.is == sums::HOLE || self.has_on_disk(ino, number, block.is)) {
                 *outcome = Mended::DoesNotHold;
                 continue;
             }
@@ -82,7 +82,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         if outcomes.contains(&Mended::Done) {
             let mut changes = Vec::new();
             self.sums.flush(&mut changes, &mut self.digest);
-            self.write_mended(changes)?;
+            self.store_repair(changes)?;
             self.store.meta.flush()?;
         }
         Ok(outcomes)
@@ -103,7 +103,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     }
 
     /// Writes one block to its data file, but only if the peer's data is certain to be the current content.
-    fn put(&mut self, block: &Block, since: &Since) -> Result<Mended, StoreError> {
+    fn write_block(&mut self, block: &Block, since: &Since) -> Result<Mended, StoreError> {
         let (ino, number) = (block.ino, block.number);
         if self.is_redoing() {
             return Ok(Mended::Changed);
@@ -135,7 +135,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             return Ok(Mended::Changed);
         }
         let data = &self.store.data;
-        let put = if block.is == sums::HOLE {
+        let written = if block.is == sums::HOLE {
             data.punch(ino, number * BLOCK, BLOCK)
         } else {
             let mut whole = AlignedBuf::zeroed(BLOCK as usize);
@@ -143,57 +143,61 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             data.write_through(ino, &whole, number * BLOCK)
         };
         // The last block of a file is stored only up to the file's end.
-        let put = put.and_then(|()| {
+        let written = written.and_then(|()| {
             if inode.size / BLOCK == number && bypassed.is_none() {
                 data.truncate(ino, inode.size)
             } else {
                 Ok(())
             }
         });
-        Ok(if said(&put) { Mended::Done } else { Mended::DoesNotHold })
+        Ok(if log_if_failed(&written) {
+            Mended::Done
+        } else {
+            Mended::DoesNotHold
+        })
     }
 
     /// Repairs metadata keys. The changes are flushed before this returns, because no log entry would redo them.
     pub fn mend_keys(&mut self, keys: &[Key], since: &Since) -> Result<Vec<Mended>, StoreError> {
-        self.release_bypassed(keys.iter().filter_map(|mend| key::owner(&mend.key)))?;
+        self.release_bypassed(keys.iter().filter_map(|repair| key::owner(&repair.key)))?;
         let bypasses = self.store.placements.clone();
         let _paused = bypasses.pause();
-        let mended = keys.iter().map(|mend| self.mend_key(mend, since));
-        let mended: Vec<Mended> = mended.collect::<Result<_, _>>()?;
-        if mended.contains(&Mended::Done) {
+        let outcomes = keys.iter().map(|repair| self.mend_key(repair, since));
+        let outcomes: Vec<Mended> = outcomes.collect::<Result<_, _>>()?;
+        if outcomes.contains(&Mended::Done) {
             self.store.meta.flush()?;
         }
-        Ok(mended)
+        Ok(outcomes)
     }
 
     /// Repairs one key, without flushing the database.
-    pub(crate) fn mend_key(&mut self, mend: &Key, since: &Since) -> Result<Mended, StoreError> {
-        if self.is_redoing() || is_own(&mend.key) || since.has_key(&mend.key) {
+    pub(crate) fn mend_key(&mut self, repair: &Key, since: &Since) -> Result<Mended, StoreError> {
+        if self.is_redoing() || is_own(&repair.key) || since.has_key(&repair.key) {
             return Ok(Mended::Changed);
         }
-        if self.store.meta.get(&mend.key)? == mend.value {
+        if self.store.meta.get(&repair.key)? == repair.value {
             return Ok(Mended::Sound);
         }
         let mut changes = Vec::new();
-        let ino = key::owner(&mend.key).filter(|_| mend.key.first() == Some(&b'i'));
+        let ino = key::owner(&repair.key).filter(|_| repair.key.first() == Some(&b'i'));
         if ino.is_some_and(|ino| self.has_bypassed(ino)) {
             return Ok(Mended::Changed);
         }
         // The data file is changed first, so that the metadata stays as it is if the disk fails.
-        match (&mend.value, ino) {
+        match (&repair.value, ino) {
             (Some(value), ino) => {
-                changes.push(Change::Put(mend.key.clone(), value.clone()));
+                changes.push(Change::Put(repair.key.clone(), value.clone()));
                 if let Some(ino) = ino
-                    && !self.cut(ino, value, &mut changes)?
+                    && !self.truncate_to_inode(ino, value, &mut changes)?
                 {
                     return Ok(Mended::DoesNotHold);
                 }
             }
             (None, ino) => {
-                changes.push(Change::Delete(mend.key.clone()));
+                changes.push(Change::Delete(repair.key.clone()));
                 if let Some(ino) = ino {
                     // Once the inode is deleted, nothing else would ever remove its data file.
-                    if !said(&self.store.data.remove(ino)) {
+                    if !log_if_failed(&self.store.data.remove(ino)) {
                         return Ok(Mended::DoesNotHold);
                     }
                     self.sums.purge(&self.store.meta, ino, &mut changes, &mut self.digest)?;
@@ -201,29 +205,29 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             }
         }
         self.digest
-            .replace(&self.store.meta, &mend.key, mend.value.as_deref())?;
+            .replace(&self.store.meta, &repair.key, repair.value.as_deref())?;
         self.sums.flush(&mut changes, &mut self.digest);
-        self.write_mended(changes)?;
+        self.store_repair(changes)?;
         // The overlay may have cached the wrong value.
         let mut settled = Settled::default();
-        settled.keys.insert(mend.key.clone(), mend.value.clone());
+        settled.keys.insert(repair.key.clone(), repair.value.clone());
         self.store.overlay.applied(self.store.applied(), &settled);
         Ok(Mended::Done)
     }
 
     /// Truncates a file's data and checksums to the size in its repaired inode. Stale data beyond the end would
     /// otherwise stay unnoticed until the file grows. Returns false if the disk fails.
-    fn cut(&mut self, ino: Ino, inode: &Bytes, changes: &mut Vec<Change>) -> Result<bool, StoreError> {
+    fn truncate_to_inode(&mut self, ino: Ino, inode: &Bytes, changes: &mut Vec<Change>) -> Result<bool, StoreError> {
         // Only regular files have data. An undecodable inode is stored unchanged, because both peers have it that way.
         let Some(inode) = Inode::decode(inode).ok().filter(Inode::is_file) else {
             return Ok(true);
         };
         let data = &self.store.data;
         let done = data.truncate(ino, inode.size).and_then(|()| data.sync_through(ino));
-        if said(&done) {
-            let behind = inode.size.div_ceil(BLOCK);
+        if log_if_failed(&done) {
+            let end_block = inode.size.div_ceil(BLOCK);
             self.sums
-                .cut(&self.store.meta, ino, behind, changes, &mut self.digest)?;
+                .cut(&self.store.meta, ino, end_block, changes, &mut self.digest)?;
         }
         Ok(done.is_ok())
     }
@@ -232,12 +236,12 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// that this replica has diverged.
     pub fn correct_digest(&mut self, mismatch: Mismatch) -> Result<(), StoreError> {
         self.digest.correct(mismatch.kept, mismatch.holds);
-        self.write_mended(Vec::new())?;
+        self.store_repair(Vec::new())?;
         self.store.meta.flush()
     }
 
     /// Stores the changes of a repair together with the digest. The applied index stays as it is.
-    fn write_mended(&self, mut changes: Vec<Change>) -> Result<(), StoreError> {
+    fn store_repair(&self, mut changes: Vec<Change>) -> Result<(), StoreError> {
         changes.push(self.digest.change(self.store.applied()));
         self.store.meta.write(changes)?;
         // Wake the readers that wait for the next batch, so that they retry at once.
@@ -247,7 +251,7 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 }
 
 /// Returns true if the operation succeeded, and logs the error otherwise.
-fn said(done: &Result<(), StoreError>) -> bool {
+fn log_if_failed(done: &Result<(), StoreError>) -> bool {
     if let Err(error) = done {
         tracing::error!(error = chain(error), "cannot repair the corrupt data on this disk");
     }

@@ -105,7 +105,7 @@ impl Runs {
         run
     }
 
-    pub(super) fn are_many(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.bytes > BYTES_MAX
     }
 

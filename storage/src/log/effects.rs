@@ -68,15 +68,15 @@ pub struct Entry {
 }
 
 const VERSION: u8 = 1;
-const CHECK: u8 = 7;
+const TAG_CHECK: u8 = 7;
 /// The tag of a write that consists only of zeros.
-const BLANK: u8 = 8;
+const TAG_WRITE_ZEROS: u8 = 8;
 /// The length of an entry's header, which holds the version and the term.
-const HEAD: usize = 9;
+const HEADER_LEN: usize = 9;
 
 /// Returns true if the encoded entry requests a comparison of the replicas. Such an entry has no other effect.
 pub fn is_check(data: &[u8]) -> bool {
-    data.get(HEAD) == Some(&CHECK)
+    data.get(HEADER_LEN) == Some(&TAG_CHECK)
 }
 
 /// Returns how many bytes an entry writes to files. This can be far more than the entry's size, because a write of
@@ -125,7 +125,7 @@ fn skim(entry: &[u8]) -> impl Iterator<Item = Skimmed<'_>> {
         let len = from.try_get_u32_le().ok()? as usize;
         from.split_off(..len)
     }
-    let mut from = entry.get(HEAD..).unwrap_or_default();
+    let mut from = entry.get(HEADER_LEN..).unwrap_or_default();
     let next = move || {
         let effect = from;
         let tag = from.try_get_u8().ok()?;
@@ -144,7 +144,7 @@ fn skim(entry: &[u8]) -> impl Iterator<Item = Skimmed<'_>> {
             3 => bytes(&mut from).map(|data| (ChangeKind::Write, data.len() as u64, data))?,
             4 | 6 => (ChangeKind::Cut, u64::MAX, &[][..]),
             5 => (ChangeKind::Punch, from.try_get_u64_le().ok()?, &[][..]),
-            BLANK => (ChangeKind::WriteZeros, from.try_get_u32_le().ok()?.into(), &[][..]),
+            TAG_WRITE_ZEROS => (ChangeKind::WriteZeros, from.try_get_u32_le().ok()?.into(), &[][..]),
             _ => return None,
         };
         let range = start..start.saturating_add(len);
@@ -173,7 +173,7 @@ pub(crate) fn key_changes(entry: &[u8]) -> impl Iterator<Item = KeyChange<'_>> {
 
 /// Returns true if a write of this data is encoded as a length only. For less than a block of zeros, the saving is not
 /// worth a separate encoding.
-fn is_blank(data: &[u8]) -> bool {
+fn is_encoded_as_zeros(data: &[u8]) -> bool {
     data.len() as u64 >= BLOCK && zeros::are_all(data)
 }
 
@@ -185,7 +185,7 @@ fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
 impl Entry {
     pub fn encode(&self) -> Bytes {
         let size: usize = self.effects.iter().map(Effect::size_hint).sum();
-        let mut out = BytesMut::with_capacity(HEAD + size);
+        let mut out = BytesMut::with_capacity(HEADER_LEN + size);
         out.put_u8(VERSION);
         out.put_u64_le(self.term.0);
         for effect in &self.effects {
@@ -217,7 +217,7 @@ impl Entry {
             what: what.into(),
         };
         let mut from = data.clone();
-        if from.len() < HEAD {
+        if from.len() < HEADER_LEN {
             return Err(bad("is shorter than its header"));
         }
         let version = from.get_u8();
@@ -241,7 +241,7 @@ impl Effect {
         match self {
             Self::Put { key, value } => 9 + key.len() + value.len(),
             Self::Delete { key } => 5 + key.len(),
-            Self::Write { data, .. } if !is_blank(data) => 21 + data.len(),
+            Self::Write { data, .. } if !is_encoded_as_zeros(data) => 21 + data.len(),
             Self::Write { .. }
             | Self::Truncate { .. }
             | Self::Zero { .. }
@@ -261,8 +261,8 @@ impl Effect {
                 out.put_u8(2);
                 put_bytes(out, key);
             }
-            Self::Write { ino, offset, data } if is_blank(data) => {
-                out.put_u8(BLANK);
+            Self::Write { ino, offset, data } if is_encoded_as_zeros(data) => {
+                out.put_u8(TAG_WRITE_ZEROS);
                 out.put_u64_le(ino.0);
                 out.put_u64_le(*offset);
                 out.put_u32_le(u32::try_from(data.len()).expect("effects are far below 4 GiB"));
@@ -289,7 +289,7 @@ impl Effect {
                 out.put_u64_le(ino.0);
             }
             Self::Check { id, part } => {
-                out.put_u8(CHECK);
+                out.put_u8(TAG_CHECK);
                 out.put_u64_le(*id);
                 match part {
                     CheckPart::Meta { from, limit } => {
@@ -309,7 +309,7 @@ impl Effect {
     }
 
     fn decode(from: &mut Bytes) -> Result<Self, String> {
-        let mut from = Cut(from);
+        let mut from = FieldReader(from);
         Ok(match from.u8()? {
             1 => Self::Put {
                 key: from.bytes()?,
@@ -332,7 +332,7 @@ impl Effect {
                 Self::Zero { ino, offset, len }
             }
             6 => Self::Purge { ino: Ino(from.u64()?) },
-            CHECK => {
+            TAG_CHECK => {
                 let id = from.u64()?;
                 let part = match from.u8()? {
                     1 => CheckPart::Meta {
@@ -348,7 +348,7 @@ impl Effect {
                 };
                 Self::Check { id, part }
             }
-            BLANK => {
+            TAG_WRITE_ZEROS => {
                 let (ino, offset, len) = (Ino(from.u64()?), from.u64()?, from.u32()? as usize);
                 within_a_file(offset, len as u64)?;
                 if !(BLOCK as usize..=MAX_WRITE).contains(&len) {
@@ -378,9 +378,9 @@ fn within_a_file(offset: u64, len: u64) -> Result<(), String> {
 }
 
 /// Reads fields from the front of a buffer, and returns an error if the buffer is too short.
-struct Cut<'a>(&'a mut Bytes);
+struct FieldReader<'a>(&'a mut Bytes);
 
-impl Cut<'_> {
+impl FieldReader<'_> {
     fn need(&self, len: usize) -> Result<(), String> {
         if self.0.remaining() < len {
             Err("ends inside an effect".into())

@@ -90,7 +90,7 @@ fn get_hash(from: &mut &[u8]) -> Hash {
     hash
 }
 
-fn crc_holds(bytes: &[u8], at: usize) -> bool {
+fn crc_matches(bytes: &[u8], at: usize) -> bool {
     crc32c::crc32c(&bytes[..at]) == (&bytes[at..]).get_u32_le()
 }
 
@@ -158,7 +158,7 @@ pub(super) fn encode_description(log_id: Hash, geometry: Geometry) -> [u8; DESCR
 /// Returns the log's id and geometry, or `None` if the bytes are not a description that this version can read.
 pub(super) fn decode_description(bytes: &[u8; DESCRIPTION]) -> Option<(Hash, Geometry)> {
     let mut from = bytes.strip_prefix(&FORMAT_MAGIC)?;
-    if !crc_holds(bytes, DESCRIPTION_CRC_AT) {
+    if !crc_matches(bytes, DESCRIPTION_CRC_AT) {
         return None;
     }
     let log_id = get_hash(&mut from);
@@ -206,7 +206,7 @@ impl Header {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, NoHeader> {
         let bytes = bytes.get(..HEADER).ok_or(NoHeader::Other)?;
         let mut from = bytes.strip_prefix(&BATCH_MAGIC).ok_or(NoHeader::Other)?;
-        if !crc_holds(bytes, CRC_AT) {
+        if !crc_matches(bytes, CRC_AT) {
             return Err(NoHeader::Broken);
         }
         let header = Self {
@@ -311,8 +311,8 @@ fn record_at(bytes: &[u8], at: usize) -> Option<(Record, usize)> {
             let (index, term) = (LogIndex(head.get_u64_le()), Term(head.get_u64_le()));
             let data = at + ENTRY_HEAD..at + ENTRY_HEAD + len;
             let end = data.end;
-            let sound = end <= bytes.len() && index.0.max(term.0) < NUMBER_MAX;
-            sound.then_some((
+            let is_valid = end <= bytes.len() && index.0.max(term.0) < NUMBER_MAX;
+            is_valid.then_some((
                 Record::Entry {
                     index,
                     term,
@@ -331,8 +331,8 @@ fn record_at(bytes: &[u8], at: usize) -> Option<(Record, usize)> {
                 vote,
                 commit: LogIndex(from.get_u64_le()),
             };
-            let sound = term.0.max(state.commit.0) < NUMBER_MAX;
-            sound.then_some((Record::HardState(state), at + HARD_STATE))
+            let is_valid = term.0.max(state.commit.0) < NUMBER_MAX;
+            is_valid.then_some((Record::HardState(state), at + HARD_STATE))
         }
         _ => None,
     }
@@ -374,9 +374,9 @@ mod tests {
         assert_eq!(Header::decode(&bytes), Ok(header.clone()));
         assert_eq!(header.disk_len(), 8192);
         for at in 0..HEADER {
-            let mut rotten = bytes;
-            rotten[at] ^= 0x10;
-            assert!(Header::decode(&rotten).is_err(), "byte {at}");
+            let mut corrupt = bytes;
+            corrupt[at] ^= 0x10;
+            assert!(Header::decode(&corrupt).is_err(), "byte {at}");
         }
     }
 

@@ -21,7 +21,7 @@ use std::io;
 const WINDOW: u64 = 1 << 20;
 /// The most unreadable blocks that are tolerated after the end of the log. More than this means that the disk or its
 /// cable has failed.
-const UNREAD_MAX: u32 = 256;
+const UNREADABLE_BLOCKS_MAX: u32 = 256;
 
 /// Describes the next batch: its offset in the newest segment (if it fits there), its number, and the hash of the
 /// previous batch's header.
@@ -63,10 +63,10 @@ pub(super) fn open<D: Disk>(
     let Files { mut used, mut free } = Files::open(disk, geometry)?;
     // Scan without changing anything. The quick scan of the recent segments falls back to a scan of all.
     let all = used.make_contiguous();
-    let recent = (extent == Extent::Recent).then(|| recent(log_id, geometry, all, trimmed));
-    let ((Sound { replay, end }, passed), unread) = match recent.flatten() {
-        Some((sound, unread)) => ((sound, None), Some(unread)),
-        None => (sound(log_id, geometry, all, trimmed)?, None),
+    let recent = (extent == Extent::Recent).then(|| scan_recent(log_id, geometry, all, trimmed));
+    let ((Intact { replay, end }, passed), unread) = match recent.flatten() {
+        Some((intact, unread)) => ((intact, None), Some(unread)),
+        None => (scan_all(log_id, geometry, all, trimmed)?, None),
     };
     let Replay {
         index,
@@ -76,7 +76,7 @@ pub(super) fn open<D: Disk>(
         bypasses,
         ..
     } = replay;
-    let passed = passed.map(|Passed { segments, why }| {
+    let passed = passed.map(|Skipped { segments, why }| {
         // The writer takes free segments from the end of the list. Reverse them so that it reuses the lowest number
         // first, which keeps the segment numbers free of gaps.
         free.extend(used.drain(..segments).rev().map(|segment| segment.given_up(true)));
@@ -86,7 +86,7 @@ pub(super) fn open<D: Disk>(
     });
     // Truncate only after the scan has shown that no later batch follows, so that corruption is never taken for a torn
     // tail.
-    let torn = cut(used.make_contiguous(), &end, index.last())?;
+    let torn = truncate_torn_tail(used.make_contiguous(), &end, index.last())?;
     // A log that was never written to has no segment in use. An offset at the segment's end makes the first batch take
     // one.
     let at_newest = end.segment + 1 == used.len();
@@ -133,45 +133,45 @@ struct End {
 }
 
 /// The intact part of the log.
-struct Sound {
+struct Intact {
     replay: Replay,
     end: End,
 }
 
 /// The oldest segments, which are skipped because one of them is corrupt and none of them is needed.
-struct Passed {
+struct Skipped {
     segments: usize,
     why: String,
 }
 
 /// Scans only the recent segments, as if the older ones had already been reused. Returns `None` if no segment can be
 /// skipped or if the scan finds a problem. The caller then scans the whole log, which gives a better diagnosis.
-fn recent<F: DiskFile>(
+fn scan_recent<F: DiskFile>(
     log_id: Hash,
     geometry: Geometry,
     used: &[Segment<F>],
     trimmed: LogIndex,
-) -> Option<(Sound, Unread)> {
+) -> Option<(Intact, Unread)> {
     let (skipped, unread) = older::unneeded(log_id, geometry, used, trimmed)?;
     let scanned = Scanner::new(log_id, geometry, &used[skipped..]).scan(trimmed);
-    let mut sound = scanned.ok().filter(|sound| sound.replay.batch > 0)?;
-    sound.end.segment += skipped;
-    sound.end.torn.iter_mut().for_each(|torn| torn.segment += skipped);
-    Some((sound, unread))
+    let mut intact = scanned.ok().filter(|intact| intact.replay.batch > 0)?;
+    intact.end.segment += skipped;
+    intact.end.torn.iter_mut().for_each(|torn| torn.segment += skipped);
+    Some((intact, unread))
 }
 
 /// Scans the whole log. If it is corrupt, scans only the segments after the corruption, which must hold every entry
 /// that is not checkpointed. Every segment has the hard state, so the result looks like a log whose older segments were
 /// reused.
-fn sound<F: DiskFile>(
+fn scan_all<F: DiskFile>(
     log_id: Hash,
     geometry: Geometry,
     used: &[Segment<F>],
     trimmed: LogIndex,
-) -> Result<(Sound, Option<Passed>), LogError> {
+) -> Result<(Intact, Option<Skipped>), LogError> {
     let mut scanner = Scanner::new(log_id, geometry, used);
     let why = match scanner.scan(trimmed) {
-        Ok(sound) => return Ok((sound, None)),
+        Ok(intact) => return Ok((intact, None)),
         Err(why) => why,
     };
     let location = match &why {
@@ -179,22 +179,22 @@ fn sound<F: DiskFile>(
         LogError::Io { path, source, .. } => format!("{path}: {source}"),
         _ => return Err(why),
     };
-    let mut segments = scanner.suspects();
+    let mut segments = scanner.segments_to_skip();
     while segments < used.len() {
         let mut scanner = Scanner::new(log_id, geometry, &used[segments..]);
         match scanner.scan(trimmed) {
             // Require at least one batch, because otherwise the hard state would be lost.
-            Ok(sound) if sound.replay.batch > 0 => {
+            Ok(intact) if intact.replay.batch > 0 => {
                 return Ok((
-                    sound,
-                    Some(Passed {
+                    intact,
+                    Some(Skipped {
                         segments,
                         why: location,
                     }),
                 ));
             }
             Ok(_) => break,
-            Err(_) => segments += scanner.suspects(),
+            Err(_) => segments += scanner.segments_to_skip(),
         }
     }
     Err(why)
@@ -208,7 +208,7 @@ struct Torn {
 }
 
 /// What the scanner finds at the position where the next batch should start.
-enum At {
+enum BatchAt {
     Batch(Header),
     Nothing,
     Torn(String),
@@ -226,7 +226,7 @@ pub(super) struct Scanner<'a, F> {
     /// only the requested bytes.
     narrow: Option<(usize, u64)>,
     /// The position in `segments` of the segment that the last error is about.
-    refused: usize,
+    failed_segment: usize,
 }
 
 impl<'a, F: DiskFile> Scanner<'a, F> {
@@ -238,12 +238,12 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
             buffer: AlignedBuf::default(),
             window: None,
             narrow: None,
-            refused: 0,
+            failed_segment: 0,
         }
     }
 
     /// Follows the hash chain to its end, and then verifies that this is really the end and that no entry is missing.
-    fn scan(&mut self, trimmed: LogIndex) -> Result<Sound, LogError> {
+    fn scan(&mut self, trimmed: LogIndex) -> Result<Intact, LogError> {
         let mut replay = Replay {
             checkpoint: trimmed,
             ..Replay::default()
@@ -251,7 +251,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         let end = self.follow(&mut replay)?;
         self.refuse_batches_after(&end, replay.batch)?;
         replay.refuse_gaps(trimmed)?;
-        Ok(Sound { replay, end })
+        Ok(Intact { replay, end })
     }
 
     /// Follows the chain in `replay` through these segments to its end. Returns true if they start with the chain's
@@ -263,8 +263,8 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
     /// Returns how many segments to skip before a failed scan is retried. The segment that failed may itself be intact:
     /// the segments before it may be stale ones that an earlier start abandoned and that have not been reused yet. The
     /// next scan therefore starts with the failed segment, or after it if the failed scan already started there.
-    fn suspects(&self) -> usize {
-        self.refused.max(1)
+    fn segments_to_skip(&self) -> usize {
+        self.failed_segment.max(1)
     }
 
     /// Adds one batch after the other to `replay`, and returns where the chain ends.
@@ -276,12 +276,12 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         };
         while end.segment < self.segments.len() {
             let here = self.batch_at(end.segment, end.offset, replay)?;
-            if let At::Batch(header) = here {
+            if let BatchAt::Batch(header) = here {
                 self.replay(&header, end.segment, end.offset, replay)?;
                 end.offset += header.disk_len();
                 continue;
             }
-            if let At::Torn(what) = here {
+            if let BatchAt::Torn(what) = here {
                 end.torn.push(Torn {
                     segment: end.segment,
                     offset: end.offset,
@@ -294,14 +294,14 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                 break;
             }
             match self.batch_at(next, 0, replay)? {
-                At::Batch(_) => {
+                BatchAt::Batch(_) => {
                     end = End {
                         segment: next,
                         offset: 0,
                         torn: Vec::new(),
                     }
                 }
-                At::Torn(what) => {
+                BatchAt::Torn(what) => {
                     end.torn.push(Torn {
                         segment: next,
                         offset: 0,
@@ -309,39 +309,39 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                     });
                     break;
                 }
-                At::Nothing => break,
+                BatchAt::Nothing => break,
             }
         }
         Ok(end)
     }
 
     /// Checks whether the batch that `replay` expects next starts at this position and is complete.
-    fn batch_at(&mut self, segment: usize, offset: u64, replay: &Replay) -> Result<At, LogError> {
+    fn batch_at(&mut self, segment: usize, offset: u64, replay: &Replay) -> Result<BatchAt, LogError> {
         if offset + BLOCK > self.geometry.segment_bytes {
-            return Ok(At::Nothing);
+            return Ok(BatchAt::Nothing);
         }
         // A power failure during a write can leave the block unreadable, so an unreadable block counts as torn.
-        let unread = |source: io::Error| Ok(At::Torn(format!("it is unreadable: {source}")));
+        let unreadable = |source: io::Error| Ok(BatchAt::Torn(format!("it is unreadable: {source}")));
         let header = match self.bytes(segment, offset, BLOCK).map(Header::decode) {
             Ok(Ok(header)) => header,
-            Err(LogError::Io { source, .. }) if is_unreadable(&source) => return unread(source),
+            Err(LogError::Io { source, .. }) if is_unreadable(&source) => return unreadable(source),
             Err(error) => return Err(error),
-            Ok(Err(NoHeader::Broken)) => return Ok(At::Torn("checksum mismatch in the header".to_owned())),
-            Ok(Err(NoHeader::Other)) => return Ok(At::Nothing),
+            Ok(Err(NoHeader::Broken)) => return Ok(BatchAt::Torn("checksum mismatch in the header".to_owned())),
+            Ok(Err(NoHeader::Other)) => return Ok(BatchAt::Nothing),
         };
         let number = self.segments[segment].number;
         // A valid header with another id or number is left over from an earlier use of the file.
         let expected = replay.expects(number);
         if header.log_id != self.log_id || header.segment != number || expected.is_some_and(|n| n != header.batch) {
-            return Ok(At::Nothing);
+            return Ok(BatchAt::Nothing);
         }
         if header.disk_len() > self.geometry.segment_bytes - offset {
-            return Ok(At::Torn("its length exceeds the segment".to_owned()));
+            return Ok(BatchAt::Torn("its length exceeds the segment".to_owned()));
         }
         let (hash, len) = (header.records_hash, HEADER + header.records_len as usize);
         let found = match self.bytes(segment, offset, header.disk_len()) {
             Ok(bytes) => format::hash(&bytes[HEADER..len]),
-            Err(LogError::Io { source, .. }) if is_unreadable(&source) => return unread(source),
+            Err(LogError::Io { source, .. }) if is_unreadable(&source) => return unreadable(source),
             Err(error) => return Err(error),
         };
         if found != hash {
@@ -352,13 +352,13 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                 header.entries,
                 header.first
             );
-            return Ok(At::Torn(what));
+            return Ok(BatchAt::Torn(what));
         }
         // A complete batch with the right number and the wrong chain cannot result from a torn write.
         if expected.is_some() && header.chain != replay.chain {
             return Err(self.damaged(segment, offset, "the batch does not follow the previous one".to_owned()));
         }
-        Ok(At::Batch(header))
+        Ok(BatchAt::Batch(header))
     }
 
     /// Adds a batch that `batch_at` has verified to `replay`.
@@ -381,14 +381,14 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
     /// exists.
     fn refuse_batches_after(&mut self, end: &End, last_batch: u64) -> Result<(), LogError> {
         let mut offset = end.offset;
-        let mut unread = 0;
+        let mut unreadable = 0;
         for segment in end.segment..self.segments.len() {
             while offset + BLOCK <= self.geometry.segment_bytes {
                 let number = self.segments[segment].number;
                 let header = match self.bytes(segment, offset, BLOCK) {
                     Ok(block) => Header::decode(block),
-                    Err(LogError::Io { .. }) if unread < UNREAD_MAX => {
-                        unread += 1;
+                    Err(LogError::Io { .. }) if unreadable < UNREADABLE_BLOCKS_MAX => {
+                        unreadable += 1;
                         Err(NoHeader::Other)
                     }
                     Err(error) => return Err(error),
@@ -396,13 +396,13 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                 if let Ok(header) = header {
                     // An old batch number in a later segment means that the earlier segments are not that segment's
                     // real predecessors.
-                    let again = segment > end.segment && header.batch <= last_batch;
-                    let later = header.batch > last_batch + 1 || again;
-                    if header.log_id == self.log_id && header.segment == number && later {
+                    let is_repeated = segment > end.segment && header.batch <= last_batch;
+                    let is_later = header.batch > last_batch + 1 || is_repeated;
+                    if header.log_id == self.log_id && header.segment == number && is_later {
                         let found = format!("batch {} is in {number:016x}.seg at {offset}", header.batch);
                         let missing = last_batch + 1;
                         let what = format!("batch {missing} should start here but is unreadable, and {found}");
-                        self.refused = end.segment;
+                        self.failed_segment = end.segment;
                         return Err(self.damaged(end.segment, end.offset, what));
                     }
                 }
@@ -418,7 +418,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
             .saturating_sub(end.segment + usize::from(end.offset > 0));
         let never_began = last_batch == 0 && self.segments.iter().any(|segment| segment.number != 1);
         if empty > 1 || never_began {
-            self.refused = end.segment.min(self.segments.len() - 1);
+            self.failed_segment = end.segment.min(self.segments.len() - 1);
             return Err(self.damaged(
                 end.segment,
                 end.offset,
@@ -431,7 +431,7 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
     /// Reads a range of a segment through the buffer. `offset` and `len` must be multiples of the block size, and the
     /// range must lie within the segment.
     fn bytes(&mut self, segment: usize, offset: u64, len: u64) -> Result<&[u8], LogError> {
-        self.refused = segment;
+        self.failed_segment = segment;
         let inside =
             |(at, from, count): (usize, u64, u64)| at == segment && from <= offset && offset + len <= from + count;
         if !self.window.is_some_and(inside) {
@@ -507,7 +507,7 @@ impl Default for Replay {
 }
 
 /// Returns `None` for the term 0, which stands for an unknown term in a header.
-fn known(term: Term) -> Option<Term> {
+fn known_term(term: Term) -> Option<Term> {
     (term != Term(0)).then_some(term)
 }
 
@@ -521,11 +521,11 @@ impl Replay {
     /// Adds one batch. `hash` is the hash of its header. An error describes how the batch contradicts the log.
     fn batch(&mut self, header: &Header, records: &[u8], location: Location, hash: Hash) -> Result<(), String> {
         if self.batch == 0 {
-            self.index = Index::after(header.before.0, known(header.before.1));
+            self.index = Index::after(header.before.0, known_term(header.before.1));
         }
         // The batch may replace older entries after a Raft conflict. Their bypasses are dropped with them.
         if header.entries > 0 {
-            self.make_room(header)?;
+            self.continue_index_at(header)?;
             self.bypasses.split_off(&header.first);
         }
         let (mut next, mut bypassed) = (header.first, 0);
@@ -580,8 +580,8 @@ impl Replay {
     }
 
     /// Makes the index end just before the batch's first entry, or fails if that would leave a gap.
-    fn make_room(&mut self, header: &Header) -> Result<(), String> {
-        let (before, term) = (header.before.0, known(header.before.1));
+    fn continue_index_at(&mut self, header: &Header) -> Result<(), String> {
+        let (before, term) = (header.before.0, known_term(header.before.1));
         let last = self.index.last();
         if header.first != before.next() {
             return Err(format!("entries start at {} after {before}", header.first));
@@ -620,16 +620,20 @@ impl Replay {
 
 /// Zeroes the header of each torn batch at the end of the log, so that the batch can never be read again. Returns a
 /// message that describes what was truncated.
-fn cut<F: DiskFile>(segments: &[Segment<F>], end: &End, last: LogIndex) -> Result<Option<String>, LogError> {
-    let mut said = Vec::new();
+fn truncate_torn_tail<F: DiskFile>(
+    segments: &[Segment<F>],
+    end: &End,
+    last: LogIndex,
+) -> Result<Option<String>, LogError> {
+    let mut messages = Vec::new();
     for Torn { segment, offset, what } in &end.torn {
         let Segment { number, file } = &segments[*segment];
         let path = segment_path(*number);
         tracing::warn!(path, offset, %last, what, "log: truncated a torn write after the last complete entry");
-        said.push(format!("{path} offset {offset}: {what}; truncated after entry {last}"));
+        messages.push(format!("{path} offset {offset}: {what}; truncated after entry {last}"));
         let zeros = AlignedBuf::zeroed(BLOCK as usize);
         file.write_synced(&zeros, *offset)
             .map_err(LogError::io("truncating a torn write in", path))?;
     }
-    Ok((!said.is_empty()).then(|| said.join("; ")))
+    Ok((!messages.is_empty()).then(|| messages.join("; ")))
 }

@@ -140,7 +140,7 @@ impl<D: Disk> Log<D> {
         let bypassed = self
             .bypass_writer
             .write_blocks(entries, thresholds.filter(|_| may_bypass));
-        let bypassed = self.or_fail(bypassed)?;
+        let bypassed = self.fail_on_error(bypassed)?;
         let records = with_records(entries, &bypassed);
         let mut rest = &records[..];
         while !rest.is_empty() || self.hard_state != target {
@@ -154,7 +154,7 @@ impl<D: Disk> Log<D> {
             };
             if let Some(first) = discard_from {
                 let discarded = self.bypass_writer.discard_from(first);
-                self.or_fail(discarded)?;
+                self.fail_on_error(discarded)?;
             }
             rest = &rest[written?..];
         }
@@ -173,19 +173,19 @@ impl<D: Disk> Log<D> {
         entries: &[LogEntry],
         bypassed: &BypassEntries,
     ) -> Result<usize, LogError> {
-        let (now, later) = entries.split_at(self.fitting(entries)?);
+        let (batch, later) = entries.split_at(self.count_fitting(entries)?);
         let state = if later.is_empty() {
             target
         } else {
-            held_back(target, self.hard_state, now)
+            intermediate_hard_state(target, self.hard_state, batch)
         };
-        self.write_batch(state, now, bypassed).map(|()| now.len())
+        self.write_batch(state, batch, bypassed).map(|()| batch.len())
     }
 
     /// Passes on a result of the bypass writer. After an error, the log writes nothing more.
-    fn or_fail<T>(&mut self, reclaimed: Result<T, StoreError>) -> Result<T, LogError> {
-        self.failed |= reclaimed.is_err();
-        reclaimed.map_err(|error| LogError::Reclaim(Box::new(error)))
+    fn fail_on_error<T>(&mut self, result: Result<T, StoreError>) -> Result<T, LogError> {
+        self.failed |= result.is_err();
+        result.map_err(|error| LogError::Reclaim(Box::new(error)))
     }
 
     pub fn placements(&self) -> &Arc<Bypasses> {
@@ -261,7 +261,7 @@ impl<D: Disk> Log<D> {
         self.written
     }
 
-    fn batch_most(&self) -> u64 {
+    fn batch_bytes_max(&self) -> u64 {
         MAX_BATCH.min(self.geometry.segment_bytes)
     }
 
@@ -296,8 +296,8 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns how many of these entries fit into one batch.
-    fn fitting(&self, entries: &[LogEntry]) -> Result<usize, LogError> {
-        let most = self.batch_most();
+    fn count_fitting(&self, entries: &[LogEntry]) -> Result<usize, LogError> {
+        let most = self.batch_bytes_max();
         let mut bytes = (HEADER + HARD_STATE) as u64;
         for (count, entry) in entries.iter().enumerate() {
             bytes += format::entry_len(entry) as u64;
@@ -335,7 +335,7 @@ impl<D: Disk> Log<D> {
         // The records come before the header, because the header holds their hash.
         self.fill_records(with_state.then_some(&state), entries, bypassed, len..padded as usize);
         let chain = self.fill_header(entries, len);
-        let (number, file) = self.newest();
+        let (number, file) = self.newest_segment();
         if let Err(source) = file.write_synced(&self.buffer[..padded as usize], self.cursor.offset) {
             self.failed = true;
             return Err(LogError::Io {
@@ -345,7 +345,7 @@ impl<D: Disk> Log<D> {
             });
         }
         // Readers see the batch, and the cursor moves, only after the batch is durable.
-        self.show(entries, bypassed, number, padded);
+        self.publish_batch(entries, bypassed, number, padded);
         self.hard_state = state;
         self.written += padded;
         self.cursor = Cursor {
@@ -382,10 +382,10 @@ impl<D: Disk> Log<D> {
     fn fill_header(&mut self, entries: &[LogEntry], len: usize) -> Hash {
         let header = Header {
             log_id: self.shared.log_id,
-            segment: self.newest().0,
+            segment: self.newest_segment().0,
             batch: self.cursor.batch,
             chain: self.cursor.chain,
-            before: self.before(entries),
+            before: self.entry_before(entries),
             first: entries.first().map_or(LogIndex::ZERO, |entry| entry.index),
             entries: u32::try_from(entries.len()).expect("a batch is far below 4 GiB"),
             records_len: u32::try_from(len - HEADER).expect("a batch is far below 4 GiB"),
@@ -397,7 +397,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns the index and term of the entry before these entries, or of the log's last entry if there are none.
-    fn before(&self, entries: &[LogEntry]) -> (LogIndex, Term) {
+    fn entry_before(&self, entries: &[LogEntry]) -> (LogIndex, Term) {
         let held = self.shared.read();
         let index = entries
             .first()
@@ -406,14 +406,14 @@ impl<D: Disk> Log<D> {
     }
 
     /// Returns the number and the file of the newest segment.
-    fn newest(&self) -> (u64, Arc<D::File>) {
+    fn newest_segment(&self) -> (u64, Arc<D::File>) {
         let held = self.shared.read();
         let newest = held.segments.back().expect("a segment is taken before the first batch");
         (newest.number, newest.file.clone())
     }
 
     /// Adds a batch that is now durable to the index, which makes it visible to readers.
-    fn show(&self, entries: &[LogEntry], bypassed: &BypassEntries, segment: u64, len: u64) {
+    fn publish_batch(&self, entries: &[LogEntry], bypassed: &BypassEntries, segment: u64, len: u64) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
         };
@@ -450,7 +450,7 @@ impl<D: Disk> Log<D> {
         let Some(Free { path, file, damaged }) = self.free.pop().or_else(|| self.oldest_if_trimmed()) else {
             return Err(LogError::Full);
         };
-        let number = self.cursor_segment() + 1;
+        let number = self.newest_segment_number() + 1;
         let new_path = segment_path(number);
         tracing::debug!(from = path, to = new_path, "log: continuing in another segment");
         if damaged && let Err(source) = create::clear(&*file, self.geometry.segment_bytes) {
@@ -480,7 +480,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    fn cursor_segment(&self) -> u64 {
+    fn newest_segment_number(&self) -> u64 {
         self.shared.read().segments.back().map_or(0, |segment| segment.number)
     }
 
@@ -520,7 +520,7 @@ fn with_records<'a>(entries: &'a [LogEntry], bypassed: &BypassEntries) -> Cow<'a
 
 /// Returns the hard state for a batch that is not the last one of its append. Its commit index must not cover entries
 /// that only a later batch contains.
-fn held_back(target: HardState, current: HardState, entries: &[LogEntry]) -> HardState {
+fn intermediate_hard_state(target: HardState, current: HardState, entries: &[LogEntry]) -> HardState {
     let last = entries.last().map_or(current.commit, |entry| entry.index);
     HardState {
         commit: target.commit.min(last.max(current.commit)),

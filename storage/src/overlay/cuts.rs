@@ -11,24 +11,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// therefore started before the count changed, and a reader that missed the data finishes after it changed. Sizes and
 /// data are read under locks, which order those reads with the count.
 pub(super) struct Cuts {
-    numbers: Vec<AtomicU64>,
+    counts: Vec<AtomicU64>,
 }
 
 impl Default for Cuts {
     fn default() -> Self {
         Self {
-            numbers: (0..SHARDS).map(|_| AtomicU64::default()).collect(),
+            counts: (0..SHARDS).map(|_| AtomicU64::default()).collect(),
         }
     }
 }
 
 impl Cuts {
     pub(super) fn count(&self, ino: Ino) {
-        self.numbers[shard(ino)].fetch_add(1, Ordering::AcqRel);
+        self.counts[shard(ino)].fetch_add(1, Ordering::AcqRel);
     }
 
     pub(super) fn so_far(&self, ino: Ino) -> u64 {
-        self.numbers[shard(ino)].load(Ordering::Acquire)
+        self.counts[shard(ino)].load(Ordering::Acquire)
     }
 
     /// Returns true if no file in this inode's shard was truncated since `so_far` returned `then`.

@@ -25,7 +25,7 @@ impl From<Option<Bytes>> for Known {
 }
 
 /// Copies a key or value out of its log entry. A slice would keep the whole entry in memory, with up to 1 MiB of data.
-fn own(part: &Bytes) -> Bytes {
+fn detached(part: &Bytes) -> Bytes {
     Bytes::copy_from_slice(part)
 }
 
@@ -58,13 +58,13 @@ impl Keys {
             Some(_) => true,
             None => false,
         };
-        let remembered = self.old.remove(key).is_some() | self.young.contains_key(key);
+        let was_cached = self.old.remove(key).is_some() | self.young.contains_key(key);
         // Keys that start with `c` (directory entries for `readdir`) are only read by scans, so they are not cached.
         // Nor is a key that was neither pending nor cached.
-        if (was_pending && key.first() != Some(&b'c')) || remembered {
+        if (was_pending && key.first() != Some(&b'c')) || was_cached {
             match self.young.get_mut(key) {
-                Some(known) => *known = value.map(own),
-                None => self.remember(&own(key), value.map(own)),
+                Some(known) => *known = value.map(detached),
+                None => self.remember(&detached(key), value.map(detached)),
             }
         }
     }

@@ -34,7 +34,7 @@ pub struct Overlay {
     pending_bytes: AtomicU64,
     /// The first index that this node sequenced in its current period as leader. Earlier entries were never pending
     /// here.
-    since: AtomicU64,
+    first_sequenced: AtomicU64,
 }
 
 impl Default for Overlay {
@@ -44,7 +44,7 @@ impl Default for Overlay {
             files: (0..SHARDS).map(|_| RwLock::default()).collect(),
             cuts: Cuts::default(),
             pending_bytes: AtomicU64::new(0),
-            since: AtomicU64::new(u64::MAX),
+            first_sequenced: AtomicU64::new(u64::MAX),
         }
     }
 }
@@ -108,14 +108,14 @@ impl Overlay {
     /// data is removed. A reader therefore finds the data for the size that it sees, unless a truncation happens
     /// between its two steps. It then reads again (see `Cuts`).
     pub fn sequence(&self, index: LogIndex, effects: &[Effect]) {
-        self.since.fetch_min(index.0, Ordering::AcqRel);
+        self.first_sequenced.fetch_min(index.0, Ordering::AcqRel);
         let cost: u64 = effects.iter().map(cost).sum();
         self.pending_bytes.fetch_add(cost, Ordering::Relaxed);
-        let cut = effects.iter().find_map(|effect| match effect {
+        let truncated = effects.iter().find_map(|effect| match effect {
             Effect::Truncate { ino, .. } => Some(*ino),
             _ => None,
         });
-        if let Some(ino) = cut {
+        if let Some(ino) = truncated {
             self.sequence_keys(index, effects);
             self.cuts.count(ino);
             self.sequence_data(index, effects);
@@ -160,9 +160,9 @@ impl Overlay {
     /// Call it only after the changes are in the store, so that a reader always finds them in one of the two places.
     pub fn applied(&self, last: LogIndex, settled: &Settled) {
         // Only the entries that this node has sequenced were added to `pending_bytes`.
-        let since = self.since.load(Ordering::Acquire);
-        let pended = settled.costs.iter().filter(|(index, _)| index.0 >= since);
-        self.release(pended.map(|(_, cost)| cost).sum());
+        let first_sequenced = self.first_sequenced.load(Ordering::Acquire);
+        let were_pending = settled.costs.iter().filter(|(index, _)| index.0 >= first_sequenced);
+        self.release(were_pending.map(|(_, cost)| cost).sum());
         for (key, value) in &settled.keys {
             self.keys_mut(key).settle(key, last, value.as_ref());
         }
@@ -195,7 +195,7 @@ impl Overlay {
         for files in &self.files {
             files.write().expect("no panic under the lock").clear();
         }
-        self.since.store(u64::MAX, Ordering::Release);
+        self.first_sequenced.store(u64::MAX, Ordering::Release);
         self.pending_bytes.store(0, Ordering::Relaxed);
     }
 

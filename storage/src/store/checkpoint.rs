@@ -70,17 +70,17 @@ fn read_slot<D: Disk>(disk: &D, path: &str) -> Result<Option<Slot>, StoreError> 
 /// provided that the log still reaches back to it. The next checkpoint overwrites the unreadable slot.
 fn newest<D: Disk>(disk: &D) -> Result<Option<(usize, Slot)>, StoreError> {
     let mut found: Option<(usize, Slot)> = None;
-    let mut unread = None;
+    let mut read_error = None;
     for (number, path) in SLOTS.iter().enumerate() {
         match read_slot(disk, path) {
             Ok(Some(slot)) if found.is_none_or(|(_, best)| slot.sequence > best.sequence) => {
                 found = Some((number, slot));
             }
             Ok(_) => {}
-            Err(error) => unread = Some(error),
+            Err(error) => read_error = Some(error),
         }
     }
-    match (found, unread) {
+    match (found, read_error) {
         (None, Some(error)) => Err(error),
         (found, Some(error)) => {
             tracing::warn!(
@@ -165,7 +165,7 @@ pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError
     if IS_RUNNING.replace(true) {
         return Ok(store.checkpointed());
     }
-    let outcome = run_alone(store);
+    let outcome = run_exclusively(store);
     // The state from before a resync is needed only until a checkpoint has reached the end of that resync.
     if let (Ok(index), Some((kept, joined))) = (&outcome, &store.kept)
         && index >= joined
@@ -177,8 +177,8 @@ pub fn run<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError
 }
 
 /// Does the work of `run`, for one thread at a time.
-fn run_alone<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
-    let _turn = store.checkpointing.lock().unwrap_or_else(PoisonError::into_inner);
+fn run_exclusively<D: Disk, M: Meta>(store: &Store<D, M>) -> Result<LogIndex, StoreError> {
+    let _guard = store.checkpointing.lock().unwrap_or_else(PoisonError::into_inner);
     // Read the index before the syncs. They are certain to cover only what was applied before they began.
     let index = store.applied();
     let has_advanced = index != store.checkpointed();

@@ -63,7 +63,7 @@ pub struct Store<D: Disk, M: Meta> {
     applied: AtomicU64,
     checkpointed: AtomicU64,
     /// The corrupt blocks, as inode and block number, that were found since the last call of `take_rotten`.
-    rotten: Mutex<BTreeSet<(Ino, u64)>>,
+    corrupt_blocks: Mutex<BTreeSet<(Ino, u64)>>,
     pub unverified: Unverified,
     /// Records the term of each applied entry. The applier loads and extends it.
     ancestry: Mutex<ancestry::Ancestry>,
@@ -73,7 +73,7 @@ pub struct Store<D: Disk, M: Meta> {
     /// checkpoint stores them.
     pub hashes: entry_hashes::EntryHashes,
     /// The mutex for `batch_written`, which wakes the readers that wait for a block that is being applied.
-    turn: Mutex<()>,
+    batch_lock: Mutex<()>,
     batch_written: Condvar,
     /// True if a reader has waited for the batch that is being applied. The applier then skips the pauses that it
     /// otherwise makes within a batch.
@@ -86,16 +86,16 @@ pub struct Store<D: Disk, M: Meta> {
 /// The most times that one request rereads blocks that fail their checksum, before it gives up. The waits between the
 /// attempts add up to at most eight seconds. That allows for slow batches on a slow disk, and is below the default
 /// deadline of a request.
-const LOOKS: u32 = 80;
+const REREADS_MAX: u32 = 80;
 /// A block that no write is changing counts as corrupt after this many rereads. Half of them bypass the page cache.
-const QUIET_LOOKS: u32 = 4;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const QUIET_REREADS_MAX: u32 = 4;
+const REREAD_EVERY: Duration = Duration::from_millis(100);
 
-/// The most corrupt blocks that `Store::rotten` holds.
-const ROTTEN_MAX: usize = 4096;
+/// The most corrupt blocks that `Store::corrupt_blocks` holds.
+const CORRUPT_BLOCKS_MAX: usize = 4096;
 
 /// How often a read starts again because the file was truncated during it. After that, the next result is accepted.
-const READS_BESIDE_CUTS: u32 = 16;
+const TRUNCATION_RETRIES_MAX: u32 = 16;
 
 /// Returns how many bytes of a block are covered by `pieces`, the changes that are not yet applied.
 fn pending_in(pieces: &[Piece], block: u64) -> u64 {
@@ -124,15 +124,15 @@ impl<D: Disk, M: Meta> Store<D, M> {
             checkpointing: Mutex::default(),
             applied: AtomicU64::new(checkpointed.0),
             checkpointed: AtomicU64::new(checkpointed.0),
-            rotten: Mutex::default(),
+            corrupt_blocks: Mutex::default(),
             unverified: Unverified::default(),
             ancestry: Mutex::default(),
             hashes: entry_hashes::EntryHashes::default(),
             source_tip: OnceLock::new(),
-            turn: Mutex::new(()),
+            batch_lock: Mutex::new(()),
             batch_written: Condvar::new(),
             is_batch_awaited: AtomicBool::new(false),
-            look_every: LOOK_EVERY,
+            look_every: REREAD_EVERY,
         }
     }
 
@@ -144,7 +144,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
         self.applied.store(index.0, Ordering::Release);
         // Take the lock once before notifying. A reader that has seen the old index is then already waiting, and cannot
         // miss the wake-up.
-        drop(self.turn.lock());
+        drop(self.batch_lock.lock());
         self.batch_written.notify_all();
     }
     pub fn checkpointed(&self) -> LogIndex {
@@ -156,15 +156,15 @@ impl<D: Disk, M: Meta> Store<D, M> {
     }
     /// Returns the corrupt blocks that were found since the last call, for example by a read, the applier or a resync.
     pub fn take_rotten(&self) -> Vec<(Ino, u64)> {
-        let mut rotten = self.rotten.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut *rotten).into_iter().collect()
+        let mut corrupt_blocks = self.corrupt_blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut *corrupt_blocks).into_iter().collect()
     }
     /// Records a corrupt block, so that it is repaired.
     pub(crate) fn met_rotten(&self, ino: Ino, block: u64) {
-        let mut rotten = self.rotten.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut corrupt_blocks = self.corrupt_blocks.lock().unwrap_or_else(PoisonError::into_inner);
         // A block that does not fit into the set is reported again by a later read or scrub.
-        if rotten.len() < ROTTEN_MAX {
-            rotten.insert((ino, block));
+        if corrupt_blocks.len() < CORRUPT_BLOCKS_MAX {
+            corrupt_blocks.insert((ino, block));
         }
     }
 
@@ -310,7 +310,7 @@ impl<D: Disk, M: Meta> Store<D, M> {
 
     /// Reads `len` bytes of a file, or fewer at the end of the file.
     pub fn read(&self, ino: Ino, offset: u64, len: usize) -> Result<Bytes, ReadError> {
-        for _ in 0..READS_BESIDE_CUTS {
+        for _ in 0..TRUNCATION_RETRIES_MAX {
             let cuts = self.overlay.cuts(ino);
             let read = self.read_once(ino, offset, len)?;
             if self.overlay.no_cut_since(ino, cuts) {
@@ -367,12 +367,12 @@ impl<D: Disk, M: Meta> Store<D, M> {
         mut pieces: Vec<Piece>,
     ) -> Result<Vec<Piece>, ReadError> {
         let first_applied = self.applied();
-        let mut looks = 0;
+        let mut rereads = 0;
         loop {
-            let Some(mismatch) = self.first_mismatch(ino, range.clone(), buffer, &pieces, looks % 2 == 1)? else {
+            let Some(mismatch) = self.first_mismatch(ino, range.clone(), buffer, &pieces, rereads % 2 == 1)? else {
                 return Ok(pieces);
             };
-            self.wait_until_intact(ino, mismatch, &mut looks, first_applied)?;
+            self.wait_until_intact(ino, mismatch, &mut rereads, first_applied)?;
             pieces = self.overlay.pieces(ino, range.start * BLOCK, range.end * BLOCK);
         }
     }
@@ -416,31 +416,31 @@ impl<D: Disk, M: Meta> Store<D, M> {
         }))
     }
 
-    /// Rereads one block until it is intact, or fails with `InFlux` or `Rot`. `looks` counts the attempts of the whole
+    /// Rereads one block until it is intact, or fails with `InFlux` or `Rot`. `rereads` counts the attempts of the whole
     /// request.
     fn wait_until_intact(
         &self,
         ino: Ino,
         (number, mut sum): (u64, sums::Sum),
-        looks: &mut u32,
+        rereads: &mut u32,
         first_applied: LogIndex,
     ) -> Result<(), ReadError> {
         let offset = number * BLOCK;
         let pending = || self.overlay.pieces(ino, offset, offset + BLOCK);
         let mut block = Buffer::new(BLOCK as usize);
-        let mut quiet_looks = 0;
-        while sum != sums::DAMAGED && *looks < LOOKS && quiet_looks < QUIET_LOOKS {
-            *looks += 1;
+        let mut quiet_rereads = 0;
+        while sum != sums::DAMAGED && *rereads < REREADS_MAX && quiet_rereads < QUIET_REREADS_MAX {
+            *rereads += 1;
             let (applied, pieces) = (self.applied(), pending());
-            let mismatch = self.first_mismatch(ino, number..number + 1, &mut block, &pieces, *looks % 2 == 1)?;
+            let mismatch = self.first_mismatch(ino, number..number + 1, &mut block, &pieces, *rereads % 2 == 1)?;
             let Some((_, stored)) = mismatch else { return Ok(()) };
             // A mismatch counts toward corruption only if no write to the block was pending and its checksum is
             // unchanged.
             let is_changing = !pieces.is_empty() || !pending().is_empty();
-            quiet_looks = if is_changing || stored != sum {
+            quiet_rereads = if is_changing || stored != sum {
                 0
             } else {
-                quiet_looks + 1
+                quiet_rereads + 1
             };
             sum = stored;
             if is_changing && sum != sums::DAMAGED {
@@ -482,10 +482,10 @@ impl<D: Disk, M: Meta> Store<D, M> {
     /// Waits until the applied index has moved past `applied`, but for at most `look_every`.
     pub(crate) fn wait_for_batch_after(&self, applied: LogIndex) {
         self.is_batch_awaited.store(true, Ordering::Relaxed);
-        let turn = self.turn.lock().expect("no panic under the lock");
+        let guard = self.batch_lock.lock().expect("no panic under the lock");
         let _ = self
             .batch_written
-            .wait_timeout_while(turn, self.look_every, |()| self.applied() == applied)
+            .wait_timeout_while(guard, self.look_every, |()| self.applied() == applied)
             .expect("no panic under the lock");
     }
 
