@@ -1,4 +1,8 @@
-//! What the archiver, the upkeep and the operator's commands share on the active node.
+//! The state and the operations that all work on recordings shares on the active node: the archiver, the periodic
+//! upkeep in `fuse-mount`, and the operator's commands.
+//!
+//! A *copy* is the record of one content of a recording in an archive, and the *catalog* is the replicated list of all
+//! copies. `lib.rs` explains the other terms.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -16,55 +20,70 @@ pub use crate::sync::lock;
 use crate::watch::Watchers;
 use crate::{Error, Result, Volume, moves, store};
 
-/// The most missing copies that are remembered. An archive that has been lost may lack millions.
+/// The most keys that `Work::missing` holds. An archive that has been lost may lack millions of copies.
 pub const MISSING_MAX: usize = 100_000;
 
-/// The pending work and its locks. It is kept only in memory, and a scan rebuilds it.
+/// The pending work on recordings, and the locks that order it. It is kept only in memory, and a scan of the file
+/// system rebuilds it.
 #[derive(Default)]
 pub struct Work {
-    /// A purge holds this alone while it removes one recording. All other work on archived copies shares it.
+    /// A purge or a legal hold takes this lock exclusively while it changes one recording. Uploads, audits and the
+    /// deletion of local files take it in shared mode.
     pub catalog: tokio::sync::RwLock<()>,
-    /// A reindex holds this alone, and purges share it, because a purge needs to know all copies.
+    /// A reindex takes this lock exclusively. A purge takes it in shared mode, because it needs to know all copies.
     pub indexing: tokio::sync::RwLock<()>,
+    /// The running purges and reindexes, which must learn of each copy that is written.
     pub watchers: Watchers,
+    /// Lets only one task at a time run `Active::attach`.
     attaching: tokio::sync::Mutex<()>,
-    /// The keys of the copies that were found missing.
+    /// The catalog keys of the copies whose objects were found missing or corrupt.
     pub missing: Mutex<BTreeSet<Bytes>>,
-    /// Wakes the audit. See `Volume::note_moved_copies`.
+    /// Wakes the audit when index entries need to be rewritten. See `Volume::note_moved_copies`.
     pub copies_moved: tokio::sync::Notify,
     pub backlog: Mutex<Backlog>,
     pub report: Mutex<Report>,
 }
 
-/// What the status shows, apart from the backlog.
+/// The counts and failures that the status shows, apart from those that `Backlog` keeps.
 #[derive(Clone, Default)]
 pub struct Report {
     pub kept_versions: u64,
     pub kept_bytes: u64,
+    /// For how long the oldest file in the backlog has waited.
     pub backlog_age_ms: u64,
+    /// True once the scan for recordings that need an upload has finished.
     pub is_scan_done: bool,
+    /// The number of files that `archive.delete_after_s` leaves, because they may be prompts. See
+    /// `Retention::protects`.
     pub protected_files: u64,
-    /// The files that `archive.delete_after_s` leaves, because they have a date in the future.
+    /// The number of files that `archive.delete_after_s` leaves, because they have a date in the future.
     pub misdated_files: u64,
+    /// True if a kept version has a date in the future.
     pub has_misdated_version: bool,
+    /// The last count of the recordings and the archived copies.
     pub census: Option<ArchiveCensus>,
-    /// This covers the uploads since the census.
+    /// The time of this node's last upload, which may be later than the census.
     pub last_upload_unix_ms: u64,
     pub reindex_failure: Option<String>,
     /// Why recordings do not expire although `archive.keep_for` is set.
     pub retention_failure: Option<String>,
-    /// Each with its message and its wall time.
+    /// Why the previous content of a recording was not kept, and the Unix time of that in milliseconds.
     pub not_kept: Option<(String, u64)>,
+    /// Why the archive cannot be opened, and the Unix time in milliseconds at which the outage began.
     pub outage: Option<(String, u64)>,
+    /// Why a local file cannot be deleted, and the Unix time in milliseconds at which such failures began.
     pub expiry_failure: Option<(String, u64)>,
-    /// A copy that could not be checked. It stays until an audit of all copies has found none.
+    /// Why a copy could not be checked, and the Unix time of that in milliseconds. It is cleared by a later audit of
+    /// all copies that has no such failure.
     pub audit_failure: Option<(String, u64)>,
 }
 
-/// The sole right to work on a file's archived copies.
+/// The exclusive right to work on the archived copies of the file with this inode number. Dropping it releases the
+/// file.
 pub struct Claim<'a>(pub(crate) &'a Work, pub(crate) u64);
 
 impl<'a> Claim<'a> {
+    /// Claims the file. Returns `None` if another task has claimed it.
     pub fn try_new(work: &'a Work, ino: u64) -> Option<Self> {
         let is_free = lock(&work.backlog).claim(ino);
         is_free.then(|| Self(work, ino))
@@ -77,7 +96,7 @@ impl Drop for Claim<'_> {
     }
 }
 
-/// The volume during one period as the active node.
+/// A [`Volume`] together with the settings, the clock and the pending work of one period as the active node.
 #[expect(
     async_fn_in_trait,
     reason = "a store is used on one thread, so its futures are never `Send`"
@@ -87,7 +106,8 @@ pub trait Active: Volume + Sized {
     fn settings(&self) -> Recordings;
     /// Reads `CLOCK_BOOTTIME`.
     fn boottime(&self) -> Duration;
-    /// False during a suspension or a switchover, which background work must not prolong.
+    /// Returns false during a suspension or a switchover. Background work must then pause, so that it does not prolong
+    /// them.
     fn is_serving(&self) -> bool;
     /// Seals a closed recording, and returns the details for `Archive::upload`. Returns `None` for any other file.
     fn prepare_upload(&self, ino: u64) -> Result<Option<ArchivedCopy>>;
@@ -96,7 +116,8 @@ pub trait Active: Volume + Sized {
         self.boottime().as_millis() as u64
     }
 
-    /// Brings the paths of copies and versions up to date. It waits for a running purge only if they are not.
+    /// Applies the pending renames of directories to the paths of copies and kept versions. It waits for a running
+    /// purge only if a rename is pending.
     async fn follow_directories(&self) -> Result<()> {
         if moves::pending(self)?.is_empty() {
             return Ok(());
@@ -105,7 +126,7 @@ pub trait Active: Volume + Sized {
         catalog::follow_directories(self)
     }
 
-    /// Opens the configured archive. See `Archive::attach`.
+    /// Opens the configured archive. `is_replaced` accepts a missing or different marker; see `Archive::attach`.
     async fn attach(&self, is_replaced: bool) -> Result<Archive> {
         let _attaching = self.work().attaching.lock().await;
         let settings = self
@@ -119,7 +140,7 @@ pub trait Active: Volume + Sized {
         Archive::attach(self, store::open(&settings)?, address, is_replaced).await
     }
 
-    /// The configured archive. Its identity is empty until its marker has been read.
+    /// Returns the configured archive, if there is one. Its `id` is empty until its marker has been read.
     fn configured_archive(&self) -> Result<Option<KnownArchive>> {
         let Some(address) = self.settings().archive.as_ref().map(store::address) else {
             return Ok(None);
@@ -127,7 +148,8 @@ pub trait Active: Volume + Sized {
         Ok(Some(archive::known_at(self, &address)?.unwrap_or(address)))
     }
 
-    /// The archives to which the copy may have been uploaded, each with the settings that lead there.
+    /// Returns the archives to which the copy may have been uploaded. Each comes with settings for opening it, which
+    /// combine its address with the current credentials.
     fn origins(&self, copy: &ArchivedCopy) -> Result<Vec<(KnownArchive, Settings)>> {
         let with_settings = |known: KnownArchive| {
             let plain = Settings::at(&known.url)?;
@@ -145,11 +167,14 @@ pub trait Active: Volume + Sized {
             .collect())
     }
 
-    /// Audits a copy. A missing one is reported, and is uploaded again if its file exists.
+    /// Checks a copy with `Archive::audit`, and returns true if the archive has its object. A missing copy is reported,
+    /// and is uploaded again if its file exists.
     async fn audit(&self, archive: &Archive, listed: &Listed, must_read: bool) -> Result<bool> {
         let _shared = self.work().catalog.read().await;
+        // Read the record again, because a purge may have removed it before the lock was granted.
         let mut listed = catalog::get(self, &listed.key)?.ok_or(Error::Changed)?;
         let outcome = archive.audit(self, &mut listed, must_read).await;
+        // A copy must be in this archive if it was uploaded there, or if Holdfast has deleted its local file.
         if listed.copy.missing && (archive::holds(&archive.known, &listed.copy) || !listed.copy.left_to_user) {
             let mut missing = lock(&self.work().missing);
             if missing.len() < MISSING_MAX {

@@ -1,4 +1,10 @@
-//! The identity of an archive (rule 2): a marker in it, which the cluster remembers together with its address.
+//! Opens an archive and makes sure that it is the expected one (rule 2 in `lib.rs`).
+//!
+//! An address (URL and endpoint) does not identify an archive: the archive may have moved, or a share may not be
+//! mounted. Each archive therefore has a *marker*, which is a small object with a random id. The cluster remembers
+//! which id it has seen at each address.
+//!
+//! Release 0.1.0 (commit af2807b) wrote no marker, so the records of its uploads have only a URL.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -12,10 +18,12 @@ use crate::catalog::{self, put};
 use crate::store::Mode;
 use crate::{Error, Result, Store, Volume};
 
+/// The name of the marker object. Its content is `MARKER_START` and the id.
 pub(crate) const MARKER: &str = ".holdfast/archive-id";
 const MARKER_START: &str = "holdfast archive ";
+/// The key of the record of the archive that was used last.
 pub(crate) const CURRENT: Bytes = Bytes::from_static(b"mrec/archive");
-/// Followed by the URL, a NUL and the endpoint.
+/// The prefix of the keys that record the archive at each address. The URL, a NUL and the endpoint follow.
 const ADDRESSES: &str = "mrec/address/";
 
 /// An archive whose marker has been read.
@@ -34,22 +42,23 @@ fn address_key(address: &KnownArchive) -> Bytes {
     format!("{ADDRESSES}{}\0{}", address.url, address.endpoint).into()
 }
 
-/// The archive that was used last.
+/// Returns the archive that was used last.
 pub fn current(volume: &impl Volume) -> Result<Option<KnownArchive>> {
     volume.get(&CURRENT)?.map(decode).transpose()
 }
 
-/// The archive that was last seen at this address.
+/// Returns the archive that was last seen at this address.
 pub fn known_at(volume: &impl Volume, address: &KnownArchive) -> Result<Option<KnownArchive>> {
     volume.get(&address_key(address))?.map(decode).transpose()
 }
 
-/// Every address that has been used.
+/// Returns every address that has been used, each with the archive that was last seen there.
 pub fn all_known(volume: &impl Volume) -> Result<Vec<KnownArchive>> {
     volume.scan(ADDRESSES.into()).map(|found| decode(found?.1)).collect()
 }
 
-/// True if the copy was uploaded to this archive. The release af2807b recorded only the URL.
+/// Returns true if the record says that the copy was uploaded to this archive. A record of release 0.1.0 has no archive
+/// id, so its URL is compared.
 pub fn holds(archive: &KnownArchive, copy: &ArchivedCopy) -> bool {
     match copy.archive.as_str() {
         "" => copy.url == archive.url,
@@ -57,7 +66,7 @@ pub fn holds(archive: &KnownArchive, copy: &ArchivedCopy) -> bool {
     }
 }
 
-/// Reads the identity of the archive in the store.
+/// Reads the archive's id from its marker. Returns `None` if there is no marker.
 pub async fn marker(store: &dyn Store) -> Result<Option<String>> {
     let parse = |content: Vec<u8>| {
         let text = String::from_utf8_lossy(&content);
@@ -67,7 +76,7 @@ pub async fn marker(store: &dyn Store) -> Result<Option<String>> {
     store.read_small(MARKER).await?.map(parse).transpose()
 }
 
-/// True if the release af2807b uploaded to this URL, and none of those objects is there.
+/// Returns true if release 0.1.0 uploaded recordings to this URL, and the store has none of those objects.
 async fn lacks_old_objects(volume: &impl Volume, store: &dyn Store, url: &str) -> Result<bool> {
     let mut has_uploaded = false;
     for listed in catalog::within(volume, b"") {
@@ -83,9 +92,11 @@ async fn lacks_old_objects(volume: &impl Volume, store: &dyn Store, url: &str) -
 }
 
 impl Archive {
-    /// Opens the configured archive and makes it the current one. `address.id` is a random identity for a new archive.
+    /// Opens the configured archive and records it as the current one. If the archive is new, this writes its marker
+    /// with `address.id`, which the caller has chosen at random.
     ///
-    /// An address that has been used before must have the same marker as then, unless `is_replaced`.
+    /// An address that has been used before must still have the same marker, unless `is_replaced` says that the
+    /// operator has replaced the archive.
     pub async fn attach(
         volume: &impl Volume,
         store: Box<dyn Store>,
@@ -94,12 +105,17 @@ impl Archive {
     ) -> Result<Self> {
         let last = current(volume)?;
         let expected = known_at(volume, &address)?.filter(|_| !is_replaced);
+        // Decide which id the archive must have. `open` below fails if the marker has another.
         let id = match (marker(&*store).await?, expected) {
+            // This is the current archive, possibly at a new address.
             (Some(found), _) if last.as_ref().is_some_and(|last| last.id == found) => found,
+            // The address has been used before, so a missing or different marker is an outage.
             (_, Some(expected)) => expected.id,
+            // The archive exists already, but is new at this address.
             (Some(found), None) => found,
             (None, None) => {
-                // An upgrade may happen while a share is not mounted.
+                // After an upgrade from release 0.1.0, an existing archive has no marker yet. If its share is not
+                // mounted at that moment, the empty mount point must not become the archive.
                 let may_be_unmounted = !is_replaced && !address.url.starts_with("s3://");
                 if may_be_unmounted && last.is_none() && lacks_old_objects(volume, &*store, &address.url).await? {
                     return Err(Error::WrongMarker(address.url));
@@ -127,28 +143,30 @@ impl Archive {
         Ok(archive)
     }
 
-    /// Opens an archive that the cluster knows.
+    /// Opens an archive that the cluster knows. It fails unless the store has that archive's marker.
     pub async fn open(store: Box<dyn Store>, known: KnownArchive) -> Result<Self> {
         let reserved = Rc::default();
         let archive = Self { store, known, reserved };
         archive.confirm().await.map(|()| archive)
     }
 
-    /// True if the release af2807b uploaded the copy to a URL that is not known to be another archive. If the object is
-    /// in this archive, it has then been moved here.
+    /// Returns true if this archive may adopt a copy of release 0.1.0, whose record has no archive id. That is allowed
+    /// unless the copy's URL is known to belong to another archive. If the object is found here, it has been moved
+    /// here.
     pub(crate) fn may_claim(&self, volume: &impl Volume, copy: &ArchivedCopy) -> Result<bool> {
         let is_other = |known: &KnownArchive| known.url == copy.url && known.id != self.known.id;
         Ok(copy.archive.is_empty() && !all_known(volume)?.iter().any(is_other))
     }
 
-    /// Takes over from an earlier connection, whose uploads may still be running.
+    /// Shares the reserved object names with an earlier connection to the archive, whose uploads may still be running.
     #[must_use]
     pub fn succeeding(self, earlier: Option<&Self>) -> Self {
         let reserved = Rc::clone(&earlier.unwrap_or(&self).reserved);
         Self { reserved, ..self }
     }
 
-    /// Fails unless the store still is this archive. What was read from the store counts only after this.
+    /// Reads the marker, and fails unless the store still is this archive. A share can be unmounted at any time, so
+    /// callers confirm the archive before they rely on what they have read from it.
     pub async fn confirm(&self) -> Result<()> {
         let is_same = marker(&*self.store).await?.as_ref() == Some(&self.known.id);
         #[cfg(test)]

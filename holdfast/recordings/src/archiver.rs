@@ -1,4 +1,10 @@
-//! Schedules the work on the archive: uploads, the deletion of local files, audits and the rebuilding of the list.
+//! Schedules the background work on the archive, as concurrent loops on one thread of the active node:
+//!
+//! - uploading the recordings that wait in the `Backlog`
+//! - deleting local files that have been archived (`archive.delete_after_s`)
+//! - the *audit*, which checks that the archive still has each copy that the cluster lists
+//! - the *reindex*, which reads the archive's index to find the copies that the cluster does not list
+//! - reading the archive's marker (its id), to notice an outage
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -20,26 +26,29 @@ use crate::catalog::{self, Listed};
 use crate::retention::{Expiry, Retention};
 use crate::{Error, File, IN_FLIGHT, Result};
 
-/// The files that are worked on at once. Each upload holds one part in memory.
+/// The number of files that are worked on at once. Each upload holds one part in memory.
 const PARALLEL: usize = 4;
+/// The pause of a loop that has nothing to do.
 const IDLE: Duration = Duration::from_millis(500);
 const AFTER_FAILURE: Duration = Duration::from_secs(2);
-/// How often the marker is read. The pause between two audits is this long for each copy, up to a day.
+/// How often the marker is read. The pause between two full audits is this long for each copy, up to `AUDIT_PAUSE_MAX`.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const AUDIT_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The pause after a reindex that could not read some objects.
 const REINDEX_RETRY: Duration = Duration::from_secs(3600);
-/// The record from which the next active node continues an audit. It is written this often, so never by a short audit.
+/// The key of the record from which the next active node continues an unfinished audit.
 const AUDIT_POSITION: Bytes = Bytes::from_static(b"mrec/audit");
+/// How often an audit saves its position. A shorter audit never writes the record.
 const SAVE_POSITION_EVERY: Duration = Duration::from_secs(5);
 
-/// True if the file's time is older than the file, as after a restore. The archive's index may have its copy.
+/// Returns true if the file's modification time is earlier than its birth time, as after a restore. The archive may
+/// then have its copy already.
 fn may_be_restored(file: &File) -> bool {
     let modified_ns = i128::from(file.attributes.mtime_s) * 1_000_000_000 + i128::from(file.attributes.mtime_ns);
     modified_ns < i128::from(file.id.0)
 }
 
-/// Replaces a reported failure, but keeps the time since which there has been one.
+/// Sets or clears a reported failure. A failure that follows another keeps the start time of the first.
 fn set_failure(reported: &mut Option<(String, u64)>, why: Option<String>, unix_ms: u64) {
     let since = reported.take().map_or(unix_ms, |(_, since)| since);
     *reported = why.map(|why| (why, since));
@@ -49,15 +58,15 @@ struct Archiver<'a, A> {
     session: &'a A,
     settings: Settings,
     archive: RefCell<Option<Rc<Archive>>>,
-    /// The archive is opened again after a failure, so that changed credentials take effect.
+    /// Set after a failure. The archive is then opened again, so that changed credentials take effect.
     has_failed: Cell<bool>,
-    /// The index has been read as far as it can be.
+    /// Set once the first attempt to read the archive's index has ended, even if it failed or was not needed.
     has_read_index: Cell<bool>,
     /// When the bytes that were admitted so far will have been sent at the configured rate, on `CLOCK_BOOTTIME`.
     paced_until: Cell<Duration>,
 }
 
-/// Runs until the future is dropped. It blocks, so it needs a thread of its own.
+/// Runs all loops until the future is dropped. Accesses to the volume block, so this needs a thread of its own.
 pub async fn run(session: &impl Active, settings: Settings) {
     let archiver = Archiver {
         session,
@@ -77,6 +86,7 @@ pub async fn run(session: &impl Active, settings: Settings) {
 }
 
 impl<A: Active> Archiver<'_, A> {
+    /// Lets the other loops run, and then waits until no suspension or switchover is in progress.
     async fn wait_until_serving(&self) {
         yield_now().await;
         while !self.session.is_serving() {
@@ -84,6 +94,8 @@ impl<A: Active> Archiver<'_, A> {
         }
     }
 
+    /// Returns the open archive. It is opened on first use and after a failure, and the outcome of that goes to the
+    /// status.
     async fn archive(&self) -> Result<Rc<Archive>> {
         let session = self.session;
         if self.has_failed.get() || self.archive.borrow().is_none() {
@@ -134,14 +146,15 @@ impl<A: Active> Archiver<'_, A> {
                     CHECK_EVERY
                 }
             };
-            // After a failure, the restored files are better uploaded twice than not at all.
+            // This is set after a failure too, because uploading the restored files twice is better than never
+            // uploading them.
             self.has_read_index.set(true);
             lock(&session.work().backlog).resume();
             sleep(pause).await;
         }
     }
 
-    /// Notices an outage while nothing is uploaded.
+    /// Reads the marker periodically, so that an outage is noticed even while nothing is uploaded.
     async fn watch(&self) {
         loop {
             self.wait_until_serving().await;
@@ -159,6 +172,7 @@ impl<A: Active> Archiver<'_, A> {
         }
     }
 
+    /// Formats an error, with the path of the file if that can be found.
     fn describe(&self, ino: u64, error: &Error) -> String {
         match self.session.file(ino) {
             Ok(Some(file)) => format!("{}: {error:#}", escape(file.path)),
@@ -166,6 +180,7 @@ impl<A: Active> Archiver<'_, A> {
         }
     }
 
+    /// Uploads files from the backlog, one at a time. `PARALLEL` of these loops run at once.
     async fn upload_all(&self) {
         let session = self.session;
         loop {
@@ -175,9 +190,11 @@ impl<A: Active> Archiver<'_, A> {
                 sleep(IDLE).await;
                 continue;
             };
+            // `take` has claimed the file, and this guard releases it.
             let claim = Claim(session.work(), ino);
             match self.upload(ino).await {
                 Ok(sent) => lock(&session.work().backlog).finished(ino, sent),
+                // The file stays in the backlog, so it is tried again.
                 Err(Error::Changed) => sleep(IDLE).await,
                 Err(error) => {
                     self.has_failed.set(true);
@@ -198,7 +215,7 @@ impl<A: Active> Archiver<'_, A> {
         }
     }
 
-    /// Returns the number of bytes if the file had to be sent.
+    /// Archives one file. Returns its size if it had to be sent.
     async fn upload(&self, ino: u64) -> Result<Option<u64>> {
         let session = self.session;
         let archive = self.archive().await?;
@@ -209,6 +226,7 @@ impl<A: Active> Archiver<'_, A> {
         let Some(file) = session.file(ino)? else {
             return Ok(None);
         };
+        // Until the index has been read, a restored file cannot be matched with its copy and would be sent again.
         if may_be_restored(&file) && !self.has_read_index.get() && self.needs_index()? {
             lock(&session.work().backlog).postpone(ino);
             return Ok(None);
@@ -222,6 +240,7 @@ impl<A: Active> Archiver<'_, A> {
         Ok(is_sent.then_some(file.attributes.size))
     }
 
+    /// Waits for as long as sending `bytes` takes at the configured rate. All uploads share that rate.
     async fn pace(&self, bytes: u64) {
         let now = self.session.boottime();
         let until = self.paced_until.get().max(now) + Duration::from_secs_f64(bytes as f64 / self.settings.rate as f64);
@@ -229,6 +248,7 @@ impl<A: Active> Archiver<'_, A> {
         sleep(until - now).await;
     }
 
+    /// Deletes the local files that `archive.delete_after_s` allows, in repeated passes over the records of all files.
     async fn expire_all(&self) {
         let Some((retention, period)) = Retention::new(&self.settings).zip(self.settings.delete_after) else {
             return std::future::pending().await;
@@ -264,6 +284,8 @@ impl<A: Active> Archiver<'_, A> {
         }
     }
 
+    /// Deletes one local file if it is due. The file stays during an outage of the archive, or if another task has
+    /// claimed it.
     async fn expire(&self, retention: &Retention, ino: u64, record: &FileRecord) -> Result<Expiry> {
         let session = self.session;
         self.wait_until_serving().await;
@@ -289,6 +311,7 @@ impl<A: Active> Archiver<'_, A> {
         Ok(expiry)
     }
 
+    /// Repeats the audit. Each round checks the flagged copies, and all copies if a full audit is due.
     async fn audit_all(&self) {
         let (session, mut all_due) = (self.session, Duration::ZERO);
         loop {
@@ -309,6 +332,7 @@ impl<A: Active> Archiver<'_, A> {
                 }
             }
             sleep(CHECK_EVERY).await;
+            // Wait for the next full audit, or until copies have moved and their index entries need the new paths.
             let _ = timeout(
                 all_due.saturating_sub(session.boottime()),
                 session.work().copies_moved.notified(),
@@ -324,7 +348,9 @@ impl<A: Active> Archiver<'_, A> {
         self.audit_after(Bytes::new(), is_flagged, |_| Ok(())).await
     }
 
-    /// Finishes the audit that any node has begun, or makes a new one. Returns how many copies the archive has at most.
+    /// Checks all copies, continuing the audit that any node has left unfinished. Returns the number of copies, from
+    /// which the caller computes its pause. After a continued audit that number is unknown, and this returns
+    /// `u32::MAX`.
     async fn audit_rest(&self) -> Result<u32> {
         let session = self.session;
         // An audit of a half-read index would count too few copies, and be repeated too soon.
@@ -351,6 +377,8 @@ impl<A: Active> Archiver<'_, A> {
         };
         let began_unix_ms = session.unix_ms();
         self.audit_after(from.unwrap_or_default(), |_| true, save).await?;
+
+        // A failure from before this audit did not happen again, so it is no longer reported.
         lock(&session.work().report)
             .audit_failure
             .take_if(|(_, at)| *at < began_unix_ms);
@@ -360,7 +388,8 @@ impl<A: Active> Archiver<'_, A> {
         Ok(copies)
     }
 
-    /// Checks the wanted copies after a key. `done` gets each key once all up to it have been checked.
+    /// Checks the copies after `key` for which `is_wanted` is true. `on_checked` is called with each key in order, once
+    /// all copies up to that key have been checked.
     async fn audit_after(
         &self,
         key: Bytes,
@@ -375,6 +404,7 @@ impl<A: Active> Archiver<'_, A> {
                 if let Err(error) = self.session.audit(&archive, &listed, false).await
                     && !matches!(error, Error::Changed)
                 {
+                    // If the whole archive is unavailable, the audit ends. Otherwise only this copy is reported.
                     archive.confirm().await?;
                     let why = format!("the copy of {} cannot be checked: {error:#}", escape(&listed.path));
                     tracing::warn!("{why}");

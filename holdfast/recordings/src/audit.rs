@@ -1,18 +1,25 @@
-//! Compares the record of a copy with the archive (rule 6). This also migrates the records of the release af2807b.
+//! The audit of one copy: checks that the archive still has the object that the copy's record names (rule 6 in
+//! `lib.rs`).
+//!
+//! An audit also brings the copy's entry in the archive's index up to date, and migrates the records of release 0.1.0
+//! (commit af2807b), which have neither an archive id nor an index entry.
 
 use crate::archive::{Archive, holds};
 use crate::catalog::{self, Listed};
 use crate::{Result, Volume};
 
 impl Archive {
-    /// Records whether a verified copy is missing, and updates its index entry. Returns true if this archive has it.
+    /// Returns true if this archive has the copy's object, and records whether the object is missing. It rewrites the
+    /// copy's index entry if that is outdated. For an unfinished upload it only returns false.
     ///
-    /// The object is downloaded if `must_read` is set or it was missing. Otherwise its size and label are compared.
+    /// The object is downloaded and hashed if `must_read` is set or it was missing before. Otherwise only its size and
+    /// its label (the hash that was stored with it) are compared.
     pub async fn audit(&self, volume: &impl Volume, listed: &mut Listed, must_read: bool) -> Result<bool> {
         let copy = listed.copy.clone();
         if copy.verified_unix_ms == 0 {
             return Ok(false);
         }
+        // Look for the object. One without a label counts only in the archive to which it was uploaded.
         let is_here = holds(&self.known, &copy);
         let is_there = if must_read || copy.missing {
             self.store.hash(&copy.object).await? == Some(listed.hash)
@@ -22,6 +29,8 @@ impl Archive {
                     && found.label.map_or(is_here, |label| label == listed.hash)
             })
         };
+
+        // Before anything is recorded or deleted because of the answer, make sure that it came from the right archive.
         let is_settled = is_there && !copy.missing && copy.indexed_path == listed.path;
         if must_read || !is_settled {
             self.confirm().await?;
@@ -29,11 +38,13 @@ impl Archive {
         if is_there && !is_settled && (is_here || self.may_claim(volume, &copy)?) {
             let hash = listed.hash;
             catalog::update(volume, listed, |copy| self.assign(copy, &hash))?;
-            // A crash must not leave an entry whose name no purge knows, or whose path the record never had.
+            // The record must be durable before the index entry is written. Otherwise a crash could leave an entry
+            // whose name no purge knows, or with a path that the record never had.
             volume.sync()?;
             self.publish(volume, listed, copy.verified_unix_ms).await?;
         } else if is_here || !copy.left_to_user {
-            // A file that Holdfast has deleted must be in the current archive, wherever it was uploaded to.
+            // The object must be in this archive if it was uploaded here. If Holdfast has deleted the local file, it
+            // must be here wherever it was uploaded to.
             catalog::update(volume, listed, |copy| copy.missing = !is_there)?;
         }
         Ok(is_there)

@@ -1,47 +1,59 @@
-//! The recordings that wait for the archive. This has no clock and does no I/O.
+//! The queue of recordings that wait for their upload to the archive, with their retries. It has no clock and does no
+//! I/O.
+//!
+//! The queue is only in the active node's memory. The mount adds each recording that is closed, and a *scan* of the
+//! file system finds the others. Arguments named `now_ms` are on a monotonic clock.
 
 use std::collections::{BTreeMap, HashSet};
 
 use holdfast_proto::control::RecordingsStatus;
 
-/// The most files that are listed, in about 8 MiB. Further files are only counted, and a later scan finds them again.
+/// The most files that are listed, which takes about 8 MiB. Further files are only counted, and a later scan finds them
+/// again.
 const FILES_MAX: usize = 100_000;
-/// A PBX often renames a recording right after it has closed it.
+/// How long a new file waits for its upload, because a PBX often renames a recording right after it has closed it.
 const WAIT_MS: u64 = 1500;
 const RETRY_MS_MAX: u64 = 30_000;
-/// A failure is reported after this many in a row, or of one file.
+/// A failure is reported once this many uploads have failed in a row, or one file has failed this often.
 const FAILURES_REPORTED: u32 = 3;
 
 struct Waiting {
     size: u64,
+    /// When the file was added.
     since_ms: u64,
+    /// The earliest time of the next attempt.
     due_ms: u64,
     failures: u32,
-    /// The file was reported again after its upload had begun.
+    /// True if the file was added again after its upload had begun. It then needs another upload.
     has_changed: bool,
 }
 
 #[derive(Default)]
 pub struct Backlog {
+    /// The listed files, by inode number.
     files: BTreeMap<u64, Waiting>,
+    /// The total size of `files`.
     bytes: u64,
-    /// The number and the size of the files that did not fit.
+    /// The files that are only counted, because they did not fit or were postponed.
     unlisted: (u64, u64),
-    /// Some of those files wait for a reindex, so a scan would only postpone them again.
+    /// True if some unlisted files wait for the archive's index to be read. A scan would only postpone them again.
     has_postponed: bool,
-    /// The files whose archived copies somebody is working on.
+    /// The files on whose archived copies a task is working.
     claimed: HashSet<u64>,
-    /// Files are taken in turn, so that one that keeps failing holds up no other.
+    /// The inode number that `take` returned last. Files are taken in turn, so that one that keeps failing holds up no
+    /// other.
     last_taken: u64,
-    /// The last error, and the wall time of the first.
+    /// The last error, and the Unix time in milliseconds at which the failures began.
     failure: Option<(String, u64)>,
     failures_in_a_row: u32,
     /// The number of files that have failed at least `FAILURES_REPORTED` times.
     failing_files: usize,
+    /// The totals of uploads and failures, for the status.
     counts: RecordingsStatus,
 }
 
 impl Backlog {
+    /// Adds a file, or notes that a listed file has changed.
     pub fn add(&mut self, ino: u64, size: u64, now_ms: u64) {
         if let Some(waiting) = self.files.get_mut(&ino) {
             self.bytes = self.bytes - waiting.size + size;
@@ -61,16 +73,18 @@ impl Backlog {
         }
     }
 
-    /// Forgets the files that did not fit, because a scan is about to count them again.
+    /// Forgets the unlisted files, because a scan is about to count them again.
     pub fn begin_scan(&mut self) {
         self.unlisted = (0, 0);
     }
 
+    /// Returns true if there are unlisted files, and room to list more of them.
     pub fn needs_scan(&self) -> bool {
         self.unlisted.0 > 0 && self.files.len() < FILES_MAX / 2 && !self.has_postponed
     }
 
-    /// Only counts the file until `resume`, so that any number of such files leave room for the others.
+    /// Takes a file off the list and only counts it, so that any number of postponed files leave room for the others.
+    /// After `resume`, a scan finds it again.
     pub(crate) fn postpone(&mut self, ino: u64) {
         if let Some(waiting) = self.files.remove(&ino) {
             self.bytes -= waiting.size;
@@ -80,10 +94,12 @@ impl Backlog {
         }
     }
 
+    /// Lets `needs_scan` ask for the scan that finds the postponed files.
     pub(crate) fn resume(&mut self) {
         self.has_postponed = false;
     }
 
+    /// Forgets all waiting files and their failures. The claims and the totals stay.
     pub fn clear(&mut self) {
         *self = Self {
             claimed: std::mem::take(&mut self.claimed),
@@ -92,6 +108,7 @@ impl Backlog {
         };
     }
 
+    /// Claims a file until `release`. Returns false if it is claimed already.
     pub fn claim(&mut self, ino: u64) -> bool {
         self.claimed.insert(ino)
     }
@@ -100,7 +117,7 @@ impl Backlog {
         self.claimed.remove(&ino);
     }
 
-    /// Claims the next file that is due.
+    /// Claims the next file that is due, and returns its inode number. The file stays listed until `finished`.
     pub fn take(&mut self, now_ms: u64) -> Option<u64> {
         let next = self.last_taken + 1;
         let mut in_turn = self.files.range(next..).chain(self.files.range(..next));
@@ -111,7 +128,8 @@ impl Backlog {
         Some(ino)
     }
 
-    /// The file is archived, or need not be. `sent` is its size if this node uploaded it.
+    /// Notes that the file is archived, or need not be. `sent` is its size if this node uploaded it. A file that has
+    /// changed since `take` stays listed.
     pub fn finished(&mut self, ino: u64, sent: Option<u64>) {
         if let Some(bytes) = sent {
             self.counts.uploaded_files += 1;
@@ -132,7 +150,8 @@ impl Backlog {
         }
     }
 
-    /// Returns true if this is the first failure after a time without any.
+    /// Notes a failed upload, and schedules the retry with exponential backoff. Returns true if this is the first
+    /// failure after a time without any.
     pub fn failed(&mut self, ino: u64, why: String, now_ms: u64, unix_ms: u64) -> bool {
         self.counts.failures += 1;
         let Some(waiting) = self.files.get_mut(&ino) else {
@@ -146,11 +165,13 @@ impl Backlog {
         self.failure.replace((why, since)).is_none()
     }
 
+    /// Returns the last error and the time at which the failures began, if they have lasted long enough to be reported.
     pub fn failure(&self) -> Option<(String, u64)> {
         let is_lasting = self.failures_in_a_row >= FAILURES_REPORTED || self.failing_files > 0;
         self.failure.clone().filter(|_| is_lasting)
     }
 
+    /// Returns for how long the oldest listed file has waited.
     pub fn age_ms(&self, now_ms: u64) -> u64 {
         let oldest = self.files.values().map(|waiting| waiting.since_ms).min();
         oldest.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))

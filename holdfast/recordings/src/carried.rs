@@ -1,7 +1,11 @@
-//! The legal holds and retention times that a backup carries into a cluster (rule 11).
+//! The legal holds and retention times that a backup carries into the cluster that restores it (rule 11 in `lib.rs`).
 //!
-//! A restore stores them by content before it writes any file. Each copy takes them over when it is uploaded or found in
-//! the archive. A time's record ends then, and a hold's record when the hold is released.
+//! A backup has the recordings' files, but not the catalog, in which the records of the archived copies have the holds
+//! and the times of the first uploads. The backup therefore has a `CarriedList` of both.
+//!
+//! A restore stores that list, keyed by content hash, before it writes any file. A copy takes over its hold and its
+//! time when it is uploaded or found in the archive. The record of a time is deleted then, and that of a hold when the
+//! hold is released.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +19,7 @@ use crate::{Change, Error, Hash, RecordingId, Result, Volume, archive, hold, is_
 
 const HOLDS: &[u8] = b"mrec/carried/hold/";
 const TIMES: &[u8] = b"mrec/carried/time/";
+/// The most changes in one commit, and the most holds in one part of a list.
 const CHANGES_MAX: usize = 64;
 const TIMES_PER_PART: usize = 5000;
 
@@ -32,6 +37,7 @@ fn decode<T: Message + Default>(value: Bytes) -> Result<T> {
     T::decode(value).map_err(|_| Error::Corrupt("the record of a restored hold or retention time"))
 }
 
+/// Returns the carried hold on this content, if there is one.
 pub(crate) fn hold_of(volume: &impl Volume, hash: &Hash) -> Result<Option<LegalHold>> {
     #[cfg(test)]
     if crate::model::Mutation::DropCarriedHolds.is_on() {
@@ -41,19 +47,22 @@ pub(crate) fn hold_of(volume: &impl Volume, hash: &Hash) -> Result<Option<LegalH
     Ok(found.map(|CarriedHold { reason, unix_ms, .. }| LegalHold { reason, unix_ms }))
 }
 
-/// Returns the time from which the file's retention counts, and the change that removes its record.
+/// Returns the carried time from which the file's retention counts, and the change that deletes the record of that
+/// time.
 pub(crate) fn time_of(volume: &impl Volume, hash: &Hash, file: &Attributes) -> Result<Option<(u64, Change)>> {
     let key = time_key(hash, file.mtime_s, file.mtime_ns);
     let found = volume.get(&key)?.map(decode::<CarriedTime>).transpose()?;
     Ok(found.map(|it| (it.first_upload_unix_ms, (key, None))))
 }
 
-/// Gives an existing copy its carried hold and time. Returns the changes to commit together with it.
+/// Gives an existing copy its carried hold, and its carried time if that is later than its own. Returns further
+/// changes, which the caller must commit together with the copy.
 pub(crate) fn apply(volume: &impl Volume, hash: &Hash, copy: &mut ArchivedCopy) -> Result<Vec<Change>> {
     let mut changes = Vec::new();
     if copy.hold.is_none()
         && let Some(carried) = hold_of(volume, hash)?
     {
+        // An empty `indexed_path` makes the next audit rewrite the copy's entry in the archive's index.
         (copy.hold, copy.indexed_path) = (Some(carried), Bytes::new());
         changes.push(hold::mark(RecordingId(copy.recording), copy.recording != 0));
     }
@@ -66,9 +75,11 @@ pub(crate) fn apply(volume: &impl Volume, hash: &Hash, copy: &mut ArchivedCopy) 
     Ok(changes)
 }
 
-/// Returns all holds, and the times of the copies whose files Holdfast has not deleted.
+/// Returns the list for a backup: all holds, and the times of the copies whose files Holdfast has not deleted.
 pub fn export(volume: &impl Volume, has_archive: bool) -> Result<CarriedList> {
+    // An index that has not been read may have holds that the cluster does not know.
     let is_unread = has_archive && !archive::current(volume)?.is_some_and(|it| it.is_indexed);
+    // Begin with what an earlier restore has carried here, and then add what the catalog has.
     let mut list = CarriedList {
         times: volume
             .scan(TIMES.into())
@@ -82,6 +93,7 @@ pub fn export(volume: &impl Volume, has_archive: bool) -> Result<CarriedList> {
     };
     for listed in catalog::within(volume, b"") {
         let Listed { path, hash, copy, .. } = listed?;
+        // `u64::MAX` stands for an upload while the clock was wrong. See `policy::upload_time`.
         let time = policy::first_upload(&copy).filter(|time| copy.left_to_user && *time != u64::MAX);
         list.times.extend(
             time.zip(copy.attributes)
@@ -118,7 +130,7 @@ pub fn split(list: &CarriedList) -> impl Iterator<Item = CarriedList> {
     times.chain(holds).chain([part(&[], &[], list.may_lack_holds)])
 }
 
-/// Stores a part of a backup's list. Of two times for one file, the later stays.
+/// Stores one part of a backup's list. If a file has two times, the later one is kept.
 pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
     for holds in list.holds.chunks(CHANGES_MAX) {
         let mut joined = BTreeMap::new();
@@ -126,7 +138,7 @@ pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
             let key = hold_key(&hold.hash);
             let stored = volume.get(&key)?.map(decode).transpose()?;
             let known: &mut CarriedHold = joined.entry(key).or_insert(stored.unwrap_or_else(|| hold.clone()));
-            // Equal recordings may be held for different cases.
+            // Recordings with the same content may be held for different cases, so all reasons are kept.
             for reason in hold.reason.split("; ") {
                 if known.reason.split("; ").all(|it| it != reason) {
                     known.reason = format!("{}; {reason}", known.reason);
@@ -135,6 +147,7 @@ pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
         }
         volume.commit(None, joined.into_iter().map(|(key, it)| put(key, &it)).collect())?;
     }
+    // A commit may have two times for one file. Sorting puts the later one last.
     let mut times = Vec::from_iter(&list.times);
     times.sort_by_key(|it| it.first_upload_unix_ms);
     for times in times.chunks(CHANGES_MAX) {
@@ -151,9 +164,10 @@ pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
     Ok(())
 }
 
-/// Applies what was imported to the copies that the cluster already lists.
+/// Applies the imported holds and times to the copies that the catalog already lists.
 pub fn apply_to_catalog(volume: &impl Volume) -> Result<()> {
     for listed in catalog::within(volume, b"") {
+        // The scan holds no lock, so each record is read again under the lock.
         let (key, _editing) = (listed?.key, volume.edit());
         if let Some(Listed { hash, mut copy, .. }) = catalog::get(volume, &key)? {
             let changes = apply(volume, &hash, &mut copy)?;
@@ -162,12 +176,13 @@ pub fn apply_to_catalog(volume: &impl Volume) -> Result<()> {
             }
         }
     }
+    // Wake the audit, which writes the changes to the archive's index.
     volume.note_moved_copies();
     Ok(())
 }
 
-/// Returns true if the archive's index has been read, and lists a copy from before this time. It then has the holds of
-/// that time too.
+/// Returns true if the archive's index has been read, and lists a copy that was verified before `unix_ms`. The archive
+/// then has the holds of that time too.
 pub fn has_archive_from(volume: &impl Volume, unix_ms: u64) -> Result<bool> {
     let Some(current) = archive::current(volume)?.filter(|it| it.is_indexed) else {
         return Ok(false);
@@ -182,7 +197,8 @@ pub fn has_archive_from(volume: &impl Volume, unix_ms: u64) -> Result<bool> {
     Ok(false)
 }
 
-/// Ends the carried holds at or below these paths, also those whose recordings were not restored. Returns their paths.
+/// Releases the carried holds at or below these paths, including those whose recordings were not restored. Returns
+/// their paths.
 pub fn release(volume: &impl Volume, paths: &[Bytes]) -> Result<Vec<Bytes>> {
     let mut released = Vec::new();
     for found in volume.scan(HOLDS.into()) {

@@ -1,7 +1,16 @@
-//! The replicated list of archived copies (rule 1). `docs/formats.md` lists the keys.
+//! The catalog: the replicated list of archived copies (rule 1 in `lib.rs`). `docs/formats.md` lists its keys.
 //!
-//! A copy belongs to one recording and one archive. The path in its key only says where it is listed, and lags behind
-//! a rename. While the file exists, the file's record says which copies it owns.
+//! A *copy* is the record of one content of one recording in one archive. Its key has a path and the content's hash.
+//! That path only says where the copy is listed, and lags behind a rename until [`follow`] or [`follow_directories`]
+//! corrects it. While the file exists, its `FileRecord` says which copies it owns.
+//!
+//! These fields of a copy matter here:
+//!
+//! - `recording` is the identity of the recording. It is 0 in the records of release 0.1.0 (commit af2807b).
+//! - `left_to_user` is true unless Holdfast has deleted the local file. If it is true and the file is gone, a user has
+//!   deleted the file.
+//! - `indexed_path` is the path in the copy's entry in the archive's index. Clearing it makes the next audit rewrite
+//!   that entry.
 
 use std::collections::HashSet;
 
@@ -14,11 +23,12 @@ use crate::{Change, Error, File, Hash, Result, Volume, is_within, moves};
 
 /// The prefix of the keys of archived copies.
 pub const COPIES: &[u8] = b"mrec/copy/";
+/// The prefix of the keys of `FileRecord`s. The inode number follows.
 const FILES: &[u8] = b"mrec/file/";
-/// The changes that one commit makes when a directory has moved.
+/// The number of changes after which `move_copies` commits.
 const CHANGES_MAX: usize = 64;
 
-/// The record of an archived copy.
+/// The record of an archived copy, with its key and the path and hash that are in the key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Listed {
     pub key: Bytes,
@@ -44,12 +54,12 @@ impl Listed {
     }
 }
 
-/// The id by which the operator selects a content.
+/// Returns the short id by which the operator selects a content, as in `--id`.
 pub fn copy_id(hash: &Hash) -> String {
     crate::hex(hash)[..12].to_owned()
 }
 
-/// The path in the key of an archived copy.
+/// Returns the path in the key of an archived copy.
 pub fn path_in(key: &Bytes) -> Option<Bytes> {
     Some(key.slice_ref(key.strip_prefix(COPIES)?.split(|byte| *byte == 0).next()?))
 }
@@ -62,7 +72,8 @@ pub(crate) fn file_key(ino: u64) -> Bytes {
     [FILES, &ino.to_be_bytes()].concat().into()
 }
 
-/// A key that is neither stored nor among the changes. Copies with the same path and hash are numbered.
+/// Returns a key for a new copy that is neither stored nor among the uncommitted `changes`. Further copies with the
+/// same path and hash get a number.
 pub(crate) fn free_key(volume: &impl Volume, path: &[u8], hash: &Hash, changes: &[Change]) -> Result<Bytes> {
     let mut key = Bytes::from([COPIES, path, &[0], hash].concat());
     let mut number = 0;
@@ -77,6 +88,7 @@ fn decode_record(value: Bytes) -> Result<FileRecord> {
     FileRecord::decode(value).map_err(|_| Error::Corrupt("the record of a recording"))
 }
 
+/// Returns the record of a file, which is empty if none is stored.
 pub fn record(volume: &impl Volume, ino: u64) -> Result<FileRecord> {
     decode_record(volume.get(&file_key(ino))?.unwrap_or_default())
 }
@@ -125,7 +137,8 @@ pub(crate) fn after(volume: &impl Volume, key: Bytes) -> impl Iterator<Item = Re
 
 /// Chooses which copies of one path a listing shows in addition to the file there: one for each other content.
 ///
-/// `seal` is `None` if there is no such file. Contents that a user has replaced are shown only with `earlier`.
+/// `seal` is `None` if no file has the path, and `Some(None)` if the file has no seal (content hash). If there is a
+/// file, the contents that a user has replaced are shown only with `earlier`.
 pub fn shown(
     mut copies: Vec<Listed>,
     seal: Option<Option<Hash>>,
@@ -137,26 +150,29 @@ pub fn shown(
         copy.verified_unix_ms > 0 && seal.is_none_or(|seal| seal != Some(*hash) && (earlier || was_moved_to_archive))
     });
     let is_elsewhere = |copy: &ArchivedCopy| archive.is_some_and(|archive| !crate::archive::holds(archive, copy));
+    // Of several copies with one content, prefer one whose file Holdfast has deleted, and then one in `archive`.
     copies.sort_by_key(|Listed { hash, copy, .. }| (*hash, copy.left_to_user, is_elsewhere(copy)));
     copies.dedup_by_key(|listed| listed.hash);
     copies
 }
 
-/// The copies of the file's current and earlier contents.
+/// Returns the copies of the file's current and earlier contents.
 pub fn owned(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     let mut copies = Vec::new();
-    // A file that a restore has set aside counts as deleted, so its copies keep the path that a purge will name.
+    // A file that a restore has set aside counts as deleted. It owns no copies, so that they stay listed under the
+    // original path, which is the one that a purge will name.
     if is_within(&file.path, SET_ASIDE.as_bytes()) {
         return Ok(copies);
     }
     for key in record(volume, file.ino)?.copies {
-        // The release af2807b recorded no identity.
+        // The identity is 0 in the records of release 0.1.0.
         copies.extend(get(volume, &key)?.filter(|listed| [0, file.id.0].contains(&listed.copy.recording)));
     }
     Ok(copies)
 }
 
-/// The copies of the recording from which this file was restored: it has the same path, content and modification time.
+/// Returns the copies of the recording from which this file was restored. That recording has a copy with the same path,
+/// content and modification time.
 fn inherited(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     let mut copies = at(volume, &file.path)?;
     let modified = (file.attributes.mtime_s, file.attributes.mtime_ns);
@@ -168,14 +184,17 @@ fn inherited(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
         return Ok(Vec::new());
     };
     let id = source.copy.recording;
+    // Take that copy, and the copies of the same recording's other contents.
     copies.retain(|listed| listed.key == source.key || (id != 0 && listed.copy.recording == id));
     for Listed { copy, .. } in &mut copies {
+        // A content that is older than the file was replaced, and not deleted by Holdfast.
         copy.left_to_user |= copy.attributes.is_some_and(|it| (it.mtime_s, it.mtime_ns) < modified);
     }
     Ok(copies)
 }
 
-/// Applies the pending renames of directories. See `moves`. No step of a purge may run meanwhile.
+/// Applies the pending renames of directories, which `moves` describes. The caller must make sure that no step of a
+/// purge runs meanwhile.
 pub fn follow_directories(volume: &impl Volume) -> Result<()> {
     #[cfg(test)]
     if crate::model::Mutation::IgnoreRenamedDirectories.is_on() {
@@ -185,18 +204,21 @@ pub fn follow_directories(volume: &impl Volume) -> Result<()> {
     for (key, rename) in moves::pending(volume)? {
         move_copies(volume, &rename)?;
         volume.move_versions(&rename)?;
+        // The record of the rename is deleted last, so that the move is repeated after a crash.
         volume.commit(None, vec![(key, None)])?;
     }
     Ok(())
 }
 
-/// Moves the copies that have no file. The others follow their files, which may be somewhere else by now.
+/// Lists the copies below a renamed directory under their new paths, if their files no longer exist. The other copies
+/// move in `follow`, because their files may be somewhere else by now.
 fn move_copies(volume: &impl Volume, rename: &DirectoryMove) -> Result<()> {
     let prefix = [COPIES, &rename.from, b"/"].concat();
     let mut copies = scan(volume, prefix.clone()).peekable();
     if copies.peek().is_none() {
         return Ok(());
     }
+    // Find the copies that a file still owns.
     let mut with_file = HashSet::new();
     for found in records(volume) {
         let (ino, record) = found?;
@@ -206,11 +228,14 @@ fn move_copies(volume: &impl Volume, rename: &DirectoryMove) -> Result<()> {
             with_file.extend(owned(volume, &file)?.into_iter().map(|listed| listed.key));
         }
     }
+
+    // Move all others, in batches.
     let mut changes = Vec::new();
     while let Some(mut listed) = copies.next().transpose()? {
         if let Some(path) = moves::destination(rename, &listed.path).filter(|_| !with_file.contains(&listed.key)) {
             let key = free_key(volume, &path, &listed.hash, &changes)?;
-            // After a crash the index entry may be newer than the record, so even a move back must write it again.
+            // After a crash the index entry may be newer than the record. It is therefore always rewritten, even if the
+            // copy has moved back to `indexed_path`.
             listed.copy.indexed_path.clear();
             changes.extend([(listed.key, None), put(key, &listed.copy)]);
         }
@@ -222,8 +247,11 @@ fn move_copies(volume: &impl Volume, rename: &DirectoryMove) -> Result<()> {
     Ok(())
 }
 
-/// Lists the file's copies under its current path, and returns them. The objects keep their names.
+/// Lists the file's copies under its current path, and returns them. The objects in the archive keep their names.
+///
+/// A restored file, which owns no copies yet, takes over those of the recording from which it was restored.
 pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
+    // Apply pending renames of directories first. They must not affect copies that get their paths after them.
     follow_directories(volume)?;
     let _editing = volume.edit();
     let mut copies = owned(volume, file)?;
@@ -235,13 +263,15 @@ pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     let mut changes = Vec::new();
     for listed in &mut copies {
         let before = listed.clone();
+        // The local file has this content, so it does not count as deleted by Holdfast. The same is assumed for a
+        // record of release 0.1.0.
         listed.copy.left_to_user |= listed.copy.recording == 0 || Some(listed.hash) == file.seal;
         if listed.copy.recording == 0 || listed.path != file.path {
             // The next audit writes the identity and the path to the index entry.
             listed.copy.indexed_path.clear();
         }
         if listed.copy.attributes_unknown && Some(listed.hash) == file.seal {
-            // The record of its deletion will need the modification time.
+            // If the recording is purged, the record of that deletion needs the modification time.
             (listed.copy.attributes, listed.copy.attributes_unknown) = (Some(file.attributes), false);
             listed.copy.indexed_path.clear();
         }
@@ -250,7 +280,8 @@ pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
             changes.push((listed.key.clone(), None));
             listed.key = free_key(volume, &file.path, &listed.hash, &changes)?;
             listed.path = file.path.clone();
-            // A move counts as a use. Otherwise a mixed directory that is set aside would lose its prompts at once.
+            // A move counts as a use, which restarts `archive.delete_after_s`. Otherwise the prompts in a directory
+            // that has both prompts and recordings would be deleted as soon as that directory is moved aside.
             record.opened_unix_ms = volume.unix_ms();
         }
         if *listed != before {
@@ -258,7 +289,7 @@ pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
         }
     }
     if !changes.is_empty() {
-        // A restored file has another identity than the one that was held.
+        // A restored file has another identity than the file that was put on hold, so the hold is marked again.
         changes.extend(
             copies
                 .iter()

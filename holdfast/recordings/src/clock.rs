@@ -1,8 +1,10 @@
-//! Decides whether a period has really passed since something got its date from a wall clock.
+//! Decides whether a period has really passed since something got its date from a wall clock, which may be wrong or
+//! jump. `recordings.keep_s` and `archive.delete_after_s` depend on this.
 //!
-//! 1. Active nodes count time on their monotonic clocks, and record each step of the wall clock against that count.
+//! 1. Active nodes count time on their monotonic clocks. The history has *spans* of that counted time, during each of
+//!    which the wall clock had a constant offset from it. A step of the wall clock begins a new span.
 //! 2. A date is older than a period only if the wall clock has shown later dates during that whole period. So neither a
-//!    clock that is ahead now, nor one that was behind then, deletes anything early.
+//!    clock that is ahead now, nor one that was behind when it gave the date, deletes anything early.
 //! 3. Time that no node has counted looks like a step forwards. It delays a deletion, by the period at most.
 
 use bytes::Bytes;
@@ -13,7 +15,7 @@ use crate::catalog::put;
 use crate::{Error, Result, Volume};
 
 const HISTORY: Bytes = Bytes::from_static(b"mrec/clock");
-/// A smaller difference is not a step.
+/// A smaller change of the wall clock's offset does not count as a step.
 const STEP_MS_MIN: u64 = 1000;
 const SPANS_MAX: usize = 64;
 const SAVE_EVERY_MS_MAX: u64 = 60_000;
@@ -24,17 +26,19 @@ pub fn is_in_future(unix_ms: u64, now_unix_ms: u64) -> bool {
     unix_ms > now_unix_ms + FUTURE_MS
 }
 
-/// The history during one period as the active node.
+/// Maintains the replicated history of the wall clock during one period as the active node.
 #[derive(Clone, Default)]
 pub struct Clock {
     history: ClockHistory,
     /// The monotonic time of the last observation.
     observed_ms: Option<u64>,
+    /// The monotonic time at which the history was last saved.
     saved_ms: u64,
 }
 
 impl Clock {
-    /// Counts the time since the last call. A failover loses at most a tenth of `period_ms` of the count.
+    /// Counts the time since the last call. It saves the history after a step of the wall clock, and often enough that
+    /// a failover loses at most a tenth of `period_ms` of the count.
     pub fn tick(&mut self, volume: &impl Volume, boottime_ms: u64, period_ms: u64) -> Result<()> {
         if self.observed_ms.is_none() {
             let stored = ClockHistory::decode(volume.get(&HISTORY)?.unwrap_or_default());
@@ -48,7 +52,7 @@ impl Clock {
         Ok(())
     }
 
-    /// Returns true if the wall clock has stepped.
+    /// Advances the counted time. If the wall clock has stepped, this begins a new span and returns true.
     fn observe(&mut self, unix_ms: u64, boottime_ms: u64) -> bool {
         let ClockHistory { counted_ms, spans } = &mut self.history;
         let last_counted_ms = *counted_ms;
@@ -56,25 +60,29 @@ impl Clock {
         let offset_ms = unix_ms.cast_signed() - *counted_ms;
         let from_ms = match spans.last() {
             Some(last) if last.offset_ms.abs_diff(offset_ms) < STEP_MS_MIN => return false,
-            // Something may have got its date between a step back and this observation.
+            // Something may have got its date between the step back and this observation, so the span begins at the
+            // previous observation.
             Some(last) if offset_ms < last.offset_ms => last_counted_ms,
             Some(_) => *counted_ms,
-            // The dates of earlier releases are taken as they are.
+            // The first span covers all of the past, so dates from before the history began are trusted.
             None => i64::MIN,
         };
         spans.push(ClockSpan { from_ms, offset_ms });
         if spans.len() > SPANS_MAX {
+            // Merge the two oldest spans. Keeping the lower offset can only delay a deletion.
             let second = spans.remove(1);
             spans[0].offset_ms = spans[0].offset_ms.min(second.offset_ms);
         }
         true
     }
 
-    /// Returns the earliest date that the wall clock has shown in the last period. It is 0 before the first tick.
+    /// Returns the earliest date that the wall clock has shown in the last `period_ms`. Any earlier date is really
+    /// older than the period. The result is 0 before the first tick.
     pub fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
         let ClockHistory { counted_ms, spans } = &self.history;
         let begin_ms = counted_ms - period_ms.cast_signed();
         let first = spans.iter().rposition(|it| it.from_ms < begin_ms).unwrap_or(0);
+        // The wall clock rises within a span, so its earliest date is where the span or the period begins.
         let dates = spans[first..].iter().map(|it| it.from_ms.max(begin_ms) + it.offset_ms);
         dates.min().map_or(0, |date| date.max(0).cast_unsigned())
     }

@@ -1,7 +1,8 @@
-//! The records of what a purge has removed, so that a restore can leave it out (rule 10).
+//! The records of what a purge has removed, so that the restore of a backup can leave it out (rule 10 in `lib.rs`).
 //!
-//! A record is only a name, in the catalog and in the archive. It has the hash of a path or of an [`identity`]. A backup
-//! may have the file from the middle of the call, so a record covers a range of modification times.
+//! A record is only a name without content. It is stored both as a key in the replicated metadata and as an empty
+//! object in the archive. It names the recording by a hash of its path or of its [`identity`]. A backup may have the
+//! file as it was in the middle of the call, so a record covers a range of modification times.
 
 use std::fmt;
 
@@ -14,29 +15,36 @@ use crate::{Change, RecordingId, Result, Store, Volume};
 
 const KEYS: &str = "mrec/deleted/";
 const OBJECTS: &str = ".holdfast/deleted";
-/// A file that was written for longer is no single call, so only its last state is meant.
+/// A file that was written for longer than this is not a single call, so its record covers only its last state.
 const CALL_NS_MAX: u128 = 24 * 3_600_000_000_000;
-/// A backup's time is later than that of its snapshot, and comes from another clock.
+/// The tolerance when a backup's time is compared with that of a deletion. A backup's time is later than that of its
+/// snapshot, and comes from another clock.
 const MARGIN_MS: u64 = 3_600_000;
-/// The catalog keeps a record for longer than the shipped job keeps a backup. The archive keeps it for good.
+/// How long the cluster keeps a record, which is longer than the default backup job keeps a backup. The archive keeps
+/// its records forever.
 pub const KEPT_FOR_MS: u64 = 400 * 24 * 3_600_000;
 
+/// The record of one deleted file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deletion {
+    /// When the file was deleted.
     unix_ms: u64,
+    /// The [`digest`] of the file's path or of its [`identity`].
     pub path: u128,
+    /// The first and the last modification time that the record covers.
     modified_ns: (u128, u128),
     size: u64,
 }
 
-/// Returns what a record has in place of this path.
+/// Returns the 128-bit hash that a record has in place of this path.
 pub fn digest(path: &[u8]) -> u128 {
     blake3::hash(path).as_bytes()[..16]
         .iter()
         .fold(0, |number, byte| number << 8 | u128::from(*byte))
 }
 
-/// Returns what stands for a recording wherever it has been moved. No path begins with a NUL.
+/// Returns a pseudo-path that stands for a recording wherever it has been moved. It begins with a NUL, so it differs
+/// from every real path.
 pub fn identity(id: RecordingId) -> Bytes {
     format!("\0{}", id.0).into()
 }
@@ -46,7 +54,8 @@ fn modified_ns(file: &Attributes) -> u128 {
 }
 
 impl Deletion {
-    /// With `since`, the recording's earlier states are meant too.
+    /// Describes the deletion of a file. `since` is the recording's identity, which is its birth time. If it is given,
+    /// the record also covers the states that the file has had since then.
     pub(crate) fn new(path: &[u8], file: &Attributes, since: Option<RecordingId>, unix_ms: u64) -> Self {
         let last = modified_ns(file);
         let first = since
@@ -60,6 +69,7 @@ impl Deletion {
         }
     }
 
+    /// Parses the name that `Display` writes, and ignores any directories before it.
     pub fn parse(name: &str) -> Option<Self> {
         let fields = name
             .rsplit('/')
@@ -77,7 +87,8 @@ impl Deletion {
         })
     }
 
-    /// Returns true if this is about a backup's file at the same path. A later backup has a file that somebody has put back.
+    /// Returns true if a restore must leave out this file, which a backup has at the record's path. That is never the
+    /// case for a backup that is later than the deletion, because somebody must have put its file back.
     pub fn covers(&self, file: &Attributes, backup_unix_ms: u64) -> bool {
         let ((first, last), modified) = (self.modified_ns, modified_ns(file));
         #[cfg(test)]
@@ -88,10 +99,12 @@ impl Deletion {
         is_same && backup_unix_ms <= self.unix_ms.saturating_add(MARGIN_MS)
     }
 
+    /// Returns the change that stores the record in the cluster.
     pub(crate) fn record(&self) -> Change {
         (format!("{KEYS}{self}").into(), Some(Bytes::new()))
     }
 
+    /// Stores the record in the archive, in one of 256 directories.
     pub(crate) async fn publish(&self, store: &dyn Store) -> Result<()> {
         #[cfg(test)]
         if crate::model::Mutation::ForgetDeletions.is_on() {
@@ -119,7 +132,7 @@ impl fmt::Display for Deletion {
     }
 }
 
-/// Returns the catalog's records, oldest first.
+/// Returns the records that the cluster has, oldest first.
 pub fn recorded(volume: &impl Volume) -> impl Iterator<Item = Result<Deletion>> {
     volume.scan(KEYS.into()).filter_map(|found| {
         found
@@ -128,6 +141,7 @@ pub fn recorded(volume: &impl Volume) -> impl Iterator<Item = Result<Deletion>> 
     })
 }
 
+/// Deletes the cluster's records that are older than [`KEPT_FOR_MS`].
 pub fn forget_old(volume: &impl Volume) -> Result<()> {
     for deletion in recorded(volume) {
         let deletion = deletion?;
@@ -139,7 +153,8 @@ pub fn forget_old(volume: &impl Volume) -> Result<()> {
     Ok(())
 }
 
-/// Calls `each` for the archive's records. It fails without a marker, as on a share that is not mounted.
+/// Calls `each` for every record in the archive. It fails if the archive has no marker, because a share that is not
+/// mounted would seem to have no records.
 pub async fn archived(store: &dyn Store, mut each: impl FnMut(Deletion)) -> Result<()> {
     let mut names = store.list(OBJECTS);
     while let Some(name) = names.try_next().await? {

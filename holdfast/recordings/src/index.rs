@@ -1,4 +1,5 @@
-//! The index in the archive: one small entry for each copy, from which a restored cluster rebuilds its list.
+//! Writes the index in the archive. It has one small object, an *entry*, for each archived copy of a recording. A
+//! restored cluster rebuilds its list of copies from these entries (see `reindex`).
 
 use bytes::Bytes;
 use holdfast_proto::recordings::{ArchivedCopy, IndexEntry};
@@ -12,7 +13,8 @@ use crate::{Hash, Result, Volume, hex};
 pub(crate) const INDEX: &str = ".holdfast/index";
 
 impl Archive {
-    /// Makes the copy one of this archive, and chooses the name of its index entry.
+    /// Sets this archive as the copy's archive, and chooses the name of its index entry if it has none. The caller
+    /// stores the changed record.
     pub(crate) fn assign(&self, copy: &mut ArchivedCopy, hash: &Hash) {
         (copy.archive, copy.url) = (self.known.id.clone(), self.known.url.clone());
         if copy.index_entry.is_empty() {
@@ -38,6 +40,8 @@ impl Archive {
         self.store
             .put_small(&copy.index_entry, entry.encode_to_vec().into(), Mode::Replace)
             .await?;
+        // The record claims that the entry exists, so it changes only once the entry is known to be in the right
+        // archive.
         self.confirm().await?;
         catalog::update(volume, listed, |old| *old = copy)
     }

@@ -1,10 +1,27 @@
 //! Decides what happens to call recordings: what is uploaded, which local files are deleted, and what a purge removes.
 //!
 //! The core has no clock, thread or I/O of its own. It reaches the cluster through [`Volume`] and the archive through
-//! [`Store`], and `archiver` schedules it. The test in `model` checks these rules over random histories:
+//! [`Store`], and `archiver` schedules it.
 //!
-//! 1. A recording keeps its identity through every rename, and follows its directory even without a file (`moves`).
-//!    An object is known by its archive and its hash (`catalog`).
+//! # Terms
+//!
+//! - The *identity* of a recording is the birth time of its file. Its *seal* is the BLAKE3 hash of its closed content.
+//! - A *kept version* is the previous content of a recording that was truncated, replaced or deleted.
+//! - The *archive* is an S3 bucket or a directory. Its *marker* is an object with the archive's id. The *label* of an
+//!   object is the hash that was stored with it.
+//! - A *copy* is the record of one content of one recording in an archive. The *catalog* is the cluster's replicated
+//!   list of the copies, and the *index* is the archive's own list.
+//! - An *audit* checks the catalog against the archive. A *reindex* adds to the catalog what only the archive lists.
+//! - A *purge* removes a recording from the cluster and the archive. The *expiry* purges what is older than
+//!   `archive.keep_for`.
+//! - A *mixed* directory has other files among its recordings, such as the PBX's voice *prompts*.
+//!
+//! # Rules
+//!
+//! The tests in `model` check these rules over random histories. The modules refer to them by number.
+//!
+//! 1. A recording keeps its identity through every rename, and follows its directory even without a file (`moves`). An
+//!    object is known by its archive and its hash (`catalog`).
 //! 2. An archive is known by the marker in it, and not by its address (`archive`).
 //! 3. Where a file is now decides whether it is a recording ([`holds_recordings`]).
 //! 4. A local file is deleted only if it is an unused recording whose copy has just been verified (`retention`).
@@ -64,8 +81,8 @@ pub mod internal {
 /// The BLAKE3 hash of a content.
 pub type Hash = [u8; 32];
 
-/// The requests that an audit or a reindex has in flight.
+/// The most requests to the archive that an audit or a reindex has in flight.
 const IN_FLIGHT: usize = 32;
 
-/// The bytes that are read at once.
+/// The number of bytes of a recording that are read at once.
 pub const PIECE: usize = 1 << 20;

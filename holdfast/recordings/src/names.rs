@@ -6,13 +6,14 @@ use bytes::Bytes;
 
 use crate::Hash;
 
-/// The marker and the index are in this directory of the archive.
+/// The directory of the archive that has the marker and the index. No recording is stored there.
 pub(crate) const RESERVED: &str = ".holdfast/";
-/// In a directory, the hash of `NAME` is in `NAME.blake3`, in the format of `b3sum`.
+/// An archive in a directory stores the hash of `NAME` in `NAME.blake3`, in the format of `b3sum`.
 pub(crate) const HASH_SUFFIX: &str = ".blake3";
-/// This leaves room in a file name for the hash, its suffix and the suffix of an unfinished upload.
+/// The longest component of an object's name. It leaves room in a file name for the hash, `HASH_SUFFIX` and the suffix
+/// of an unfinished upload.
 const NAME_MAX: usize = 200;
-/// S3 allows 1024 bytes, including the prefix.
+/// The longest path that is used as an object's name. S3 allows 1024 bytes, including the archive's prefix.
 const OBJECT_MAX: usize = 800;
 
 pub fn hex(hash: &Hash) -> String {
@@ -33,7 +34,8 @@ pub(crate) fn is_plain(path: &[u8]) -> bool {
             .all(|part| !matches!(part, b"" | b"." | b".."))
 }
 
-/// The path from which an object was uploaded, unless its name was shortened.
+/// Returns the path from which an object was uploaded, by reversing `candidates`. The result is not the original path
+/// if the name was shortened, or is below `by-hash/`.
 pub(crate) fn path_of(name: &str, hash: &Hash) -> Option<Bytes> {
     let name = name.replace(&format!(".{}", &hex(hash)[..16]), "");
     let mut parts = name.split('%');
@@ -46,7 +48,12 @@ pub(crate) fn path_of(name: &str, hash: &Hash) -> Option<Bytes> {
     is_plain(&path).then(|| path.into())
 }
 
-/// The objects in which a content may be stored: its path, and, if another content is there, a name with its hash.
+/// Returns the names under which a content may be stored, in order of preference. A later name is for the case that
+/// another content has taken the earlier ones.
+///
+/// 1. The path itself, unless it could be mistaken for the file with another object's hash.
+/// 2. `STEM.HASH.EXTENSION`, with the first 16 digits of the hash.
+/// 3. `by-hash/HASH`.
 pub(crate) fn names(path: &[u8], hash: &Hash) -> Vec<String> {
     let mut plain = Vec::from_iter(path.split(|byte| *byte == b'/').map(encode)).join("/");
     if plain.len() > OBJECT_MAX || plain.starts_with(RESERVED) {

@@ -1,10 +1,15 @@
-//! Decides whether recordings may expire, and up to which time (rule 8).
+//! Decides whether recordings may expire under `archive.keep_for`, and up to which upload time (rule 8 in `lib.rs`).
 //!
-//! 1. Nothing expires unless the operator has confirmed a policy that deletes at least as much, in the same archive.
-//! 2. The policy counts the time since then on monotonic clocks. The earlier of that and the wall clock decides, so no
-//!    jump of the wall clocks makes anything expire early. Time in which no node is active is not counted.
-//! 3. If the two are more than a day apart, nothing expires until the operator accepts the wall clock.
-//! 4. An upload gets the later of the two as its time. If the wall clock is far behind, it gets its time later.
+//! A *policy* is a retention period together with the files and the archive to which it applies. The *wanted* policy
+//! comes from the configuration. The *confirmed* one is a replicated record of what the operator has agreed to.
+//!
+//! 1. Nothing expires unless the confirmed policy deletes at least as much as the wanted one, in the same archive.
+//! 2. The confirmed policy has the *counted time*: the time of the confirmation, which active nodes advance by their
+//!    monotonic clocks. The earlier of that and the wall clock decides, so no jump of the wall clocks makes anything
+//!    expire early. Time in which no node is active is not counted.
+//! 3. If the two times are more than a day apart, nothing expires until the operator accepts the wall clock.
+//! 4. An upload is dated with the later of the two times. If the wall clock is far behind, the upload gets its date
+//!    later, from [`redate`].
 
 use bytes::Bytes;
 use holdfast_config::recordings::Archive as Settings;
@@ -17,24 +22,29 @@ use crate::{Error, Result, Volume, archive, names};
 
 const POLICY: Bytes = Bytes::from_static(b"mrec/policy");
 const HOLDS_LOST: Bytes = Bytes::from_static(b"mrec/holds-lost");
+/// How far the wall clock and the counted time may be apart.
 pub(crate) const TOLERANCE_MS: u64 = 24 * 3_600_000;
 /// A failover loses at most this much of the counted time.
 const SAVE_EVERY_MS: u64 = 60_000;
-/// No release existed before 2026.
+/// The beginning of 2026. No release existed before that, so an earlier date comes from a wrong clock.
 pub(crate) const PLAUSIBLE_FROM_MS: u64 = 1_767_225_600_000;
 
+/// Whether recordings may expire now, and why not otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permit {
+    /// `archive.keep_for` is not set.
     Off,
-    /// The archive's index may have holds that the cluster does not know.
+    /// The archive's index has not been read, and may have legal holds that the cluster does not know.
     NotIndexed,
+    /// The operator has not confirmed the wanted policy.
     Unconfirmed,
-    /// The wall clock is ahead of the counted time by so many milliseconds.
+    /// The wall clock is ahead of the counted time by this many milliseconds, or behind it if the number is negative.
     ClockJumped(i64),
-    /// What was first uploaded up to this time has expired.
+    /// The contents that were first uploaded up to this Unix time in milliseconds have expired.
     Until(u64),
 }
 
+/// Returns the policy that the operator has confirmed. Its `unix_ms` is the counted time when it was last saved.
 pub fn confirmed(volume: &impl Volume) -> Result<Option<ExpiryPolicy>> {
     let decode = |value| ExpiryPolicy::decode(value).map_err(|_| Error::Corrupt("the record of the retention period"));
     volume.get(&POLICY)?.map(decode).transpose()
@@ -71,6 +81,7 @@ pub fn clock_jump(confirmed: &ExpiryPolicy, unix_ms: u64) -> Option<i64> {
     (unix_ms.abs_diff(confirmed.unix_ms) > TOLERANCE_MS).then(|| unix_ms.wrapping_sub(confirmed.unix_ms).cast_signed())
 }
 
+/// Returns true if the wanted policy's archive is the current one, and its index has been read.
 pub fn is_indexed(volume: &impl Volume, wanted: &ExpiryPolicy) -> Result<bool> {
     Ok(archive::current(volume)?.is_some_and(|it| it.is_indexed && it.id == wanted.archive))
 }
@@ -83,7 +94,8 @@ pub fn confirm(volume: &impl Volume, shown: &ExpiryPolicy) -> Result<()> {
     volume.sync()
 }
 
-/// Ends the confirmation, because a restore could not bring back the holds.
+/// Withdraws the confirmation, because a restore could not bring back the legal holds. Nothing expires until the
+/// operator confirms again.
 #[doc(hidden)]
 pub fn note_lost_holds(volume: &impl Volume) -> Result<()> {
     let _editing = volume.edit();
@@ -96,15 +108,18 @@ pub fn may_lack_holds(volume: &impl Volume) -> Result<bool> {
     Ok(volume.get(&HOLDS_LOST)?.is_some())
 }
 
-/// Counts the time during one period as the active node.
+/// Advances the counted time during one period as the active node.
 #[derive(Default)]
 pub struct Timekeeper {
-    /// The time in the record, and the monotonic time at which it was first seen.
+    /// The counted time in the stored policy, and the monotonic time at which this node first saw or wrote it.
     anchor: Option<(u64, u64)>,
 }
 
 impl Timekeeper {
-    /// A longer period replaces the confirmed one, so going back needs a confirmation again.
+    /// Advances the counted time, and decides whether recordings may expire.
+    ///
+    /// A wanted policy that deletes less, such as one with a longer period, replaces the confirmed one. Going back then
+    /// needs a new confirmation, as does setting `archive.keep_for` again after it was removed.
     pub fn permit(&mut self, volume: &impl Volume, wanted: Option<&ExpiryPolicy>, boottime_ms: u64) -> Result<Permit> {
         let _editing = volume.edit();
         let (stored, wanted) = match (confirmed(volume)?, wanted) {
@@ -113,6 +128,8 @@ impl Timekeeper {
             (None, Some(_)) => return Ok(Permit::Unconfirmed),
             (Some(stored), Some(wanted)) => (stored, wanted),
         };
+
+        // Count from the stored time. If that has changed, as after a new confirmation, count from now.
         self.anchor.take_if(|(unix_ms, _)| *unix_ms != stored.unix_ms);
         let elapsed_ms = boottime_ms - self.anchor.get_or_insert((stored.unix_ms, boottime_ms)).1;
         let is_confirmed = covers(&stored, wanted);
@@ -129,6 +146,8 @@ impl Timekeeper {
         } else {
             policy
         };
+
+        // Save the counted time periodically, and a policy that deletes less at once.
         if elapsed_ms >= SAVE_EVERY_MS.min(policy.period_ms / 10) || !covers(&policy, &stored) {
             volume.commit(None, vec![put(POLICY, &policy)])?;
             self.anchor = Some((policy.unix_ms, boottime_ms));
@@ -142,7 +161,8 @@ impl Timekeeper {
     }
 }
 
-/// Returns the time for an upload that is made now. `redate` replaces the largest number.
+/// Returns the date for an upload that is made now. If the wall clock is far behind, it returns `u64::MAX`, which
+/// `redate` replaces later.
 pub(crate) fn upload_time(volume: &impl Volume) -> Result<u64> {
     let (wall, counted) = (
         volume.unix_ms(),
@@ -159,24 +179,30 @@ pub(crate) fn upload_time(volume: &impl Volume) -> Result<u64> {
     })
 }
 
-/// Earlier releases recorded only the last upload.
+/// Returns the time from which a copy's retention counts. Earlier releases recorded only the last upload, which then
+/// stands in for the first.
 pub fn first_upload(copy: &ArchivedCopy) -> Option<u64> {
     [copy.first_upload_unix_ms, copy.verified_unix_ms]
         .into_iter()
         .find(|time| *time > 0)
 }
 
+/// What the expiry does with one archived copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
+    /// The copy has expired.
     Due,
+    /// The copy's period has not passed yet.
     Later,
+    /// The copy is under a legal hold.
     Held,
+    /// The copy never expires, because it may be a prompt. See `Retention::protects`.
     Protected,
-    /// It was uploaded while the clock was wrong.
+    /// The copy has no plausible date, as after an upload while the clock was wrong.
     Misdated,
 }
 
-/// Which copies have expired at one moment.
+/// Decides which copies have expired at one moment.
 pub struct Deadline {
     scope: Retention,
     until_unix_ms: u64,
@@ -195,7 +221,8 @@ impl Deadline {
         }
     }
 
-    /// `path` is where the recording is now. A prompt stays one when its directory is moved aside.
+    /// Decides about one copy. `path` is where the recording is now. The path from which it was uploaded counts too, so
+    /// that a prompt stays protected when its directory is moved aside.
     pub fn fate(&self, listed: &Listed, path: &[u8]) -> Fate {
         let original = names::path_of(&listed.copy.object, &listed.hash);
         let plausible = PLAUSIBLE_FROM_MS..self.until_unix_ms + self.scope.period_ms + 2 * TOLERANCE_MS;
@@ -209,7 +236,7 @@ impl Deadline {
     }
 }
 
-/// Begins the period of a misdated copy now. The next audit updates its index entry.
+/// Begins the retention period of a misdated copy now. The next audit writes the date to the archive's index.
 pub fn redate(volume: &impl Volume, listed: &mut Listed) -> Result<()> {
     let time = upload_time(volume)?;
     catalog::update(volume, listed, |copy| {

@@ -1,6 +1,9 @@
-//! Adds the archived recordings that the cluster does not list. Uploads may run meanwhile, but no purge.
+//! The reindex: reads the archive, and adds the copies of recordings that the cluster's catalog does not list, as after
+//! a restore. Uploads may run meanwhile, but no purge.
 //!
-//! What the catalog already has costs no request, so a reindex that is repeated goes on where it was.
+//! A name that the catalog already has is not downloaded, so a repeated reindex continues where the last one stopped.
+//! To recognize those names in bounded memory, the reindex keeps only a 64-bit *digest* of each, and divides a large
+//! catalog into *rounds*.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -18,19 +21,21 @@ use crate::index::INDEX;
 use crate::watch::Watch;
 use crate::{Error, Hash, IN_FLIGHT, Result, Volume, carried, names};
 
-/// A round keeps eight bytes for each of this many copies. A larger catalog takes several rounds.
+/// The number of copies in one round, each of which takes eight bytes of memory.
 const COPIES_PER_ROUND: usize = if cfg!(test) { 4 } else { 2_000_000 };
 const RECORDS_PER_PAUSE: usize = 256;
 const FAILURES_KEPT: usize = 100;
 
+/// What a pass over the archive reads.
 #[derive(Clone, Copy, PartialEq)]
 enum Source {
+    /// The entries of the archive's index, each of which has the whole record of a copy.
     Entries,
-    /// The objects of the release af2807b have no entries.
+    /// The objects themselves, because those of release 0.1.0 (commit af2807b) have no index entries.
     Objects,
 }
 
-/// The names in one round that the catalog has.
+/// The names of one round that the catalog already has.
 struct Known<'a> {
     archive: &'a Archive,
     source: Source,
@@ -40,7 +45,7 @@ struct Known<'a> {
     rounds: u64,
     /// The digests from the scan of the catalog, sorted.
     scanned: Vec<u64>,
-    /// The digests of what others have written since the scan began.
+    /// The digests of the copies that other tasks have written since the scan began.
     written: HashSet<u64>,
     watch: Watch,
 }
@@ -54,7 +59,8 @@ impl Known<'_> {
         self.hasher.hash_one((name, hash))
     }
 
-    /// A copy in another archive accounts for an object of this one only if the hashes agree.
+    /// Returns the digest of the name that a copy accounts for, or `None` if that belongs to another round. A copy in
+    /// another archive accounts for an object of this one only if the hashes agree, so its digest includes the hash.
     fn digest_of(&self, Listed { hash, copy, .. }: &Listed) -> Option<u64> {
         let (name, hash) = match self.source {
             Source::Entries => (&copy.index_entry, None),
@@ -66,6 +72,7 @@ impl Known<'_> {
         self.is_in_round(name).then(|| self.digest(name, hash))
     }
 
+    /// Adds the copies that other tasks have written since the last call.
     fn catch_up(&mut self) {
         let digests = Vec::from_iter(self.watch.take().iter().filter_map(|listed| self.digest_of(listed)));
         self.written.extend(digests);
@@ -89,7 +96,7 @@ async fn scan(volume: &impl Volume, pause: &impl AsyncFn(), mut each: impl FnMut
 }
 
 impl Archive {
-    /// Returns the number of added copies, and some of the objects that could not be read.
+    /// Runs a reindex. Returns the number of added copies, and some of the objects that could not be read.
     ///
     /// `pause` is awaited often, so that other work on the same thread can go on.
     pub async fn read_index(
@@ -98,11 +105,13 @@ impl Archive {
         pause: &impl AsyncFn(),
     ) -> Result<(u64, Vec<(String, Error)>)> {
         let (hasher, mut added, mut failures) = (&RandomState::new(), 0, Vec::new());
+        // The index entries come first, because they have the complete records. Their objects are then known.
         for source in [Source::Entries, Source::Objects] {
             let mut copies: usize = 0;
             scan(volume, pause, |_| copies += 1).await?;
             let rounds = copies.div_ceil(COPIES_PER_ROUND).max(1) as u64;
             for round in 0..rounds {
+                // The watch begins before the scan, so that the two together miss no copy.
                 let mut known = Known {
                     archive: self,
                     source,
@@ -120,6 +129,8 @@ impl Archive {
                 added += self.add_unknown(volume, pause, known, &mut failures).await?;
             }
         }
+
+        // The archive counts as indexed only if the listing came from it, and everything could be read.
         self.confirm().await?;
         if let Some(mut current) = archive::current(volume)?.filter(|current| current.id == self.known.id) {
             current.is_indexed = failures.is_empty();
@@ -129,6 +140,8 @@ impl Archive {
         Ok((added, failures))
     }
 
+    /// Lists the archive, reads the names of this round that the catalog lacks, and adds their copies. Returns how many
+    /// it has added.
     async fn add_unknown(
         &self,
         volume: &impl Volume,
@@ -148,6 +161,7 @@ impl Archive {
                 Source::Objects if self.is_nested(&name, &nested).await? => Ok(None),
                 Source::Objects => self.read_label(&name).await,
             };
+            // If the whole archive is unavailable, the reindex ends. Otherwise only this name counts as a failure.
             if found.is_err() {
                 self.confirm().await?;
             }
@@ -158,6 +172,7 @@ impl Archive {
         let (mut batches, mut added) = (std::pin::pin!(answers.ready_chunks(IN_FLIGHT)), 0);
         while let Some(batch) = batches.next().await {
             pause().await;
+            // An upload may have listed one of these names while it was read, so each is checked again under the lock.
             let (_editing, mut known) = (volume.edit(), known.borrow_mut());
             known.catch_up();
             let mut changes = Vec::new();
@@ -177,14 +192,16 @@ impl Archive {
             }
             if !changes.is_empty() {
                 volume.commit(None, changes)?;
-                // These are the changes above. A name is listed only once, so they need no memory.
+                // The watch now has only the changes above. The listing has each name only once, so they need not be
+                // remembered.
                 known.watch.take();
             }
         }
         Ok(added)
     }
 
-    /// True if the object belongs to another archive inside this one. `known` has the answers for directories so far.
+    /// Returns true if the object belongs to another archive inside this one, which shows in a marker in a directory
+    /// above it. `has_marker` caches the answer for each directory.
     async fn is_nested(&self, name: &str, known: &RefCell<HashMap<String, bool>>) -> Result<bool> {
         for directory in name.match_indices('/').map(|(end, _)| &name[..end]) {
             if !known.borrow().contains_key(directory) {
@@ -198,6 +215,7 @@ impl Archive {
         Ok(false)
     }
 
+    /// Reads an index entry, and returns the path, hash and record of its copy. Returns `None` if the entry is gone.
     async fn read_entry(&self, name: &str) -> Result<Option<(Bytes, Hash, ArchivedCopy)>> {
         let Some(content) = self.store.read_small(name).await? else {
             return Ok(None);
@@ -209,11 +227,13 @@ impl Archive {
         let (Ok(hash), Some(mut copy)) = (entry.hash[..].try_into(), entry.copy.filter(is_valid)) else {
             return Err(Error::Corrupt("the index entry"));
         };
+        // The index does not show who deleted a file, so each copy counts as one whose file Holdfast has deleted.
         copy.left_to_user = false;
         Ok(Some((copy.indexed_path.clone(), hash, copy)))
     }
 
-    /// An object without a label was not written by Holdfast, and is ignored.
+    /// Makes up the path, hash and record of a copy from an object's name and metadata. An object without a label (a
+    /// stored hash) was not written by Holdfast, and is ignored.
     async fn read_label(&self, name: &str) -> Result<Option<(Bytes, Hash, ArchivedCopy)>> {
         Ok(self.store.stat(name).await?.and_then(|found| {
             let hash = found.label?;

@@ -1,4 +1,6 @@
-//! Deletes the local files of archived recordings (rule 4).
+//! Implements `archive.delete_after_s`: deletes the local file of a recording that is unused and whose archived copy
+//! has just been verified (rule 4 in `lib.rs`). The copy stays. `policy` is about `archive.keep_for`, which deletes
+//! both.
 
 use glob::{MatchOptions, Pattern};
 use holdfast_config::recordings::Archive as Settings;
@@ -11,18 +13,20 @@ use crate::{File, Result, Volume, is_within, moves};
 /// Which local files may be deleted, and when.
 pub struct Retention {
     pub(crate) period_ms: u64,
-    /// The directories in which the PBX keeps other files among its recordings.
+    /// The *mixed* directories, in which the PBX keeps other files among its recordings, such as voice prompts.
     pub(crate) mixed: Vec<String>,
+    /// The patterns of `archive.delete_include`, which name the files in mixed directories that may be deleted.
     pub(crate) include: Vec<Pattern>,
 }
 
+/// What `Archive::expire` has done with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
     Deleted,
     Stays,
     /// The file is in a mixed directory, and no pattern includes it.
     Protected,
-    /// The file must be uploaded again.
+    /// The file stays, because its copy is missing or corrupt. It must be uploaded again.
     CopyMissing,
     /// The file stays, because the date of its upload or last use is in the future.
     Misdated,
@@ -38,6 +42,7 @@ impl Retention {
         })
     }
 
+    /// Returns true if the path is in a mixed directory, and no pattern includes it. Such a file is never deleted.
     pub fn protects(&self, path: &[u8]) -> bool {
         #[cfg(test)]
         if crate::model::Mutation::DeletePrompts.is_on() {
@@ -71,7 +76,8 @@ impl Retention {
     }
 }
 
-/// Records that programs have just opened or closed these files. The caller holds `Volume::edit`.
+/// Records that programs have just opened or closed these files, which restarts their periods. The caller holds
+/// `Volume::edit`.
 pub fn note_use(volume: &impl Volume, inos: impl Iterator<Item = u64>) -> Result<()> {
     let mut changes = Vec::new();
     for ino in inos {
@@ -88,7 +94,7 @@ pub fn note_use(volume: &impl Volume, inos: impl Iterator<Item = u64>) -> Result
 }
 
 impl Archive {
-    /// Deletes the local file if the rule allows it.
+    /// Deletes the local file if `retention` says that it is due, and a download shows that its copy is intact.
     pub async fn expire(&self, volume: &impl Volume, retention: &Retention, ino: u64) -> Result<Expiry> {
         let Some(file) = volume.file(ino)?.filter(|file| file.is_recording) else {
             return Ok(Expiry::Stays);
@@ -101,6 +107,8 @@ impl Archive {
             let _editing = volume.edit();
             return note_use(volume, [ino].into_iter()).map(|()| Expiry::Stays);
         }
+
+        // Look for a copy of the current content in this archive that is old enough.
         let opened_unix_ms = catalog::record(volume, ino)?.opened_unix_ms;
         for mut listed in catalog::follow(volume, &file)? {
             let is_current = holds(&self.known, &listed.copy) && file.seal == Some(listed.hash);
@@ -118,16 +126,19 @@ impl Archive {
                     copy.indexed_path.clear();
                 })?;
             }
+            // Download and hash the object, because it is about to become the only copy.
             if !self.audit(volume, &mut listed, true).await? {
                 return Ok(Expiry::CopyMissing);
             }
-            // The file may have been opened, changed or moved during the download.
+            // The file may have been opened, changed or moved during the download, so everything is checked again under
+            // the lock.
             let _editing = volume.edit();
             if volume.file(ino)?.as_ref() == Some(&file)
                 && moves::pending(volume)?.is_empty()
                 && catalog::get(volume, &listed.key)?.as_ref() == Some(&listed)
                 && retention.is_due(volume, &file, &listed)?
             {
+                // One commit deletes the file and records that Holdfast, and not a user, has done so.
                 let mut copy = listed.copy;
                 copy.left_to_user = false;
                 volume.unlink(&file, vec![put(listed.key, &copy), (file_key(ino), None)])?;

@@ -1,6 +1,9 @@
-//! The settings that delete local files and kept versions. They delete no more than the operator has confirmed.
+//! The settings that delete local files and kept versions, in a form that can be stored and compared. The cluster
+//! stores the rules that the operator has confirmed, and an edit of the configuration deletes no more than those until
+//! it is confirmed too.
 //!
-//! `archive.keep_for` has a confirmation of its own in `policy`, because that also covers the archive and the date.
+//! `archive.keep_for` has a confirmation of its own in `policy`, because that confirmation also covers the archive and
+//! the date.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,14 +13,18 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletionRules {
+    /// For how long kept versions stay.
     keep_s: u64,
+    /// The limit on the total size of the kept versions.
     keep_bytes: u64,
+    /// This is `None` if `archive.delete_after_s` is not set.
     local_files: Option<LocalFiles>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct LocalFiles {
     delete_after_s: u64,
+    /// The directories that also have other files than recordings. Only files that match `include` are deleted there.
     mixed: BTreeSet<String>,
     include: BTreeSet<String>,
 }
@@ -60,8 +67,8 @@ impl DeletionRules {
         }
     }
 
-    /// Returns the settings, changed so that they delete no more than these rules. If they cover more local files, none
-    /// is deleted.
+    /// Returns the settings, changed so that they delete no more than these rules. If the settings cover more local
+    /// files than the rules, the result deletes no local file at all.
     pub fn restrict(&self, mut settings: Settings) -> Settings {
         let wanted = Self::of(&settings);
         let common = self.common(&wanted);
@@ -74,7 +81,7 @@ impl DeletionRules {
         settings
     }
 
-    /// Names the keys with which `wanted` deletes more than these rules.
+    /// Names the configuration keys with which `wanted` deletes more than these rules, if there are any.
     pub fn exceeded_by(&self, wanted: &Self) -> Option<String> {
         let common = self.common(wanted);
         let keys = [

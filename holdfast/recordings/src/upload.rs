@@ -1,4 +1,8 @@
-//! Uploads a recording. The upload is recorded before it begins, so that a purge finds its object whatever happens.
+//! Uploads a recording to the archive and verifies it.
+//!
+//! The record of the upload, a *copy*, is written to the catalog before the upload begins, so that a purge finds the
+//! object whatever happens. A recording's *seal* is the hash of its content, and an object's *label* is the hash that
+//! was stored with it.
 
 use futures::stream::{self, StreamExt as _};
 use holdfast_proto::recordings::ArchivedCopy;
@@ -8,7 +12,7 @@ use crate::catalog::{self, Listed, file_key, put};
 use crate::store::{Mode, Pieces};
 use crate::{Error, File, Hash, PIECE, Result, Volume, carried, hold, names, policy};
 
-/// Keeps other uploads from choosing an object's name.
+/// Keeps other uploads from choosing an object's name, until it is dropped.
 struct Reservation<'a>(&'a Archive, String);
 
 impl Drop for Reservation<'_> {
@@ -20,7 +24,8 @@ impl Drop for Reservation<'_> {
 impl Archive {
     /// Makes sure that the archive has the content of a sealed recording. Returns true if it had to be sent.
     ///
-    /// `details` has the duration and the interruption. `pace` is awaited before so many bytes are read.
+    /// `details` has the recording's duration and the failover that interrupted it, if any. `pace` limits the rate: it
+    /// is awaited with the length of each piece before that is read.
     pub async fn upload(
         &self,
         volume: &impl Volume,
@@ -32,11 +37,16 @@ impl Archive {
         let Some(hash) = file.seal.filter(|_| file.is_recording) else {
             return Ok(false);
         };
+
+        // The copy takes over the legal hold and the start of the retention period, from the file's other copies or
+        // from a restored backup.
         let hold = copies.iter().find_map(|listed| listed.copy.hold.clone());
         let hold = hold.or(carried::hold_of(volume, &hash)?);
         let (carried_time, removal) = carried::time_of(volume, &hash, &file.attributes)?.unzip();
         let known_time = first_upload(volume, file, &copies)?.max(carried_time);
         let first_upload_unix_ms = known_time.map_or_else(|| policy::upload_time(volume), Ok)?;
+
+        // Nothing is sent if this archive has an intact copy. The record of an unfinished or missing copy is reused.
         let mut own = None;
         for mut listed in copies.into_iter().filter(|listed| listed.hash == hash) {
             if listed.is_intact() {
@@ -49,6 +59,8 @@ impl Archive {
                 own = Some(listed);
             }
         }
+
+        // Choose the object's name, after making sure that the store still is this archive.
         self.confirm().await?;
         let (name, mode) = self.choose_object(file, &hash, own.as_ref()).await?;
         let mut copy = ArchivedCopy {
@@ -62,11 +74,15 @@ impl Archive {
             ..own.as_ref().map_or(details, |own| own.copy.clone())
         };
         self.assign(&mut copy, &hash);
+
+        // Record the copy durably before sending it, so that a purge finds the object after a crash.
         let mut listed = match own {
             Some(mut own) => catalog::update(volume, &mut own, |old| *old = copy).map(|()| own)?,
             None => add(volume, file, hash, copy)?,
         };
         volume.sync()?;
+
+        // Send the content, unless the object has it already, and verify it by reading it back.
         if let Some(mode) = mode {
             let content = content(volume, file, pace);
             self.store
@@ -76,12 +92,15 @@ impl Archive {
                 return Err(Error::NotStored);
             }
         }
+
+        // Only now does the copy count as intact. It has the time from the backup, so that record can go.
         self.publish(volume, &mut listed, volume.unix_ms()).await?;
         removal.map(|change| volume.commit(None, vec![change])).transpose()?;
         Ok(mode.is_some())
     }
 
-    /// Chooses the object and how to write it. The mode is `None` if the object has the content already.
+    /// Chooses and reserves the object's name, and returns how to write it. The mode is `None` if the object has the
+    /// content already. The name in the `existing` record of this copy is tried first.
     async fn choose_object(
         &self,
         file: &File,
@@ -91,6 +110,7 @@ impl Archive {
         let own = own.map(|own| &own.copy.object);
         for name in own.into_iter().chain(&names::names(&file.path, hash)) {
             if !self.reserved.borrow_mut().insert(name.clone()) {
+                // Another upload has reserved this name. If it is the copy's recorded name, no other is tried.
                 if own == Some(name) {
                     break;
                 }
@@ -101,6 +121,7 @@ impl Archive {
                 return Ok((reservation, Some(Mode::Create)));
             };
             let has_label = found.label == Some(*hash);
+            // An object with another label, or without a label and with another size, has another content.
             if !has_label && (found.label.is_some() || found.size != file.attributes.size) {
                 continue;
             }
@@ -118,15 +139,18 @@ impl Archive {
     }
 }
 
-/// Neither a repeated upload, nor another archive, nor the repair of a header begins the retention period again.
+/// Returns when the file's content was first uploaded, if it has been. Neither a repeated upload, nor another archive,
+/// nor the repair of a WAV header begins the retention period again.
 fn first_upload(volume: &impl Volume, file: &File, copies: &[Listed]) -> Result<Option<u64>> {
     let record = catalog::record(volume, file.ino)?;
     let is_repaired = record.repair.is_some() && file.seal.is_some_and(|seal| record.sealed_as == seal[..]);
+    // The copy from before a repair has another hash, but the attributes that the file had then.
     let is_same = |it: &&Listed| Some(it.hash) == file.seal || (is_repaired && it.copy.attributes == record.found);
     let earlier = copies.iter().filter(is_same).filter(|it| it.copy.verified_unix_ms > 0);
     Ok(earlier.filter_map(|it| policy::first_upload(&it.copy)).max())
 }
 
+/// Adds a new copy to the catalog and to the file's record. It fails if the file has changed.
 fn add(volume: &impl Volume, file: &File, hash: Hash, copy: ArchivedCopy) -> Result<Listed> {
     let _editing = volume.edit();
     let (key, path) = (catalog::free_key(volume, &file.path, &hash, &[])?, file.path.clone());
@@ -139,7 +163,8 @@ fn add(volume: &impl Volume, file: &File, hash: Hash, copy: ArchivedCopy) -> Res
     Ok(Listed { key, path, hash, copy })
 }
 
-/// The stream ends with an error unless all that was read matches the seal, and then no object appears.
+/// Returns the file's content as a stream. The stream ends with an error unless all that was read matches the seal, and
+/// that error keeps the object from appearing.
 fn content<'a>(volume: &'a impl Volume, file: &'a File, pace: &'a impl AsyncFn(u64)) -> Pieces<'a> {
     let next = move |mut hasher: blake3::Hasher| async move {
         let len = (file.attributes.size - hasher.count()).min(PIECE as u64);
@@ -149,6 +174,7 @@ fn content<'a>(volume: &'a impl Volume, file: &'a File, pace: &'a impl AsyncFn(u
         }
         pace(len).await;
         let piece = volume.content(file.ino, hasher.count(), len as usize);
+        // A change of the file is checked first, because it may be the cause of a failed read.
         if volume.file(file.ino)?.is_none_or(|now| now.seal != file.seal) {
             return Err(Error::Changed);
         }

@@ -1,4 +1,5 @@
-//! What the core needs from the replicated file system. Paths are relative to the mount.
+//! The trait through which this crate reaches the replicated file system: its files, their kept versions, and the
+//! key-value records in its metadata. Paths are relative to the mount.
 
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;
@@ -21,13 +22,15 @@ pub struct File {
     pub path: Bytes,
     /// The ctime in nanoseconds, which differs after every change of the file or its names.
     pub changed_ns: u64,
+    /// The hash of the content, which a recording gets when it is closed. Any change to the content removes it.
     pub seal: Option<Hash>,
     pub attributes: Attributes,
     pub links: u32,
     /// The answer of [`holds_recordings`] for the file's directory.
     pub is_recording: bool,
+    /// True if a program has the file open or mapped for writing.
     pub is_written: bool,
-    /// The file is open, or was so recently that its record does not have the time yet.
+    /// True if the file is open, or was open so recently that its record does not have the time of that use yet.
     pub is_in_use: bool,
 }
 
@@ -35,7 +38,9 @@ pub struct File {
 #[derive(Clone, Debug)]
 pub struct Version {
     pub ino: u64,
+    /// The key of the version's record.
     pub key: Bytes,
+    /// The recording whose content this was.
     pub of: RecordingId,
     pub path: Bytes,
     pub seal: Option<Hash>,
@@ -45,13 +50,15 @@ pub struct Version {
 pub type Change = (Bytes, Option<Bytes>);
 
 pub trait Volume {
+    /// Reads the wall clock.
     fn unix_ms(&self) -> u64;
-    /// A date before this one is really older than the period. The default suits a clock that never steps.
+    /// Returns the date before which something is really older than the period, even if the wall clock has stepped. The
+    /// default suits a clock that never steps.
     #[doc(hidden)]
     fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
         (self.unix_ms() + 1).saturating_sub(period_ms)
     }
-    /// The guard is held from reading a record until its change is committed.
+    /// Takes the lock for changing records. The caller holds it from reading a record until its change is committed.
     fn edit(&self) -> MutexGuard<'_, ()>;
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>>;
     /// The records with this prefix, in the order of their keys.
@@ -61,45 +68,52 @@ pub trait Volume {
         self.scan(prefix)
             .skip_while(move |found| found.as_ref().is_ok_and(|(key, _)| *key <= after))
     }
-    /// Begins to collect the copies that are written. The default suits a volume that has only one user at a time.
+    /// Begins to collect the records of archived copies that are written from now on. The default collects nothing,
+    /// which suits a volume that has only one user at a time.
     fn watch_copies(&self) -> Watch {
         Watch::default()
     }
-    /// Makes all changes or none. It fails if `unchanged` has changed.
+    /// Makes all changes or none. If `unchanged` is given, it fails when that file has changed since it was looked up.
+    /// The changes are durable only after `sync`.
     fn commit(&self, unchanged: Option<&File>, changes: Vec<Change>) -> Result<()>;
     /// Waits until all commits so far would survive a failover.
     fn sync(&self) -> Result<()>;
 
+    /// Looks up a regular file. Returns `None` if the mount no longer has it.
     fn file(&self, ino: u64) -> Result<Option<File>>;
     /// The recordings at or below a path. Returns `None` if that is neither a recording nor a directory.
     fn recordings(&self, path: &Bytes) -> Result<Option<Vec<File>>>;
     /// Those of the recordings that still have a file anywhere on the mount.
     fn existing(&self, among: &BTreeSet<RecordingId>) -> Result<BTreeSet<RecordingId>>;
+    /// Reads a part of a file.
     fn content(&self, ino: u64, offset: u64, len: usize) -> Result<Bytes>;
     /// Deletes the file and makes the changes, atomically and durably. It fails if the file has changed or moved.
     fn unlink(&self, file: &File, changes: Vec<Change>) -> Result<()>;
 
     fn kept_versions(&self) -> Result<Vec<Version>>;
+    /// Deletes a kept version.
     fn release(&self, version: &Version) -> Result<()>;
     /// Gives the versions that were kept before the rename their new paths.
     fn move_versions(&self, _rename: &DirectoryMove) -> Result<()> {
         Ok(())
     }
-    /// Is called when copies without a file have got new paths, which an audit must write to their index entries.
+    /// Reports that the records of copies have changed, as by a new path, so that an audit must rewrite their entries
+    /// in the archive's index.
     fn note_moved_copies(&self) {}
 }
 
 /// Where a directory gets its class from.
 pub enum Directory<D> {
-    /// It was given a class, or it is the root.
-    Classified {
-        is_recordings: bool,
-    },
+    /// The directory was given a class, or is the root.
+    Classified { is_recordings: bool },
+    /// The directory has no class of its own, and this is its parent.
     Below(D),
 }
 
-/// Rule 3: the nearest directory that was given a class decides. The class that a file or directory inherited when it
-/// was created does not count, because it may have been moved since.
+/// Returns true if the files in a directory are recordings (rule 3 in `lib.rs`).
+///
+/// The nearest directory that was given a class decides. The class that a file or directory inherited when it was
+/// created does not count, because it may have been moved since.
 pub fn holds_recordings<D, E>(mut directory: D, look_up: impl Fn(D) -> Result<Directory<D>, E>) -> Result<bool, E> {
     // A longer chain of parents is a loop in a corrupt store.
     for _ in 0..4096 {

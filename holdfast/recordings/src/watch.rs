@@ -1,7 +1,9 @@
-//! Tells a long reader of the catalog which copies have been written since it began.
+//! Tells a long-running reader of the catalog (the list of archived copies) which copies have been written since it
+//! began.
 //!
-//! A scan of the catalog is no snapshot: uploads add records behind it, and renames move records past it. The scan and
-//! the watch together have every record, so neither a purge nor a reindex has to stop the uploads.
+//! A scan of the catalog is not a snapshot: uploads add records that it has already passed, and renames move records
+//! past it. The scan and the watch together have every record, so neither a purge nor a reindex has to stop the
+//! uploads.
 
 use std::sync::{Arc, Mutex, Weak};
 
@@ -11,9 +13,11 @@ use crate::sync::lock;
 
 type Written = Mutex<Vec<Listed>>;
 
+/// All watches of one volume.
 #[derive(Default)]
 pub struct Watchers(Mutex<Vec<Weak<Written>>>);
 
+/// Collects the copies that are written, until it is dropped.
 #[derive(Default)]
 pub struct Watch(Arc<Written>);
 
@@ -24,7 +28,8 @@ impl Watchers {
         watch
     }
 
-    /// Call this after each commit, even a failed one, and before any lock on the catalog is released.
+    /// Passes the copies among `changes` to all watches. Call this after each commit, even a failed one, and before any
+    /// lock on the catalog is released.
     pub fn note(&self, changes: &[Change]) {
         lock(&self.0).retain(|watch| {
             let Some(written) = watch.upgrade() else { return false };

@@ -1,23 +1,29 @@
 //! Finds the audio in a WAV file and the sizes that its header should have. This does no I/O of its own.
 //!
 //! WAV libraries trust the sizes in the header and do not tell where they are stored, so they cannot do this.
+//!
+//! A WAV file has 12 bytes with `RIFF`, the size of the rest and `WAVE`, and then *chunks*. A chunk has an id of four
+//! bytes, a 32-bit length, and its content, padded to an even length. `fmt ` describes the audio, `fact` has the number
+//! of samples, and `data` has the audio. RF64 is the variant for more than 4 GiB, whose first chunk, `ds64`, has 64-bit
+//! sizes. A recorder fills in the sizes when the call ends, so they are wrong in an interrupted recording.
 
 use bytes::Bytes;
 use holdfast_proto::recordings::Patch;
 
 use crate::Result;
 
-/// PCM, floating point, A-law and µ-law: every block is one sample of each channel.
+/// The format tags of PCM, floating point, A-law and µ-law. In these, every block is one sample of each channel.
 const UNCOMPRESSED: [u16; 4] = [1, 3, 6, 7];
-/// Microsoft ADPCM, IMA ADPCM and GSM 6.10: the format chunk has the number of samples in a block.
+/// The format tags of Microsoft ADPCM, IMA ADPCM and GSM 6.10. Their format chunk has the number of samples in a block.
 const FIXED_BLOCKS: [u16; 3] = [2, 0x11, 0x31];
+/// With this format tag, the real tag is at offset 24 of the format chunk.
 const EXTENSIBLE: u16 = 0xfffe;
 /// In RF64, a size with this value is in the chunk `ds64`.
 const IN_DS64: u32 = u32::MAX;
 const DS64_LEN: u64 = 28;
-/// The most chunks before or after the audio.
+/// The most chunks that are read before or after the audio.
 const CHUNKS_MAX: usize = 256;
-/// How far from the end chunks are looked for if the header does not tell where the audio ends.
+/// How many bytes at the end of the file are searched for chunks if the header does not tell where the audio ends.
 const TAIL_MAX: u64 = 64 << 10;
 /// The chunks that recorders put after the audio.
 const TRAILING: [&[u8; 4]; 12] = [
@@ -33,7 +39,7 @@ pub struct Wav {
     pub patches: Result<Vec<Patch>, &'static str>,
 }
 
-/// Reads up to so many bytes at an offset. It returns fewer only at the end of the file.
+/// A function that reads the given number of bytes at an offset. It returns fewer only at the end of the file.
 pub type Read<'a> = &'a dyn Fn(u64, usize) -> Result<Bytes>;
 
 #[derive(Clone, Copy)]
@@ -41,6 +47,7 @@ struct Format {
     /// `None` if the blocks of this format have no fixed length.
     samples_per_block: Option<u64>,
     bytes_per_second: u64,
+    /// The length of a block of audio in bytes.
     block: u64,
 }
 
@@ -49,9 +56,10 @@ struct Format {
 struct Header {
     format: Option<Format>,
     fact_at: Option<u64>,
-    /// The first chunk, if it is `ds64` or leaves room for it.
+    /// The content of the first chunk, if it is `ds64`, or a `JUNK` chunk that reserves room for that.
     ds64: Option<Bytes>,
     audio_at: u64,
+    /// The length of the audio according to the `data` chunk.
     audio_len: u64,
 }
 
@@ -59,6 +67,7 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
+/// Parses the content of the format chunk.
 fn format(content: &[u8]) -> Option<Format> {
     let mut tag = number(content.get(..2)?) as u16;
     if tag == EXTENSIBLE {
@@ -81,6 +90,7 @@ fn format(content: &[u8]) -> Option<Format> {
     })
 }
 
+/// Reads the chunks up to `data`. Returns `None` if it finds no such chunk.
 fn header(read: Read<'_>, is_rf64: bool) -> Result<Option<Header>> {
     let (mut header, mut at) = (Header::default(), 12);
     for _ in 0..CHUNKS_MAX {
@@ -122,7 +132,8 @@ fn are_chunks(read: Read<'_>, mut at: u64, size: u64) -> Result<bool> {
     Ok(false)
 }
 
-/// True if no audio follows `end`: nothing does, or chunks, or a chunk that was cut off, or an ID3 tag.
+/// Returns true if the audio can end at `end`. It must be followed by less than a block, by complete chunks, by a known
+/// chunk that was cut off, or by an ID3 tag.
 fn ends_audio(read: Read<'_>, header: &Header, end: u64, size: u64, block: u64) -> Result<bool> {
     let padded = end + (end - header.audio_at) % 2;
     if size - end < block || padded >= size {
@@ -131,10 +142,12 @@ fn ends_audio(read: Read<'_>, header: &Header, end: u64, size: u64, block: u64) 
     let next = read(padded, 4)?;
     let is_tag = next.starts_with(b"ID3") || (next.starts_with(b"TAG") && size - padded == 128);
     let is_known = is_tag || TRAILING.iter().any(|id| next == id[..]);
+    // The pad byte may be missing, so chunks are looked for at both offsets.
     Ok((is_known && end > header.audio_at) || are_chunks(read, padded, size)? || are_chunks(read, end, size)?)
 }
 
-/// The end of the audio if the header does not tell it.
+/// Finds the end of the audio if the header does not tell it. That is where the trailing chunks begin, or else the end
+/// of the file.
 fn find_end(read: Read<'_>, audio_at: u64, size: u64) -> Result<u64> {
     let from = audio_at.max(size.saturating_sub(TAIL_MAX));
     let tail = read(from, (size - from) as usize)?;
@@ -146,9 +159,10 @@ fn find_end(read: Read<'_>, audio_at: u64, size: u64) -> Result<u64> {
     Ok(size)
 }
 
-/// Returns `None` if the file is not a WAV file, or ends before its audio begins.
+/// Inspects a file of `size` bytes. Returns `None` if it is not a WAV file, or ends before its audio begins.
 pub fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
-    // Each read verifies a whole block, so the usual header is read only once.
+    // Each read from the store verifies a whole block, so the first block, which usually has the whole header, is read
+    // only once.
     let first = read(0, 4096)?;
     let read: Read<'_> = &|offset, len| match first.get(offset as usize..).and_then(|rest| rest.get(..len)) {
         Some(part) => Ok(first.slice_ref(part)),
@@ -166,6 +180,8 @@ pub fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
     let Some(format) = header.format.filter(|_| !is_rf64 || header.ds64.is_some()) else {
         return Ok(None);
     };
+
+    // Trust the declared length of the audio if no audio follows it. Otherwise take all whole blocks up to the end.
     let declared = |small: u64, at: usize| match &header.ds64 {
         Some(ds64) if is_rf64 && small == u64::from(IN_DS64) => number(&ds64[at..at + 8]),
         _ => small,
@@ -202,6 +218,7 @@ pub fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
     }))
 }
 
+/// Returns the patches that write the correct sizes into the header.
 fn sizes(header: &Header, is_rf64: bool, size: u64, audio_len: u64, samples: u64) -> Result<Vec<Patch>, &'static str> {
     let patch = |offset, data: &[u8]| Patch {
         offset,
@@ -218,11 +235,13 @@ fn sizes(header: &Header, is_rf64: bool, size: u64, audio_len: u64, samples: u64
         if header.ds64.is_none() {
             return Err("it is larger than 4 GiB, and its header has no room for RF64 sizes");
         }
+        // The content of `ds64` begins with these three sizes.
         patches.push(patch(
             20,
             &[size - 8, audio_len, samples].map(u64::to_le_bytes).concat(),
         ));
         if !is_rf64 {
+            // Convert the file to RF64. The `JUNK` chunk becomes `ds64`, with an empty table of further sizes.
             patches.extend([patch(0, b"RF64"), patch(12, b"ds64"), patch(44, &[0; 4])]);
         }
     }

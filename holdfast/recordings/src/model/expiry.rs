@@ -1,4 +1,5 @@
-//! Rules 8 to 11, in histories with edited settings, holds, wrong clocks, failovers and the loss of the whole cluster.
+//! Checks rules 8 to 11 of `lib.rs` (expiry, legal holds and restores) in random histories. These include edited
+//! settings, wrong clocks, failovers and the loss of the whole cluster.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,22 +22,28 @@ use crate::{File, Result, Volume as _, carried, catalog, deletions};
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 const STEPS: usize = 250;
-/// These seeds have found faults.
+/// Seeds that have found bugs, and therefore always run.
 const KEPT_SEEDS: [u64; 1] = [2473];
 
+/// A simulated cluster with its settings and its backup, and the facts against which the test checks each deletion.
 struct Site {
     cluster: Cluster,
     timekeeper: Timekeeper,
-    /// The period in the file, and the one that the operator has confirmed.
+    /// The retention period in the configuration file.
     period_ms: u64,
+    /// The retention period that the operator has confirmed.
     confirmed_ms: Option<u64>,
     /// When the upload of each content was first tried.
     uploaded: BTreeMap<Bytes, u64>,
+    /// The contents that are under a legal hold.
     held: BTreeSet<Bytes>,
-    /// What a purge or an expiry has begun to remove, and the paths and contents that it has reported.
+    /// The contents that a purge or an expiry has begun to remove. A restore may leave them out.
     touched: BTreeSet<Bytes>,
+    /// The paths and hashes that were reported as removed since the backup. A restore must leave them out.
     deleted: BTreeSet<(Bytes, crate::Hash)>,
+    /// The time and the files of the last backup.
     backup: (u64, Vec<(File, Node)>),
+    /// The holds and retention times in the last backup.
     carried: CarriedList,
 }
 
@@ -56,7 +63,8 @@ impl Site {
         self.timekeeper.permit(&self.cluster, Some(&wanted), boottime_ms)
     }
 
-    /// Returns the path and the content of each file, and the contents of the archive. Silent calls are all alike.
+    /// Returns the path and the content of each file, and each content of the archive without a path. It leaves out the
+    /// silent calls, whose content `mute` is not unique.
     fn contents(&self) -> BTreeSet<(Option<Bytes>, Bytes)> {
         let world = self.cluster.world();
         let files = world
@@ -73,7 +81,7 @@ impl Site {
             .collect()
     }
 
-    /// Runs something that deletes, and judges whatever has gone, even if it fails halfway.
+    /// Runs `work`, and checks that everything that it has deleted was allowed to go, even if it fails halfway.
     fn judge(&mut self, is_expiry: bool, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let (before, outcome) = (self.contents(), work(self));
         for (path, content) in before.difference(&self.contents()) {
@@ -94,8 +102,10 @@ impl Site {
         outcome
     }
 
+    /// Carries out a purge, and notes in `touched` and `deleted` what it removes.
     fn remove(&mut self, archive: &Archive, mut purge: Purge) -> Result<()> {
-        // A copy whose upload never finished, or whose object is shared, is removed without any content going.
+        // The contents are noted in advance. Removing a copy whose upload never finished, or whose object is shared,
+        // makes no content disappear, so `check_deletions` would not notice it.
         let is_planned = |content: &&Bytes| {
             purge
                 .copies()
@@ -132,7 +142,8 @@ impl Site {
         Ok(())
     }
 
-    /// `held` is a file that gets a hold between the plan and its steps.
+    /// Runs one pass of the expiry. `held` is a file that gets a legal hold after the plan is made and before it is
+    /// carried out.
     fn expire(&mut self, archive: &Archive, held: Option<usize>) -> Result<()> {
         let Permit::Until(until) = self.permit(archive)? else {
             return Ok(());
@@ -183,7 +194,8 @@ impl Site {
         self.cluster.upload(archive, ino)
     }
 
-    /// A new cluster gets the files of the backup, and has only that and the archive to tell it what has happened since.
+    /// Restores the backup into a new cluster. Only the backup and the archive tell that cluster what has happened
+    /// since.
     fn restore(&mut self) {
         let (cluster, mut records) = (&self.cluster, Vec::new());
         cluster.calmly(|archive| now(deletions::archived(&*archive.store, |it| records.push(it))).unwrap());
@@ -249,6 +261,7 @@ impl Site {
         self.cluster.sync()
     }
 
+    /// Performs one random action.
     fn step(&mut self) -> Result<()> {
         let mut world = self.cluster.world();
         let (choice, ino, amount) = (world.below(100), world.any_file().unwrap_or(0), world.below(4));
@@ -257,7 +270,7 @@ impl Site {
         } else {
             u32::MAX
         };
-        // `judge` takes the place of the checks in `seams`.
+        // Naming all files turns off the checks of deletions in `seams`, because `check_deletions` replaces them.
         (world.named, world.is_unmounted) = (Some((0..world.nodes.len()).collect()), false);
         let (entry, is_clock_right) = (world.any_entry(), world.clock_ahead_ms == 0);
         let path = world.path_of(entry);
@@ -321,7 +334,7 @@ impl Site {
         Ok(())
     }
 
-    /// Once the holds are released and the clock is right, every closed call goes after one period.
+    /// Checks that every closed call expires after one period, once the holds are released and the clock is right.
     fn settle(&mut self) -> Result<()> {
         let mut world = self.cluster.world();
         (world.fuel, world.is_calm, world.is_unmounted, world.clock_ahead_ms) = (u32::MAX, true, false, 0);
@@ -367,6 +380,7 @@ fn is_prompt(path: &Bytes) -> bool {
     path.starts_with(b"mixed") && path.ends_with(b"prompt.wav")
 }
 
+/// Runs the history of one seed, and returns the violation that it finds.
 fn run(seed: u64) -> Option<String> {
     let history = || {
         let mut site = Site {
@@ -388,6 +402,7 @@ fn run(seed: u64) -> Option<String> {
             let _ = site.step();
             let mut world = site.cluster.world();
             if world.fuel == 0 {
+                // The daemon has crashed, which loses its memory and the records that were not synced.
                 (world.records, site.timekeeper) = (world.durable.clone(), Timekeeper::default());
             }
         }

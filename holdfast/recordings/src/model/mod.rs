@@ -1,4 +1,7 @@
-//! Runs the core through random histories, and checks the crate's rules after each step.
+//! Runs the core through random histories, and checks the numbered rules in `lib.rs` after each step.
+//!
+//! `world` has the simulated state, and `seams` implements `Volume` and `Store` on it. This file and `purge` check
+//! rules 1 to 7, and `expiry` checks the others.
 //!
 //! `HOLDFAST_MODEL_SEEDS=FROM..TO` selects other seeds than the default ones.
 
@@ -23,13 +26,13 @@ use seams::{Cluster, Share};
 use world::{Node, Object, PERIOD_MS, World};
 
 const SEEDS: u64 = 400;
-/// These seeds have found faults.
+/// Seeds that have found bugs, and therefore always run.
 const KEPT_SEEDS: [u64; 8] = [2354, 3287, 5882, 6953, 7842, 8192, 10088, 12608];
 /// The time at which `begin_with_the_old_release` archives its files.
 const OLD_RELEASE_UNTIL_MS: u64 = 1006;
 const STEPS: usize = 150;
 
-/// Faults that a test can put in.
+/// Bugs that a test can switch on in the product's code, to show that the model detects them.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Mutation {
     PurgeByName,
@@ -56,6 +59,7 @@ impl Mutation {
     }
 }
 
+/// Runs a future of the core, which completes at once in the simulation.
 fn now<T>(work: impl Future<Output = T>) -> T {
     work.now_or_never().expect("the simulated world never waits")
 }
@@ -69,7 +73,8 @@ impl Cluster {
         catalog::within(self, b"").map(Result::unwrap).collect()
     }
 
-    /// Looks at the records as a command would find them, but leaves the moves pending for the next steps.
+    /// Calls `inspect` with the pending renames of directories applied, as a command would find the records. It then
+    /// restores the records, so that the renames stay pending for the next steps.
     fn after_moves<T>(&self, look: impl FnOnce() -> T) -> T {
         let records = self.world().records.clone();
         let fuel = std::mem::replace(&mut self.world().fuel, u32::MAX);
@@ -120,6 +125,7 @@ impl Cluster {
         now(archive.expire(self, &retention, ino as u64)).map(drop)
     }
 
+    /// Records the use of the files that were opened, as the daemon does periodically.
     fn record_use(&self) -> Result<()> {
         let mut used = self.world().files();
         used.retain(|ino| self.world().nodes[*ino].is_use_unrecorded);
@@ -132,7 +138,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Archives some files as the release af2807b did: without a marker, an identity or an index entry.
+    /// Archives some files as release 0.1.0 (commit af2807b) did: without a marker, an identity or an index entry.
     fn begin_with_the_old_release(&self) {
         (0..6).for_each(|_| self.world().act());
         // That release records no moves.
@@ -177,6 +183,7 @@ impl Cluster {
         self.calmly(|_| {});
     }
 
+    /// Restores the recording that Holdfast has deleted at a random path, if there is one.
     fn restore(&self) {
         let world = &mut *self.world();
         let entry = world.any_entry();
@@ -242,6 +249,7 @@ impl Cluster {
         self.calmly(|archive| assert!(now(archive.reindex(self)).unwrap().1.is_empty()));
     }
 
+    /// Performs one random action. One in four has so little `fuel` that the daemon may crash during it.
     fn step(&self) -> Result<()> {
         let mut world = self.world();
         let (choice, ino) = (world.below(100), world.any_file().unwrap_or(0));
@@ -275,7 +283,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Each file that Holdfast deleted can be restored from its last path, and each intact copy is in an archive.
+    /// Checks that each file that Holdfast has deleted can be restored from its last path, and that each intact copy is
+    /// in an archive.
     fn check(&self) {
         let (copies, world) = (self.after_moves(|| self.copies()), self.world());
         let is_in = |disk: usize, it: &Listed| {
@@ -306,7 +315,8 @@ impl Cluster {
         }
     }
 
-    /// Without further faults, every closed recording is archived and then deleted, unless its own object is frozen.
+    /// Checks that without further faults every closed recording is archived and then deleted, unless its own object is
+    /// frozen.
     fn settle(&self, archive: &Archive) {
         self.copies()
             .iter_mut()
@@ -347,6 +357,7 @@ fn run(seed: u64) -> Option<String> {
             let _ = cluster.step();
             let mut world = cluster.world();
             if world.fuel == 0 && world.below(2) == 0 {
+                // The daemon has crashed, and the records that were not synced are lost.
                 world.records = world.durable.clone();
             }
             (world.named, world.named_id) = (None, None);

@@ -13,6 +13,7 @@ use crate::purge::{Choice, Outcome, Purge};
 use crate::{Error, Result, catalog, is_within};
 
 impl Cluster {
+    /// Purges a random path, and checks that exactly the recordings that the path names are removed.
     pub(super) fn purge(&self) -> Result<()> {
         let mut world = self.world();
         let entry = world.any_entry();
@@ -21,7 +22,8 @@ impl Cluster {
         } else {
             world.path_of(entry)
         };
-        // `is_certain` leaves out the files that users have deleted, whose last rename the daemon may have missed.
+        // `named` are the files that the purge may remove, and `certain` those that it must remove. `is_certain` leaves
+        // out the files that users have deleted, because the daemon may have missed their last rename.
         let is_certain = |node: &Node| node.entry.is_some() || node.entrusted.is_some();
         let named = Vec::from_iter((0..world.nodes.len()).filter(|ino| match world.path(*ino) {
             Some(at) => is_within(&at, &path) && world.is_recording(*ino),
@@ -134,7 +136,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Users, uploads and the deletion of local files go on between the steps of a purge.
+    /// Lets users, uploads and the deletion of local files go on between two steps of a purge.
     fn work_during_purge(&self, archive: &Archive) {
         let named = self.world().named.take();
         for _ in 0..3 {
@@ -156,7 +158,7 @@ fn id_of(content: &Bytes) -> String {
 }
 
 impl World {
-    /// Gives up the claims to what a step has reported. Returns false for a failure.
+    /// Notes that what a step of the purge has reported need no longer be restorable. Returns false if the step failed.
     fn note_purged(&mut self, named: &[usize], outcome: &Outcome) -> bool {
         for ino in named {
             let node = &mut self.nodes[*ino];

@@ -1,4 +1,5 @@
-//! The two traits on the simulated world. Every access may crash, and every deletion is checked when it happens.
+//! Implements `Volume` and `Store` on the simulated `World`. Every access may crash, and every deletion is checked
+//! against the rules in `lib.rs` when it happens.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeSet;
@@ -18,11 +19,13 @@ use crate::{
     Change, Directory, Error, File, Hash, RecordingId, Result, Store, Version, Volume, holds_recordings, is_within,
 };
 
+/// The simulated volume. The mutex is the lock of `Volume::edit`.
 pub(super) struct Cluster(pub(super) Rc<RefCell<World>>, pub(super) Mutex<()>);
 
-/// The store at one address.
+/// The simulated store at one address, which is a position in `World::addresses`.
 pub(super) struct Share(pub(super) Rc<RefCell<World>>, pub(super) usize);
 
+/// Uses up one unit of `World::fuel`, and fails like a crashed daemon if none is left.
 fn running(world: &RefCell<World>) -> Result<RefMut<'_, World>> {
     let mut world = world.borrow_mut();
     world.fuel = world
@@ -32,6 +35,7 @@ fn running(world: &RefCell<World>) -> Result<RefMut<'_, World>> {
     Ok(world)
 }
 
+/// Returns the error of S3 for an object in cold storage.
 fn cold() -> Error {
     Error::Rejected(Rejection {
         status: 403,
@@ -186,7 +190,8 @@ impl Volume for Cluster {
 }
 
 impl Share {
-    /// Users go on working while the daemon waits for the archive, and the share may be unmounted at any moment.
+    /// Returns the world and the disk that the address leads to. Users go on working while the daemon waits for the
+    /// archive, and the share may be unmounted at any moment.
     fn access(&self) -> Result<(RefMut<'_, World>, usize)> {
         let mut world = running(&self.0)?;
         match world.below(150) {

@@ -17,16 +17,20 @@ const NAMES: [&str; 2] = ["call.wav", "prompt.wav"];
 /// The disk below an empty mount point. The other disks are real archives.
 pub(super) const SYSTEM_DISK: usize = 0;
 
-/// A file that exists or has existed. Its position is its inode number.
+/// A file that exists or has existed. Its position in `World::nodes` is its inode number.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Node {
+    /// The file's directory and name, or `None` if it has been deleted.
     pub(super) entry: Option<(usize, &'static str)>,
     pub(super) content: Bytes,
     pub(super) modified_ms: u64,
     pub(super) changed_ms: u64,
     pub(super) used_ms: u64,
+    /// True if the file has been used since the daemon last recorded that.
     pub(super) is_use_unrecorded: bool,
+    /// True while the file is open for writing.
     pub(super) is_written: bool,
+    /// True if the file has a further hard link.
     pub(super) is_linked: bool,
     pub(super) was_created_as_recording: bool,
     pub(super) all_paths: BTreeSet<Bytes>,
@@ -39,7 +43,7 @@ pub(super) struct Node {
 pub(super) struct Object {
     pub(super) content: Bytes,
     pub(super) label: Option<crate::Hash>,
-    /// It can be neither read nor deleted.
+    /// True if the object can be neither read nor deleted.
     pub(super) is_frozen: bool,
 }
 
@@ -51,9 +55,9 @@ pub(super) struct World {
     pub(super) parents: [Option<usize>; 5],
     names: [&'static str; 5],
     next_move: u64,
-    /// Whether directories are also renamed, nested and removed.
+    /// True if directories are also renamed, nested and removed in this history.
     pub(super) rearranges: bool,
-    /// A file that Holdfast has deleted has moved with its directory since the last restore of the cluster.
+    /// True if a file that Holdfast has deleted has moved with its directory since the last restore of the cluster.
     pub(super) has_moved_entrusted: bool,
     pub(super) nodes: Vec<Node>,
     pub(super) versions: Vec<Version>,
@@ -61,12 +65,14 @@ pub(super) struct World {
     /// The records that survive a crash.
     pub(super) durable: BTreeMap<Bytes, Bytes>,
     pub(super) disks: Vec<BTreeMap<String, Object>>,
-    /// The disk of each address, and the address that is configured.
+    /// The disk to which each address leads.
     pub(super) addresses: Vec<usize>,
+    /// The position of the configured address in `addresses`.
     pub(super) address: usize,
     pub(super) is_unmounted: bool,
     /// The accesses that are left before the daemon crashes.
     pub(super) fuel: u32,
+    /// While this is set, users do not act during accesses to the archive, and the share is not unmounted.
     pub(super) is_calm: bool,
     /// The files that the running purge names.
     pub(super) named: Option<Vec<usize>>,
@@ -105,6 +111,7 @@ impl World {
         }
     }
 
+    /// Returns a random number below `end`.
     pub(super) fn below(&mut self, end: usize) -> usize {
         self.rng.random_range(0..end)
     }
@@ -117,6 +124,7 @@ impl World {
         );
     }
 
+    /// Returns the disk of the configured archive.
     pub(super) fn disk(&self) -> usize {
         self.addresses[self.address]
     }
@@ -230,7 +238,7 @@ impl World {
         self.remember();
     }
 
-    /// One action of a user or the PBX.
+    /// Performs one random action of a user or the PBX.
     pub(super) fn act(&mut self) {
         self.now_ms += 1;
         while self.rearranges && self.below(4) == 0 {
@@ -291,6 +299,7 @@ impl World {
         self.remember();
     }
 
+    /// Adds the current path and content of each file to its history.
     fn remember(&mut self) {
         for ino in self.files() {
             let path = self.path(ino);

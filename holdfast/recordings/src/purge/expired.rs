@@ -1,4 +1,5 @@
-//! Decides what `archive.keep_for` deletes. The expiry carries these plans out, and the operator's review counts them.
+//! Decides which archived copies have expired under `archive.keep_for`, and plans their removal as a [`Purge`]. The
+//! expiry carries these plans out, and `holdfast recordings retention` only counts them for the operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use crate::catalog::{self, Listed};
 use crate::policy::{Deadline, Fate};
 use crate::{Error, Result, Volume, hold};
 
-/// The misdated copies that one survey returns. The next one finds the others.
+/// The most misdated copies that one survey returns. The next survey finds the others.
 const MISDATED_MAX: usize = 100_000;
 
 /// An expired copy that cannot be deleted now.
@@ -18,28 +19,30 @@ pub struct Stuck {
     pub why: Error,
 }
 
-/// One pass over the catalog, which accounts for every copy once.
+/// One pass over the catalog (the list of archived copies), which counts every copy once by its [`Fate`].
 #[derive(Default)]
 pub struct Survey {
-    /// The copies in the plans.
+    /// The number of copies in the plans that `next_plan` has returned.
     pub due: u64,
     pub later: u64,
     pub held: u64,
     pub protected: u64,
     pub stuck: Vec<Stuck>,
-    /// These count as `later`, and need `policy::redate`.
+    /// The copies without a plausible date. They are counted in `later`, and the caller passes them to
+    /// `policy::redate`.
     pub misdated: Vec<Listed>,
     /// The key of the last copy that has been looked at.
     position: Bytes,
 }
 
-/// Why copies were taken out of a plan, by their keys.
+/// Why copies were taken out of a plan, by their keys. An error means that the copy has expired but is stuck.
 type Verdicts = BTreeMap<Bytes, Result<Fate>>;
 
 impl Survey {
     /// Returns the plan for the next `batch` expired copies, or `None` at the end of the catalog.
     pub fn next_plan(&mut self, volume: &impl Volume, deadline: &Deadline, batch: usize) -> Result<Option<Purge>> {
         catalog::follow_directories(volume)?;
+        // Collect the next batch of expired copies, and count the others on the way.
         let (mut copies, mut expired) = (catalog::after(volume, self.position.clone()), Vec::new());
         while expired.len() < batch
             && let Some(listed) = copies.next().transpose()?
@@ -57,6 +60,8 @@ impl Survey {
         if expired.is_empty() {
             return Ok(None);
         }
+
+        // The plan may spare some of those copies, so they are counted by its verdicts.
         let paths = Vec::from_iter(BTreeSet::from_iter(expired.iter().map(|(_, path)| path.clone())));
         let (purge, mut verdicts) = plan(volume, &paths, deadline)?;
         verdicts.extend(purge.copies().map(|it| (it.key.clone(), Ok(Fate::Due))));
@@ -79,14 +84,17 @@ impl Survey {
     }
 }
 
-/// Plans the removal of the expired contents at these paths. It needs no `check`, and each recording fails on its own.
+/// Plans the removal of the expired contents at these paths. The plan needs no `Purge::check`, because a recording that
+/// cannot be removed is left out and does not stop the others.
 pub(crate) fn plan(volume: &impl Volume, paths: &[Bytes], deadline: &Deadline) -> Result<(Purge, Verdicts)> {
     let (mut purge, mut verdicts) = (Purge::gather(volume, paths, Choice::All, true)?, Verdicts::new());
-    // A restored file has yet to take over its copies. It would begin a new period if they went first.
+    // A restored file that has not taken over its copies yet would begin a new period if they were removed first. The
+    // copies at its path therefore wait.
     let is_unmatched = |it: &&Parts| it.copies.is_empty() && it.file.as_ref().is_some_and(|file| !file.is_written);
     let waiting = BTreeSet::from_iter(purge.recordings.values().filter(is_unmatched).map(|it| it.path.clone()));
     for (name, mut parts) in std::mem::take(&mut purge.recordings) {
         let mut is_held = parts.is_held(volume)?;
+        // Narrow the recording down to its expired contents. A content stays if any of its copies is not due.
         let fates = parts.copies.iter().map(|it| (it.hash, deadline.fate(it, &parts.path)));
         let staying = BTreeMap::from_iter(fates.filter(|(_, fate)| *fate != Fate::Due));
         let spared = parts.copies.extract_if(.., |it| staying.contains_key(&it.hash));
@@ -94,6 +102,7 @@ pub(crate) fn plan(volume: &impl Volume, paths: &[Bytes], deadline: &Deadline) -
         let has_expired = |seal| parts.copies.iter().any(|it| Some(it.hash) == seal);
         parts.file.take_if(|file| !has_expired(file.seal));
         parts.versions.retain(|version| has_expired(version.seal));
+        // Another recording may share an object, and its hold protects that object too.
         for listed in &parts.copies {
             let sharing = purge.referring(volume, &listed.copy.object)?;
             is_held |= sharing.iter().any(|it| it.hash == listed.hash && hold::is_on(&it.copy));
@@ -103,12 +112,13 @@ pub(crate) fn plan(volume: &impl Volume, paths: &[Bytes], deadline: &Deadline) -
             () if waiting.contains(&parts.path) => Some(Err(Error::NotArchived)),
             () => parts.file.as_ref().and_then(refusal).map(Err),
         };
+        // An obstacle keeps all remaining parts of the recording out of the plan.
         verdicts.extend(parts.copies.iter().filter_map(|it| Some((it.key.clone(), obstacle()?))));
         if obstacle().is_none() && !parts.copies.is_empty() {
             purge.recordings.insert(name, parts);
         }
     }
     purge.refusals.clear();
-    // A node that has lost its role, and so may not know all holds, fails here.
+    // A node that is no longer active may not know all holds. The sync fails on such a node.
     volume.sync().map(|()| (purge, verdicts))
 }

@@ -1,4 +1,5 @@
-//! Sets or ends a legal hold on the recordings that a purge or an expiry of the same paths would remove.
+//! Sets or releases a legal hold, which keeps a recording from being deleted. It selects the recordings as a purge or
+//! an expiry of the same paths would, so that the hold covers all that those could remove.
 
 use bytes::Bytes;
 use holdfast_proto::recordings::LegalHold;
@@ -9,12 +10,14 @@ use crate::catalog::{self, Listed, put};
 use crate::{Error, Result, Volume, carried, hold, is_within};
 
 impl Purge {
-    /// Finds all that could expire at these paths. That includes the copies of files that have left the recordings.
+    /// Finds everything that could expire at these paths. That includes the copies of files that have been moved out of
+    /// the directories of recordings.
     #[doc(hidden)]
     pub fn select_for_hold(volume: &impl Volume, paths: &[Bytes]) -> Result<Self> {
         Self::gather(volume, paths, Choice::All, true)
     }
 
+    /// Returns true if a selected recording is at or below the path.
     pub fn has_any_within(&self, path: &[u8]) -> bool {
         self.recordings.values().any(|parts| is_within(&parts.path, path))
     }
@@ -30,8 +33,10 @@ impl Purge {
         })
     }
 
-    /// Gives the next recording this hold, or none. Returns its path, and whether it was held before. Nothing else may
-    /// change the catalog or the archive meanwhile.
+    /// Gives the next selected recording this hold, or releases it if `hold` is `None`. Returns the recording's path
+    /// and whether it was held before, or `None` after the last recording.
+    ///
+    /// The caller must make sure that nothing else changes the catalog or the archive meanwhile.
     pub async fn hold_next(
         &mut self,
         volume: &impl Volume,
@@ -44,7 +49,10 @@ impl Purge {
     }
 }
 
+/// Sets or releases the hold on one recording, and returns whether it was held before. Setting a hold succeeds only
+/// once the archive has it.
 async fn set(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: Option<&LegalHold>) -> Result<bool> {
+    // Bring the selection up to date, because the file may have been renamed or uploaded since.
     catalog::follow_directories(volume)?;
     if let Some(file) = &mut parts.file {
         *file = volume
@@ -59,6 +67,8 @@ async fn set(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: O
         });
         parts.copies.extend(owned);
     }
+
+    // Change the cluster's records durably first. The audit of each copy then writes the hold to the archive's index.
     let was_held = mark(volume, archive, parts, hold)?;
     if hold.is_none() && !was_held {
         return Ok(false);
@@ -76,7 +86,8 @@ async fn set(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: O
     }
 }
 
-/// Changes all records at once. If their index entries are not written now, the next audit does it.
+/// Sets or releases the hold in all of the cluster's records of a recording, in one commit. Returns whether it was held
+/// before. If the caller then fails to write the index entries, the next audit does it.
 fn mark(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: Option<&LegalHold>) -> Result<bool> {
     let _editing = volume.edit();
     for listed in &mut parts.copies {
@@ -85,7 +96,8 @@ fn mark(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: Option
             .ok_or(Error::Changed)?;
     }
     let was_held = parts.is_held(volume)?;
-    // A file's first copy would not inherit the hold.
+    // There is nothing to release, or the file has no copy yet. Such a file gets no hold, because its first copy would
+    // not inherit it.
     if !was_held && (hold.is_none() || (parts.file.is_some() && parts.copies.is_empty())) {
         return Ok(false);
     }
@@ -94,6 +106,7 @@ fn mark(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: Option
         changes.extend(parts.contents().map(|hash| (carried::hold_key(&hash), None)));
     }
     for Listed { key, copy, .. } in &mut parts.copies {
+        // A copy that is held already keeps its hold, and gets the new reason added unless it has that one.
         copy.hold = match (copy.hold.take(), hold) {
             (Some(old), Some(new)) if format!("; {}; ", old.reason).contains(&format!("; {}; ", new.reason)) => {
                 Some(old)
@@ -108,6 +121,7 @@ fn mark(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: Option
         #[cfg(test)]
         let is_here = is_here && !crate::model::Mutation::HoldOnlyInCatalog.is_on();
         if is_here {
+            // This makes the audit rewrite the copy's index entry.
             copy.indexed_path.clear();
         }
         changes.push(put(key.clone(), copy));

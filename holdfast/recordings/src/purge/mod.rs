@@ -1,7 +1,11 @@
-//! Removes recordings for good (rules 5 and 7). This file makes the plan, and `remove` carries it out.
+//! Removes recordings for good: the file, its kept versions and its archived copies (rules 5 and 7 in `lib.rs`). This
+//! file makes the plan, and `remove` carries it out. `expired` and `hold` select recordings in the same way.
 //!
 //! A path names the recordings that are there now, and those that were there when their files were deleted. The plan
-//! comes from the catalog alone, so uploads go on meanwhile.
+//! comes from the cluster's records alone, so uploads go on meanwhile.
+//!
+//! A recording is known by its *identity*, a [`RecordingId`]. The copies of release 0.1.0 (commit af2807b) have none,
+//! which is stored as 0.
 
 pub(crate) mod expired;
 mod hold;
@@ -16,35 +20,37 @@ use crate::catalog::{self, Listed, copy_id};
 use crate::watch::Watch;
 use crate::{Error, File, Hash, RecordingId, Result, Version, Volume, is_within, names};
 
-/// What was removed, or would be, or what stands in the way.
+/// One thing that was removed, or would be, or the reason why a path cannot be purged.
 #[derive(Debug)]
 pub enum Outcome {
     File(File),
     Version(Version),
     Copy(Box<Listed>),
-    /// A copy that is no longer listed, but whose object another recording needs.
+    /// A copy whose record is removed, but whose object stays because another recording needs it.
     Shared(Box<Listed>),
     Failed(Bytes, Error),
 }
 
-/// Which of the recordings that have had a file's name are meant.
+/// Selects among the recordings that have had the same path.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Choice<'a> {
-    /// The purge is refused if there are several, not counting those that users have deleted.
+    /// Selects the only recording. The purge is refused if there are several, not counting those that users have
+    /// deleted.
     Only,
     All,
-    /// One content, wherever it is: the id is that of an archived copy, a seal or a kept version.
+    /// Selects one content, wherever it is. The id is that of an archived copy, a seal or a kept version.
     Id(&'a str),
 }
 
-/// All that there is of one recording.
+/// Everything that exists of one recording.
 #[derive(Default)]
 struct Parts {
     path: Bytes,
     file: Option<File>,
     versions: Vec<Version>,
     copies: Vec<Listed>,
-    /// The file has left the directories of recordings. It stays, and only its copies expire.
+    /// True if the file has been moved out of the directories of recordings. The file then stays, and only its copies
+    /// expire.
     is_moved_out: bool,
 }
 
@@ -60,11 +66,14 @@ impl Parts {
         all.filter(|id| id.0 != 0).collect()
     }
 
+    /// Returns the hashes of the copies and the file.
     fn contents(&self) -> impl Iterator<Item = Hash> {
         let of_copies = self.copies.iter().map(|it| it.hash);
         of_copies.chain(self.file.as_ref().and_then(|it| it.seal))
     }
 
+    /// Returns true if any legal hold applies: one on a copy, one that a restored backup has carried here, or one on
+    /// the recording's identity.
     fn is_held(&self, volume: &impl Volume) -> Result<bool> {
         let mut has_held_copy = self.copies.iter().any(|it| crate::hold::is_on(&it.copy));
         for hash in self.contents() {
@@ -75,7 +84,7 @@ impl Parts {
         })
     }
 
-    /// Leaves only what has this content, and the version with this id. Returns false if nothing is left.
+    /// Keeps only the parts that `id` selects, and those with the hash `content`. Returns false if nothing is left.
     fn narrow(&mut self, id: &str, content: Option<Hash>) -> bool {
         let is_meant = |seal: Option<Hash>| seal.is_some_and(|seal| Some(seal) == content || copy_id(&seal) == id);
         self.file.take_if(|file| !is_meant(file.seal));
@@ -85,7 +94,8 @@ impl Parts {
         self.file.is_some() || !self.copies.is_empty() || !self.versions.is_empty()
     }
 
-    /// The id of the recording's last content and where that is, unless a user has deleted it.
+    /// Returns the id of the recording's last content and the words for where it is, or `None` if a user has deleted
+    /// it.
     fn last_content(&self) -> Option<(String, &'static str)> {
         let archived = || {
             self.copies
@@ -102,16 +112,23 @@ impl Parts {
     }
 }
 
+/// The plan of a purge. `select` makes it, `check` tests it, and `remove_next` carries it out one recording at a time.
 #[derive(Default)]
 pub struct Purge {
-    /// A copy without an identity is a recording of its own, and is told apart by its key.
+    /// The selected recordings, by identity. A copy without an identity is a recording of its own, and the second part
+    /// of the key is then its catalog key. Otherwise that part is empty.
     recordings: BTreeMap<(RecordingId, Bytes), Parts>,
-    /// For the name of each object that may be deleted, the keys of all copies that have referred to it.
+    /// The catalog keys of all copies that refer or have referred to an object, by the name of each object that may be
+    /// deleted.
     references: BTreeMap<String, BTreeSet<Bytes>>,
+    /// Collects the copies that are written after the plan was begun, which `references` may lack.
     watch: Watch,
+    /// True if only the selected contents are removed, and the other contents of their recordings stay.
     is_one_content: bool,
     is_expiry: bool,
+    /// True with `--forget-unreachable`: the record of a copy is removed even if its archive cannot be reached.
     forgets_unreachable: bool,
+    /// The reasons found so far for which the whole purge is refused.
     refusals: Vec<Outcome>,
 }
 
@@ -119,6 +136,7 @@ fn version_id(version: &Version) -> String {
     format!("v{}", version.ino)
 }
 
+/// Returns the reason why this file must not be purged, if there is one.
 fn refusal(file: &File) -> Option<Error> {
     match file {
         File {
@@ -136,14 +154,18 @@ impl Purge {
         Self::gather(volume, paths, choice, false)
     }
 
+    /// Makes the plan for a purge, an expiry or a legal hold. What stands in the way is collected in `refusals`.
     fn gather(volume: &impl Volume, paths: &[Bytes], choice: Choice<'_>, is_expiry: bool) -> Result<Self> {
         catalog::follow_directories(volume)?;
+        // The watch begins before the catalog is read, so that no copy is missed.
         let mut purge = Self {
             watch: volume.watch_copies(),
             is_one_content: is_expiry || matches!(choice, Choice::Id(_)),
             is_expiry,
             ..Self::default()
         };
+
+        // Select the files on the mount. `absent` are the paths that still have to match a copy or a version.
         let mut absent = Vec::new();
         for path in paths {
             let files = volume.recordings(path)?;
@@ -156,6 +178,9 @@ impl Purge {
                 (parts.copies, parts.file) = (catalog::owned(volume, &file)?, Some(file));
             }
         }
+
+        // Add the copies and kept versions, including those whose files are gone. `is_named` is true if a path or a
+        // directory above it is one of `paths`.
         let named = BTreeSet::from_iter(paths.iter().map(|path| &path[..]));
         let is_named = |path: &[u8]| {
             let mut ends = (0..=path.len()).filter(|end| *end == 0 || path.get(*end).is_none_or(|byte| *byte == b'/'));
@@ -171,6 +196,8 @@ impl Purge {
                 parts.narrow(id, version.and_then(|version| version.seal))
             }),
         }
+
+        // Collect the reasons to refuse: files that cannot be removed, legal holds, and paths that name nothing.
         let files = purge.recordings.values().filter_map(|parts| parts.file.as_ref());
         purge
             .refusals
@@ -189,8 +216,11 @@ impl Purge {
                     .push(Outcome::Failed(path.clone(), Error::NoSuchRecording));
             }
         }
+
+        // Find all copies that refer to the selected objects, because an object that another recording needs must stay.
         let mut objects = Vec::from_iter(purge.copies().map(|listed| listed.copy.object.clone()));
-        // A file that waits for the archive may be uploaded before its turn.
+        // A file that has no copy yet may be uploaded before the purge reaches it. Its likely object is looked up now
+        // too.
         for Parts { file, copies, .. } in purge.recordings.values() {
             if let Some(File {
                 path, seal: Some(seal), ..
@@ -203,7 +233,8 @@ impl Purge {
         Ok(purge)
     }
 
-    /// Reads the whole catalog, unless the references to all of these objects are known.
+    /// Adds these objects to `references`. That takes a scan of the whole catalog, unless all of them are there
+    /// already.
     fn find_references(&mut self, volume: &impl Volume, mut objects: Vec<String>) -> Result<()> {
         objects.retain(|name| !self.references.contains_key(name));
         let mut found = BTreeMap::from_iter(objects.into_iter().map(|name| (name, BTreeSet::new())));
@@ -219,7 +250,7 @@ impl Purge {
         Ok(())
     }
 
-    /// The copies that refer to this object now.
+    /// Returns the copies that refer to this object now. The object must be in `references`.
     fn referring(&self, volume: &impl Volume, object: &str) -> Result<Vec<Listed>> {
         let mut copies = Vec::new();
         for key in &self.references[object] {
@@ -228,6 +259,7 @@ impl Purge {
         Ok(copies)
     }
 
+    /// Refuses each path that several recordings with different contents have had.
     fn refuse_ambiguous(&mut self, paths: &[Bytes]) {
         for path in paths {
             let here = self.recordings.values().filter(|parts| parts.path == path);
@@ -240,6 +272,8 @@ impl Purge {
         }
     }
 
+    /// Returns the parts of a recording, and adds it to the selection if it is new. `key` matters only without an
+    /// identity.
     fn parts(&mut self, id: RecordingId, key: &Bytes, path: &Bytes) -> &mut Parts {
         let (key, path) = (if id.0 == 0 { key.clone() } else { Bytes::new() }, path.clone());
         self.recordings.entry((id, key)).or_insert(Parts {
@@ -252,7 +286,7 @@ impl Purge {
         self.recordings.contains_key(&(id, Bytes::new()))
     }
 
-    /// Adds the copies that are listed under the paths, except those of files that have been renamed to elsewhere.
+    /// Adds the copies that are listed under the paths, except those of files that have been renamed to another path.
     fn select_copies(&mut self, volume: &impl Volume, paths: &[Bytes], is_named: impl Fn(&[u8]) -> bool) -> Result<()> {
         let mut taken = BTreeSet::from_iter(self.copies().map(|listed| listed.key.clone()));
         let selected = BTreeSet::from_iter(
@@ -260,6 +294,8 @@ impl Purge {
                 .values()
                 .filter_map(|parts| Some(parts.file.as_ref()?.ino)),
         );
+        // Find the copies that belong to files outside the selection. They stay, except that an expiry takes the copies
+        // of a file that is no longer a recording.
         let mut foreign = BTreeSet::new();
         for found in catalog::records(volume) {
             let (ino, record) = found?;
@@ -284,7 +320,7 @@ impl Purge {
                 }
             }
         }
-        // The release af2807b let two files share a record.
+        // In release 0.1.0, two files could share a copy. It stays for the file that is not selected.
         for parts in self.recordings.values_mut() {
             parts.copies.retain(|listed| !foreign.contains(&listed.key));
         }
@@ -298,6 +334,8 @@ impl Purge {
         Ok(())
     }
 
+    /// Adds the kept versions of the selected recordings, and those below the paths whose files no longer exist
+    /// anywhere.
     fn select_versions(&mut self, volume: &impl Volume, is_named: impl Fn(&[u8]) -> bool) -> Result<()> {
         let mut versions = volume.kept_versions()?;
         versions.retain(|version| self.has(version.of) || is_named(&version.path));
@@ -311,12 +349,12 @@ impl Purge {
         Ok(())
     }
 
-    /// The selected copies, whose archives the other calls need.
+    /// Returns the selected copies. The caller opens their archives for `check` and `remove_next`.
     pub fn copies(&self) -> impl Iterator<Item = &Listed> {
         self.recordings.values().flat_map(|parts| &parts.copies)
     }
 
-    /// Returns the reasons for which nothing may be removed. It downloads no recording.
+    /// Returns the reasons for which the purge is refused, or nothing if it may proceed. It downloads no recording.
     pub async fn check(
         &mut self,
         volume: &impl Volume,
@@ -335,7 +373,7 @@ impl Purge {
                 }
             }
         }
-        // A node that has lost its role, and so may not know all recordings, fails here.
+        // A node that is no longer active may not know all recordings. The sync fails on such a node.
         volume.sync()?;
         Ok(refusals)
     }
@@ -361,7 +399,8 @@ impl Purge {
     }
 }
 
-/// True if one of the archives is the copy's own, or seems to have taken over an object of the release af2807b.
+/// Returns true if one of the archives is the copy's own, or seems to have the object of a copy of release 0.1.0, whose
+/// record has no archive id.
 async fn may_be_among(volume: &impl Volume, archives: &[&Archive], listed: &Listed) -> Result<bool> {
     if archives.iter().any(|archive| holds(&archive.known, &listed.copy)) {
         return Ok(true);

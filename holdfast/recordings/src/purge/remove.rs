@@ -1,7 +1,8 @@
-//! Removes one recording of a plan. Nothing else may change the catalog or the archive during that step.
+//! Removes one recording of a purge's plan: its kept versions, its file, its objects in the archives and the records of
+//! its copies. The caller must make sure that nothing else changes the catalog or the archive during that step.
 //!
 //! The plan may be hours old, so the step reads the recording again, and identifies all its objects before it removes
-//! anything. A copy's record goes last, so an interrupted purge can be repeated.
+//! anything. The records of the copies are removed last, so an interrupted purge can be repeated.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +15,9 @@ use crate::{Error, File, RecordingId, Result, Volume, names, policy};
 /// What an archive has under the name of a copy's object.
 #[derive(Clone, Copy, PartialEq)]
 enum Found {
+    /// The object has the copy's content.
     Own,
-    /// There is at most an unfinished upload.
+    /// There is no object, but an unfinished upload may have left something to delete.
     Nothing,
     /// The object has other content.
     Other,
@@ -24,9 +26,9 @@ enum Found {
 /// What becomes of a recording's objects.
 #[derive(Default)]
 struct Objects {
-    /// Each with the position of its archive.
+    /// The names of the objects to delete, each with the position of its archive in the list of archives.
     deleted: BTreeSet<(usize, String)>,
-    /// The positions of the copies whose objects another recording needs.
+    /// The positions in `Parts::copies` of the copies whose objects stay, because another recording needs them.
     shared: BTreeSet<usize>,
 }
 
@@ -38,10 +40,12 @@ impl Purge {
         let Some((_, mut parts)) = self.recordings.pop_first() else {
             return Ok(None);
         };
+        // Decide what to delete. A failure here concerns only this recording, and is reported below.
         let objects = match self.refresh(volume, &mut parts) {
             Ok(()) => self.identify_all(volume, archives, &parts.copies).await,
             Err(error) => Err(error),
         };
+        // What was read counts only if each store still is its archive. Otherwise the whole purge ends.
         for archive in archives.iter().filter(|_| !parts.copies.is_empty()) {
             archive.confirm().await?;
         }
@@ -54,10 +58,12 @@ impl Purge {
         Ok(Some(outcomes))
     }
 
-    /// A backup knows the recording by its identity. One of an earlier release or file system has only a path, which may be
-    /// the present one or that of the upload.
+    /// Returns the records that make the restore of a backup leave this recording out.
+    ///
+    /// A backup knows the recording by its identity. A backup from an earlier release or file system has only a path,
+    /// which may be the present one or that of the upload. There is a record for each of these names.
     fn deletions(&self, parts: &Parts, unix_ms: u64) -> BTreeSet<Deletion> {
-        // A restore must bring back a file that stays.
+        // A file that was moved out of the recordings stays, so a restore must bring it back.
         if parts.is_moved_out {
             return BTreeSet::new();
         }
@@ -91,11 +97,13 @@ impl Purge {
         let is_same =
             |one: &Listed, other: &Listed| (one.hash, one.copy.recording) == (other.hash, other.copy.recording);
         let mut copies = Vec::new();
+        // An existing file may have been uploaded since the plan was made.
         if let Some(file) = &parts.file {
             ensure_unchanged(volume, file)?;
             copies = catalog::owned(volume, file)?;
             copies.retain(|it| it.copy.recording == file.id.0 && (!self.is_one_content || Some(it.hash) == file.seal));
         }
+        // Each planned copy must still exist.
         for planned in &parts.copies {
             match catalog::get(volume, &planned.key)?.filter(|now| is_same(now, planned)) {
                 Some(now) if copies.iter().all(|it| it.key != now.key) => copies.push(now),
@@ -107,9 +115,12 @@ impl Purge {
             }
         }
         parts.copies = copies;
+        // A hold may have been set since the plan was made.
         if parts.is_held(volume)? {
             return Err(Error::Held);
         }
+
+        // An upload since the plan may have made another recording refer to one of the objects.
         let written = self.watch.take();
         #[cfg(test)]
         let written = Vec::from_iter(
@@ -125,12 +136,13 @@ impl Purge {
         self.find_references(volume, parts.copies.iter().map(|it| it.copy.object.clone()).collect())
     }
 
+    /// Decides for each copy whether its object is shared, or in which archives it is deleted. This changes nothing.
     async fn identify_all(&self, volume: &impl Volume, archives: &[&Archive], copies: &[Listed]) -> Result<Objects> {
         let mut objects = Objects::default();
         for (number, listed) in copies.iter().enumerate() {
             let referring = self.referring(volume, &listed.copy.object)?;
             let needs_it = |other: &Listed| other.hash == listed.hash && copies.iter().all(|own| own.key != other.key);
-            // A restored file has the content of a held recording, but another identity.
+            // A restored file has the content of a held recording, but another identity. The hold protects it too.
             if referring
                 .iter()
                 .any(|other| needs_it(other) && crate::hold::is_on(&other.copy))
@@ -162,14 +174,18 @@ impl Purge {
     }
 }
 
+/// Fails if the file has changed or moved since it was looked up, or must not be purged any more.
 fn ensure_unchanged(volume: &impl Volume, file: &File) -> Result<()> {
     let is_same = |now: &File| (now.changed_ns, &now.path) == (file.changed_ns, &file.path);
     let now = volume.file(file.ino)?.filter(is_same).ok_or(Error::Changed)?;
     refusal(&now).map_or(Ok(()), Err)
 }
 
-/// `referring` are all copies with this object's name. With `trusts_label`, an object that has the copy's label and
-/// size is not downloaded.
+/// Finds out whether the object under the copy's name has the copy's content. `referring` are all copies that use this
+/// name.
+///
+/// With `trusts_label`, an object is not downloaded if it has the copy's size, and its label (the hash that was stored
+/// with it) matches.
 async fn identify(archive: &Archive, listed: &Listed, referring: &[Listed], trusts_label: bool) -> Result<Found> {
     #[cfg(test)]
     if crate::model::Mutation::PurgeByName.is_on() {
@@ -184,6 +200,7 @@ async fn identify(archive: &Archive, listed: &Listed, referring: &[Listed], trus
         return Ok(Found::Own);
     }
     let hash = match archive.store.hash(name).await {
+        // An object in cold storage cannot be downloaded, so it is identified by its label.
         Err(Error::Rejected(why)) if why.is_cold() && found.label.is_some() => found.label,
         hash => hash?,
     };
@@ -191,6 +208,7 @@ async fn identify(archive: &Archive, listed: &Listed, referring: &[Listed], trus
     let is_expected = |hash| referring.iter().any(|other| other.hash == hash);
     match hash {
         Some(hash) if hash == listed.hash => Ok(Found::Own),
+        // The object should be this copy, but has a content that no record knows. The operator must decide.
         Some(hash) if !is_expected(hash) && found.label.map_or(was_own, |label| label == listed.hash) => {
             Err(Error::UnknownContent(name.clone()))
         }
@@ -198,7 +216,7 @@ async fn identify(archive: &Archive, listed: &Listed, referring: &[Listed], trus
     }
 }
 
-/// Moves each part from `parts` to `outcomes` when it has been removed.
+/// Deletes the parts of a recording, and moves each from `parts` to `outcomes` when it has been removed.
 async fn remove(
     volume: &impl Volume,
     archives: &[&Archive],
@@ -213,11 +231,14 @@ async fn remove(
         volume.release(&version)?;
         outcomes.push(Outcome::Version(version));
     }
+
+    // One commit deletes the file and records its deletion.
     if let Some(file) = parts.file.take() {
         let _editing = volume.edit();
         let mut changes = vec![(file_key(file.ino), None)];
         changes.extend(deletions.iter().map(Deletion::record));
-        // After a crash, the same command must find the copies that were still listed under an earlier path.
+        // Copies that are still listed under an earlier path move to the file's path, so that the same command finds
+        // them after a crash.
         for listed in parts.copies.iter_mut().filter(|listed| listed.path != file.path) {
             changes.push((listed.key.clone(), None));
             listed.key = catalog::free_key(volume, &file.path, &listed.hash, &changes)?;
@@ -227,6 +248,8 @@ async fn remove(
         volume.unlink(&file, changes)?;
         outcomes.push(Outcome::File(file));
     }
+
+    // Delete the objects and their index entries.
     for (position, archive) in archives.iter().enumerate() {
         let delete = async |name: &String| {
             archive
@@ -238,7 +261,8 @@ async fn remove(
         for (_, name) in objects.deleted.iter().filter(|(at, _)| *at == position) {
             delete(name).await?;
         }
-        // These follow the objects, because the archive may be full.
+        // The records of the deletion are written to the first archive. They follow the removal of the objects, because
+        // the archive may be full.
         for deletion in deletions.iter().filter(|_| position == 0) {
             deletion.publish(&*archive.store).await?;
         }
@@ -255,6 +279,8 @@ async fn remove(
     if parts.copies.is_empty() {
         return Ok(());
     }
+
+    // The records of the copies go last. Until then, a repeated purge can still find the objects.
     let records = parts.copies.iter().map(|it| (it.key.clone(), None));
     volume.commit(None, records.chain(deletions.iter().map(Deletion::record)).collect())?;
     volume.sync()?;

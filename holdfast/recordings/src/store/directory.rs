@@ -1,5 +1,8 @@
 //! An archive in a directory. Unlike `object_store`'s backend, this never creates the directory itself, which would
 //! fill the local disk while a share is not mounted. Everything that it creates is closed to other users.
+//!
+//! The *label* of an object, which is the hash of its content, is in the file `NAME.blake3` next to it. An upload
+//! writes to `NAME#1`, and renames that file when it is complete.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -17,14 +20,15 @@ use super::{Mode, Pieces, Stat, Store, parse_label, within};
 use crate::names::HASH_SUFFIX;
 use crate::{Error, Hash, PIECE, Result, hex};
 
-/// The names that a listing reads at once.
+/// The number of directory entries that a listing reads at once.
 const PAGE: usize = 1000;
 /// A label has a hash, two spaces and a file name.
 const LABEL_BYTES_MAX: u64 = 512;
 
 pub(super) struct Directory(pub(super) PathBuf);
 
-/// Runs `work` on another thread, because a share may hang. It writes so many bytes.
+/// Runs `work` on another thread and with a time limit, because a share may hang. The limit grows with `bytes`, the
+/// amount that `work` writes. `shown` is the path for error messages.
 async fn blocking<T: Send + 'static>(
     shown: &Path,
     bytes: u64,
@@ -40,7 +44,8 @@ async fn blocking<T: Send + 'static>(
 }
 
 impl Directory {
-    /// Opens the directory for each access, because a share can be mounted or unmounted at any time.
+    /// Runs `work` on the path of an object, as `blocking` does. It opens the archive's directory each time, because a
+    /// share can be mounted or unmounted at any time.
     async fn access<T: Send + 'static>(
         &self,
         name: &str,
@@ -53,6 +58,7 @@ impl Directory {
     }
 }
 
+/// Turns the error for a path that does not exist into `None`.
 fn optional<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
@@ -68,7 +74,8 @@ fn read_label(path: &RootedPath) -> io::Result<Option<Hash>> {
     Ok(parse_label(&text))
 }
 
-/// An unfinished upload of `NAME` is `NAME#1`. The release af2807b also used higher numbers.
+/// Deletes what unfinished uploads of an object and its label have left. Such a file is `NAME#1`, but release 0.1.0
+/// (commit af2807b) also used higher numbers.
 fn delete_unfinished(path: &RootedPath) -> io::Result<()> {
     for suffix in ["", HASH_SUFFIX] {
         let mut number = 1;
@@ -79,16 +86,17 @@ fn delete_unfinished(path: &RootedPath) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives an upload its name. Returns false if another upload has taken the name or the unfinished file.
+/// Syncs a complete upload, writes its label and renames it to its final name. Returns false if another upload has
+/// taken the name or replaced the unfinished file.
 fn finish(path: &RootedPath, file: File, label: Option<Hash>, mode: Mode) -> io::Result<bool> {
     file.sync_all()?;
     let unfinished = path.with_suffix("#1");
-    // Many shares have neither RENAME_NOREPLACE nor hard links.
+    // This checks first and renames later, because many shares have neither RENAME_NOREPLACE nor hard links.
     if file.metadata()?.ino() != unfinished.metadata()?.ino() || (mode == Mode::Create && path.find()?.is_some()) {
         return Ok(false);
     }
     drop(file);
-    // The label comes first, so that no object ever has that of an earlier one.
+    // The label is written first, so that the new object never appears with the label of an earlier one.
     if let Some(hash) = label {
         let (label, new) = (
             path.with_suffix(HASH_SUFFIX),
@@ -107,12 +115,14 @@ fn finish(path: &RootedPath, file: File, label: Option<Hash>, mode: Mode) -> io:
 
 /// A listing in progress.
 struct Listing {
+    /// The directory that is being read, and its remaining entries.
     open: Option<(String, Entries)>,
+    /// The directories that have yet to be read.
     directories: Vec<String>,
 }
 
 impl Listing {
-    /// Returns `None` at the end.
+    /// Returns the next names of objects, which may be none, or `None` at the end of the listing.
     fn next_page(&mut self, root: &RootedPath) -> io::Result<Option<Vec<String>>> {
         let Some((directory, mut entries)) = self.open.take() else {
             let Some(directory) = self.directories.pop() else {
@@ -129,6 +139,7 @@ impl Listing {
             let is_internal = [".snapshot", ".zfs", "lost+found"].map(OsStr::new).contains(&&*name);
             let name = Path::new(&directory).join(name).display().to_string();
             match kind.is_dir() {
+                // A name with `#` is an unfinished upload.
                 _ if is_internal || name.contains('#') => {}
                 true => self.directories.push(name),
                 false => names.extend((kind.is_file() && !name.ends_with(HASH_SUFFIX)).then_some(name)),
@@ -149,7 +160,8 @@ impl Store for Directory {
                 label: read_label(path)?,
             })),
             Err(error) if error.kind() != ErrorKind::NotADirectory => optional(Err(error)),
-            // Something else has the name, or a file has that of a parent. The name is taken and matches no content.
+            // Something other than a file has the name, or a file is in the place of a parent directory. This answer
+            // makes the name count as taken, and matches no content.
             _ => Ok(Some(Stat {
                 size: u64::MAX,
                 modified_unix_s: 0,
@@ -210,7 +222,7 @@ impl Store for Directory {
         };
         let outcome = write.await;
         if outcome.is_err() {
-            // The failure that led here is the one to report.
+            // An error of the cleanup is ignored, because the upload's own error is the one to report.
             let _ = self.access(name, 0, delete_unfinished).await;
         }
         outcome?.then_some(()).ok_or(Error::NameTaken)

@@ -40,6 +40,7 @@ impl Rejection {
         })
     }
 
+    /// Returns true if the object is in cold storage, such as Glacier, and cannot be read.
     pub(crate) fn is_cold(&self) -> bool {
         self.code == "InvalidObjectState"
     }
@@ -50,7 +51,8 @@ pub(super) struct Client(reqwest::Client);
 
 impl Client {
     pub(super) fn new(settings: &Settings) -> Result<Self, Box<dyn std::error::Error>> {
-        // The HTTP client needs a default for the whole process. This fails only if there is one already.
+        // reqwest needs a default crypto provider for the whole process. Installing it fails only if there is one
+        // already.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let is_plain = (settings.endpoint.as_ref()).is_some_and(|endpoint| endpoint.starts_with("http://"));
         let mut builder = reqwest::Client::builder().http1_only().user_agent("holdfast");
@@ -61,7 +63,8 @@ impl Client {
             builder = builder.tls_certs_only([]);
         }
         if let Some(proxy) = &settings.proxy {
-            // A proxy would return the credentials of its own machine.
+            // The instance metadata service is reached directly. Through the proxy, it would return the credentials of
+            // the proxy's machine.
             let metadata = settings.metadata_endpoint.as_deref().map(Url::parse).transpose()?;
             let direct = metadata.as_ref().and_then(Url::host_str).unwrap_or("169.254.0.0/16");
             builder = builder.proxy(Proxy::all(proxy)?.no_proxy(NoProxy::from_string(direct)));

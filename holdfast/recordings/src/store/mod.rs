@@ -18,10 +18,12 @@ use holdfast_proto::recordings::KnownArchive;
 use crate::{Error, Hash, Result};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// A write may take `ANSWER_WITHIN`, and a second more for each of so many bytes.
+/// An access may take `ANSWER_WITHIN`, and one second more for each of this many bytes that it writes.
 const SLOWEST_BYTES_PER_S: u64 = 64 << 10;
+/// The size at which `read_small` stops reading.
 const SMALL_MAX: usize = 1 << 20;
 
+/// The content of an object, as a stream.
 pub type Pieces<'a> = LocalBoxStream<'a, Result<Bytes>>;
 
 pub struct Stat {
@@ -38,12 +40,13 @@ pub enum Mode {
     Replace,
 }
 
-/// `None` always means that the object does not exist.
+/// Reads and writes the objects of an archive. A result of `None` always means that the object does not exist.
 #[async_trait(?Send)]
 pub trait Store {
     async fn stat(&self, name: &str) -> Result<Option<Stat>>;
     async fn read(&self, name: &str) -> Result<Option<Pieces<'static>>>;
-    /// The object appears only if `content` ends without an error. Only recordings have a label.
+    /// Writes an object, which appears only if `content` ends without an error. `label` is the hash of the content, and
+    /// is stored with it. Only recordings have a label.
     async fn put(&self, name: &str, label: Option<&Hash>, size: u64, content: Pieces<'_>, mode: Mode) -> Result<()>;
     /// Deletes the object if it exists, and what an unfinished upload of it has left.
     async fn delete(&self, name: &str) -> Result<()>;
@@ -72,6 +75,7 @@ impl dyn Store + '_ {
         Ok(Some(hasher.finalize().into()))
     }
 
+    /// Reads a small object, such as the archive's marker or an index entry, into memory.
     pub(crate) async fn read_small(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let Some(mut pieces) = self.read(name).await? else {
             return Ok(None);
@@ -115,7 +119,7 @@ pub fn address(settings: &Settings) -> KnownArchive {
     }
 }
 
-/// Tries the archive without changing it. Returns its identity, if it has a marker.
+/// Tests access to the archive without changing it. Returns the archive's id, if it has a marker.
 pub async fn probe(settings: &Settings, limit: Duration) -> Result<Option<String>> {
     limited(limit, crate::archive::marker(&*open(settings)?)).await?
 }
@@ -125,7 +129,7 @@ async fn limited<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T>
     outcome.map_err(|_| Error::Unreachable(format!("the archive did not answer within {} s", limit.as_secs())))
 }
 
-/// Limits the time of an access that writes so many bytes.
+/// Runs an access with a time limit that grows with the number of bytes that it writes.
 async fn within<T>(bytes: u64, work: impl Future<Output = T>) -> Result<T> {
     limited(ANSWER_WITHIN + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S), work).await
 }

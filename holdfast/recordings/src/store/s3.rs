@@ -23,9 +23,11 @@ use super::http::{Client, Rejection};
 use super::{Mode, Pieces, Stat, Store, parse_label, tls, within};
 use crate::{Error, Hash, Result, hex};
 
-/// S3's least size of a part, and the most parts that it allows.
+/// The smallest part that S3 allows in a multipart upload.
 const PART_MIN: u64 = 5 << 20;
+/// The most parts that S3 allows in one upload.
 const PARTS_MAX: u64 = 10_000;
+/// The metadata key of an object's label, which is the hash of its content.
 const LABEL: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("blake3"));
 
 pub(super) struct Bucket {
@@ -34,7 +36,7 @@ pub(super) struct Bucket {
     region: String,
     prefix: String,
     storage_class: Option<String>,
-    /// This is true until the server has refused a conditional put as not implemented.
+    /// True until the server has refused a conditional put as not implemented.
     has_conditions: Cell<bool>,
 }
 
@@ -53,6 +55,8 @@ struct Object {
     key: String,
 }
 
+/// Converts an error by searching its causes for a rejection or a certificate problem. Otherwise it reports the
+/// innermost cause.
 fn failed(error: impl std::error::Error + 'static) -> Error {
     let mut cause: &(dyn std::error::Error + 'static) = &error;
     loop {
@@ -67,11 +71,12 @@ fn failed(error: impl std::error::Error + 'static) -> Error {
     }
 }
 
+/// Awaits a call of the library, with the time limit for writing `bytes`.
 async fn call<T>(bytes: u64, call: impl Future<Output = object_store::Result<T>>) -> Result<T> {
     within(bytes, call).await?.map_err(failed)
 }
 
-/// Limits the time for each item.
+/// Gives each item of a stream a time limit of its own.
 fn timed<T: 'static>(items: BoxStream<'static, object_store::Result<T>>) -> LocalBoxStream<'static, Result<T>> {
     stream::try_unfold(items, |mut items| async {
         Ok(call(0, items.try_next()).await?.map(|item| (item, items)))
@@ -79,7 +84,7 @@ fn timed<T: 'static>(items: BoxStream<'static, object_store::Result<T>>) -> Loca
     .boxed_local()
 }
 
-/// Takes at least `len` bytes, or all that is left.
+/// Collects at least `len` bytes from the stream, or all that is left.
 async fn take(content: &mut Pieces<'_>, len: u64) -> Result<PutPayload> {
     let (mut pieces, mut taken) = (Vec::new(), 0);
     while taken < len
@@ -91,7 +96,8 @@ async fn take(content: &mut Pieces<'_>, len: u64) -> Result<PutPayload> {
     Ok(pieces.into_iter().collect())
 }
 
-/// Returns the builder with the configured credentials. Without any it would ask the instance metadata service.
+/// Returns the builder with the configured credentials. It fails if there are none, because the library would then ask
+/// the instance metadata service.
 fn with_credentials(
     builder: AmazonS3Builder,
     archive: &Settings,
@@ -164,6 +170,8 @@ impl Bucket {
         Path::parse(format!("{}/{name}", self.prefix)).map_err(failed)
     }
 
+    /// Requests an object, or only its metadata if `head` is set. A 404 whose code shows a wrong setting, such as a
+    /// missing bucket, is an error and not `None`.
     async fn get(&self, name: &str, head: bool) -> Result<Option<GetResult>> {
         match call(
             0,
@@ -177,6 +185,7 @@ impl Bucket {
         }
     }
 
+    /// Uploads an object in one request. `Mode::Create` is enforced only if the server supports conditional puts.
     async fn put_whole(&self, path: &Path, attributes: Attributes, content: PutPayload, mode: Mode) -> Result<()> {
         let size = content.content_length() as u64;
         if mode == Mode::Create && self.has_conditions.get() {
@@ -212,10 +221,10 @@ impl Bucket {
         within(0, answer).await?.map_err(failed)
     }
 
-    /// Returns some names below a directory, and the token for the next page.
+    /// Returns one page of the names below a directory, and the token for the next page.
     ///
-    /// The library's own listing fails at a key that is no valid path, such as `a//b`. Holdfast writes no such key, so
-    /// this skips it.
+    /// The library's own listing fails at a key that is not a valid path, such as `a//b`. Holdfast writes no such key,
+    /// so this skips it.
     async fn page(&self, directory: &Path, token: Option<String>) -> Result<(Vec<String>, Option<String>)> {
         let prefix = format!("{directory}/");
         let mut query = vec![("list-type", "2"), ("prefix", prefix.trim_start_matches('/'))];
@@ -250,6 +259,7 @@ impl Store for Bucket {
 
     async fn put(&self, name: &str, label: Option<&Hash>, size: u64, content: Pieces<'_>, mode: Mode) -> Result<()> {
         let (path, mut content) = (self.path(name)?, content.fuse().boxed_local());
+        // Only recordings, which have a label, get the configured storage class.
         let class = label
             .and(self.storage_class.clone())
             .map(|class| (Attribute::StorageClass, class));
@@ -267,7 +277,8 @@ impl Store for Bucket {
             {
                 call(part_len, upload.put_part(part)).await?;
             }
-            // The library has no condition for an upload in parts.
+            // The library has no conditional multipart upload, so the name is checked just before the upload is
+            // completed.
             if mode == Mode::Create && self.stat(name).await?.is_some() {
                 return Err(Error::NameTaken);
             }
@@ -275,18 +286,20 @@ impl Store for Bucket {
         };
         let outcome = send.await;
         if outcome.is_err() {
-            // The failure that led here is the one to report.
+            // An error of the cleanup is ignored, because the upload's own error is the one to report.
             let _ = call(0, upload.abort()).await;
         }
         outcome
     }
 
-    /// With versioning, a plain DELETE would only hide the object, and would succeed even under Object Lock.
+    /// Deletes the object's versions one by one, newest first. With versioning, a plain DELETE would only hide the
+    /// object, and would succeed even under Object Lock.
     async fn delete(&self, name: &str) -> Result<()> {
         let (path, mut deleted) = (self.path(name)?, None);
         while let Some(found) = self.get(name, true).await? {
             let (label, version) = (found.attributes.get(&LABEL).cloned(), found.meta.version);
             match (&deleted, &version) {
+                // An older version with another label has another content, and stays.
                 (Some((other, _)), _) if *other != label => break,
                 (Some((_, last)), _) if *last == version => {
                     return Err(Error::Unreachable(
@@ -302,6 +315,7 @@ impl Store for Bucket {
     }
 
     fn list(&self, directory: &str) -> LocalBoxStream<'_, Result<String>> {
+        // `position` is the directory and the token of the next page, or `None` after the last page.
         let next = move |position: Option<(Result<Path>, Option<String>)>| async move {
             let Some((directory, token)) = position else {
                 return Ok::<_, Error>(None);
@@ -327,7 +341,8 @@ mod tests {
 
     use super::*;
 
-    /// Serves as both the metadata service and an S3 server that refuses the key. It reports each request's head.
+    /// Starts a server that acts as both the metadata service and an S3 server that refuses the key. Returns its URL,
+    /// and a channel with the head of each request.
     fn mock_server() -> (String, Receiver<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

@@ -13,6 +13,7 @@ struct Verifier {
     standard: Arc<WebPkiServerVerifier>,
 }
 
+/// Returns a TLS configuration that trusts only these certificates, each as a CA or as the server's own.
 pub(super) fn trusting(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Box<dyn std::error::Error>> {
     let mut roots = RootCertStore::empty();
     trusted
@@ -36,7 +37,8 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.standard.verify_server_cert(own, chain, name, ocsp, now) {
-            // `openssl req -x509` marks its certificate as a CA, which webpki refuses after it has checked the dates.
+            // `openssl req -x509` marks a self-signed certificate as a CA, and webpki refuses a CA as a server's
+            // certificate. It has checked the dates by then, so only the trust and the name are left to check.
             Err(Error::InvalidCertificate(CertificateError::Other(why)))
                 if matches!(why.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity)) =>
             {
