@@ -153,7 +153,7 @@ impl Archive {
     /// Returns true if this archive may adopt a copy of release 0.1.0, whose record has no archive id. That is allowed
     /// unless the copy's URL is known to belong to another archive. If the object is found here, it has been moved
     /// here.
-    pub(crate) fn may_claim(&self, volume: &impl Volume, copy: &ArchivedCopy) -> Result<bool> {
+    pub(crate) fn may_adopt(&self, volume: &impl Volume, copy: &ArchivedCopy) -> Result<bool> {
         let is_other = |known: &KnownArchive| known.url == copy.url && known.id != self.known.id;
         Ok(copy.archive.is_empty() && !all_known(volume)?.iter().any(is_other))
     }

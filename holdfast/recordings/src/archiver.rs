@@ -77,10 +77,10 @@ pub async fn run(session: &impl Active, settings: Settings) {
         paced_until: Cell::default(),
     };
     tokio::select! {
-        _ = join_all((0..PARALLEL).map(|_| archiver.upload_all())) => {}
-        () = archiver.expire_all() => {}
-        () = archiver.audit_all() => {}
-        () = archiver.index_when_needed() => {}
+        _ = join_all((0..PARALLEL).map(|_| archiver.upload_loop())) => {}
+        () = archiver.delete_local_files_loop() => {}
+        () = archiver.audit_loop() => {}
+        () = archiver.reindex_loop() => {}
         () = archiver.watch() => {}
     }
 }
@@ -113,11 +113,11 @@ impl<A: Active> Archiver<'_, A> {
     }
 
     fn needs_index(&self) -> Result<bool> {
-        Ok(archive::current(self.session)?.is_some_and(|it| !it.is_indexed))
+        Ok(archive::current(self.session)?.is_some_and(|current| !current.is_indexed))
     }
 
     /// Reads the index of an archive that is new to the cluster.
-    async fn index_when_needed(&self) {
+    async fn reindex_loop(&self) {
         let session = self.session;
         loop {
             self.wait_until_serving().await;
@@ -130,7 +130,7 @@ impl<A: Active> Archiver<'_, A> {
                 if !self.needs_index()? {
                     return Ok(None);
                 }
-                let _alone = session.work().indexing.write().await;
+                let _exclusive = session.work().indexing.write().await;
                 let (_, mut failures) = archive
                     .read_index(session, &async || self.wait_until_serving().await)
                     .await?;
@@ -181,7 +181,7 @@ impl<A: Active> Archiver<'_, A> {
     }
 
     /// Uploads files from the backlog, one at a time. `PARALLEL` of these loops run at once.
-    async fn upload_all(&self) {
+    async fn upload_loop(&self) {
         let session = self.session;
         loop {
             self.wait_until_serving().await;
@@ -249,7 +249,7 @@ impl<A: Active> Archiver<'_, A> {
     }
 
     /// Deletes the local files that `archive.delete_after_s` allows, in repeated passes over the records of all files.
-    async fn expire_all(&self) {
+    async fn delete_local_files_loop(&self) {
         let Some((retention, period)) = Retention::new(&self.settings).zip(self.settings.delete_after) else {
             return std::future::pending().await;
         };
@@ -312,20 +312,20 @@ impl<A: Active> Archiver<'_, A> {
     }
 
     /// Repeats the audit. Each round checks the flagged copies, and all copies if a full audit is due.
-    async fn audit_all(&self) {
-        let (session, mut all_due) = (self.session, Duration::ZERO);
+    async fn audit_loop(&self) {
+        let (session, mut full_audit_due) = (self.session, Duration::ZERO);
         loop {
             self.wait_until_serving().await;
             let audit = async {
                 self.audit_flagged().await?;
-                if session.boottime() >= all_due {
-                    let copies = self.audit_rest().await?;
-                    all_due = session.boottime() + CHECK_EVERY.saturating_mul(copies).min(AUDIT_PAUSE_MAX);
+                if session.boottime() >= full_audit_due {
+                    let copies = self.audit_all_copies().await?;
+                    full_audit_due = session.boottime() + CHECK_EVERY.saturating_mul(copies).min(AUDIT_PAUSE_MAX);
                 }
                 Ok(())
             };
             if let Err(error) = audit.await {
-                all_due = Duration::ZERO;
+                full_audit_due = Duration::ZERO;
                 // `watch` reports an outage of the archive.
                 if matches!(error, Error::Volume(_) | Error::Corrupt(_)) && session.is_serving() {
                     tracing::warn!(%error, "cannot check the archived copies; retrying");
@@ -334,7 +334,7 @@ impl<A: Active> Archiver<'_, A> {
             sleep(CHECK_EVERY).await;
             // Wait for the next full audit, or until copies have moved and their index entries need the new paths.
             let _ = timeout(
-                all_due.saturating_sub(session.boottime()),
+                full_audit_due.saturating_sub(session.boottime()),
                 session.work().copies_moved.notified(),
             )
             .await;
@@ -351,7 +351,7 @@ impl<A: Active> Archiver<'_, A> {
     /// Checks all copies, continuing the audit that any node has left unfinished. Returns the number of copies, from
     /// which the caller computes its pause. After a continued audit that number is unknown, and this returns
     /// `u32::MAX`.
-    async fn audit_rest(&self) -> Result<u32> {
+    async fn audit_all_copies(&self) -> Result<u32> {
         let session = self.session;
         // An audit of a half-read index would count too few copies, and be repeated too soon.
         while !self.has_read_index.get() {
@@ -361,9 +361,11 @@ impl<A: Active> Archiver<'_, A> {
         let saved = session
             .get(&AUDIT_POSITION)?
             .and_then(|value| AuditPosition::decode(value).ok());
-        let from = saved.filter(|it| it.archive == archive).map(|it| it.key);
+        let from = saved
+            .filter(|position| position.archive == archive)
+            .map(|position| position.key);
         let (mut copies, mut saved_at) = (if from.is_some() { u32::MAX } else { 0 }, session.boottime());
-        let save = |key| {
+        let save_position = |key| {
             copies = copies.saturating_add(1);
             if session.boottime() < saved_at + SAVE_POSITION_EVERY {
                 return Ok(());
@@ -376,7 +378,8 @@ impl<A: Active> Archiver<'_, A> {
             )
         };
         let began_unix_ms = session.unix_ms();
-        self.audit_after(from.unwrap_or_default(), |_| true, save).await?;
+        self.audit_after(from.unwrap_or_default(), |_| true, save_position)
+            .await?;
 
         // A failure from before this audit did not happen again, so it is no longer reported.
         lock(&session.work().report)
@@ -394,7 +397,7 @@ impl<A: Active> Archiver<'_, A> {
         &self,
         key: Bytes,
         is_wanted: impl Fn(&Listed) -> bool,
-        mut done: impl FnMut(Bytes) -> Result<()>,
+        mut on_checked: impl FnMut(Bytes) -> Result<()>,
     ) -> Result<()> {
         let audit = async |listed: Result<Listed>| {
             self.wait_until_serving().await;
@@ -416,7 +419,7 @@ impl<A: Active> Archiver<'_, A> {
         let checked = stream::iter(catalog::after(self.session, key)).map(audit);
         let mut checked = std::pin::pin!(checked.buffered(IN_FLIGHT));
         while let Some(key) = checked.try_next().await? {
-            done(key)?;
+            on_checked(key)?;
         }
         Ok(())
     }

@@ -20,33 +20,33 @@ impl Archive {
             return Ok(false);
         }
         // Look for the object. One without a label counts only in the archive to which it was uploaded.
-        let is_here = holds(&self.known, &copy);
-        let is_there = if must_read || copy.missing {
+        let was_uploaded_here = holds(&self.known, &copy);
+        let has_object = if must_read || copy.missing {
             self.store.hash(&copy.object).await? == Some(listed.hash)
         } else {
             self.store.stat(&copy.object).await?.is_some_and(|found| {
-                copy.attributes.is_some_and(|it| it.size == found.size)
-                    && found.label.map_or(is_here, |label| label == listed.hash)
+                copy.attributes.is_some_and(|attributes| attributes.size == found.size)
+                    && found.label.map_or(was_uploaded_here, |label| label == listed.hash)
             })
         };
 
         // Before anything is recorded or deleted because of the answer, make sure that it came from the right archive.
-        let is_settled = is_there && !copy.missing && copy.indexed_path == listed.path;
-        if must_read || !is_settled {
+        let is_up_to_date = has_object && !copy.missing && copy.indexed_path == listed.path;
+        if must_read || !is_up_to_date {
             self.confirm().await?;
         }
-        if is_there && !is_settled && (is_here || self.may_claim(volume, &copy)?) {
+        if has_object && !is_up_to_date && (was_uploaded_here || self.may_adopt(volume, &copy)?) {
             let hash = listed.hash;
             catalog::update(volume, listed, |copy| self.assign(copy, &hash))?;
             // The record must be durable before the index entry is written. Otherwise a crash could leave an entry
             // whose name no purge knows, or with a path that the record never had.
             volume.sync()?;
             self.publish(volume, listed, copy.verified_unix_ms).await?;
-        } else if is_here || !copy.left_to_user {
+        } else if was_uploaded_here || !copy.left_to_user {
             // The object must be in this archive if it was uploaded here. If Holdfast has deleted the local file, it
             // must be here wherever it was uploaded to.
-            catalog::update(volume, listed, |copy| copy.missing = !is_there)?;
+            catalog::update(volume, listed, |copy| copy.missing = !has_object)?;
         }
-        Ok(is_there)
+        Ok(has_object)
     }
 }

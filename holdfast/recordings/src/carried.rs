@@ -52,7 +52,7 @@ pub(crate) fn hold_of(volume: &impl Volume, hash: &Hash) -> Result<Option<LegalH
 pub(crate) fn time_of(volume: &impl Volume, hash: &Hash, file: &Attributes) -> Result<Option<(u64, Change)>> {
     let key = time_key(hash, file.mtime_s, file.mtime_ns);
     let found = volume.get(&key)?.map(decode::<CarriedTime>).transpose()?;
-    Ok(found.map(|it| (it.first_upload_unix_ms, (key, None))))
+    Ok(found.map(|time| (time.first_upload_unix_ms, (key, None))))
 }
 
 /// Gives an existing copy its carried hold, and its carried time if that is later than its own. Returns further
@@ -78,18 +78,18 @@ pub(crate) fn apply(volume: &impl Volume, hash: &Hash, copy: &mut ArchivedCopy) 
 /// Returns the list for a backup: all holds, and the times of the copies whose files Holdfast has not deleted.
 pub fn export(volume: &impl Volume, has_archive: bool) -> Result<CarriedList> {
     // An index that has not been read may have holds that the cluster does not know.
-    let is_unread = has_archive && !archive::current(volume)?.is_some_and(|it| it.is_indexed);
+    let is_index_unread = has_archive && !archive::current(volume)?.is_some_and(|current| current.is_indexed);
     // Begin with what an earlier restore has carried here, and then add what the catalog has.
     let mut list = CarriedList {
         times: volume
             .scan(TIMES.into())
-            .map(|it| decode(it?.1))
+            .map(|found| decode(found?.1))
             .collect::<Result<_>>()?,
         holds: volume
             .scan(HOLDS.into())
-            .map(|it| decode(it?.1))
+            .map(|found| decode(found?.1))
             .collect::<Result<_>>()?,
-        may_lack_holds: is_unread || policy::may_lack_holds(volume)?,
+        may_lack_holds: is_index_unread || policy::may_lack_holds(volume)?,
     };
     for listed in catalog::within(volume, b"") {
         let Listed { path, hash, copy, .. } = listed?;
@@ -140,16 +140,16 @@ pub fn import(volume: &impl Volume, list: &CarriedList) -> Result<()> {
             let known: &mut CarriedHold = joined.entry(key).or_insert(stored.unwrap_or_else(|| hold.clone()));
             // Recordings with the same content may be held for different cases, so all reasons are kept.
             for reason in hold.reason.split("; ") {
-                if known.reason.split("; ").all(|it| it != reason) {
+                if known.reason.split("; ").all(|known_reason| known_reason != reason) {
                     known.reason = format!("{}; {reason}", known.reason);
                 }
             }
         }
-        volume.commit(None, joined.into_iter().map(|(key, it)| put(key, &it)).collect())?;
+        volume.commit(None, joined.into_iter().map(|(key, hold)| put(key, &hold)).collect())?;
     }
     // A commit may have two times for one file. Sorting puts the later one last.
     let mut times = Vec::from_iter(&list.times);
-    times.sort_by_key(|it| it.first_upload_unix_ms);
+    times.sort_by_key(|time| time.first_upload_unix_ms);
     for times in times.chunks(CHANGES_MAX) {
         let mut changes = Vec::new();
         for time in times {
@@ -184,7 +184,7 @@ pub fn apply_to_catalog(volume: &impl Volume) -> Result<()> {
 /// Returns true if the archive's index has been read, and lists a copy that was verified before `unix_ms`. The archive
 /// then has the holds of that time too.
 pub fn has_archive_from(volume: &impl Volume, unix_ms: u64) -> Result<bool> {
-    let Some(current) = archive::current(volume)?.filter(|it| it.is_indexed) else {
+    let Some(current) = archive::current(volume)?.filter(|current| current.is_indexed) else {
         return Ok(false);
     };
     for listed in catalog::within(volume, b"") {

@@ -178,7 +178,7 @@ fn inherited(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     let modified = (file.attributes.mtime_s, file.attributes.mtime_ns);
     let is_source = |listed: &&Listed| {
         let known = listed.copy.attributes.filter(|_| !listed.copy.attributes_unknown);
-        Some(listed.hash) == file.seal && known.is_none_or(|it| (it.mtime_s, it.mtime_ns) == modified)
+        Some(listed.hash) == file.seal && known.is_none_or(|known| (known.mtime_s, known.mtime_ns) == modified)
     };
     let Some(source) = copies.iter().find(is_source).cloned() else {
         return Ok(Vec::new());
@@ -188,7 +188,9 @@ fn inherited(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     copies.retain(|listed| listed.key == source.key || (id != 0 && listed.copy.recording == id));
     for Listed { copy, .. } in &mut copies {
         // A content that is older than the file was replaced, and not deleted by Holdfast.
-        copy.left_to_user |= copy.attributes.is_some_and(|it| (it.mtime_s, it.mtime_ns) < modified);
+        copy.left_to_user |= copy
+            .attributes
+            .is_some_and(|attributes| (attributes.mtime_s, attributes.mtime_ns) < modified);
     }
     Ok(copies)
 }
@@ -293,7 +295,7 @@ pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
         changes.extend(
             copies
                 .iter()
-                .any(|it| it.copy.hold.is_some())
+                .any(|listed| listed.copy.hold.is_some())
                 .then(|| crate::hold::mark(file.id, true)),
         );
         record.copies = copies.iter().map(|listed| listed.key.clone()).collect();

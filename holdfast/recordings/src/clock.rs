@@ -81,9 +81,11 @@ impl Clock {
     pub fn horizon_unix_ms(&self, period_ms: u64) -> u64 {
         let ClockHistory { counted_ms, spans } = &self.history;
         let begin_ms = counted_ms - period_ms.cast_signed();
-        let first = spans.iter().rposition(|it| it.from_ms < begin_ms).unwrap_or(0);
+        let first = spans.iter().rposition(|span| span.from_ms < begin_ms).unwrap_or(0);
         // The wall clock rises within a span, so its earliest date is where the span or the period begins.
-        let dates = spans[first..].iter().map(|it| it.from_ms.max(begin_ms) + it.offset_ms);
+        let dates = spans[first..]
+            .iter()
+            .map(|span| span.from_ms.max(begin_ms) + span.offset_ms);
         dates.min().map_or(0, |date| date.max(0).cast_unsigned())
     }
 }

@@ -75,7 +75,7 @@ impl Deletion {
             .rsplit('/')
             .next()?
             .split('-')
-            .map(|it| u128::from_str_radix(it, 16).ok());
+            .map(|field| u128::from_str_radix(field, 16).ok());
         let [unix_ms, path, first, last, size] = fields.collect::<Option<Vec<_>>>()?[..] else {
             return None;
         };

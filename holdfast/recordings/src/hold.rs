@@ -19,7 +19,7 @@ pub(crate) fn mark(id: RecordingId, is_held: bool) -> Change {
 }
 
 /// Always returns true, except when a test has inserted the bug of ignoring holds.
-fn counts() -> bool {
+fn are_holds_honored() -> bool {
     #[cfg(test)]
     if crate::model::Mutation::IgnoreHolds.is_on() {
         return false;
@@ -29,10 +29,10 @@ fn counts() -> bool {
 
 /// Returns true if the copy is under a legal hold.
 pub(crate) fn is_on(copy: &ArchivedCopy) -> bool {
-    counts() && copy.hold.is_some()
+    are_holds_honored() && copy.hold.is_some()
 }
 
 /// Returns true if the recording has the mark of a legal hold.
 pub fn is_held(volume: &impl Volume, id: RecordingId) -> Result<bool> {
-    Ok(counts() && volume.get(&key(id))?.is_some())
+    Ok(are_holds_honored() && volume.get(&key(id))?.is_some())
 }

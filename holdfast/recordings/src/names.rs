@@ -27,7 +27,7 @@ pub fn is_within(path: &[u8], selected: &[u8]) -> bool {
 }
 
 /// True if a path that was read from the archive stays below the directory to which it is joined.
-pub(crate) fn is_plain(path: &[u8]) -> bool {
+pub(crate) fn is_safe_relative_path(path: &[u8]) -> bool {
     !path.contains(&0)
         && path
             .split(|byte| *byte == b'/')
@@ -45,7 +45,7 @@ pub(crate) fn path_of(name: &str, hash: &Hash) -> Option<Bytes> {
         path.push(u8::from_str_radix(code, 16).ok()?);
         path.extend(rest.bytes());
     }
-    is_plain(&path).then(|| path.into())
+    is_safe_relative_path(&path).then(|| path.into())
 }
 
 /// Returns the names under which a content may be stored, in order of preference. A later name is for the case that
@@ -54,7 +54,7 @@ pub(crate) fn path_of(name: &str, hash: &Hash) -> Option<Bytes> {
 /// 1. The path itself, unless it could be mistaken for the file with another object's hash.
 /// 2. `STEM.HASH.EXTENSION`, with the first 16 digits of the hash.
 /// 3. `by-hash/HASH`.
-pub(crate) fn names(path: &[u8], hash: &Hash) -> Vec<String> {
+pub(crate) fn candidates(path: &[u8], hash: &Hash) -> Vec<String> {
     let mut plain = Vec::from_iter(path.split(|byte| *byte == b'/').map(encode)).join("/");
     if plain.len() > OBJECT_MAX || plain.starts_with(RESERVED) {
         plain = format!("long-paths/{}", blake3::hash(path).to_hex());
@@ -65,11 +65,11 @@ pub(crate) fn names(path: &[u8], hash: &Hash) -> Vec<String> {
         .filter(|dot| *dot > name_at && !plain.ends_with(HASH_SUFFIX));
     let (stem, extension) = plain.split_at(dot.unwrap_or(plain.len()));
     let unique = format!("{stem}.{}{extension}", &hex(hash)[..16]);
-    let last = format!("by-hash/{}", hex(hash));
+    let by_hash = format!("by-hash/{}", hex(hash));
     if plain.ends_with(HASH_SUFFIX) {
-        vec![unique, last]
+        vec![unique, by_hash]
     } else {
-        vec![plain, unique, last]
+        vec![plain, unique, by_hash]
     }
 }
 
@@ -109,17 +109,17 @@ mod tests {
     fn every_path_gets_valid_names_of_its_own() {
         let hash = [0xab; 32];
         assert_eq!(
-            names(b"a.b/c d.wav", &hash)[..2],
+            candidates(b"a.b/c d.wav", &hash)[..2],
             ["a.b/c d.wav", "a.b/c d.abababababababab.wav"]
         );
-        assert_eq!(names(b"a.b/.c", &hash)[1], "a.b/.c.abababababababab");
-        assert_eq!(names(b"x.blake3", &hash)[..1], ["x.blake3.abababababababab"]);
-        assert_eq!(names(b"\xff\n%#1", &hash)[0], "%FF%0A%25%231");
-        for name in &names(b"a/\xff%.wav", &hash)[..2] {
+        assert_eq!(candidates(b"a.b/.c", &hash)[1], "a.b/.c.abababababababab");
+        assert_eq!(candidates(b"x.blake3", &hash)[..1], ["x.blake3.abababababababab"]);
+        assert_eq!(candidates(b"\xff\n%#1", &hash)[0], "%FF%0A%25%231");
+        for name in &candidates(b"a/\xff%.wav", &hash)[..2] {
             assert_eq!(path_of(name, &hash).unwrap(), b"a/\xff%.wav"[..]);
         }
         assert_eq!(path_of("%2E%2E/a", &hash), None);
-        let long = |last: u8| names(&["ä".repeat(127).as_bytes(), &[last]].concat(), &hash);
+        let long = |last: u8| candidates(&["ä".repeat(127).as_bytes(), &[last]].concat(), &hash);
         assert_ne!(long(b'1'), long(b'2'));
         assert!(
             long(b'1')

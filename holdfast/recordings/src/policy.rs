@@ -72,8 +72,8 @@ pub fn covers(confirmed: &ExpiryPolicy, wanted: &ExpiryPolicy) -> bool {
     }
     confirmed.archive == wanted.archive
         && confirmed.period_ms <= wanted.period_ms
-        && confirmed.mixed.iter().all(|it| wanted.mixed.contains(it))
-        && wanted.include.iter().all(|it| confirmed.include.contains(it))
+        && confirmed.mixed.iter().all(|directory| wanted.mixed.contains(directory))
+        && wanted.include.iter().all(|pattern| confirmed.include.contains(pattern))
 }
 
 /// Returns by how much the wall clock is ahead of the counted time, if they are too far apart.
@@ -83,7 +83,7 @@ pub fn clock_jump(confirmed: &ExpiryPolicy, unix_ms: u64) -> Option<i64> {
 
 /// Returns true if the wanted policy's archive is the current one, and its index has been read.
 pub fn is_indexed(volume: &impl Volume, wanted: &ExpiryPolicy) -> Result<bool> {
-    Ok(archive::current(volume)?.is_some_and(|it| it.is_indexed && it.id == wanted.archive))
+    Ok(archive::current(volume)?.is_some_and(|current| current.is_indexed && current.id == wanted.archive))
 }
 
 /// Records the policy that the operator has been shown, together with its time.
@@ -166,7 +166,7 @@ impl Timekeeper {
 pub(crate) fn upload_time(volume: &impl Volume) -> Result<u64> {
     let (wall, counted) = (
         volume.unix_ms(),
-        confirmed(volume)?.map_or(PLAUSIBLE_FROM_MS, |it| it.unix_ms),
+        confirmed(volume)?.map_or(PLAUSIBLE_FROM_MS, |confirmed| confirmed.unix_ms),
     );
     #[cfg(test)]
     if crate::model::Mutation::DateByTheClock.is_on() {
@@ -210,7 +210,11 @@ pub struct Deadline {
 
 impl Deadline {
     pub fn new(policy: &ExpiryPolicy, until_unix_ms: u64) -> Self {
-        let include = policy.include.iter().filter_map(|it| it.parse().ok()).collect();
+        let include = policy
+            .include
+            .iter()
+            .filter_map(|pattern| pattern.parse().ok())
+            .collect();
         Self {
             scope: Retention {
                 period_ms: policy.period_ms,
@@ -227,7 +231,9 @@ impl Deadline {
         let original = names::path_of(&listed.copy.object, &listed.hash);
         let plausible = PLAUSIBLE_FROM_MS..self.until_unix_ms + self.scope.period_ms + 2 * TOLERANCE_MS;
         match first_upload(&listed.copy).filter(|time| plausible.contains(time)) {
-            _ if self.scope.protects(path) || original.is_some_and(|it| self.scope.protects(&it)) => Fate::Protected,
+            _ if self.scope.protects(path) || original.is_some_and(|original| self.scope.protects(&original)) => {
+                Fate::Protected
+            }
             None => Fate::Misdated,
             _ if crate::hold::is_on(&listed.copy) => Fate::Held,
             Some(time) if time <= self.until_unix_ms => Fate::Due,

@@ -36,7 +36,7 @@ enum Source {
 }
 
 /// The names of one round that the catalog already has.
-struct Known<'a> {
+struct KnownNames<'a> {
     archive: &'a Archive,
     source: Source,
     hasher: &'a RandomState,
@@ -50,7 +50,7 @@ struct Known<'a> {
     watch: Watch,
 }
 
-impl Known<'_> {
+impl KnownNames<'_> {
     fn is_in_round(&self, name: &str) -> bool {
         self.digest(name, None) % self.rounds == self.round
     }
@@ -112,7 +112,7 @@ impl Archive {
             let rounds = copies.div_ceil(COPIES_PER_ROUND).max(1) as u64;
             for round in 0..rounds {
                 // The watch begins before the scan, so that the two together miss no copy.
-                let mut known = Known {
+                let mut known = KnownNames {
                     archive: self,
                     source,
                     hasher,
@@ -146,7 +146,7 @@ impl Archive {
         &self,
         volume: &impl Volume,
         pause: &impl AsyncFn(),
-        known: Known<'_>,
+        known: KnownNames<'_>,
         failures: &mut Vec<(String, Error)>,
     ) -> Result<u64> {
         let (source, known, nested) = (known.source, RefCell::new(known), RefCell::default());
@@ -202,13 +202,13 @@ impl Archive {
 
     /// Returns true if the object belongs to another archive inside this one, which shows in a marker in a directory
     /// above it. `has_marker` caches the answer for each directory.
-    async fn is_nested(&self, name: &str, known: &RefCell<HashMap<String, bool>>) -> Result<bool> {
+    async fn is_nested(&self, name: &str, has_marker: &RefCell<HashMap<String, bool>>) -> Result<bool> {
         for directory in name.match_indices('/').map(|(end, _)| &name[..end]) {
-            if !known.borrow().contains_key(directory) {
+            if !has_marker.borrow().contains_key(directory) {
                 let marker = self.store.stat(&format!("{directory}/{}", archive::MARKER)).await?;
-                known.borrow_mut().insert(directory.to_owned(), marker.is_some());
+                has_marker.borrow_mut().insert(directory.to_owned(), marker.is_some());
             }
-            if known.borrow()[directory] {
+            if has_marker.borrow()[directory] {
                 return Ok(true);
             }
         }
@@ -222,7 +222,9 @@ impl Archive {
         };
         let entry = IndexEntry::decode(&content[..]).unwrap_or_default();
         let is_valid = |copy: &ArchivedCopy| {
-            copy.index_entry == name && names::is_plain(&copy.indexed_path) && names::is_plain(copy.object.as_bytes())
+            copy.index_entry == name
+                && names::is_safe_relative_path(&copy.indexed_path)
+                && names::is_safe_relative_path(copy.object.as_bytes())
         };
         let (Ok(hash), Some(mut copy)) = (entry.hash[..].try_into(), entry.copy.filter(is_valid)) else {
             return Err(Error::Corrupt("the index entry"));

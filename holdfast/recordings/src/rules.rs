@@ -105,7 +105,7 @@ mod tests {
             keep_for: Duration::from_secs(keep_s),
             archive: Some(Archive {
                 delete_after: delete_after_s.map(Duration::from_secs),
-                delete_include: include.iter().map(|it| it.parse().unwrap()).collect(),
+                delete_include: include.iter().map(|pattern| pattern.parse().unwrap()).collect(),
                 ..Archive::at("/archive").unwrap()
             }),
             ..Settings::default()

@@ -42,12 +42,12 @@ impl Archive {
         // from a restored backup.
         let hold = copies.iter().find_map(|listed| listed.copy.hold.clone());
         let hold = hold.or(carried::hold_of(volume, &hash)?);
-        let (carried_time, removal) = carried::time_of(volume, &hash, &file.attributes)?.unzip();
+        let (carried_time, carried_time_removal) = carried::time_of(volume, &hash, &file.attributes)?.unzip();
         let known_time = first_upload(volume, file, &copies)?.max(carried_time);
         let first_upload_unix_ms = known_time.map_or_else(|| policy::upload_time(volume), Ok)?;
 
         // Nothing is sent if this archive has an intact copy. The record of an unfinished or missing copy is reused.
-        let mut own = None;
+        let mut existing = None;
         for mut listed in copies.into_iter().filter(|listed| listed.hash == hash) {
             if listed.is_intact() {
                 self.audit(volume, &mut listed, false).await?;
@@ -56,13 +56,13 @@ impl Archive {
                 if listed.is_intact() {
                     return Ok(false);
                 }
-                own = Some(listed);
+                existing = Some(listed);
             }
         }
 
         // Choose the object's name, after making sure that the store still is this archive.
         self.confirm().await?;
-        let (name, mode) = self.choose_object(file, &hash, own.as_ref()).await?;
+        let (name, mode) = self.choose_object(file, &hash, existing.as_ref()).await?;
         let mut copy = ArchivedCopy {
             object: name.1.clone(),
             attributes: Some(file.attributes),
@@ -71,14 +71,14 @@ impl Archive {
             left_to_user: true,
             first_upload_unix_ms,
             hold,
-            ..own.as_ref().map_or(details, |own| own.copy.clone())
+            ..existing.as_ref().map_or(details, |existing| existing.copy.clone())
         };
         self.assign(&mut copy, &hash);
 
         // Record the copy durably before sending it, so that a purge finds the object after a crash.
-        let mut listed = match own {
-            Some(mut own) => catalog::update(volume, &mut own, |old| *old = copy).map(|()| own)?,
-            None => add(volume, file, hash, copy)?,
+        let mut listed = match existing {
+            Some(mut existing) => catalog::update(volume, &mut existing, |old| *old = copy).map(|()| existing)?,
+            None => add_copy(volume, file, hash, copy)?,
         };
         volume.sync()?;
 
@@ -95,7 +95,9 @@ impl Archive {
 
         // Only now does the copy count as intact. It has the time from the backup, so that record can go.
         self.publish(volume, &mut listed, volume.unix_ms()).await?;
-        removal.map(|change| volume.commit(None, vec![change])).transpose()?;
+        carried_time_removal
+            .map(|change| volume.commit(None, vec![change]))
+            .transpose()?;
         Ok(mode.is_some())
     }
 
@@ -105,13 +107,13 @@ impl Archive {
         &self,
         file: &File,
         hash: &Hash,
-        own: Option<&Listed>,
+        existing: Option<&Listed>,
     ) -> Result<(Reservation<'_>, Option<Mode>)> {
-        let own = own.map(|own| &own.copy.object);
-        for name in own.into_iter().chain(&names::names(&file.path, hash)) {
+        let existing = existing.map(|existing| &existing.copy.object);
+        for name in existing.into_iter().chain(&names::candidates(&file.path, hash)) {
             if !self.reserved.borrow_mut().insert(name.clone()) {
                 // Another upload has reserved this name. If it is the copy's recorded name, no other is tried.
-                if own == Some(name) {
+                if existing == Some(name) {
                     break;
                 }
                 continue;
@@ -145,13 +147,17 @@ fn first_upload(volume: &impl Volume, file: &File, copies: &[Listed]) -> Result<
     let record = catalog::record(volume, file.ino)?;
     let is_repaired = record.repair.is_some() && file.seal.is_some_and(|seal| record.sealed_as == seal[..]);
     // The copy from before a repair has another hash, but the attributes that the file had then.
-    let is_same = |it: &&Listed| Some(it.hash) == file.seal || (is_repaired && it.copy.attributes == record.found);
-    let earlier = copies.iter().filter(is_same).filter(|it| it.copy.verified_unix_ms > 0);
-    Ok(earlier.filter_map(|it| policy::first_upload(&it.copy)).max())
+    let is_same =
+        |listed: &&Listed| Some(listed.hash) == file.seal || (is_repaired && listed.copy.attributes == record.found);
+    let earlier = copies
+        .iter()
+        .filter(is_same)
+        .filter(|listed| listed.copy.verified_unix_ms > 0);
+    Ok(earlier.filter_map(|listed| policy::first_upload(&listed.copy)).max())
 }
 
 /// Adds a new copy to the catalog and to the file's record. It fails if the file has changed.
-fn add(volume: &impl Volume, file: &File, hash: Hash, copy: ArchivedCopy) -> Result<Listed> {
+fn add_copy(volume: &impl Volume, file: &File, hash: Hash, copy: ArchivedCopy) -> Result<Listed> {
     let _editing = volume.edit();
     let (key, path) = (catalog::free_key(volume, &file.path, &hash, &[])?, file.path.clone());
     let mut record = catalog::record(volume, file.ino)?;

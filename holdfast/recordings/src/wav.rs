@@ -63,42 +63,46 @@ struct Header {
     audio_len: u64,
 }
 
-fn number(bytes: &[u8]) -> u64 {
+fn little_endian(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
 /// Parses the content of the format chunk.
-fn format(content: &[u8]) -> Option<Format> {
-    let mut tag = number(content.get(..2)?) as u16;
+fn parse_format(content: &[u8]) -> Option<Format> {
+    let mut tag = little_endian(content.get(..2)?) as u16;
     if tag == EXTENSIBLE {
-        tag = number(content.get(24..26)?) as u16;
+        tag = little_endian(content.get(24..26)?) as u16;
     }
-    let (rate, block) = (number(content.get(4..8)?), number(content.get(12..14)?));
+    let (rate, block) = (little_endian(content.get(4..8)?), little_endian(content.get(12..14)?));
     let is_uncompressed = UNCOMPRESSED.contains(&tag);
     let bytes_per_second = if is_uncompressed {
         rate * block
     } else {
-        number(&content[8..12])
+        little_endian(&content[8..12])
     };
     let declared = content
         .get(18..20)
-        .filter(|_| FIXED_BLOCKS.contains(&(number(&content[..2]) as u16)));
+        .filter(|_| FIXED_BLOCKS.contains(&(little_endian(&content[..2]) as u16)));
     (block > 0).then_some(Format {
-        samples_per_block: if is_uncompressed { Some(1) } else { declared.map(number) },
+        samples_per_block: if is_uncompressed {
+            Some(1)
+        } else {
+            declared.map(little_endian)
+        },
         bytes_per_second,
         block,
     })
 }
 
 /// Reads the chunks up to `data`. Returns `None` if it finds no such chunk.
-fn header(read: Read<'_>, is_rf64: bool) -> Result<Option<Header>> {
+fn read_header(read: Read<'_>, is_rf64: bool) -> Result<Option<Header>> {
     let (mut header, mut at) = (Header::default(), 12);
     for _ in 0..CHUNKS_MAX {
         let chunk = read(at, 48)?;
         if chunk.len() < 8 {
             break;
         }
-        let len = number(&chunk[4..8]);
+        let len = little_endian(&chunk[4..8]);
         let content = chunk.slice(8..(chunk.len() as u64).min(8 + len) as usize);
         let reserved: &[u8] = if is_rf64 { b"ds64" } else { b"JUNK" };
         match &chunk[..4] {
@@ -106,7 +110,7 @@ fn header(read: Read<'_>, is_rf64: bool) -> Result<Option<Header>> {
                 (header.audio_at, header.audio_len) = (at + 8, len);
                 return Ok(Some(header));
             }
-            b"fmt " => header.format = format(&content),
+            b"fmt " => header.format = parse_format(&content),
             b"fact" if len >= 4 => header.fact_at = Some(at + 8),
             id if id == reserved && at == 12 && content.len() as u64 >= DS64_LEN => header.ds64 = Some(content),
             _ => {}
@@ -123,7 +127,7 @@ fn are_chunks(read: Read<'_>, mut at: u64, size: u64) -> Result<bool> {
         if chunk.len() < 8 || !chunk[..4].iter().all(|byte| (b' '..=b'~').contains(byte)) {
             break;
         }
-        let len = number(&chunk[4..]);
+        let len = little_endian(&chunk[4..]);
         if at + 8 + len == size || at + 8 + len + len % 2 == size {
             return Ok(true);
         }
@@ -174,7 +178,7 @@ pub fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
     }
     let is_rf64 = &start[..4] != b"RIFF";
     // A file that is being written may have grown beyond `size`.
-    let Some(header) = header(read, is_rf64)?.filter(|header| header.audio_at <= size) else {
+    let Some(header) = read_header(read, is_rf64)?.filter(|header| header.audio_at <= size) else {
         return Ok(None);
     };
     let Some(format) = header.format.filter(|_| !is_rf64 || header.ds64.is_some()) else {
@@ -183,10 +187,10 @@ pub fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
 
     // Trust the declared length of the audio if no audio follows it. Otherwise take all whole blocks up to the end.
     let declared = |small: u64, at: usize| match &header.ds64 {
-        Some(ds64) if is_rf64 && small == u64::from(IN_DS64) => number(&ds64[at..at + 8]),
+        Some(ds64) if is_rf64 && small == u64::from(IN_DS64) => little_endian(&ds64[at..at + 8]),
         _ => small,
     };
-    let (riff_len, audio_len) = (declared(number(&start[4..8]), 0), declared(header.audio_len, 8));
+    let (riff_len, audio_len) = (declared(little_endian(&start[4..8]), 0), declared(header.audio_len, 8));
     let fits = audio_len <= size - header.audio_at;
     let is_riff_right = riff_len == size - 8;
     let is_audio_right = fits && ends_audio(read, &header, header.audio_at + audio_len, size, format.block)?;
@@ -201,7 +205,7 @@ pub fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
     let patches = if is_audio_right && (is_riff_right || covers_audio) {
         Ok(Vec::new())
     } else if let Some(samples) = format.samples_per_block {
-        sizes(
+        size_patches(
             &header,
             is_rf64,
             size,
@@ -219,7 +223,13 @@ pub fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
 }
 
 /// Returns the patches that write the correct sizes into the header.
-fn sizes(header: &Header, is_rf64: bool, size: u64, audio_len: u64, samples: u64) -> Result<Vec<Patch>, &'static str> {
+fn size_patches(
+    header: &Header,
+    is_rf64: bool,
+    size: u64,
+    audio_len: u64,
+    samples: u64,
+) -> Result<Vec<Patch>, &'static str> {
     let patch = |offset, data: &[u8]| Patch {
         offset,
         data: Bytes::copy_from_slice(data),
@@ -328,9 +338,9 @@ mod tests {
     #[test]
     fn a_sample_that_was_cut_off_stays_outside_the_audio() {
         let bytes = repaired(&file(b"RIFF", 0, &[fmt(1, 2), chunk(b"data", 0, &[1; 1601])]));
-        assert_eq!(number(&bytes[40..44]), 1600);
+        assert_eq!(little_endian(&bytes[40..44]), 1600);
         let odd = repaired(&file(b"RIFF", 0, &[fmt(6, 1), chunk(b"data", 0, &[0xd5; 1601])]));
-        assert_eq!(number(&odd[40..44]), 1601);
+        assert_eq!(little_endian(&odd[40..44]), 1601);
     }
 
     #[test]

@@ -73,8 +73,8 @@ impl Site {
             .map(|ino| (world.path(ino), world.nodes[ino].content.clone()));
         let objects = world.disks[1]
             .values()
-            .filter(|it| it.label.is_some())
-            .map(|it| (None, it.content.clone()));
+            .filter(|object| object.label.is_some())
+            .map(|object| (None, object.content.clone()));
         files
             .chain(objects)
             .filter(|(_, content)| content.iter().any(u8::is_ascii_digit))
@@ -82,14 +82,15 @@ impl Site {
     }
 
     /// Runs `work`, and checks that everything that it has deleted was allowed to go, even if it fails halfway.
-    fn judge(&mut self, is_expiry: bool, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+    fn check_deletions(&mut self, is_expiry: bool, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let (before, outcome) = (self.contents(), work(self));
         for (path, content) in before.difference(&self.contents()) {
             assert!(!self.held.contains(content), "rule 9: {content:?} at {path:?} was held");
             if is_expiry {
                 let age_ms = self.cluster.world().now_ms - self.uploaded[content];
                 assert!(
-                    self.confirmed_ms.is_some_and(|it| age_ms >= it.max(self.period_ms)),
+                    self.confirmed_ms
+                        .is_some_and(|confirmed_ms| age_ms >= confirmed_ms.max(self.period_ms)),
                     "rule 8: {content:?} expired early"
                 );
                 assert!(
@@ -109,7 +110,7 @@ impl Site {
         let is_planned = |content: &&Bytes| {
             purge
                 .copies()
-                .any(|it| it.copy.hold.is_none() && blake3::hash(content) == it.hash)
+                .any(|listed| listed.copy.hold.is_none() && blake3::hash(content) == listed.hash)
         };
         self.touched.extend(self.uploaded.keys().filter(is_planned).cloned());
         let (files, mut outside) = (self.cluster.world().files(), BTreeSet::new());
@@ -117,8 +118,8 @@ impl Site {
             outside.extend(
                 self.cluster
                     .file(ino as u64)?
-                    .filter(|it| !it.is_recording)
-                    .map(|it| it.id.0),
+                    .filter(|file| !file.is_recording)
+                    .map(|file| file.id.0),
             );
         }
         while let Some(outcomes) = now(purge.remove_next(&self.cluster, &[archive]))? {
@@ -161,9 +162,9 @@ impl Site {
         survey
             .misdated
             .iter_mut()
-            .try_for_each(|it| policy::redate(&self.cluster, it))?;
+            .try_for_each(|listed| policy::redate(&self.cluster, listed))?;
         held.map(|ino| self.hold(archive, ino)).transpose()?;
-        self.judge(true, |site| site.remove(archive, purge))
+        self.check_deletions(true, |site| site.remove(archive, purge))
     }
 
     fn set_hold(&self, archive: &Archive, path: Bytes, hold: Option<&LegalHold>) -> Result<()> {
@@ -175,11 +176,11 @@ impl Site {
     }
 
     fn hold(&mut self, archive: &Archive, ino: usize) -> Result<()> {
-        if let Some(file) = self.cluster.file(ino as u64)?.filter(|it| it.is_recording) {
+        if let Some(file) = self.cluster.file(ino as u64)?.filter(|file| file.is_recording) {
             self.set_hold(archive, file.path, Some(&LegalHold::default()))?;
             let (world, copies) = (self.cluster.0.borrow(), self.cluster.copies());
             // A restore can make two recordings of one content, and only one of them is held.
-            let is_unique = copies.iter().filter(|it| Some(it.hash) == file.seal).count() == 1;
+            let is_unique = copies.iter().filter(|listed| Some(listed.hash) == file.seal).count() == 1;
             self.held.extend(is_unique.then(|| world.nodes[ino].content.clone()));
         }
         Ok(())
@@ -198,16 +199,18 @@ impl Site {
     /// since.
     fn restore(&mut self) {
         let (cluster, mut records) = (&self.cluster, Vec::new());
-        cluster.calmly(|archive| now(deletions::archived(&*archive.store, |it| records.push(it))).unwrap());
+        cluster.without_faults(|archive| {
+            now(deletions::archived(&*archive.store, |deletion| records.push(deletion))).unwrap();
+        });
         let mut world = cluster.world();
         world.nodes.iter_mut().for_each(|node| node.entry = None);
         (world.records, world.versions, world.clock_ahead_ms) = Default::default();
         self.confirmed_ms = None;
         for (file, node) in &self.backup.1 {
             let names = [file.path.clone(), deletions::identity(file.id)];
-            let is_omitted = records.iter().any(|it| {
-                names.iter().any(|name| it.path == deletions::digest(name))
-                    && it.covers(&file.attributes, self.backup.0)
+            let is_omitted = records.iter().any(|deletion| {
+                names.iter().any(|name| deletion.path == deletions::digest(name))
+                    && deletion.covers(&file.attributes, self.backup.0)
             });
             let hash = blake3::hash(&node.content).into();
             if node.content.iter().any(u8::is_ascii_digit) {
@@ -215,10 +218,16 @@ impl Site {
                     is_omitted || !names.into_iter().any(|name| self.deleted.contains(&(name, hash))),
                     "rule 10: {file:?} came back from the backup of {}, despite {:?}",
                     self.backup.0,
-                    Vec::from_iter(records.iter().filter(|it| it.path == deletions::digest(&file.path)))
+                    Vec::from_iter(
+                        records
+                            .iter()
+                            .filter(|deletion| deletion.path == deletions::digest(&file.path))
+                    )
                 );
                 assert!(
-                    !is_omitted || self.touched.contains(&node.content) || self.deleted.iter().any(|it| it.1 == hash),
+                    !is_omitted
+                        || self.touched.contains(&node.content)
+                        || self.deleted.iter().any(|deleted| deleted.1 == hash),
                     "rule 10: {file:?} was left out"
                 );
             }
@@ -228,14 +237,14 @@ impl Site {
         }
         drop(world);
         carried::import(cluster, &self.carried).unwrap();
-        cluster.calmly(|archive| assert!(now(archive.reindex(cluster)).unwrap().1.is_empty()));
+        cluster.without_faults(|archive| assert!(now(archive.reindex(cluster)).unwrap().1.is_empty()));
         // A file that comes back at another path than its copy's is a recording of its own.
         let copies = cluster.copies();
         for (path, content) in self.contents() {
             if path.is_some_and(|path| {
                 !copies
                     .iter()
-                    .any(|it| it.path == path && blake3::hash(&content) == it.hash)
+                    .any(|listed| listed.path == path && blake3::hash(&content) == listed.hash)
             }) {
                 self.held.remove(&content);
             }
@@ -257,16 +266,20 @@ impl Site {
         drop(world);
         carried::import(&self.cluster, &list)?;
         self.cluster
-            .calmly(|archive| drop(now(archive.reindex(&self.cluster)).unwrap()));
+            .without_faults(|archive| drop(now(archive.reindex(&self.cluster)).unwrap()));
         self.cluster.sync()
     }
 
     /// Performs one random action.
     fn step(&mut self) -> Result<()> {
         let mut world = self.cluster.world();
-        let (choice, ino, amount) = (world.below(100), world.any_file().unwrap_or(0), world.below(4));
-        world.fuel = if world.below(6) == 0 {
-            world.below(24) as u32
+        let (choice, ino, amount) = (
+            world.random_below(100),
+            world.any_file().unwrap_or(0),
+            world.random_below(4),
+        );
+        world.fuel = if world.random_below(6) == 0 {
+            world.random_below(24) as u32
         } else {
             u32::MAX
         };
@@ -285,7 +298,10 @@ impl Site {
                 self.expire(archive, (choice == 45).then_some(ino))?;
             }
             60..66 if is_clock_right => {
-                self.confirmed_ms = Some(self.confirmed_ms.map_or(self.period_ms, |it| it.min(self.period_ms)));
+                self.confirmed_ms = Some(
+                    self.confirmed_ms
+                        .map_or(self.period_ms, |confirmed_ms| confirmed_ms.min(self.period_ms)),
+                );
                 policy::confirm(&self.cluster, &self.wanted(archive))?;
                 self.confirmed_ms = Some(self.period_ms);
             }
@@ -293,7 +309,7 @@ impl Site {
             70..74 => {
                 // Without a confirmed policy, only a clock that is back by years can be told from a right one.
                 let back = if policy::confirmed(&self.cluster)?
-                    .is_some_and(|it| it.unix_ms + DAY_MS > self.cluster.unix_ms())
+                    .is_some_and(|confirmed| confirmed.unix_ms + DAY_MS > self.cluster.unix_ms())
                 {
                     -720
                 } else {
@@ -307,10 +323,10 @@ impl Site {
                 self.held.clear();
                 self.set_hold(archive, Bytes::new(), None)?;
             }
-            84..89 => self.judge(false, |site| {
+            84..89 => self.check_deletions(false, |site| {
                 site.remove(archive, Purge::select(&site.cluster, &[path], Choice::All)?)
             })?,
-            89..93 => self.judge(false, |site| {
+            89..93 => self.check_deletions(false, |site| {
                 site.cluster
                     .record_use()
                     .and_then(|()| site.cluster.expire(archive, ino))
@@ -323,7 +339,7 @@ impl Site {
                     world.now_ms,
                     files
                         .into_iter()
-                        .map(|it| (it.clone(), world.nodes[it.ino as usize].clone()))
+                        .map(|file| (file.clone(), world.nodes[file.ino as usize].clone()))
                         .collect(),
                 );
                 self.deleted.clear();
@@ -337,7 +353,12 @@ impl Site {
     /// Checks that every closed call expires after one period, once the holds are released and the clock is right.
     fn settle(&mut self) -> Result<()> {
         let mut world = self.cluster.world();
-        (world.fuel, world.is_calm, world.is_unmounted, world.clock_ahead_ms) = (u32::MAX, true, false, 0);
+        (
+            world.fuel,
+            world.is_fault_free,
+            world.is_unmounted,
+            world.clock_ahead_ms,
+        ) = (u32::MAX, true, false, 0);
         world.named = Some((0..world.nodes.len()).collect());
         let files = world.files();
         drop(world);
@@ -356,20 +377,24 @@ impl Site {
             usize::MAX,
         )?;
         assert_eq!(survey.due, 0, "rule 8: what is counted as due does not expire");
-        let stuck = Vec::from_iter(survey.stuck.iter().map(|it| (&it.path, &it.why)));
+        let stuck = Vec::from_iter(survey.stuck.iter().map(|stuck| (&stuck.path, &stuck.why)));
         let (copies, world) = (self.cluster.copies(), self.cluster.world());
         for ino in world.files().into_iter().filter(|ino| world.is_recording(*ino)) {
             let node = &world.nodes[ino];
             let was_prompt = world
                 .nodes
                 .iter()
-                .any(|it| it.all_contents.contains(&node.content) && it.all_paths.iter().any(is_prompt));
+                .any(|other| other.all_contents.contains(&node.content) && other.all_paths.iter().any(is_prompt));
             assert!(
                 node.is_written || node.is_linked || was_prompt,
                 "rule 8: {:?} never expires: {stuck:?}, at {} of {:?}",
                 world.path(ino),
                 world.now_ms,
-                Vec::from_iter(copies.iter().filter(|it| blake3::hash(&node.content) == it.hash))
+                Vec::from_iter(
+                    copies
+                        .iter()
+                        .filter(|listed| blake3::hash(&node.content) == listed.hash)
+                )
             );
         }
         Ok(())

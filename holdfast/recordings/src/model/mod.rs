@@ -75,11 +75,11 @@ impl Cluster {
 
     /// Calls `inspect` with the pending renames of directories applied, as a command would find the records. It then
     /// restores the records, so that the renames stay pending for the next steps.
-    fn after_moves<T>(&self, look: impl FnOnce() -> T) -> T {
+    fn after_moves<T>(&self, inspect: impl FnOnce() -> T) -> T {
         let records = self.world().records.clone();
         let fuel = std::mem::replace(&mut self.world().fuel, u32::MAX);
         catalog::follow_directories(self).unwrap();
-        let found = look();
+        let found = inspect();
         let mut world = self.world();
         (world.records, world.fuel) = (records, fuel);
         found
@@ -88,7 +88,7 @@ impl Cluster {
     fn attach(&self) -> Result<Archive> {
         let address = self.world().address;
         let known = KnownArchive {
-            id: self.world().below(usize::MAX).to_string(),
+            id: self.world().random_below(usize::MAX).to_string(),
             url: address.to_string(),
             ..KnownArchive::default()
         };
@@ -101,12 +101,12 @@ impl Cluster {
     }
 
     /// Runs `work` without faults. An operator configures an archive only while it is mounted.
-    fn calmly(&self, work: impl FnOnce(&Archive)) {
+    fn without_faults(&self, work: impl FnOnce(&Archive)) {
         let mut world = self.world();
-        (world.is_calm, world.is_unmounted, world.fuel) = (true, false, u32::MAX);
+        (world.is_fault_free, world.is_unmounted, world.fuel) = (true, false, u32::MAX);
         drop(world);
         work(&self.attach().expect("rule 2: the archive is recognized"));
-        self.world().is_calm = false;
+        self.world().is_fault_free = false;
     }
 
     fn upload(&self, archive: &Archive, ino: usize) -> Result<()> {
@@ -170,7 +170,7 @@ impl Cluster {
                 },
             );
             if file.ino % 2 == 0 {
-                (node.entry, node.entrusted) = (None, Some((file.path, 1)));
+                (node.entry, node.moved_to_archive) = (None, Some((file.path, 1)));
             }
         }
         if !self.copies().is_empty() {
@@ -180,7 +180,7 @@ impl Cluster {
                 "rule 2: an empty mount point became the archive"
             );
         }
-        self.calmly(|_| {});
+        self.without_faults(|_| {});
     }
 
     /// Restores the recording that Holdfast has deleted at a random path, if there is one.
@@ -188,9 +188,9 @@ impl Cluster {
         let world = &mut *self.world();
         let entry = world.any_entry();
         let path = world.path_of(entry);
-        let is_there = |node: &&mut Node| node.entrusted.as_ref().is_some_and(|(at, _)| *at == path);
+        let is_there = |node: &&mut Node| node.moved_to_archive.as_ref().is_some_and(|(at, _)| *at == path);
         if let Some(node) = world.nodes.iter_mut().find(is_there) {
-            node.entrusted = None;
+            node.moved_to_archive = None;
             let like = node.clone();
             world.create(entry, like);
         }
@@ -199,43 +199,46 @@ impl Cluster {
     /// Restores the cluster from a backup, which has the files but none of the records.
     fn lose_records(&self) {
         // The index has a new path, or the identity of an old copy, only after the next audit.
-        let lacks_identity = |it: &Listed| {
-            it.is_intact()
-                && it.copy.verified_unix_ms <= OLD_RELEASE_UNTIL_MS
-                && it.copy.recording != 0
-                && !it.copy.index_entry.is_empty()
-                && it.copy.indexed_path.is_empty()
+        let lacks_identity = |listed: &Listed| {
+            listed.is_intact()
+                && listed.copy.verified_unix_ms <= OLD_RELEASE_UNTIL_MS
+                && listed.copy.recording != 0
+                && !listed.copy.index_entry.is_empty()
+                && listed.copy.indexed_path.is_empty()
         };
-        let has_moved = std::mem::take(&mut self.world().has_moved_entrusted);
+        let has_moved = std::mem::take(&mut self.world().has_renamed_archived_file);
         if has_moved || self.copies().iter().any(lacks_identity) {
-            self.calmly(|archive| {
+            self.without_faults(|archive| {
                 catalog::follow_directories(self).unwrap();
-                for listed in self.copies().iter_mut().filter(|it| it.copy.indexed_path != it.path) {
+                for listed in self
+                    .copies()
+                    .iter_mut()
+                    .filter(|listed| listed.copy.indexed_path != listed.path)
+                {
                     // A copy that is reported as missing and cannot be read keeps its old path in the index.
                     if now(archive.audit(self, listed, false)).is_err() && listed.copy.missing {
                         for node in self
                             .world()
                             .nodes
                             .iter_mut()
-                            .filter(|it| blake3::hash(&it.content) == listed.hash)
+                            .filter(|node| blake3::hash(&node.content) == listed.hash)
                         {
-                            node.entrusted.take_if(|(path, _)| *path == listed.path);
+                            node.moved_to_archive.take_if(|(path, _)| *path == listed.path);
                         }
                     }
                 }
             });
         }
-        let is_migrated = self
-            .copies()
-            .iter()
-            .all(|it| !it.is_intact() || !(it.copy.indexed_path.is_empty() || it.copy.attributes_unknown));
+        let is_migrated = self.copies().iter().all(|listed| {
+            !listed.is_intact() || !(listed.copy.indexed_path.is_empty() || listed.copy.attributes_unknown)
+        });
         let mut world = self.world();
         let disk = world.disk();
         for ino in 0..world.nodes.len() {
             // Without an index entry, nothing tells two recordings with the same path and content apart.
             let is_ambiguous = !is_migrated && world.nodes[ino].content.starts_with(b"mute");
             world.nodes[ino]
-                .entrusted
+                .moved_to_archive
                 .take_if(|(_, other)| *other != disk || is_ambiguous);
             if let Some(entry) = world.nodes[ino].entry {
                 let like = world.nodes[ino].clone();
@@ -246,16 +249,16 @@ impl Cluster {
         world.versions.clear();
         (world.addresses, world.address) = (vec![disk], 0);
         drop(world);
-        self.calmly(|archive| assert!(now(archive.reindex(self)).unwrap().1.is_empty()));
+        self.without_faults(|archive| assert!(now(archive.reindex(self)).unwrap().1.is_empty()));
     }
 
     /// Performs one random action. One in four has so little `fuel` that the daemon may crash during it.
     fn step(&self) -> Result<()> {
         let mut world = self.world();
-        let (choice, ino) = (world.below(100), world.any_file().unwrap_or(0));
-        world.is_unmounted &= world.below(6) > 0;
-        world.fuel = if world.below(4) == 0 {
-            world.below(16) as u32
+        let (choice, ino) = (world.random_below(100), world.any_file().unwrap_or(0));
+        world.is_unmounted &= world.random_below(6) > 0;
+        world.fuel = if world.random_below(4) == 0 {
+            world.random_below(16) as u32
         } else {
             u32::MAX
         };
@@ -276,7 +279,7 @@ impl Cluster {
             95..97 => self.world().damage(),
             97..99 => {
                 self.world().change_archive();
-                self.calmly(|archive| drop(now(archive.reindex(self))));
+                self.without_faults(|archive| drop(now(archive.reindex(self))));
             }
             _ => self.lose_records(),
         }
@@ -287,21 +290,22 @@ impl Cluster {
     /// in an archive.
     fn check(&self) {
         let (copies, world) = (self.after_moves(|| self.copies()), self.world());
-        let is_in = |disk: usize, it: &Listed| {
+        let is_in = |disk: usize, listed: &Listed| {
             world.disks[disk]
-                .get(&it.copy.object)
-                .is_some_and(|found| found.label == Some(it.hash))
+                .get(&listed.copy.object)
+                .is_some_and(|found| found.label == Some(listed.hash))
         };
         for node in world.nodes.iter().filter(|node| !world.damaged.contains(&node.content)) {
-            if let Some((path, disk)) = &node.entrusted {
+            if let Some((path, disk)) = &node.moved_to_archive {
                 assert!(
                     world.has(*disk, &node.content),
                     "rule 5: the only copy of {path:?} is gone"
                 );
-                let is_its =
-                    |it: &Listed| it.path == path && blake3::hash(&node.content) == it.hash && !it.copy.left_to_user;
+                let is_its_copy = |listed: &Listed| {
+                    listed.path == path && blake3::hash(&node.content) == listed.hash && !listed.copy.left_to_user
+                };
                 assert!(
-                    copies.iter().any(|it| is_its(it) && is_in(*disk, it)),
+                    copies.iter().any(|listed| is_its_copy(listed) && is_in(*disk, listed)),
                     "rule 1: {path:?} is not listed"
                 );
             }
@@ -309,7 +313,7 @@ impl Cluster {
         for listed in copies.iter().filter(|listed| listed.is_intact()) {
             let is_stored = world.addresses.iter().any(|disk| is_in(*disk, listed));
             assert!(
-                is_stored || world.damaged.iter().any(|it| blake3::hash(it) == listed.hash),
+                is_stored || world.damaged.iter().any(|content| blake3::hash(content) == listed.hash),
                 "rule 2: no archive has {listed:?}"
             );
         }
@@ -329,7 +333,8 @@ impl Cluster {
             let outcome = self.expire(archive, ino);
             let world = self.world();
             let node = &world.nodes[ino];
-            let is_frozen = |it: &Object| it.is_frozen && it.label == Some(blake3::hash(&node.content).into());
+            let is_frozen =
+                |object: &Object| object.is_frozen && object.label == Some(blake3::hash(&node.content).into());
             if world.is_recording(ino) && !node.is_written && !world.disks[world.disk()].values().any(is_frozen) {
                 assert!(
                     world.has(world.disk(), &node.content),
@@ -356,7 +361,7 @@ fn run(seed: u64) -> Option<String> {
             // A step may fail. The rules must hold all the same.
             let _ = cluster.step();
             let mut world = cluster.world();
-            if world.fuel == 0 && world.below(2) == 0 {
+            if world.fuel == 0 && world.random_below(2) == 0 {
                 // The daemon has crashed, and the records that were not synced are lost.
                 world.records = world.durable.clone();
             }
@@ -364,7 +369,7 @@ fn run(seed: u64) -> Option<String> {
             drop(world);
             cluster.check();
         }
-        cluster.calmly(|archive| cluster.settle(archive));
+        cluster.without_faults(|archive| cluster.settle(archive));
         cluster.check();
     };
     let panic = std::panic::catch_unwind(history).err()?;
@@ -400,7 +405,7 @@ fn a_prompt_that_leaves_a_mixed_directory_stays_for_a_whole_period() {
     let aside = entry_in(|path| !path.starts_with(b"mixed") && !path.starts_with(b"tmp"));
     cluster.world().create(mixed, Node::default());
     let ino = cluster.world().nodes.len() - 1;
-    cluster.calmly(|archive| {
+    cluster.without_faults(|archive| {
         cluster.settle(archive);
         cluster.world().nodes[ino].entry = Some(aside);
         for expected in [Some(aside), None] {
@@ -429,7 +434,7 @@ fn a_purge_keeps_an_object_that_an_upload_has_adopted_since_the_plan() {
             );
             cluster.world().nodes.len() - 1
         };
-        cluster.calmly(|archive| {
+        cluster.without_faults(|archive| {
             let first = record(1);
             cluster.upload(archive, first).unwrap();
             cluster.world().nodes[first].entry = None;

@@ -17,19 +17,23 @@ impl Cluster {
     pub(super) fn purge(&self) -> Result<()> {
         let mut world = self.world();
         let entry = world.any_entry();
-        let path = if world.below(4) == 0 {
+        let path = if world.random_below(4) == 0 {
             world.directory_path(if world.rearranges { entry.0 } else { entry.0 % 3 })
         } else {
             world.path_of(entry)
         };
         // `named` are the files that the purge may remove, and `certain` those that it must remove. `is_certain` leaves
         // out the files that users have deleted, because the daemon may have missed their last rename.
-        let is_certain = |node: &Node| node.entry.is_some() || node.entrusted.is_some();
+        let is_certain = |node: &Node| node.entry.is_some() || node.moved_to_archive.is_some();
         let named = Vec::from_iter((0..world.nodes.len()).filter(|ino| match world.path(*ino) {
             Some(at) => is_within(&at, &path) && world.is_recording(*ino),
             None => world.nodes[*ino].all_paths.iter().any(|at| is_within(at, &path)),
         }));
-        let is_elsewhere = |node: &Node| node.entrusted.as_ref().is_some_and(|(at, _)| !is_within(at, &path));
+        let is_elsewhere = |node: &Node| {
+            node.moved_to_archive
+                .as_ref()
+                .is_some_and(|(at, _)| !is_within(at, &path))
+        };
         let mut certain = Vec::from_iter(
             named
                 .iter()
@@ -40,32 +44,36 @@ impl Cluster {
             world
                 .nodes
                 .iter()
-                .filter(|it| it.all_contents.contains(&world.nodes[**ino].content))
+                .filter(|node| node.all_contents.contains(&world.nodes[**ino].content))
                 .count()
                 == 1
                 && !world.nodes[**ino].is_written
         };
-        let chosen = certain.iter().find(is_unique).copied().filter(|_| world.below(3) == 0);
+        let chosen = certain
+            .iter()
+            .find(is_unique)
+            .copied()
+            .filter(|_| world.random_below(3) == 0);
         let id = chosen.map(|ino| id_of(&world.nodes[ino].content));
         let choice = id
             .as_deref()
-            .map_or([Choice::All, Choice::Only][world.below(2)], Choice::Id);
+            .map_or([Choice::All, Choice::Only][world.random_below(2)], Choice::Id);
         certain.retain(|ino| chosen.is_none_or(|chosen| chosen == *ino));
         let contents = BTreeSet::from_iter(
             certain
                 .iter()
                 .map(|ino| &world.nodes[*ino])
-                .filter(|it| it.all_contents.len() == 1 && !world.damaged.contains(&it.content))
-                .map(|it| &it.content),
+                .filter(|node| node.all_contents.len() == 1 && !world.damaged.contains(&node.content))
+                .map(|node| &node.content),
         );
         let is_ambiguous = choice == Choice::Only && path.ends_with(b".wav") && contents.len() > 1;
         (world.named, world.named_id) = (Some(named.clone()), id.clone());
-        let dry_run = world.below(8) == 0;
+        let dry_run = world.random_below(8) == 0;
         drop(world);
         let mut archives = vec![self.attach()?];
         for known in archive::all_known(self)?
             .into_iter()
-            .filter(|_| self.world().below(4) > 0)
+            .filter(|_| self.world().random_below(4) > 0)
         {
             archives.extend(now(Archive::open(
                 Box::new(Share(Rc::clone(&self.0), known.url.parse().unwrap())),
@@ -92,10 +100,10 @@ impl Cluster {
             return Ok(());
         }
         assert!(!is_ambiguous, "rule 5: one name purged several recordings");
-        let (mut is_complete, is_busy) = (true, self.world().below(2) == 0);
+        let (mut is_complete, is_busy) = (true, self.world().random_below(2) == 0);
         loop {
             // The operator presses Ctrl-C. `check` then finds every recording that has not been reported.
-            if self.world().below(6) == 0 {
+            if self.world().random_below(6) == 0 {
                 return Ok(());
             }
             if is_busy {
@@ -141,7 +149,7 @@ impl Cluster {
         let named = self.world().named.take();
         for _ in 0..3 {
             let mut world = self.world();
-            let (choice, ino) = (world.below(6), world.any_file().unwrap_or(0));
+            let (choice, ino) = (world.random_below(6), world.any_file().unwrap_or(0));
             drop(world);
             match choice {
                 0 => self.world().act(),
@@ -164,7 +172,7 @@ impl World {
             let node = &mut self.nodes[*ino];
             match outcome {
                 Outcome::Copy(listed) | Outcome::Shared(listed) if blake3::hash(&node.content) == listed.hash => {
-                    node.entrusted.take_if(|(path, _)| *path == listed.path);
+                    node.moved_to_archive.take_if(|(path, _)| *path == listed.path);
                 }
                 // A recording that has changed since the plan must be left whole.
                 Outcome::Failed(_, Error::Changed) => {}

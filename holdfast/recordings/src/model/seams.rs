@@ -26,7 +26,7 @@ pub(super) struct Cluster(pub(super) Rc<RefCell<World>>, pub(super) Mutex<()>);
 pub(super) struct Share(pub(super) Rc<RefCell<World>>, pub(super) usize);
 
 /// Uses up one unit of `World::fuel`, and fails like a crashed daemon if none is left.
-fn running(world: &RefCell<World>) -> Result<RefMut<'_, World>> {
+fn spend_fuel(world: &RefCell<World>) -> Result<RefMut<'_, World>> {
     let mut world = world.borrow_mut();
     world.fuel = world
         .fuel
@@ -36,7 +36,7 @@ fn running(world: &RefCell<World>) -> Result<RefMut<'_, World>> {
 }
 
 /// Returns the error of S3 for an object in cold storage.
-fn cold() -> Error {
+fn cold_storage_error() -> Error {
     Error::Rejected(Rejection {
         status: 403,
         code: "InvalidObjectState".into(),
@@ -72,7 +72,7 @@ impl Volume for Cluster {
                 .filter(|now| now.changed_ns == file.changed_ns)
                 .ok_or(Error::Changed)?;
         }
-        let mut world = running(&self.0)?;
+        let mut world = spend_fuel(&self.0)?;
         world.watchers.note(&changes);
         for (key, value) in changes {
             world.records.remove(&key);
@@ -86,7 +86,7 @@ impl Volume for Cluster {
     }
 
     fn sync(&self) -> Result<()> {
-        running(&self.0).map(|mut world| world.durable = world.records.clone())
+        spend_fuel(&self.0).map(|mut world| world.durable = world.records.clone())
     }
 
     fn file(&self, ino: u64) -> Result<Option<File>> {
@@ -140,7 +140,7 @@ impl Volume for Cluster {
     }
 
     fn content(&self, ino: u64, offset: u64, len: usize) -> Result<Bytes> {
-        Ok(running(&self.0)?.nodes[ino as usize]
+        Ok(spend_fuel(&self.0)?.nodes[ino as usize]
             .content
             .iter()
             .skip(offset as usize)
@@ -166,7 +166,7 @@ impl Volume for Cluster {
                 world.has(world.disk(), content),
                 "rule {rule}: the archive lacks {file:?}"
             );
-            world.nodes[ino].entrusted = Some((file.path.clone(), world.disk()));
+            world.nodes[ino].moved_to_archive = Some((file.path.clone(), world.disk()));
         }
         world.nodes[ino].entry = None;
         world.durable = world.records.clone();
@@ -178,7 +178,7 @@ impl Volume for Cluster {
     }
 
     fn release(&self, version: &Version) -> Result<()> {
-        let mut world = running(&self.0)?;
+        let mut world = spend_fuel(&self.0)?;
         assert!(
             world.named.as_ref().unwrap().contains(&(version.of.0 as usize)),
             "rule 5: released {version:?}"
@@ -193,9 +193,9 @@ impl Share {
     /// Returns the world and the disk that the address leads to. Users go on working while the daemon waits for the
     /// archive, and the share may be unmounted at any moment.
     fn access(&self) -> Result<(RefMut<'_, World>, usize)> {
-        let mut world = running(&self.0)?;
-        match world.below(150) {
-            _ if world.is_calm => {}
+        let mut world = spend_fuel(&self.0)?;
+        match world.random_below(150) {
+            _ if world.is_fault_free => {}
             0 => world.is_unmounted = true,
             1..8 if world.named.is_none() => world.act(),
             _ => {}
@@ -223,7 +223,7 @@ impl Store for Share {
     async fn read(&self, name: &str) -> Result<Option<Pieces<'static>>> {
         let (world, disk) = self.access()?;
         match world.disks[disk].get(name) {
-            Some(object) if object.is_frozen => Err(cold()),
+            Some(object) if object.is_frozen => Err(cold_storage_error()),
             found => Ok(found.map(|object| stream::iter([Ok(object.content.clone())]).boxed_local())),
         }
     }
@@ -248,11 +248,11 @@ impl Store for Share {
     async fn delete(&self, name: &str) -> Result<()> {
         let (mut world, disk) = self.access()?;
         if world.disks[disk].get(name).is_some_and(|object| object.is_frozen) {
-            return Err(cold());
+            return Err(cold_storage_error());
         }
         if let Some(object) = world.disks[disk]
             .remove(name)
-            .filter(|it| it.label.is_some() && disk != SYSTEM_DISK)
+            .filter(|object| object.label.is_some() && disk != SYSTEM_DISK)
         {
             let mut named = world.named.iter().flatten();
             let is_named = named.any(|ino| world.nodes[*ino].all_contents.contains(&object.content));

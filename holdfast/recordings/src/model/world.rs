@@ -36,7 +36,7 @@ pub(super) struct Node {
     pub(super) all_paths: BTreeSet<Bytes>,
     pub(super) all_contents: BTreeSet<Bytes>,
     /// If Holdfast has deleted the file: the path that it would have now, and the disk of the archive at that time.
-    pub(super) entrusted: Option<(Bytes, usize)>,
+    pub(super) moved_to_archive: Option<(Bytes, usize)>,
 }
 
 #[derive(Clone, Default, PartialEq)]
@@ -58,7 +58,7 @@ pub(super) struct World {
     /// True if directories are also renamed, nested and removed in this history.
     pub(super) rearranges: bool,
     /// True if a file that Holdfast has deleted has moved with its directory since the last restore of the cluster.
-    pub(super) has_moved_entrusted: bool,
+    pub(super) has_renamed_archived_file: bool,
     pub(super) nodes: Vec<Node>,
     pub(super) versions: Vec<Version>,
     pub(super) records: BTreeMap<Bytes, Bytes>,
@@ -73,7 +73,7 @@ pub(super) struct World {
     /// The accesses that are left before the daemon crashes.
     pub(super) fuel: u32,
     /// While this is set, users do not act during accesses to the archive, and the share is not unmounted.
-    pub(super) is_calm: bool,
+    pub(super) is_fault_free: bool,
     /// The files that the running purge names.
     pub(super) named: Option<Vec<usize>>,
     /// The id that the running purge was given.
@@ -93,7 +93,7 @@ impl World {
             names: DIRECTORIES,
             next_move: 0,
             rearranges: false,
-            has_moved_entrusted: false,
+            has_renamed_archived_file: false,
             nodes: vec![Node::default()],
             versions: Vec::new(),
             records: BTreeMap::new(),
@@ -103,7 +103,7 @@ impl World {
             address: 0,
             is_unmounted: false,
             fuel: u32::MAX,
-            is_calm: false,
+            is_fault_free: false,
             named: None,
             named_id: None,
             watchers: Watchers::default(),
@@ -112,7 +112,7 @@ impl World {
     }
 
     /// Returns a random number below `end`.
-    pub(super) fn below(&mut self, end: usize) -> usize {
+    pub(super) fn random_below(&mut self, end: usize) -> usize {
         self.rng.random_range(0..end)
     }
 
@@ -130,7 +130,10 @@ impl World {
     }
 
     pub(super) fn any_entry(&mut self) -> (usize, &'static str) {
-        (self.below(DIRECTORIES.len()), NAMES[self.below(NAMES.len())])
+        (
+            self.random_below(DIRECTORIES.len()),
+            NAMES[self.random_below(NAMES.len())],
+        )
     }
 
     pub(super) fn path_of(&self, (directory, name): (usize, &str)) -> Bytes {
@@ -171,10 +174,10 @@ impl World {
         for node in &mut self.nodes {
             node.all_paths
                 .extend(Vec::from_iter(node.all_paths.iter().filter_map(moved)));
-            if let Some((path, _)) = &mut node.entrusted
+            if let Some((path, _)) = &mut node.moved_to_archive
                 && let Some(new) = moved(path)
             {
-                (*path, self.has_moved_entrusted) = (new, true);
+                (*path, self.has_renamed_archived_file) = (new, true);
             }
         }
         let rename = DirectoryMove {
@@ -199,7 +202,7 @@ impl World {
 
     pub(super) fn any_file(&mut self) -> Option<usize> {
         let files = self.files();
-        files.get(self.below(files.len().max(1))).copied()
+        files.get(self.random_below(files.len().max(1))).copied()
     }
 
     pub(super) fn is_recording(&self, ino: usize) -> bool {
@@ -241,13 +244,16 @@ impl World {
     /// Performs one random action of a user or the PBX.
     pub(super) fn act(&mut self) {
         self.now_ms += 1;
-        while self.rearranges && self.below(4) == 0 {
-            let (directory, may_remove) = (3 + self.below(2), self.below(2) == 0);
-            let entry = (self.below(DIRECTORIES.len()), DIRECTORIES[3 + self.below(2)]);
+        while self.rearranges && self.random_below(4) == 0 {
+            let (directory, may_remove) = (3 + self.random_below(2), self.random_below(2) == 0);
+            let entry = (
+                self.random_below(DIRECTORIES.len()),
+                DIRECTORIES[3 + self.random_below(2)],
+            );
             self.move_directory(directory, entry, may_remove);
         }
-        let (entry, now_ms, choice) = (self.any_entry(), self.now_ms, self.below(15));
-        let content = Bytes::from(if self.below(4) == 0 {
+        let (entry, now_ms, choice) = (self.any_entry(), self.now_ms, self.random_below(15));
+        let content = Bytes::from(if self.random_below(4) == 0 {
             "mute".into()
         } else {
             now_ms.to_string()
@@ -292,7 +298,7 @@ impl World {
                 self.nodes[ino].entry = Some(entry);
             }
             _ => {
-                let (directory, parent) = (3 + ino % 2, self.below(3));
+                let (directory, parent) = (3 + ino % 2, self.random_below(3));
                 self.move_directory(directory, (parent, self.names[directory]), false);
             }
         }
@@ -313,7 +319,7 @@ impl World {
 
     /// Loses, corrupts or freezes the object of a recording.
     pub(super) fn damage(&mut self) {
-        let (disk, choice, skipped) = (self.disk(), self.below(3), self.below(6));
+        let (disk, choice, skipped) = (self.disk(), self.random_below(3), self.random_below(6));
         let mut objects = self.disks[disk].iter_mut().filter(|(_, object)| object.label.is_some());
         let Some((name, object)) = objects.nth(skipped) else {
             return;
@@ -329,10 +335,10 @@ impl World {
 
     /// Configures an earlier address, a new address of the same archive, or a new archive.
     pub(super) fn change_archive(&mut self) {
-        let (disk, choice) = (self.disk(), self.below(3));
+        let (disk, choice) = (self.disk(), self.random_below(3));
         self.address = self.addresses.len();
         match choice {
-            0 => self.address = self.below(self.address),
+            0 => self.address = self.random_below(self.address),
             1 => self.addresses.push(disk),
             _ => {
                 self.addresses.push(self.disks.len());

@@ -64,7 +64,7 @@ impl Survey {
         // The plan may spare some of those copies, so they are counted by its verdicts.
         let paths = Vec::from_iter(BTreeSet::from_iter(expired.iter().map(|(_, path)| path.clone())));
         let (purge, mut verdicts) = plan(volume, &paths, deadline)?;
-        verdicts.extend(purge.copies().map(|it| (it.key.clone(), Ok(Fate::Due))));
+        verdicts.extend(purge.copies().map(|listed| (listed.key.clone(), Ok(Fate::Due))));
         for (key, path) in expired {
             match verdicts.remove(&key).unwrap_or(Err(Error::Changed)) {
                 Ok(fate) => self.count(fate),
@@ -90,22 +90,34 @@ pub(crate) fn plan(volume: &impl Volume, paths: &[Bytes], deadline: &Deadline) -
     let (mut purge, mut verdicts) = (Purge::gather(volume, paths, Choice::All, true)?, Verdicts::new());
     // A restored file that has not taken over its copies yet would begin a new period if they were removed first. The
     // copies at its path therefore wait.
-    let is_unmatched = |it: &&Parts| it.copies.is_empty() && it.file.as_ref().is_some_and(|file| !file.is_written);
-    let waiting = BTreeSet::from_iter(purge.recordings.values().filter(is_unmatched).map(|it| it.path.clone()));
+    let is_unmatched =
+        |parts: &&Parts| parts.copies.is_empty() && parts.file.as_ref().is_some_and(|file| !file.is_written);
+    let waiting = BTreeSet::from_iter(
+        purge
+            .recordings
+            .values()
+            .filter(is_unmatched)
+            .map(|parts| parts.path.clone()),
+    );
     for (name, mut parts) in std::mem::take(&mut purge.recordings) {
         let mut is_held = parts.is_held(volume)?;
         // Narrow the recording down to its expired contents. A content stays if any of its copies is not due.
-        let fates = parts.copies.iter().map(|it| (it.hash, deadline.fate(it, &parts.path)));
+        let fates = parts
+            .copies
+            .iter()
+            .map(|listed| (listed.hash, deadline.fate(listed, &parts.path)));
         let staying = BTreeMap::from_iter(fates.filter(|(_, fate)| *fate != Fate::Due));
-        let spared = parts.copies.extract_if(.., |it| staying.contains_key(&it.hash));
-        verdicts.extend(spared.map(|it| (it.key, Ok(staying[&it.hash]))));
-        let has_expired = |seal| parts.copies.iter().any(|it| Some(it.hash) == seal);
+        let spared = parts.copies.extract_if(.., |listed| staying.contains_key(&listed.hash));
+        verdicts.extend(spared.map(|listed| (listed.key, Ok(staying[&listed.hash]))));
+        let has_expired = |seal| parts.copies.iter().any(|listed| Some(listed.hash) == seal);
         parts.file.take_if(|file| !has_expired(file.seal));
         parts.versions.retain(|version| has_expired(version.seal));
         // Another recording may share an object, and its hold protects that object too.
         for listed in &parts.copies {
             let sharing = purge.referring(volume, &listed.copy.object)?;
-            is_held |= sharing.iter().any(|it| it.hash == listed.hash && hold::is_on(&it.copy));
+            is_held |= sharing
+                .iter()
+                .any(|other| other.hash == listed.hash && hold::is_on(&other.copy));
         }
         let obstacle = || match () {
             () if is_held => Some(Ok(Fate::Held)),
@@ -113,7 +125,12 @@ pub(crate) fn plan(volume: &impl Volume, paths: &[Bytes], deadline: &Deadline) -
             () => parts.file.as_ref().and_then(refusal).map(Err),
         };
         // An obstacle keeps all remaining parts of the recording out of the plan.
-        verdicts.extend(parts.copies.iter().filter_map(|it| Some((it.key.clone(), obstacle()?))));
+        verdicts.extend(
+            parts
+                .copies
+                .iter()
+                .filter_map(|listed| Some((listed.key.clone(), obstacle()?))),
+        );
         if obstacle().is_none() && !parts.copies.is_empty() {
             purge.recordings.insert(name, parts);
         }

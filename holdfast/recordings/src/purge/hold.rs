@@ -24,12 +24,17 @@ impl Purge {
 
     /// Returns true if a selected file is closed, and its content is not archived yet.
     pub fn awaits_upload(&self) -> bool {
-        let lacks_copy = |parts: &Parts, seal| !parts.copies.iter().any(|it| it.is_intact() && Some(it.hash) == seal);
+        let lacks_copy = |parts: &Parts, seal| {
+            !parts
+                .copies
+                .iter()
+                .any(|listed| listed.is_intact() && Some(listed.hash) == seal)
+        };
         self.recordings.values().any(|parts| {
             parts
                 .file
                 .as_ref()
-                .is_some_and(|it| !it.is_written && lacks_copy(parts, it.seal))
+                .is_some_and(|file| !file.is_written && lacks_copy(parts, file.seal))
         })
     }
 
@@ -44,14 +49,19 @@ impl Purge {
         hold: Option<&LegalHold>,
     ) -> Option<(Bytes, Result<bool>)> {
         let (_, mut parts) = self.recordings.pop_first()?;
-        let outcome = set(volume, archive, &mut parts, hold).await;
+        let outcome = apply_hold(volume, archive, &mut parts, hold).await;
         Some((parts.path, outcome))
     }
 }
 
 /// Sets or releases the hold on one recording, and returns whether it was held before. Setting a hold succeeds only
 /// once the archive has it.
-async fn set(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: Option<&LegalHold>) -> Result<bool> {
+async fn apply_hold(
+    volume: &impl Volume,
+    archive: &Archive,
+    parts: &mut Parts,
+    hold: Option<&LegalHold>,
+) -> Result<bool> {
     // Bring the selection up to date, because the file may have been renamed or uploaded since.
     catalog::follow_directories(volume)?;
     if let Some(file) = &mut parts.file {
@@ -60,24 +70,28 @@ async fn set(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: O
             .filter(|now| now.id == file.id)
             .ok_or(Error::Changed)?;
         let owned = catalog::follow(volume, file)?;
-        parts.copies.retain(|it| {
+        parts.copies.retain(|selected| {
             owned
                 .iter()
-                .all(|own| (own.hash, &own.copy.object) != (it.hash, &it.copy.object))
+                .all(|own| (own.hash, &own.copy.object) != (selected.hash, &selected.copy.object))
         });
         parts.copies.extend(owned);
     }
 
     // Change the cluster's records durably first. The audit of each copy then writes the hold to the archive's index.
-    let was_held = mark(volume, archive, parts, hold)?;
+    let was_held = update_records(volume, archive, parts, hold)?;
     if hold.is_none() && !was_held {
         return Ok(false);
     }
     volume.sync()?;
     let mut is_archived = parts.file.is_none() && parts.copies.is_empty();
-    for listed in parts.copies.iter_mut().filter(|it| holds(&archive.known, &it.copy)) {
+    for listed in parts
+        .copies
+        .iter_mut()
+        .filter(|listed| holds(&archive.known, &listed.copy))
+    {
         is_archived |= archive.audit(volume, listed, false).await?
-            && parts.file.as_ref().is_none_or(|it| it.seal == Some(listed.hash));
+            && parts.file.as_ref().is_none_or(|file| file.seal == Some(listed.hash));
     }
     match &parts.file {
         _ if is_archived || hold.is_none() => Ok(was_held),
@@ -88,7 +102,12 @@ async fn set(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: O
 
 /// Sets or releases the hold in all of the cluster's records of a recording, in one commit. Returns whether it was held
 /// before. If the caller then fails to write the index entries, the next audit does it.
-fn mark(volume: &impl Volume, archive: &Archive, parts: &mut Parts, hold: Option<&LegalHold>) -> Result<bool> {
+fn update_records(
+    volume: &impl Volume,
+    archive: &Archive,
+    parts: &mut Parts,
+    hold: Option<&LegalHold>,
+) -> Result<bool> {
     let _editing = volume.edit();
     for listed in &mut parts.copies {
         *listed = catalog::get(volume, &listed.key)?

@@ -56,26 +56,26 @@ struct Parts {
 
 impl Parts {
     fn identities(&self) -> BTreeSet<RecordingId> {
-        let of_copies = self.copies.iter().map(|it| RecordingId(it.copy.recording));
+        let of_copies = self.copies.iter().map(|listed| RecordingId(listed.copy.recording));
         let all = self
             .file
             .iter()
-            .map(|it| it.id)
-            .chain(self.versions.iter().map(|it| it.of))
+            .map(|file| file.id)
+            .chain(self.versions.iter().map(|version| version.of))
             .chain(of_copies);
         all.filter(|id| id.0 != 0).collect()
     }
 
     /// Returns the hashes of the copies and the file.
     fn contents(&self) -> impl Iterator<Item = Hash> {
-        let of_copies = self.copies.iter().map(|it| it.hash);
-        of_copies.chain(self.file.as_ref().and_then(|it| it.seal))
+        let of_copies = self.copies.iter().map(|listed| listed.hash);
+        of_copies.chain(self.file.as_ref().and_then(|file| file.seal))
     }
 
     /// Returns true if any legal hold applies: one on a copy, one that a restored backup has carried here, or one on
     /// the recording's identity.
     fn is_held(&self, volume: &impl Volume) -> Result<bool> {
-        let mut has_held_copy = self.copies.iter().any(|it| crate::hold::is_on(&it.copy));
+        let mut has_held_copy = self.copies.iter().any(|listed| crate::hold::is_on(&listed.copy));
         for hash in self.contents() {
             has_held_copy |= crate::carried::hold_of(volume, &hash)?.is_some();
         }
@@ -100,7 +100,7 @@ impl Parts {
         let archived = || {
             self.copies
                 .iter()
-                .find(|it| !it.copy.left_to_user && it.copy.verified_unix_ms > 0)
+                .find(|listed| !listed.copy.left_to_user && listed.copy.verified_unix_ms > 0)
         };
         match &self.file {
             Some(file) => Some((
@@ -171,7 +171,7 @@ impl Purge {
             let files = volume.recordings(path)?;
             absent.extend((files.is_none() || matches!(choice, Choice::Id(_))).then_some(path));
             for file in files.into_iter().flatten() {
-                let parts = purge.parts(file.id, &Bytes::new(), &file.path);
+                let parts = purge.parts_of(file.id, &Bytes::new(), &file.path);
                 if parts.file.as_ref().is_some_and(|other| other.ino != file.ino) {
                     return Err(Error::Changed);
                 }
@@ -226,7 +226,7 @@ impl Purge {
                 path, seal: Some(seal), ..
             }) = file.as_ref().filter(|_| copies.is_empty())
             {
-                objects.extend(names::names(path, seal).into_iter().take(1));
+                objects.extend(names::candidates(path, seal).into_iter().take(1));
             }
         }
         purge.find_references(volume, objects)?;
@@ -274,7 +274,7 @@ impl Purge {
 
     /// Returns the parts of a recording, and adds it to the selection if it is new. `key` matters only without an
     /// identity.
-    fn parts(&mut self, id: RecordingId, key: &Bytes, path: &Bytes) -> &mut Parts {
+    fn parts_of(&mut self, id: RecordingId, key: &Bytes, path: &Bytes) -> &mut Parts {
         let (key, path) = (if id.0 == 0 { key.clone() } else { Bytes::new() }, path.clone());
         self.recordings.entry((id, key)).or_insert(Parts {
             path,
@@ -282,7 +282,7 @@ impl Purge {
         })
     }
 
-    fn has(&self, id: RecordingId) -> bool {
+    fn is_selected(&self, id: RecordingId) -> bool {
         self.recordings.contains_key(&(id, Bytes::new()))
     }
 
@@ -307,7 +307,7 @@ impl Purge {
                 for listed in catalog::owned(volume, &file)? {
                     if self.is_expiry && !file.is_recording && listed.copy.recording == file.id.0 {
                         taken.insert(listed.key.clone());
-                        let parts = self.parts(file.id, &listed.key, &file.path);
+                        let parts = self.parts_of(file.id, &listed.key, &file.path);
                         parts.is_moved_out = true;
                         parts.copies.push(listed);
                     } else {
@@ -328,7 +328,7 @@ impl Purge {
             let listed = listed?;
             if !foreign.contains(&listed.key) && taken.insert(listed.key.clone()) {
                 let id = RecordingId(listed.copy.recording);
-                self.parts(id, &listed.key, &listed.path).copies.push(listed);
+                self.parts_of(id, &listed.key, &listed.path).copies.push(listed);
             }
         }
         Ok(())
@@ -338,11 +338,14 @@ impl Purge {
     /// anywhere.
     fn select_versions(&mut self, volume: &impl Volume, is_named: impl Fn(&[u8]) -> bool) -> Result<()> {
         let mut versions = volume.kept_versions()?;
-        versions.retain(|version| self.has(version.of) || is_named(&version.path));
-        let unmatched = versions.iter().map(|version| version.of).filter(|id| !self.has(*id));
+        versions.retain(|version| self.is_selected(version.of) || is_named(&version.path));
+        let unmatched = versions
+            .iter()
+            .map(|version| version.of)
+            .filter(|id| !self.is_selected(*id));
         let elsewhere = volume.existing(&unmatched.collect())?;
         for version in versions.into_iter().filter(|version| !elsewhere.contains(&version.of)) {
-            self.parts(version.of, &version.key, &version.path)
+            self.parts_of(version.of, &version.key, &version.path)
                 .versions
                 .push(version);
         }
@@ -366,7 +369,7 @@ impl Purge {
         if refusals.is_empty() && !forget_unreachable {
             for parts in self.recordings.values() {
                 for listed in &parts.copies {
-                    if !may_be_among(volume, archives, listed).await? {
+                    if !is_reachable(volume, archives, listed).await? {
                         let why = Error::EarlierArchive(listed.copy.url.clone());
                         refusals.push(Outcome::Failed(parts.path.clone(), why));
                     }
@@ -401,12 +404,12 @@ impl Purge {
 
 /// Returns true if one of the archives is the copy's own, or seems to have the object of a copy of release 0.1.0, whose
 /// record has no archive id.
-async fn may_be_among(volume: &impl Volume, archives: &[&Archive], listed: &Listed) -> Result<bool> {
+async fn is_reachable(volume: &impl Volume, archives: &[&Archive], listed: &Listed) -> Result<bool> {
     if archives.iter().any(|archive| holds(&archive.known, &listed.copy)) {
         return Ok(true);
     }
     for archive in archives {
-        if archive.may_claim(volume, &listed.copy)?
+        if archive.may_adopt(volume, &listed.copy)?
             && let Some(found) = archive.store.stat(&listed.copy.object).await?
             && found.label.is_none_or(|label| label == listed.hash)
         {

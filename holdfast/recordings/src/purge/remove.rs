@@ -70,16 +70,22 @@ impl Purge {
         let uploaded = parts
             .copies
             .iter()
-            .filter_map(|it| names::path_of(&it.copy.object, &it.hash));
+            .filter_map(|listed| names::path_of(&listed.copy.object, &listed.hash));
         let of_copies = parts
             .copies
             .iter()
-            .filter_map(|it| Some((it.copy.attributes?, RecordingId(it.copy.recording))));
-        let states = Vec::from_iter(parts.file.iter().map(|it| (it.attributes, it.id)).chain(of_copies));
+            .filter_map(|listed| Some((listed.copy.attributes?, RecordingId(listed.copy.recording))));
+        let states = Vec::from_iter(
+            parts
+                .file
+                .iter()
+                .map(|file| (file.attributes, file.id))
+                .chain(of_copies),
+        );
         let mut all = BTreeSet::new();
         for path in uploaded
             .chain([parts.path.clone()])
-            .chain(states.iter().map(|it| identity(it.1)))
+            .chain(states.iter().map(|state| identity(state.1)))
         {
             let with_earlier = self.is_expiry || !self.is_one_content;
             all.extend(
@@ -101,16 +107,18 @@ impl Purge {
         if let Some(file) = &parts.file {
             ensure_unchanged(volume, file)?;
             copies = catalog::owned(volume, file)?;
-            copies.retain(|it| it.copy.recording == file.id.0 && (!self.is_one_content || Some(it.hash) == file.seal));
+            copies.retain(|listed| {
+                listed.copy.recording == file.id.0 && (!self.is_one_content || Some(listed.hash) == file.seal)
+            });
         }
         // Each planned copy must still exist.
         for planned in &parts.copies {
             match catalog::get(volume, &planned.key)?.filter(|now| is_same(now, planned)) {
-                Some(now) if copies.iter().all(|it| it.key != now.key) => copies.push(now),
+                Some(now) if copies.iter().all(|listed| listed.key != now.key) => copies.push(now),
                 // The copy may have followed its file to another key.
                 _ if copies
                     .iter()
-                    .any(|it| (it.hash, &it.copy.object) == (planned.hash, &planned.copy.object)) => {}
+                    .any(|listed| (listed.hash, &listed.copy.object) == (planned.hash, &planned.copy.object)) => {}
                 _ => return Err(Error::Changed),
             }
         }
@@ -133,7 +141,10 @@ impl Purge {
                 keys.insert(listed.key);
             }
         }
-        self.find_references(volume, parts.copies.iter().map(|it| it.copy.object.clone()).collect())
+        self.find_references(
+            volume,
+            parts.copies.iter().map(|listed| listed.copy.object.clone()).collect(),
+        )
     }
 
     /// Decides for each copy whether its object is shared, or in which archives it is deleted. This changes nothing.
@@ -161,7 +172,7 @@ impl Purge {
             for (position, archive) in archives.iter().enumerate() {
                 let found = identify(archive, listed, &referring, self.is_expiry).await?;
                 is_reached |= holds(&archive.known, &listed.copy)
-                    || (found == Found::Own && archive.may_claim(volume, &listed.copy)?);
+                    || (found == Found::Own && archive.may_adopt(volume, &listed.copy)?);
                 if found != Found::Other {
                     objects.deleted.insert((position, listed.copy.object.clone()));
                 }
@@ -195,7 +206,10 @@ async fn identify(archive: &Archive, listed: &Listed, referring: &[Listed], trus
     let Some(found) = archive.store.stat(name).await? else {
         return Ok(Found::Nothing);
     };
-    let has_size = listed.copy.attributes.is_some_and(|it| it.size == found.size);
+    let has_size = listed
+        .copy
+        .attributes
+        .is_some_and(|attributes| attributes.size == found.size);
     if trusts_label && has_size && found.label == Some(listed.hash) {
         return Ok(Found::Own);
     }
@@ -281,7 +295,7 @@ async fn remove(
     }
 
     // The records of the copies go last. Until then, a repeated purge can still find the objects.
-    let records = parts.copies.iter().map(|it| (it.key.clone(), None));
+    let records = parts.copies.iter().map(|listed| (listed.key.clone(), None));
     volume.commit(None, records.chain(deletions.iter().map(Deletion::record)).collect())?;
     volume.sync()?;
     for (number, listed) in parts.copies.drain(..).map(Box::new).enumerate() {

@@ -16,7 +16,7 @@ use holdfast_beneath::{Entries, RootedPath};
 use holdfast_logging::escape;
 use rustix::fs::{OFlags, RenameFlags};
 
-use super::{Mode, Pieces, Stat, Store, parse_label, within};
+use super::{Mode, Pieces, Stat, Store, parse_label, with_time_limit};
 use crate::names::HASH_SUFFIX;
 use crate::{Error, Hash, PIECE, Result, hex};
 
@@ -34,7 +34,7 @@ async fn blocking<T: Send + 'static>(
     bytes: u64,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T> {
-    let outcome = within(bytes, tokio::task::spawn_blocking(work)).await?;
+    let outcome = with_time_limit(bytes, tokio::task::spawn_blocking(work)).await?;
     outcome
         .unwrap_or_else(|error| match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),

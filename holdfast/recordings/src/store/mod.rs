@@ -130,7 +130,7 @@ async fn limited<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T>
 }
 
 /// Runs an access with a time limit that grows with the number of bytes that it writes.
-async fn within<T>(bytes: u64, work: impl Future<Output = T>) -> Result<T> {
+async fn with_time_limit<T>(bytes: u64, work: impl Future<Output = T>) -> Result<T> {
     limited(ANSWER_WITHIN + Duration::from_secs(bytes / SLOWEST_BYTES_PER_S), work).await
 }
 

@@ -20,7 +20,7 @@ use reqwest::Method;
 use serde::Deserialize;
 
 use super::http::{Client, Rejection};
-use super::{Mode, Pieces, Stat, Store, parse_label, tls, within};
+use super::{Mode, Pieces, Stat, Store, parse_label, tls, with_time_limit};
 use crate::{Error, Hash, Result, hex};
 
 /// The smallest part that S3 allows in a multipart upload.
@@ -37,7 +37,7 @@ pub(super) struct Bucket {
     prefix: String,
     storage_class: Option<String>,
     /// True until the server has refused a conditional put as not implemented.
-    has_conditions: Cell<bool>,
+    supports_conditional_put: Cell<bool>,
 }
 
 /// The answer to `ListObjectsV2`.
@@ -57,7 +57,7 @@ struct Object {
 
 /// Converts an error by searching its causes for a rejection or a certificate problem. Otherwise it reports the
 /// innermost cause.
-fn failed(error: impl std::error::Error + 'static) -> Error {
+fn convert_error(error: impl std::error::Error + 'static) -> Error {
     let mut cause: &(dyn std::error::Error + 'static) = &error;
     loop {
         if let Some(rejection) = cause.downcast_ref::<Rejection>() {
@@ -73,7 +73,7 @@ fn failed(error: impl std::error::Error + 'static) -> Error {
 
 /// Awaits a call of the library, with the time limit for writing `bytes`.
 async fn call<T>(bytes: u64, call: impl Future<Output = object_store::Result<T>>) -> Result<T> {
-    within(bytes, call).await?.map_err(failed)
+    with_time_limit(bytes, call).await?.map_err(convert_error)
 }
 
 /// Gives each item of a stream a time limit of its own.
@@ -162,12 +162,12 @@ impl Bucket {
             region: region.to_owned(),
             prefix: prefix.to_owned(),
             storage_class: settings.storage_class.clone(),
-            has_conditions: Cell::new(true),
+            supports_conditional_put: Cell::new(true),
         })
     }
 
     fn path(&self, name: &str) -> Result<Path> {
-        Path::parse(format!("{}/{name}", self.prefix)).map_err(failed)
+        Path::parse(format!("{}/{name}", self.prefix)).map_err(convert_error)
     }
 
     /// Requests an object, or only its metadata if `head` is set. A 404 whose code shows a wrong setting, such as a
@@ -188,14 +188,14 @@ impl Bucket {
     /// Uploads an object in one request. `Mode::Create` is enforced only if the server supports conditional puts.
     async fn put_whole(&self, path: &Path, attributes: Attributes, content: PutPayload, mode: Mode) -> Result<()> {
         let size = content.content_length() as u64;
-        if mode == Mode::Create && self.has_conditions.get() {
+        if mode == Mode::Create && self.supports_conditional_put.get() {
             let options = PutOptions {
                 mode: PutMode::Create,
                 ..attributes.clone().into()
             };
             match call(size, self.store.put_opts(path, content.clone(), options)).await {
                 Err(Error::Rejected(why)) if why.status == 501 || why.code == "NotImplemented" => {
-                    self.has_conditions.set(false);
+                    self.supports_conditional_put.set(false);
                 }
                 Err(Error::Rejected(why)) if why.status == 412 => return Err(Error::NameTaken),
                 outcome => return outcome.map(drop),
@@ -212,13 +212,13 @@ impl Bucket {
         url.query_pairs_mut().clear().extend_pairs(query);
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = method;
-        *request.uri_mut() = url.as_str().parse().map_err(failed)?;
+        *request.uri_mut() = url.as_str().parse().map_err(convert_error)?;
         let credential = call(0, self.store.credentials().get_credential()).await?;
         AwsAuthorizer::new(&credential, "s3", &self.region)
             .try_authorize(&mut request, None)
-            .map_err(failed)?;
+            .map_err(convert_error)?;
         let answer = async { self.client.call(request).await?.into_body().bytes().await };
-        within(0, answer).await?.map_err(failed)
+        with_time_limit(0, answer).await?.map_err(convert_error)
     }
 
     /// Returns one page of the names below a directory, and the token for the next page.
@@ -230,12 +230,12 @@ impl Bucket {
         let mut query = vec![("list-type", "2"), ("prefix", prefix.trim_start_matches('/'))];
         query.extend(token.as_deref().map(|token| ("continuation-token", token)));
         let body = self.request(Method::GET, &Path::default(), &query).await?;
-        let page: Page = quick_xml::de::from_reader(&body[..]).map_err(failed)?;
+        let page: Page = quick_xml::de::from_reader(&body[..]).map_err(convert_error)?;
         let name = |Object { key }| {
             let name = key.strip_prefix(&self.prefix)?.trim_start_matches('/');
             (self.path(name).ok()?.as_ref() == key).then(|| name.to_owned())
         };
-        let next = page.next_continuation_token.filter(|it| !it.is_empty());
+        let next = page.next_continuation_token.filter(|token| !token.is_empty());
         Ok((page.contents.into_iter().filter_map(name).collect(), next))
     }
 }
@@ -324,7 +324,7 @@ impl Store for Bucket {
             let (names, token) = self.page(&directory, token).await?;
             Ok(Some((
                 stream::iter(names).map(Ok),
-                token.map(|it| (Ok(directory), Some(it))),
+                token.map(|token| (Ok(directory), Some(token))),
             )))
         };
         stream::try_unfold(Some((self.path(directory), None)), next)
