@@ -175,7 +175,8 @@ pub trait Active: Volume + Sized {
         let mut listed = catalog::get(self, &listed.key)?.ok_or(Error::Changed)?;
         let outcome = archive.audit(self, &mut listed, must_read).await;
         // A copy must be in this archive if it was uploaded there, or if Holdfast has deleted its local file.
-        if listed.copy.missing && (archive::holds(&archive.known, &listed.copy) || !listed.copy.left_to_user) {
+        let must_be_here = archive::holds(&archive.known, &listed.copy) || !listed.copy.left_to_user;
+        if listed.copy.missing && must_be_here {
             let mut missing = lock(&self.work().missing);
             if missing.len() < MISSING_MAX {
                 missing.insert(listed.key.clone());

@@ -313,7 +313,8 @@ impl<A: Active> Archiver<'_, A> {
 
     /// Repeats the audit. Each round checks the flagged copies, and all copies if a full audit is due.
     async fn audit_loop(&self) {
-        let (session, mut full_audit_due) = (self.session, Duration::ZERO);
+        let session = self.session;
+        let mut full_audit_due = Duration::ZERO;
         loop {
             self.wait_until_serving().await;
             let audit = async {
@@ -364,7 +365,8 @@ impl<A: Active> Archiver<'_, A> {
         let from = saved
             .filter(|position| position.archive == archive)
             .map(|position| position.key);
-        let (mut copies, mut saved_at) = (if from.is_some() { u32::MAX } else { 0 }, session.boottime());
+        let mut copies = if from.is_some() { u32::MAX } else { 0 };
+        let mut saved_at = session.boottime();
         let save_position = |key| {
             copies = copies.saturating_add(1);
             if session.boottime() < saved_at + SAVE_POSITION_EVERY {

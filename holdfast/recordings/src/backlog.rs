@@ -29,13 +29,26 @@ struct Waiting {
 }
 
 #[derive(Default)]
+struct Unlisted {
+    files: u64,
+    bytes: u64,
+}
+
+impl Unlisted {
+    fn add(&mut self, size: u64) {
+        self.files += 1;
+        self.bytes += size;
+    }
+}
+
+#[derive(Default)]
 pub struct Backlog {
     /// The listed files, by inode number.
     files: BTreeMap<u64, Waiting>,
     /// The total size of `files`.
     bytes: u64,
     /// The files that are only counted, because they did not fit or were postponed.
-    unlisted: (u64, u64),
+    unlisted: Unlisted,
     /// True if some unlisted files wait for the archive's index to be read. A scan would only postpone them again.
     has_postponed: bool,
     /// The files on whose archived copies a task is working.
@@ -57,7 +70,8 @@ impl Backlog {
     pub fn add(&mut self, ino: u64, size: u64, now_ms: u64) {
         if let Some(waiting) = self.files.get_mut(&ino) {
             self.bytes = self.bytes - waiting.size + size;
-            (waiting.size, waiting.has_changed) = (size, true);
+            waiting.size = size;
+            waiting.has_changed = true;
         } else if self.files.len() < FILES_MAX {
             let waiting = Waiting {
                 size,
@@ -69,18 +83,18 @@ impl Backlog {
             self.files.insert(ino, waiting);
             self.bytes += size;
         } else {
-            self.unlisted = (self.unlisted.0 + 1, self.unlisted.1 + size);
+            self.unlisted.add(size);
         }
     }
 
     /// Forgets the unlisted files, because a scan is about to count them again.
     pub fn begin_scan(&mut self) {
-        self.unlisted = (0, 0);
+        self.unlisted = Unlisted::default();
     }
 
     /// Returns true if there are unlisted files, and room to list more of them.
     pub fn needs_scan(&self) -> bool {
-        self.unlisted.0 > 0 && self.files.len() < FILES_MAX / 2 && !self.has_postponed
+        self.unlisted.files > 0 && self.files.len() < FILES_MAX / 2 && !self.has_postponed
     }
 
     /// Takes a file off the list and only counts it, so that any number of postponed files leave room for the others.
@@ -89,7 +103,7 @@ impl Backlog {
         if let Some(waiting) = self.files.remove(&ino) {
             self.bytes -= waiting.size;
             self.failing_files -= usize::from(waiting.failures >= FAILURES_REPORTED);
-            self.unlisted = (self.unlisted.0 + 1, self.unlisted.1 + waiting.size);
+            self.unlisted.add(waiting.size);
             self.has_postponed = true;
         }
     }
@@ -179,8 +193,8 @@ impl Backlog {
 
     pub fn status(&self) -> RecordingsStatus {
         RecordingsStatus {
-            backlog_files: self.files.len() as u64 + self.unlisted.0,
-            backlog_bytes: self.bytes + self.unlisted.1,
+            backlog_files: self.files.len() as u64 + self.unlisted.files,
+            backlog_bytes: self.bytes + self.unlisted.bytes,
             ..self.counts.clone()
         }
     }

@@ -40,10 +40,8 @@ pub struct Listed {
 impl Listed {
     pub(crate) fn decode(key: Bytes, value: Bytes) -> Result<Self> {
         let corrupt = || Error::Corrupt("the record of an archived copy");
-        let (path, hash) = (
-            path_in(&key).ok_or_else(corrupt)?,
-            *key.last_chunk().ok_or_else(corrupt)?,
-        );
+        let path = path_in(&key).ok_or_else(corrupt)?;
+        let hash = *key.last_chunk().ok_or_else(corrupt)?;
         let copy = ArchivedCopy::decode(value).map_err(|_| corrupt())?;
         Ok(Self { key, path, hash, copy })
     }
@@ -146,8 +144,10 @@ pub fn shown(
     earlier: bool,
 ) -> Vec<Listed> {
     copies.retain(|Listed { hash, copy, .. }| {
+        let is_verified = copy.verified_unix_ms > 0;
         let was_moved_to_archive = !copy.left_to_user && copy.recording != 0;
-        copy.verified_unix_ms > 0 && seal.is_none_or(|seal| seal != Some(*hash) && (earlier || was_moved_to_archive))
+        let is_shown_with_file = |seal: Option<Hash>| seal != Some(*hash) && (earlier || was_moved_to_archive);
+        is_verified && seal.is_none_or(is_shown_with_file)
     });
     let is_elsewhere = |copy: &ArchivedCopy| archive.is_some_and(|archive| !crate::archive::holds(archive, copy));
     // Of several copies with one content, prefer one whose file Holdfast has deleted, and then one in `archive`.
@@ -274,7 +274,8 @@ pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
         }
         if listed.copy.attributes_unknown && Some(listed.hash) == file.seal {
             // If the recording is purged, the record of that deletion needs the modification time.
-            (listed.copy.attributes, listed.copy.attributes_unknown) = (Some(file.attributes), false);
+            listed.copy.attributes = Some(file.attributes);
+            listed.copy.attributes_unknown = false;
             listed.copy.indexed_path.clear();
         }
         listed.copy.recording = file.id.0;
@@ -292,12 +293,9 @@ pub fn follow(volume: &impl Volume, file: &File) -> Result<Vec<Listed>> {
     }
     if !changes.is_empty() {
         // A restored file has another identity than the file that was put on hold, so the hold is marked again.
-        changes.extend(
-            copies
-                .iter()
-                .any(|listed| listed.copy.hold.is_some())
-                .then(|| crate::hold::mark(file.id, true)),
-        );
+        if copies.iter().any(|listed| listed.copy.hold.is_some()) {
+            changes.push(crate::hold::mark(file.id, true));
+        }
         record.copies = copies.iter().map(|listed| listed.key.clone()).collect();
         changes.push(put(file_key(file.ino), &record));
         volume.commit(Some(file), changes)?;

@@ -16,7 +16,8 @@ impl Archive {
     /// Sets this archive as the copy's archive, and chooses the name of its index entry if it has none. The caller
     /// stores the changed record.
     pub(crate) fn assign(&self, copy: &mut ArchivedCopy, hash: &Hash) {
-        (copy.archive, copy.url) = (self.known.id.clone(), self.known.url.clone());
+        copy.archive = self.known.id.clone();
+        copy.url = self.known.url.clone();
         if copy.index_entry.is_empty() {
             let identity = format!("{} {} {}", copy.archive, copy.recording, copy.object);
             let name = hex(blake3::hash(&[identity.as_bytes(), hash].concat()).as_bytes());

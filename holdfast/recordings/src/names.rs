@@ -55,7 +55,8 @@ pub(crate) fn path_of(name: &str, hash: &Hash) -> Option<Bytes> {
 /// 2. `STEM.HASH.EXTENSION`, with the first 16 digits of the hash.
 /// 3. `by-hash/HASH`.
 pub(crate) fn candidates(path: &[u8], hash: &Hash) -> Vec<String> {
-    let mut plain = Vec::from_iter(path.split(|byte| *byte == b'/').map(encode)).join("/");
+    let components: Vec<String> = path.split(|byte| *byte == b'/').map(encode).collect();
+    let mut plain = components.join("/");
     if plain.len() > OBJECT_MAX || plain.starts_with(RESERVED) {
         plain = format!("long-paths/{}", blake3::hash(path).to_hex());
     }
@@ -76,20 +77,15 @@ pub(crate) fn candidates(path: &[u8], hash: &Hash) -> Vec<String> {
 /// Percent-encodes what an object's name cannot contain, and shortens a long name.
 fn encode(name: &[u8]) -> String {
     let mut encoded = String::new();
-    let percent = |encoded: &mut String, bytes: &[u8]| {
-        for byte in bytes {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    };
     for chunk in name.utf8_chunks() {
         for c in chunk.valid().chars() {
             if c.is_control() || "%#\\".contains(c) {
-                percent(&mut encoded, c.encode_utf8(&mut [0; 4]).as_bytes());
+                push_percent_encoded(&mut encoded, c.encode_utf8(&mut [0; 4]).as_bytes());
             } else {
                 encoded.push(c);
             }
         }
-        percent(&mut encoded, chunk.invalid());
+        push_percent_encoded(&mut encoded, chunk.invalid());
     }
     if encoded.len() > NAME_MAX {
         let end = (0..NAME_MAX - 20).rfind(|end| encoded.is_char_boundary(*end));
@@ -97,6 +93,12 @@ fn encode(name: &[u8]) -> String {
         let _ = write!(encoded, "-{}", &blake3::hash(name).to_hex()[..16]);
     }
     encoded
+}
+
+fn push_percent_encoded(encoded: &mut String, bytes: &[u8]) {
+    for byte in bytes {
+        let _ = write!(encoded, "%{byte:02X}");
+    }
 }
 
 #[cfg(test)]

@@ -74,7 +74,8 @@ impl KnownNames<'_> {
 
     /// Adds the copies that other tasks have written since the last call.
     fn catch_up(&mut self) {
-        let digests = Vec::from_iter(self.watch.take().iter().filter_map(|listed| self.digest_of(listed)));
+        let written = self.watch.take();
+        let digests: Vec<u64> = written.iter().filter_map(|listed| self.digest_of(listed)).collect();
         self.written.extend(digests);
     }
 
@@ -104,7 +105,9 @@ impl Archive {
         volume: &impl Volume,
         pause: &impl AsyncFn(),
     ) -> Result<(u64, Vec<(String, Error)>)> {
-        let (hasher, mut added, mut failures) = (&RandomState::new(), 0, Vec::new());
+        let hasher = &RandomState::new();
+        let mut added = 0;
+        let mut failures = Vec::new();
         // The index entries come first, because they have the complete records. Their objects are then known.
         for source in [Source::Entries, Source::Objects] {
             let mut copies: usize = 0;
@@ -149,7 +152,9 @@ impl Archive {
         known: KnownNames<'_>,
         failures: &mut Vec<(String, Error)>,
     ) -> Result<u64> {
-        let (source, known, nested) = (known.source, RefCell::new(known), RefCell::default());
+        let source = known.source;
+        let known = RefCell::new(known);
+        let nested = RefCell::default();
         let is_wanted = |name: &String| {
             let known = known.borrow();
             let is_reserved = source == Source::Objects && name.starts_with(names::RESERVED);
@@ -169,7 +174,8 @@ impl Archive {
         };
         let names = self.store.list(if source == Source::Entries { INDEX } else { "" });
         let answers = names.try_filter(is_wanted).map_ok(read).try_buffer_unordered(IN_FLIGHT);
-        let (mut batches, mut added) = (std::pin::pin!(answers.ready_chunks(IN_FLIGHT)), 0);
+        let mut batches = std::pin::pin!(answers.ready_chunks(IN_FLIGHT));
+        let mut added = 0;
         while let Some(batch) = batches.next().await {
             pause().await;
             // An upload may have listed one of these names while it was read, so each is checked again under the lock.

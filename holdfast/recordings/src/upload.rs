@@ -13,11 +13,14 @@ use crate::store::{Mode, Pieces};
 use crate::{Error, File, Hash, PIECE, Result, Volume, carried, hold, names, policy};
 
 /// Keeps other uploads from choosing an object's name, until it is dropped.
-struct Reservation<'a>(&'a Archive, String);
+struct Reservation<'a> {
+    archive: &'a Archive,
+    name: String,
+}
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        self.0.reserved.borrow_mut().remove(&self.1);
+        self.archive.reserved.borrow_mut().remove(&self.name);
     }
 }
 
@@ -62,9 +65,9 @@ impl Archive {
 
         // Choose the object's name, after making sure that the store still is this archive.
         self.confirm().await?;
-        let (name, mode) = self.choose_object(file, &hash, existing.as_ref()).await?;
+        let (reservation, mode) = self.choose_object(file, &hash, existing.as_ref()).await?;
         let mut copy = ArchivedCopy {
-            object: name.1.clone(),
+            object: reservation.name.clone(),
             attributes: Some(file.attributes),
             attributes_unknown: false,
             recording: file.id.0,
@@ -86,18 +89,18 @@ impl Archive {
         if let Some(mode) = mode {
             let content = content(volume, file, pace);
             self.store
-                .put(&name.1, Some(&hash), file.attributes.size, content, mode)
+                .put(&reservation.name, Some(&hash), file.attributes.size, content, mode)
                 .await?;
-            if self.store.hash(&name.1).await? != Some(hash) {
+            if self.store.hash(&reservation.name).await? != Some(hash) {
                 return Err(Error::NotStored);
             }
         }
 
         // Only now does the copy count as intact. It has the time from the backup, so that record can go.
         self.publish(volume, &mut listed, volume.unix_ms()).await?;
-        carried_time_removal
-            .map(|change| volume.commit(None, vec![change]))
-            .transpose()?;
+        if let Some(removal) = carried_time_removal {
+            volume.commit(None, vec![removal])?;
+        }
         Ok(mode.is_some())
     }
 
@@ -118,7 +121,10 @@ impl Archive {
                 }
                 continue;
             }
-            let reservation = Reservation(self, name.clone());
+            let reservation = Reservation {
+                archive: self,
+                name: name.clone(),
+            };
             let Some(found) = self.store.stat(name).await? else {
                 return Ok((reservation, Some(Mode::Create)));
             };
@@ -159,12 +165,15 @@ fn first_upload(volume: &impl Volume, file: &File, copies: &[Listed]) -> Result<
 /// Adds a new copy to the catalog and to the file's record. It fails if the file has changed.
 fn add_copy(volume: &impl Volume, file: &File, hash: Hash, copy: ArchivedCopy) -> Result<Listed> {
     let _editing = volume.edit();
-    let (key, path) = (catalog::free_key(volume, &file.path, &hash, &[])?, file.path.clone());
+    let key = catalog::free_key(volume, &file.path, &hash, &[])?;
+    let path = file.path.clone();
     let mut record = catalog::record(volume, file.ino)?;
     record.copies.retain(|other| *other != key);
     record.copies.push(key.clone());
     let mut changes = vec![put(key.clone(), &copy), put(file_key(file.ino), &record)];
-    changes.extend(copy.hold.is_some().then(|| hold::mark(file.id, true)));
+    if copy.hold.is_some() {
+        changes.push(hold::mark(file.id, true));
+    }
     volume.commit(Some(file), changes)?;
     Ok(Listed { key, path, hash, copy })
 }

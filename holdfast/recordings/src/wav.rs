@@ -73,7 +73,8 @@ fn parse_format(content: &[u8]) -> Option<Format> {
     if tag == EXTENSIBLE {
         tag = little_endian(content.get(24..26)?) as u16;
     }
-    let (rate, block) = (little_endian(content.get(4..8)?), little_endian(content.get(12..14)?));
+    let rate = little_endian(content.get(4..8)?);
+    let block = little_endian(content.get(12..14)?);
     let is_uncompressed = UNCOMPRESSED.contains(&tag);
     let bytes_per_second = if is_uncompressed {
         rate * block
@@ -96,7 +97,8 @@ fn parse_format(content: &[u8]) -> Option<Format> {
 
 /// Reads the chunks up to `data`. Returns `None` if it finds no such chunk.
 fn read_header(read: Read<'_>, is_rf64: bool) -> Result<Option<Header>> {
-    let (mut header, mut at) = (Header::default(), 12);
+    let mut header = Header::default();
+    let mut at = 12;
     for _ in 0..CHUNKS_MAX {
         let chunk = read(at, 48)?;
         if chunk.len() < 8 {
@@ -107,7 +109,8 @@ fn read_header(read: Read<'_>, is_rf64: bool) -> Result<Option<Header>> {
         let reserved: &[u8] = if is_rf64 { b"ds64" } else { b"JUNK" };
         match &chunk[..4] {
             b"data" => {
-                (header.audio_at, header.audio_len) = (at + 8, len);
+                header.audio_at = at + 8;
+                header.audio_len = len;
                 return Ok(Some(header));
             }
             b"fmt " => header.format = parse_format(&content),
@@ -190,7 +193,8 @@ pub fn inspect(read: Read<'_>, size: u64) -> Result<Option<Wav>> {
         Some(ds64) if is_rf64 && small == u64::from(IN_DS64) => little_endian(&ds64[at..at + 8]),
         _ => small,
     };
-    let (riff_len, audio_len) = (declared(little_endian(&start[4..8]), 0), declared(header.audio_len, 8));
+    let riff_len = declared(little_endian(&start[4..8]), 0);
+    let audio_len = declared(header.audio_len, 8);
     let fits = audio_len <= size - header.audio_at;
     let is_riff_right = riff_len == size - 8;
     let is_audio_right = fits && ends_audio(read, &header, header.audio_at + audio_len, size, format.block)?;

@@ -98,10 +98,8 @@ fn finish(path: &RootedPath, file: File, label: Option<Hash>, mode: Mode) -> io:
     drop(file);
     // The label is written first, so that the new object never appears with the label of an earlier one.
     if let Some(hash) = label {
-        let (label, new) = (
-            path.with_suffix(HASH_SUFFIX),
-            path.with_suffix(&format!("{HASH_SUFFIX}#1")),
-        );
+        let label = path.with_suffix(HASH_SUFFIX);
+        let new = path.with_suffix(&format!("{HASH_SUFFIX}#1"));
         let name = path.relative().file_name().unwrap_or_default().display();
         let mut file = new.create_new()?;
         file.write_all(format!("{}  {name}\n", hex(&hash)).as_bytes())?;
@@ -131,18 +129,22 @@ impl Listing {
             self.open = optional(root.join(&directory).entries())?.map(|entries| (directory, entries));
             return Ok(Some(Vec::new()));
         };
-        let (mut names, mut count) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut count = 0;
         for entry in entries.by_ref().take(PAGE) {
             let (name, kind) = entry?;
             count += 1;
             // A file server shows its snapshots and deleted files under these names.
             let is_internal = [".snapshot", ".zfs", "lost+found"].map(OsStr::new).contains(&&*name);
             let name = Path::new(&directory).join(name).display().to_string();
-            match kind.is_dir() {
-                // A name with `#` is an unfinished upload.
-                _ if is_internal || name.contains('#') => {}
-                true => self.directories.push(name),
-                false => names.extend((kind.is_file() && !name.ends_with(HASH_SUFFIX)).then_some(name)),
+            // A name with `#` is an unfinished upload.
+            if is_internal || name.contains('#') {
+                continue;
+            }
+            if kind.is_dir() {
+                self.directories.push(name);
+            } else if kind.is_file() && !name.ends_with(HASH_SUFFIX) {
+                names.push(name);
             }
         }
         self.open = (count == PAGE).then_some((directory, entries));
@@ -204,7 +206,8 @@ impl Store for Directory {
         mut content: Pieces<'_>,
         mode: Mode,
     ) -> Result<()> {
-        let (shown, label) = (self.0.join(name), label.copied());
+        let shown = self.0.join(name);
+        let label = label.copied();
         let create = |path: &RootedPath| {
             if let Some(parent) = path.parent() {
                 parent.create_directories(&mut RootedPath::sync_parent)?;

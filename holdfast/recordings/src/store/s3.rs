@@ -86,7 +86,8 @@ fn timed<T: 'static>(items: BoxStream<'static, object_store::Result<T>>) -> Loca
 
 /// Collects at least `len` bytes from the stream, or all that is left.
 async fn take(content: &mut Pieces<'_>, len: u64) -> Result<PutPayload> {
-    let (mut pieces, mut taken) = (Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut taken = 0;
     while taken < len
         && let Some(piece) = content.try_next().await?
     {
@@ -143,9 +144,11 @@ impl Bucket {
         if let Some(endpoint) = &settings.endpoint {
             // The library expects the bucket in the host name of a virtual-hosted endpoint.
             let host = format!("://{bucket}.");
-            builder = builder.with_endpoint(match settings.virtual_hosted && !endpoint.contains(&host) {
-                true => endpoint.replacen("://", &host, 1),
-                false => endpoint.clone(),
+            let lacks_bucket = settings.virtual_hosted && !endpoint.contains(&host);
+            builder = builder.with_endpoint(if lacks_bucket {
+                endpoint.replacen("://", &host, 1)
+            } else {
+                endpoint.clone()
             });
         }
         for (key, value) in [
@@ -173,13 +176,9 @@ impl Bucket {
     /// Requests an object, or only its metadata if `head` is set. A 404 whose code shows a wrong setting, such as a
     /// missing bucket, is an error and not `None`.
     async fn get(&self, name: &str, head: bool) -> Result<Option<GetResult>> {
-        match call(
-            0,
-            self.store
-                .get_opts(&self.path(name)?, GetOptions::new().with_head(head)),
-        )
-        .await
-        {
+        let path = self.path(name)?;
+        let options = GetOptions::new().with_head(head);
+        match call(0, self.store.get_opts(&path, options)).await {
             Err(Error::Rejected(why)) if why.status == 404 && why.wrong_setting().is_none() => Ok(None),
             found => found.map(Some),
         }
@@ -258,7 +257,8 @@ impl Store for Bucket {
     }
 
     async fn put(&self, name: &str, label: Option<&Hash>, size: u64, content: Pieces<'_>, mode: Mode) -> Result<()> {
-        let (path, mut content) = (self.path(name)?, content.fuse().boxed_local());
+        let path = self.path(name)?;
+        let mut content = content.fuse().boxed_local();
         // Only recordings, which have a label, get the configured storage class.
         let class = label
             .and(self.storage_class.clone())
@@ -295,7 +295,9 @@ impl Store for Bucket {
     /// Deletes the object's versions one by one, newest first. With versioning, a plain DELETE would only hide the
     /// object, and would succeed even under Object Lock.
     async fn delete(&self, name: &str) -> Result<()> {
-        let (path, mut deleted) = (self.path(name)?, None);
+        let path = self.path(name)?;
+        // The label and the version that were deleted last.
+        let mut deleted = None;
         while let Some(found) = self.get(name, true).await? {
             let (label, version) = (found.attributes.get(&LABEL).cloned(), found.meta.version);
             match (&deleted, &version) {
