@@ -114,7 +114,7 @@ pub fn run_as(config: Config, protocol: u32) -> anyhow::Result<()> {
     if let Err(error) = lock_code() {
         tracing::warn!(%error, "cannot lock memory, so memory pressure may cause a failover; set LimitMEMLOCK=infinity");
     }
-    mounts::check_path(&config.mount.path)?;
+    mounts::check_can_mount(&config.mount.path)?;
     mounts::detach_dead_binds();
     // `copy` is `Some` if a resync must run next. Its value is true if the store's checksums are certain to match its
     // files.

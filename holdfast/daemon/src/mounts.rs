@@ -25,12 +25,12 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 /// How long a node that has lost the active role waits for the agent to report that the PBX is dead.
-const FENCE_MS: u64 = 5_000;
-/// How often the daemon checks that the mount path still leads to its mount. The loop runs at least every `RETRY`, so a
+const FENCE_TIMEOUT_MS: u64 = 5_000;
+/// How often the daemon checks that the mount path still leads to its mount. The loop runs at least every `RETRY_INTERVAL`, so a
 /// lost mount is noticed within a second.
-const REACH_EVERY_MS: u64 = 400;
+const CHECK_PATH_EVERY_MS: u64 = 400;
 /// The longest pause between two passes of the loop in `follow`.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What is mounted, and the faults of the mount that status reports.
 #[derive(Default)]
@@ -73,13 +73,13 @@ impl Mounts {
         let mount = self.state().mount.take();
         if let Some((_, mount)) = mount {
             // Ending a mount blocks while it waits for the mount's threads.
-            let _ = tokio::task::spawn_blocking(move || end(mount)).await;
+            let _ = tokio::task::spawn_blocking(move || end_if_last_reference(mount)).await;
         }
     }
 }
 
 /// Ends the mount if this is the last reference to it.
-fn end(mount: Arc<Mounted>) {
+fn end_if_last_reference(mount: Arc<Mounted>) {
     if let Some(mount) = Arc::into_inner(mount) {
         mount.end();
     }
@@ -95,7 +95,7 @@ pub(crate) fn detach_dead_binds() {
 
 /// Checks that the daemon can mount: `/dev/fuse` must exist, and the daemon must run as root. Call this before anything
 /// is started.
-pub(crate) fn check_path(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_can_mount(path: &Path) -> anyhow::Result<()> {
     if !Path::new("/dev/fuse").exists() {
         bail!("/dev/fuse does not exist; run `modprobe fuse`, or give this container the device");
     }
@@ -107,32 +107,32 @@ pub(crate) fn check_path(path: &Path) -> anyhow::Result<()> {
 
 /// Mounts and unmounts as the node's role changes, until the replicator stops.
 pub(crate) async fn follow(mounts: Arc<Mounts>) {
-    let mut view = mounts.local.handle.view();
-    let mut lost_since = None;
-    let mut checked_ms = 0;
-    let mut switches = None;
+    let mut views = mounts.local.handle.view();
+    let mut lost_since_ms = None;
+    let mut path_checked_ms = 0;
+    let mut sent_settings = None;
     loop {
         // The configuration can be reloaded, so pass each change of these two settings to the replicator.
         let wanted @ (write_behind, keep_ctime) = {
             let recordings = &mounts.local.live.now().config.recordings;
             (recordings.write_behind, recordings.keep_ctime)
         };
-        if switches.replace(wanted) != Some(wanted) {
+        if sent_settings.replace(wanted) != Some(wanted) {
             mounts.local.handle.set_write_behind(write_behind);
             mounts.local.handle.set_keep_ctime(keep_ctime);
         }
         // Check the mount path before acting on the role, so that this pass already handles a mount that was lost.
-        if boottime_ms() >= checked_ms + REACH_EVERY_MS {
-            checked_ms = boottime_ms();
-            check_reach(&mounts).await;
+        if boottime_ms() >= path_checked_ms + CHECK_PATH_EVERY_MS {
+            path_checked_ms = boottime_ms();
+            end_mount_if_lost(&mounts).await;
         }
-        let now = view.take();
+        let view = views.take();
         // Begin or end the work on recordings before the mount changes below, because that work belongs to the mount.
         let files = || {
             let (kind, mount) = mounts.state().mount.clone()?;
             mount
                 .recordings()
-                .filter(|_| kind == MountKind::Active(now.reign))
+                .filter(|_| kind == MountKind::Active(view.reign))
                 .cloned()
         };
         let failover = || {
@@ -140,47 +140,47 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
                 mounts
                     .monitor
                     .roles
-                    .describe(&mounts.local.running(), now.failover.as_ref()?),
+                    .describe(&mounts.local.running(), view.failover.as_ref()?),
             )
         };
-        mounts.recordings.follow(&now, files, failover);
+        mounts.recordings.follow(&view, files, failover);
         // Each role epoch has its own mount, even if two of them follow each other within one term.
-        let (role, active) = (now.role, MountKind::Active(now.reign));
+        let (role, active) = (view.role, MountKind::Active(view.reign));
         match role {
             // The node has been elected, and becomes active only after this report. If mounting fails, the next pass
             // tries again.
             Role::Promoting { term } => {
-                lost_since = None;
-                if ensure(&mounts, active).await {
-                    mounts.local.handle.mounted(now.reign, term);
+                lost_since_ms = None;
+                if ensure_mounted(&mounts, active).await {
+                    mounts.local.handle.mounted(view.reign, term);
                 }
             }
             // Another program has unmounted, aborted or covered the mount, so the node must give up the role.
-            Role::Active { term } | Role::HandOver { term } if !has(&mounts, active) => {
+            Role::Active { term } | Role::HandOver { term } if !is_mounted(&mounts, active) => {
                 mounts.local.handle.mount_ended(term);
             }
             Role::Active { .. } | Role::Suspended { .. } | Role::HandOver { .. } => {}
             // The role is over. The node stays in this state until it reports that it is fenced.
             Role::Lost { term } => {
-                let since = *lost_since.get_or_insert_with(boottime_ms);
+                let since_ms = *lost_since_ms.get_or_insert_with(boottime_ms);
                 // Abort the mount before waiting for the PBX to die. That releases the processes that are blocked on
                 // it.
-                if has_active(&mounts) {
+                if has_active_mount(&mounts) {
                     mounts.end_mount().await;
                 }
                 // The wait is limited, because an agent that is not running never reports. By now the PBX has lost its
                 // files in any case.
-                if fenced(&mounts, term) || boottime_ms() >= since + FENCE_MS {
+                if is_fenced(&mounts, term) || boottime_ms() >= since_ms + FENCE_TIMEOUT_MS {
                     mounts.local.handle.fenced(term);
                 }
             }
             Role::None => {
-                lost_since = None;
-                ensure(&mounts, MountKind::Standby).await;
+                lost_since_ms = None;
+                ensure_mounted(&mounts, MountKind::Standby).await;
             }
         }
         // The loop also runs without a change of the view, so that a failed mount is retried.
-        if let Ok(false) = tokio::time::timeout(RETRY, view.changed()).await {
+        if let Ok(false) = tokio::time::timeout(RETRY_INTERVAL, views.changed()).await {
             return;
         }
     }
@@ -188,7 +188,7 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
 
 /// Ends the mount if the mount path no longer leads to it. On the active node that ends the role, because the PBX would
 /// otherwise fail to open files, or write to a file system that is not replicated.
-async fn check_reach(mounts: &Mounts) {
+async fn end_mount_if_lost(mounts: &Mounts) {
     let Some((kind, mount)) = mounts.state().mount.clone() else {
         return;
     };
@@ -214,50 +214,50 @@ async fn check_reach(mounts: &Mounts) {
 
 /// Returns true if vip-agent has stopped the PBX that ran in this term and removed the VIP, or if this node needs no
 /// agent.
-fn fenced(mounts: &Mounts, term: u64) -> bool {
+fn is_fenced(mounts: &Mounts, term: u64) -> bool {
     !mounts.local.needs_agent()
         || mounts
             .agent
             .state()
-            .agent
+            .report
             .as_ref()
             .is_some_and(|report| report.released_term >= term)
 }
 
 /// Returns true if a read-write mount of any role epoch is alive.
-fn has_active(mounts: &Mounts) -> bool {
+fn has_active_mount(mounts: &Mounts) -> bool {
     let state = mounts.state();
     let mut mount = state.mount.iter();
-    mount.any(|(is, mount)| matches!(is, MountKind::Active(_)) && mount.is_alive())
+    mount.any(|(mounted_kind, mount)| matches!(mounted_kind, MountKind::Active(_)) && mount.is_alive())
 }
 
 /// Returns true if a mount of exactly this kind is alive.
-fn has(mounts: &Mounts, kind: MountKind) -> bool {
+fn is_mounted(mounts: &Mounts, kind: MountKind) -> bool {
     mounts
         .state()
         .mount
         .as_ref()
-        .is_some_and(|(is, mount)| *is == kind && mount.is_alive())
+        .is_some_and(|(mounted_kind, mount)| *mounted_kind == kind && mount.is_alive())
 }
 
 /// Replaces the current mount with one of this kind, unless that is mounted already. Returns false if mounting failed,
 /// in which case the status reports the reason.
-async fn ensure(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
-    if has(mounts, kind) {
+async fn ensure_mounted(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
+    if is_mounted(mounts, kind) {
         return true;
     }
-    let begin = mounts.clone();
-    let begun = tokio::task::spawn_blocking(move || {
+    let owned_mounts = mounts.clone();
+    let mounting = tokio::task::spawn_blocking(move || {
         // Both mounts use the same path, so the old one must end first. Its binds are dead from then on, and can be
         // detached.
-        let old = begin.state().mount.take();
+        let old = owned_mounts.state().mount.take();
         if let Some((_, old)) = old {
-            end(old);
+            end_if_last_reference(old);
         }
         detach_dead_binds();
-        mount(&begin.local, kind)
+        mount(&owned_mounts.local, kind)
     });
-    let outcome = match begun.await {
+    let outcome = match mounting.await {
         Ok(outcome) => outcome,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime is shutting down.
@@ -273,14 +273,14 @@ async fn ensure(mounts: &Arc<Mounts>, kind: MountKind) -> bool {
             let error = holdfast_storage::error::chain(&error);
             // Mounting is retried in every pass, so log an error only when it changes, and keep the time of the first
             // failure.
-            if state.mount_fault.as_ref().is_none_or(|(known, _)| *known != error) {
+            if state.mount_fault.as_ref().is_none_or(|(logged, _)| *logged != error) {
                 tracing::error!(
                     error,
                     "mounting failed; this node cannot become active until it succeeds"
                 );
             }
-            let since = state.mount_fault.as_ref().map_or_else(unix_ms, |(_, since)| *since);
-            Some((error, since))
+            let since_unix_ms = state.mount_fault.as_ref().map_or_else(unix_ms, |(_, since)| *since);
+            Some((error, since_unix_ms))
         }
     };
     let mounted = fault.is_none();
@@ -308,32 +308,36 @@ fn request_deadline(config: &holdfast_config::Config) -> Duration {
 fn mount(local: &Arc<LocalNode>, kind: MountKind) -> Result<Mounted, MountError> {
     let path = &local.config.mount.path;
     match kind {
-        MountKind::Active(reign) => {
+        MountKind::Active(epoch) => {
             let options = Options {
                 deadline: request_deadline(&local.config),
                 changing_classes: Some(local.live.classes.clone()),
                 recordings: super::recordings::rules(&local.live.now().config.recordings),
                 ..Options::default()
             };
-            Mounted::active(path, Arc::new(local.handle.of(reign)), options)
+            Mounted::active(path, Arc::new(local.handle.of(epoch)), options)
         }
         MountKind::Standby => {
-            let asked = Arc::downgrade(local);
+            let weak_local = Arc::downgrade(local);
             Mounted::standby(
                 path,
-                Arc::new(move || asked.upgrade().map_or_else(String::new, |local| notice(&local))),
+                Arc::new(move || {
+                    weak_local
+                        .upgrade()
+                        .map_or_else(String::new, |local| standby_notice(&local))
+                }),
             )
         }
     }
 }
 
 /// Returns the text of the notice in a standby's mount.
-fn notice(local: &LocalNode) -> String {
-    let here = &local.node().name;
-    match local.active().filter(|active| active != here) {
+fn standby_notice(local: &LocalNode) -> String {
+    let own_name = &local.node().name;
+    match local.active().filter(|active| active != own_name) {
         Some(active) => format!(
-            "not active here ({here}); active is {active}: use the files there, or through the virtual address\n"
+            "not active here ({own_name}); active is {active}: use the files there, or through the virtual address\n"
         ),
-        None => format!("not active here ({here}); no active node is known: `holdfast status` says why\n"),
+        None => format!("not active here ({own_name}); no active node is known: `holdfast status` says why\n"),
     }
 }

@@ -59,7 +59,7 @@ use crate::operator::OperatorService;
 use crate::orders::Register;
 use crate::peers::Peers;
 use crate::recordings::Sessions;
-use crate::recordings::{RecordingsService, RetentionService, Surroundings};
+use crate::recordings::{RecordingsService, RetentionInputs, RetentionService};
 use crate::recovery::{self, FoundingService, MovesService};
 use crate::repair::{RepairService, Repairer};
 use crate::replacement::Replacements;
@@ -101,7 +101,7 @@ pub(crate) fn create(
         local.node().name.clone(),
         Arc::new(move || rules.settings()),
         Arc::new(|part| tracing::error!(part, "restarting this part after a panic")),
-        Surroundings {
+        RetentionInputs {
             live: local.live.clone(),
             peers: peers.clone(),
             backup: backup.clone(),
@@ -254,60 +254,71 @@ impl Tasks {
         let mut tasks = Self(JoinSet::new());
         // A panic in one of these two tasks aborts the daemon. All other tasks are started again after a panic.
         tasks.0.spawn(essential(mounts::follow(parts.mounts.clone())));
-        tasks
-            .0
-            .spawn(essential(move_peers(parts.local.live.clone(), reach.clone())));
-        tasks.keep(repairer, repair::follow);
-        tasks.keep(repairer, repair::follow_scrub);
-        tasks.keep(repairer, repair::watch_digests);
-        tasks.keep(&parts.integrity, integrity::keep_trust);
-        tasks.keep(&parts.local, last_heard::follow);
-        tasks.keep(&parts.local, crate::remote::limit_rate);
-        tasks.keep(&parts.local, crate::remote::watch_writes);
-        tasks.keep(&parts.local, crate::remote::measure_round_trips);
-        tasks.keep(&parts.local, recovery::record);
-        tasks.keep(replacements, Replacements::follow);
-        tasks.keep(&parts.register, orders::persist);
-        tasks.keep(&parts.register, Register::confirm_at_promotion);
-        tasks.keep(&parts.agent, AgentLink::obey_orders);
-        tasks.keep(&parts.installer, ParticipantService::follow_decisions);
-        tasks.keep(&parts.local_files, LocalFilesService::watch);
-        tasks.keep(parts, status::track);
-        tasks.keep(parts, |it| {
-            readiness::follow(it.local.clone(), it.peers.clone(), it.agent.clone())
+        tasks.0.spawn(essential(forward_peer_settings(
+            parts.local.live.clone(),
+            reach.clone(),
+        )));
+        tasks.spawn_restarting(repairer, repair::follow);
+        tasks.spawn_restarting(repairer, repair::follow_scrub);
+        tasks.spawn_restarting(repairer, repair::watch_digests);
+        tasks.spawn_restarting(&parts.integrity, integrity::keep_trust);
+        tasks.spawn_restarting(&parts.local, last_heard::follow);
+        tasks.spawn_restarting(&parts.local, crate::remote::limit_rate);
+        tasks.spawn_restarting(&parts.local, crate::remote::watch_writes);
+        tasks.spawn_restarting(&parts.local, crate::remote::measure_round_trips);
+        tasks.spawn_restarting(&parts.local, recovery::record);
+        tasks.spawn_restarting(replacements, Replacements::follow);
+        tasks.spawn_restarting(&parts.register, orders::persist);
+        tasks.spawn_restarting(&parts.register, Register::confirm_at_promotion);
+        tasks.spawn_restarting(&parts.agent, AgentLink::forward_orders);
+        tasks.spawn_restarting(&parts.installer, ParticipantService::follow_decisions);
+        tasks.spawn_restarting(&parts.local_files, LocalFilesService::watch);
+        tasks.spawn_restarting(parts, status::track);
+        tasks.spawn_restarting(parts, |parts| {
+            readiness::follow(parts.local.clone(), parts.peers.clone(), parts.agent.clone())
         });
-        tasks.keep(parts, |it| {
-            readiness::record_healthy_runs(it.local.clone(), it.agent.clone(), it.register.clone())
+        tasks.spawn_restarting(parts, |parts| {
+            readiness::record_healthy_runs(parts.local.clone(), parts.agent.clone(), parts.register.clone())
         });
-        tasks.keep(parts, |parts| {
+        tasks.spawn_restarting(parts, |parts| {
             readiness::watch_sameness(parts.local.clone(), parts.agent.clone(), parts.register.clone())
         });
-        tasks.keep(parts, |it| {
-            procedures::supervise(it.local.clone(), it.register.clone(), it.monitor.clone())
+        tasks.spawn_restarting(parts, |parts| {
+            procedures::supervise(parts.local.clone(), parts.register.clone(), parts.monitor.clone())
         });
-        tasks.keep(parts, |it| software::fetch_images(it.peers.clone(), it.agent.clone()));
-        tasks.keep(parts, |it| {
-            crate::host::watch(it.local.clone(), it.peers.clone(), it.agent.clone(), it.server.clone())
+        tasks.spawn_restarting(parts, |parts| {
+            software::fetch_images(parts.peers.clone(), parts.agent.clone())
         });
-        tasks.keep(parts, status::log_notices);
-        tasks.keep(parts, |it| space::follow(it.local.clone(), it.space.clone()));
-        tasks.keep(parts, |it| {
-            backup::watch(it.local.clone(), it.register.clone(), it.backup.clone())
+        tasks.spawn_restarting(parts, |parts| {
+            crate::host::watch(
+                parts.local.clone(),
+                parts.peers.clone(),
+                parts.agent.clone(),
+                parts.server.clone(),
+            )
         });
-        tasks.keep(parts, |it| {
-            report_drills(it.local.clone(), it.register.clone(), it.monitor.clone())
+        tasks.spawn_restarting(parts, status::log_notices);
+        tasks.spawn_restarting(parts, |parts| space::follow(parts.local.clone(), parts.space.clone()));
+        tasks.spawn_restarting(parts, |parts| {
+            backup::watch(parts.local.clone(), parts.register.clone(), parts.backup.clone())
         });
-        tasks.keep(parts, |it| async move {
-            role_events::follow_with(&it.monitor, || it.local.running(), &it.local.handle).await;
+        tasks.spawn_restarting(parts, |parts| {
+            follow_drills(parts.local.clone(), parts.register.clone(), parts.monitor.clone())
         });
-        tasks.keep(parts, |it| async move {
-            it.peers.poll(&|from, status| hear(&it, from, status)).await;
+        tasks.spawn_restarting(parts, |parts| async move {
+            role_events::follow_with(&parts.monitor, || parts.local.running(), &parts.local.handle).await;
+        });
+        tasks.spawn_restarting(parts, |parts| async move {
+            parts
+                .peers
+                .poll(&|from, status| dispatch_peer_status(&parts, from, status))
+                .await;
         });
         tasks
     }
 
     /// Runs a task, and starts it again if it panics.
-    fn keep<P: Clone + Send + Sync + 'static, F: Future<Output = ()> + Send + 'static>(
+    fn spawn_restarting<P: Clone + Send + Sync + 'static, F: Future<Output = ()> + Send + 'static>(
         &mut self,
         part: &P,
         task: fn(P) -> F,
@@ -318,14 +329,14 @@ impl Tasks {
 }
 
 /// Passes a peer's status to the parts of the daemon that act on it.
-fn hear(parts: &Sources, from: NodeId, status: &NodeStatus) {
+fn dispatch_peer_status(parts: &Sources, from: NodeId, status: &NodeStatus) {
     parts.register.hear(status);
     parts.integrity.hear_trust(from, status);
     membership::hear(&parts.local, &parts.peers, from, status);
     recovery::announce_move(&parts.local, &parts.peers, status);
     let is_active = status.role() == Role::Active && parts.local.active().as_ref() == Some(&status.name);
     if let Some(agent) = status.agent.as_ref().filter(|_| is_active) {
-        parts.agent.hear_active(agent);
+        parts.agent.remember_active_software(agent);
         if let Some(count) = agent.calls.as_ref().and_then(|calls| calls.count) {
             parts.monitor.roles.hear_calls(count);
         }
@@ -334,7 +345,7 @@ fn hear(parts: &Sources, from: NodeId, status: &NodeStatus) {
 
 /// Follows the register, the values that the nodes share outside the log. It withdraws a stale announcement of a drill
 /// by this node, and tells the monitor which term's active node a drill has isolated.
-async fn report_drills(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Monitor>) {
+async fn follow_drills(local: Arc<LocalNode>, register: Arc<Register>, monitor: Arc<Monitor>) {
     let mut changes = register.changes();
     crate::drill::end_unless_running(&local, &register);
     while changes.changed().await.is_ok() {
@@ -346,14 +357,14 @@ async fn report_drills(local: Arc<LocalNode>, register: Arc<Register>, monitor: 
 }
 
 /// Passes the peers' addresses, the certificates and the rate limit to the replicator whenever they change.
-async fn move_peers(live: Arc<Live>, reach: watch::Sender<Arc<Reach>>) {
+async fn forward_peer_settings(live: Arc<Live>, reach: watch::Sender<Arc<Reach>>) {
     let (mut changes, mut limit) = (live.changes(), live.remote.limit.subscribe());
     loop {
-        let now = Reach {
+        let current = Reach {
             rate_limit: *limit.borrow_and_update(),
             ..changes.borrow_and_update().reach()
         };
-        reach.send_replace(Arc::new(now));
+        reach.send_replace(Arc::new(current));
         // `live` owns both senders.
         tokio::select! {
             _ = changes.changed() => {}

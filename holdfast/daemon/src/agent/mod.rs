@@ -34,9 +34,9 @@ use std::sync::MutexGuard;
 /// The agent's last report, and what the daemon itself has found out about this node's ability to run the PBX.
 pub(crate) struct AgentState {
     /// The last report, or `None` while the agent is not connected.
-    pub(crate) agent: Option<AgentReport>,
+    pub(crate) report: Option<AgentReport>,
     /// Since when the agent has been disconnected, in milliseconds since the Unix epoch.
-    pub(crate) agent_gone_since: Option<u64>,
+    pub(crate) disconnected_unix_ms: Option<u64>,
     /// The software that the most recently active node reported for its units.
     active_software: Vec<proto::Software>,
     /// False if the last attempt to mount has failed.
@@ -69,8 +69,8 @@ pub(crate) struct AgentLink {
 impl AgentLink {
     pub(crate) fn new(local: Arc<LocalNode>, peers: Arc<Peers>, register: Arc<Register>) -> Self {
         let state = Mutex::new(AgentState {
-            agent: None,
-            agent_gone_since: Some(unix_ms()),
+            report: None,
+            disconnected_unix_ms: Some(unix_ms()),
             active_software: Vec::new(),
             is_mountable: true,
             is_restoring: false,
@@ -96,15 +96,15 @@ impl AgentLink {
     /// Stores the agent's report and informs the replicator. `None` means that the agent has disconnected.
     fn set_report(&self, report: Option<AgentReport>) {
         let mut state = self.state();
-        (state.agent_gone_since, state.agent) = (report.is_none().then(unix_ms), report);
+        (state.disconnected_unix_ms, state.report) = (report.is_none().then(unix_ms), report);
         // The next call takes the lock again.
         drop(state);
-        self.tell_agent_facts();
+        self.send_facts_to_replicator();
     }
 
     pub(crate) fn set_mountable(&self, is_mountable: bool) {
         self.state().is_mountable = is_mountable;
-        self.tell_agent_facts();
+        self.send_facts_to_replicator();
     }
 
     /// Stores `AgentState::accounts` and `AgentState::differences`, and informs the replicator.
@@ -112,7 +112,7 @@ impl AgentLink {
         let mut state = self.state();
         (state.accounts, state.differences) = (accounts, differences);
         drop(state);
-        self.tell_agent_facts();
+        self.send_facts_to_replicator();
     }
 
     /// Returns the reasons why the PBX would not work on this standby. The list is empty on the active node, where the
@@ -122,7 +122,7 @@ impl AgentLink {
             return Vec::new();
         }
         let state = self.state();
-        let reported = state.agent.iter().flat_map(|agent| &agent.obstacles);
+        let reported = state.report.iter().flat_map(|agent| &agent.obstacles);
         reported
             .chain(state.differences.iter().map(|notice| &notice.what))
             .cloned()
@@ -130,12 +130,12 @@ impl AgentLink {
     }
 
     /// Passes each change of the operator's orders on to the replicator.
-    pub(crate) async fn obey_orders(self: Arc<Self>) {
+    pub(crate) async fn forward_orders(self: Arc<Self>) {
         let mut changes = self.register.changes();
         // The first pass sends the orders that are already in force.
         changes.mark_changed();
         while changes.changed().await.is_ok() {
-            self.tell_agent_facts();
+            self.send_facts_to_replicator();
         }
     }
 
@@ -146,7 +146,7 @@ impl AgentLink {
     }
 
     /// Remembers the software that the active peer reports, with which this node compares its own.
-    pub(crate) fn hear_active(&self, agent: &AgentReport) {
+    pub(crate) fn remember_active_software(&self, agent: &AgentReport) {
         self.state().active_software.clone_from(&agent.software);
     }
 
@@ -154,7 +154,7 @@ impl AgentLink {
     pub(crate) fn software_differences(&self) -> Vec<String> {
         let has_role = self.local.view().role != Role::None;
         let state = &mut *self.state();
-        let own = state.agent.as_ref().map_or(&[][..], |agent| &agent.software);
+        let own = state.report.as_ref().map_or(&[][..], |agent| &agent.software);
         // A node that has the role is the reference itself, so it has no differences. It keeps its own list as the
         // reference until another active node reports.
         if has_role {
@@ -168,7 +168,7 @@ impl AgentLink {
     ///
     /// The order's value is the term in which it was given. The switchover takes one election, so the order is valid
     /// for that term and the next.
-    fn is_forced(&self) -> bool {
+    fn is_switchover_forced(&self) -> bool {
         let term = self
             .register
             .value(Key::Force(&self.local.node().name))
@@ -186,40 +186,44 @@ impl AgentLink {
 
     /// Returns true if a procedure on a node that answers keeps the PBX down and makes progress.
     fn is_held_by_procedure(&self, orders: &proto::Orders) -> bool {
-        let holds = |node: &String| procedures::of_node(orders, node).iter().any(Progress::holds_role);
-        let mut holders = self.local.members().into_iter().filter(holds);
-        holders.any(|node| !self.peers.state().silent.contains_key(&node))
+        let keeps_pbx_down = |node: &String| procedures::of_node(orders, node).iter().any(Progress::holds_role);
+        let mut procedure_nodes = self.local.members().into_iter().filter(keeps_pbx_down);
+        procedure_nodes.any(|node| !self.peers.state().silent.contains_key(&node))
     }
 
     /// Sends the replicator the agent's findings, this node's differences from the active node, and the operator's
     /// orders.
-    pub(crate) fn tell_agent_facts(&self) {
+    pub(crate) fn send_facts_to_replicator(&self) {
         // Gather the inputs before locking the state, because `software_differences` takes the same lock.
         let (has_other_software, lacks_units) = (!self.software_differences().is_empty(), self.lacks_units());
-        let (is_forced, orders, config) = (self.is_forced(), self.register.current(), self.local.live.now());
+        let (is_switchover_forced, orders, config) = (
+            self.is_switchover_forced(),
+            self.register.current(),
+            self.local.live.now(),
+        );
         let is_held_by_procedure = self.is_held_by_procedure(&orders);
         let state = self.state();
-        let mut facts = AgentFacts::of(state.agent.as_ref(), state.is_mountable);
+        let mut facts = AgentFacts::of(state.report.as_ref(), state.is_mountable);
         // An agent of an older release reports its obstacles only as text, without findings.
-        let has_obstacles = facts.findings.is_none() && state.agent.iter().any(|agent| !agent.obstacles.is_empty());
+        let has_obstacles = facts.findings.is_none() && state.report.iter().any(|agent| !agent.obstacles.is_empty());
         facts.differences = Findings::NONE
             .with_if(has_other_software || has_obstacles, Finding::OtherSoftware)
             .with_if(!state.differences.is_empty(), Finding::OtherAccounts);
         // Hide what would make a leader of an older release refuse the forced switchover.
-        if is_forced {
+        if is_switchover_forced {
             facts.differences = Findings::NONE;
-            facts.findings = facts.findings.map(|it| it.except(Rule::HiddenByForce));
+            facts.findings = facts.findings.map(|findings| findings.except(Rule::HiddenByForce));
         }
         // Add this finding afterwards, so that `--force` does not hide it. Such an agent would start no PBX.
         facts.differences = facts.differences.with_if(lacks_units, Finding::AgentWithoutUnits);
         facts.priority = config.config.priority();
         // A node that started without a VIP may have taken one from its configuration file since.
-        let adopted = self
+        let adopted_vip_wait = self
             .local
             .live
             .adopted()
-            .and_then(|it| Some(it.vip.as_ref()?.wait_after_lease()));
-        facts.adopted_vip_wait_ms = adopted.map(|wait| wait.as_millis() as u64);
+            .and_then(|config| Some(config.vip.as_ref()?.wait_after_lease()));
+        facts.adopted_vip_wait_ms = adopted_vip_wait.map(|wait| wait.as_millis() as u64);
         facts.orders.is_restoring = state.is_restoring;
         facts.orders.is_held_by_procedure = is_held_by_procedure;
         facts.orders.is_stopped_by_hand = is_stopped_by_hand(&orders, &config.config.units);

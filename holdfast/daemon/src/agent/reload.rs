@@ -29,7 +29,7 @@ impl Reload {
     }
 
     /// Remembers the units that the agent uses according to this report.
-    pub(crate) fn hear(&self, report: &AgentReport) {
+    pub(crate) fn remember_units(&self, report: &AgentReport) {
         self.units.send_replace(report.units_config.clone());
     }
 }
@@ -69,10 +69,10 @@ impl super::AgentLink {
             .recordings
             .archive
             .as_ref()
-            .and_then(|it| it.keep_for);
+            .and_then(|archive| archive.keep_for);
         settings.insert(
             "archive.keep_for".to_owned(),
-            keep_for.map_or("none".to_owned(), |it| format!("{} s", it.as_secs())),
+            keep_for.map_or("none".to_owned(), |period| format!("{} s", period.as_secs())),
         );
         settings.insert("cluster".to_owned(), summary::priorities(&self.local.live.now().config));
         settings.extend(self.local.live.now().fingerprints.clone());

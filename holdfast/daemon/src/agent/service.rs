@@ -28,19 +28,19 @@ impl Agent for AgentService {
     type FollowStream = ReceiverStream<Result<LeaseFacts, Status>>;
 
     async fn follow(&self, request: Request<Streaming<AgentReport>>) -> Result<Response<Self::FollowStream>, Status> {
-        let (facts, stream) = mpsc::channel(8);
+        let (sender, stream) = mpsc::channel(8);
         tracing::info!("vip-agent is connected");
         // Nothing is sent on this channel. The receiving task drops its end when it stops, which stops the sending
         // task.
-        let (here, gone) = oneshot::channel();
-        tokio::spawn(receive(
+        let (alive, disconnected) = oneshot::channel();
+        tokio::spawn(receive_reports(
             Connection {
                 link: self.0.clone(),
-                _here: here,
+                _alive: alive,
             },
             request.into_inner(),
         ));
-        tokio::spawn(send(self.0.clone(), facts, gone));
+        tokio::spawn(send_facts(self.0.clone(), sender, disconnected));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
@@ -68,11 +68,11 @@ async fn next_report(reports: &mut Streaming<AgentReport>) -> Option<AgentReport
 }
 
 /// Processes the agent's reports until it disconnects or falls silent.
-async fn receive(connection: Connection, mut reports: Streaming<AgentReport>) {
+async fn receive_reports(connection: Connection, mut reports: Streaming<AgentReport>) {
     let link = &*connection.link;
     // An agent that hangs is treated as disconnected. If it resumes, it finds the connection closed and reconnects.
     while let Some(report) = next_report(&mut reports).await {
-        link.reload.hear(&report);
+        link.reload.remember_units(&report);
         // A report carries records that the agent wants the cluster to remember. A standby's agent may write only the
         // record about its own node.
         let is_active = link.local.view().role.accepts();
@@ -88,7 +88,7 @@ async fn receive(connection: Connection, mut reports: Streaming<AgentReport>) {
 struct Connection {
     link: Arc<AgentLink>,
     /// Dropping this ends the task that sends to the agent.
-    _here: oneshot::Sender<()>,
+    _alive: oneshot::Sender<()>,
 }
 
 impl Drop for Connection {
@@ -97,13 +97,17 @@ impl Drop for Connection {
     }
 }
 
-/// Streams the lease facts to the agent. The stream ends when `receive` stops accepting the agent's reports, so that
+/// Streams the lease facts to the agent. The stream ends when `receive_reports` stops accepting the agent's reports, so that
 /// the agent reconnects.
-async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Status>>, mut gone: oneshot::Receiver<()>) {
-    let mut view = link.local.handle.view();
+async fn send_facts(
+    link: Arc<AgentLink>,
+    sender: mpsc::Sender<Result<LeaseFacts, Status>>,
+    mut disconnected: oneshot::Receiver<()>,
+) {
+    let mut views = link.local.handle.view();
     let mut orders = link.register.changes();
     let mut reloads = link.reload.requests();
-    let mut told = None;
+    let mut last_sent = None;
     let mut restore = RestoreGuard::default();
     let (mut sampled_ms, mut scans, mut is_scanned) = (boottime_ms(), traffic::scans(), false);
     loop {
@@ -113,29 +117,29 @@ async fn send(link: Arc<AgentLink>, facts: mpsc::Sender<Result<LeaseFacts, Statu
             is_scanned = (scans - before) * 1000 / elapsed_ms >= SCANS_PER_S_MIN;
             sampled_ms += elapsed_ms;
         }
-        let latest = view.take();
-        let mut now = lease_facts(&link, &latest, &mut restore);
-        now.mount_is_scanned = is_scanned;
-        now.is_full = latest.full || latest.disk.as_ref().is_some_and(|it| it.fault == Fault::Full);
+        let view = views.take();
+        let mut facts = lease_facts(&link, &view, &mut restore);
+        facts.mount_is_scanned = is_scanned;
+        facts.is_full = view.full || view.disk.as_ref().is_some_and(|disk| disk.fault == Fault::Full);
         link.state().is_restoring = restore.is_unfinished;
         // Most changes of the view do not concern the agent, so unchanged facts are not sent again. The exception is a
         // role without a lease, because the agent counts its grace period from the last message.
-        let lacks_lease = latest.role != Role::None && latest.lease_until_ms == 0;
-        if told.as_ref() != Some(&now) || lacks_lease {
-            told = Some(now.clone());
+        let lacks_lease = view.role != Role::None && view.lease_until_ms == 0;
+        if last_sent.as_ref() != Some(&facts) || lacks_lease {
+            last_sent = Some(facts.clone());
             // The agent may have stopped reading, so the end of the connection must interrupt the send.
             tokio::select! {
-                sent = facts.send(Ok(now)) => if sent.is_err() { return },
-                _ = &mut gone => return,
+                sent = sender.send(Ok(facts)) => if sent.is_err() { return },
+                _ = &mut disconnected => return,
             }
         }
         // Wait until one of the inputs of the facts may have changed.
         tokio::select! {
-            changed = view.changed() => if !changed { return },
+            changed = views.changed() => if !changed { return },
             Ok(()) = orders.changed() => {}
             Ok(()) = reloads.changed() => {}
-            () = tokio::time::sleep(STANDBY_FACTS_EVERY), if latest.role == Role::None => {}
-            _ = &mut gone => return,
+            () = tokio::time::sleep(STANDBY_FACTS_EVERY), if view.role == Role::None => {}
+            _ = &mut disconnected => return,
         }
     }
 }

@@ -81,7 +81,7 @@ impl InEffect {
         let has_old_agent = self
             .agent
             .state()
-            .agent
+            .report
             .as_ref()
             .is_some_and(|agent| agent.units_config.is_none());
         let reloads_units = self.local.needs_agent() && !has_old_agent;

@@ -238,7 +238,7 @@ impl ParticipantService {
             let agent = self
                 .agent
                 .state()
-                .agent
+                .report
                 .as_ref()
                 .map(|agent| agent.units_config.clone());
             match agent {

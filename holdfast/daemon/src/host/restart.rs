@@ -91,7 +91,7 @@ fn adopt(host: &HostService, next: &Config) -> Result<()> {
     host.local.live.adopt_vip_and_units(next)?;
     next.vip.iter().for_each(|vip| host.monitor.adopt_vip(vip));
     // The replicator must expect the VIP before an agent can add it.
-    host.agent.tell_agent_facts();
+    host.agent.send_facts_to_replicator();
     Ok(systemctl::run(&["--no-block", "restart", "vip-agent"]).map(drop)?)
 }
 

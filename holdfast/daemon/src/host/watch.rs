@@ -100,7 +100,7 @@ pub(crate) async fn watch(
         let current = local.live.now();
         let run = agent
             .state()
-            .agent
+            .report
             .as_ref()
             .map(|it| it.units_healthy_unix_ms)
             .filter(|since| *since > 0 && local.is_active());

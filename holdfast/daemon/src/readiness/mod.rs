@@ -77,7 +77,7 @@ fn ports(local: &LocalNode, agent: &AgentLink, active: &NodeStatus) -> Option<Ve
         &active.agent.as_ref()?.listeners,
     );
     Some(taken_ports(
-        Ports(local.node().address, &agent.state().agent.as_ref()?.listeners),
+        Ports(local.node().address, &agent.state().report.as_ref()?.listeners),
         theirs,
     ))
 }

@@ -41,7 +41,7 @@ pub(crate) async fn record_healthy_runs(local: Arc<LocalNode>, agent: Arc<AgentL
         tokio::time::sleep(EVERY).await;
         let run = agent
             .state()
-            .agent
+            .report
             .as_ref()
             .filter(|_| local.is_active())
             .and_then(healthy_run);

@@ -28,7 +28,7 @@ pub(crate) async fn watch_sameness(local: Arc<LocalNode>, agent: Arc<AgentLink>,
         // An active node builds on the records of the previous one, so it must have read them from its peers.
         let is_active = local.is_active() && register.is_confirmed_in(local.view().role.term());
         let mut ports = None;
-        if let Some(report) = &agent.state().agent {
+        if let Some(report) = &agent.state().report {
             ports = healthy_ports(report).filter(|_| is_active);
             settings = serde_json::from_str(&report.server).ok().or(settings);
             settings.take_if(|_| !has_critical_unit(report));

@@ -32,7 +32,7 @@ const ROUND_EVERY_MS_MAX: u64 = 3_600_000;
 const RETRY_MS_MAX: u64 = 300_000;
 const BATCH: usize = 5000;
 /// Expiry pauses while a peer's wall clock differs from this node's by more than this.
-const CLOCKS_APART_MS: u64 = 60_000;
+const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 /// The key of a record in the replicated metadata. The record exists once all nodes have been seen with a release that
 /// knows legal holds.
 const HOLDS_KNOWN: Bytes = Bytes::from_static(b"mrec/holds-known");
@@ -40,20 +40,21 @@ const HOLDS_KNOWN: Bytes = Bytes::from_static(b"mrec/holds-known");
 /// The parts of the daemon that expiry and legal holds consult: the configuration, the peers' status, whether a restore
 /// is running, and the confirmed deletion rules.
 #[derive(Clone)]
-pub(crate) struct Surroundings {
+pub(crate) struct RetentionInputs {
     pub(crate) live: Arc<Live>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) backup: Arc<crate::backup::Facts>,
     pub(crate) confirmed: Arc<super::Confirmed>,
 }
 
-impl Surroundings {
+impl RetentionInputs {
     /// Fails if the wall clock of an answering peer differs too much from this node's.
     pub(super) fn ensure_clocks_agree(&self) -> Result<()> {
         let state = self.peers.state();
         for (peer, heard) in state.peers.iter().filter(|(peer, _)| !state.silent.contains_key(*peer)) {
-            let is_apart = heard.status.unix_ms > 0 && heard.unix_ms.abs_diff(heard.status.unix_ms) > CLOCKS_APART_MS;
-            ensure!(!is_apart, "the clock of {peer} differs from the active node's");
+            let is_skewed =
+                heard.status.unix_ms > 0 && heard.unix_ms.abs_diff(heard.status.unix_ms) > CLOCK_SKEW_MS_MAX;
+            ensure!(!is_skewed, "the clock of {peer} differs from the active node's");
         }
         Ok(())
     }
@@ -70,9 +71,9 @@ impl Surroundings {
             .filter(|peer| !self.live.now().is_removed(peer))
         {
             // The status of a node that is being resynced has no orders, and does not tell what its release knows.
-            let status = self.peers.heard(peer).filter(|it| it.orders.is_some());
+            let status = self.peers.heard(peer).filter(|status| status.orders.is_some());
             ensure!(
-                status.map_or(is_recorded, |it| it.knows_legal_holds),
+                status.map_or(is_recorded, |status| status.knows_legal_holds),
                 "{peer} may run an older release, which would ignore a hold. Upgrade and start it, or remove it. Nothing was changed"
             );
         }
@@ -84,74 +85,74 @@ impl Surroundings {
 }
 
 /// Returns the expiry policy that the settings ask for, if any.
-pub(super) fn wanted(session: &Session) -> Result<Option<ExpiryPolicy>> {
+pub(super) fn configured_policy(session: &Session) -> Result<Option<ExpiryPolicy>> {
     Ok(session
         .settings()
         .archive
-        .map_or(Ok(None), |it| policy::wanted(session, &it))?)
+        .map_or(Ok(None), |archive| policy::wanted(session, &archive))?)
 }
 
 /// Explains why these recordings cannot be deleted. Returns a line for each kind of reason, with one example.
-pub(super) fn describe(stuck: &[Stuck]) -> Vec<String> {
+pub(super) fn describe_stuck(stuck: &[Stuck]) -> Vec<String> {
     // Each group has its first recording and the number of further ones.
     let mut groups = Vec::<(&Stuck, u64)>::new();
-    for it in stuck {
+    for recording in stuck {
         match groups
             .iter_mut()
-            .find(|(first, _)| discriminant(&first.why) == discriminant(&it.why))
+            .find(|(first, _)| discriminant(&first.why) == discriminant(&recording.why))
         {
             Some((_, others)) => *others += 1,
-            None => groups.push((it, 0)),
+            None => groups.push((recording, 0)),
         }
     }
     let line = |(Stuck { path, why }, others): (&Stuck, u64)| match others {
         0 => format!("{}: {why}", escape(path)),
         _ => format!("{} and {others} more: {why}", escape(path)),
     };
-    groups.into_iter().map(|it| words::abridge(&line(it))).collect()
+    groups.into_iter().map(|group| words::abridge(&line(group))).collect()
 }
 
 /// The state of the expiry during one period as the active node.
 struct Expirer<'a> {
     session: &'a Session,
-    surroundings: &'a Surroundings,
+    inputs: &'a RetentionInputs,
     timekeeper: Timekeeper,
     /// The paths of the expired recordings that the last round could not delete.
     stuck: BTreeSet<Bytes>,
 }
 
 /// Runs rounds of expiry until the future is dropped, and keeps the last failure for status.
-pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
+pub(super) async fn run(session: &Session, inputs: &RetentionInputs) {
     let (mut expirer, mut due_ms) = (
         Expirer {
             session,
-            surroundings,
+            inputs,
             timekeeper: Timekeeper::default(),
             stuck: BTreeSet::new(),
         },
         0,
     );
-    let mut last = ExpiryPolicy::default();
-    let report = |error: Option<anyhow::Error>| {
-        lock(&session.work().report).retention_failure = error.map(|it| format!("{it:#}"));
+    let mut last_policy = ExpiryPolicy::default();
+    let report_failure = |error: Option<anyhow::Error>| {
+        lock(&session.work().report).retention_failure = error.map(|error| format!("{error:#}"));
     };
     loop {
         tokio::time::sleep(TICK).await;
         if !session.is_serving() {
             continue;
         }
-        surroundings.confirmed.follow_file();
+        inputs.confirmed.follow_file();
         if session.settings().archive.is_some() {
             // The result is not needed now. The call stores `HOLDS_KNOWN` for later, when a node may be down.
-            let _ = surroundings.ensure_holds_are_known(session);
+            let _ = inputs.ensure_holds_are_known(session);
         }
         match expirer.permit() {
             // A round runs when it is due, and at once if the policy deletes more than that of the last round.
-            Ok(Some((policy, until))) if session.boottime_ms() >= due_ms || !policy::covers(&last, &policy) => {
-                last.clone_from(&policy);
+            Ok(Some((policy, until))) if session.boottime_ms() >= due_ms || !policy::covers(&last_policy, &policy) => {
+                last_policy.clone_from(&policy);
                 // This is the first round since the start or a pause, so the reason for that pause is over.
                 if due_ms == 0 {
-                    report(None);
+                    report_failure(None);
                 }
                 let failure = expirer.round(&policy, until).await.err();
                 due_ms = session.boottime_ms()
@@ -160,13 +161,13 @@ pub(super) async fn run(session: &Session, surroundings: &Surroundings) {
                     } else {
                         ROUND_EVERY_MS_MAX
                     });
-                report(failure.filter(|_| session.is_serving()));
+                report_failure(failure.filter(|_| session.is_serving()));
             }
             Ok(Some(_)) => {}
             // Expiry is off or paused. A round runs as soon as it is allowed again.
             paused => {
                 due_ms = 0;
-                report(paused.err());
+                report_failure(paused.err());
             }
         }
     }
@@ -176,7 +177,7 @@ impl Expirer<'_> {
     /// Returns the policy, and the time up to which uploads have expired. `None` means that expiry is off, or paused
     /// for a reason that needs no report. An error means that it is paused for a reason that must be reported.
     fn permit(&mut self) -> Result<Option<(ExpiryPolicy, u64)>> {
-        let (session, wanted) = (self.session, wanted(self.session)?);
+        let (session, wanted) = (self.session, configured_policy(self.session)?);
         match self
             .timekeeper
             .permit(session, wanted.as_ref(), session.boottime_ms())?
@@ -191,15 +192,10 @@ impl Expirer<'_> {
                 "the clock has jumped by {}, or no node was active for that long",
                 words::duration(ahead_ms.unsigned_abs() / 1000)
             ),
-            Permit::Until(_)
-                if !session.is_serving() || self.surroundings.backup.is_restoring.load(Ordering::Relaxed) =>
-            {
+            Permit::Until(_) if !session.is_serving() || self.inputs.backup.is_restoring.load(Ordering::Relaxed) => {
                 Ok(None)
             }
-            Permit::Until(until) => self
-                .surroundings
-                .ensure_clocks_agree()
-                .map(|()| wanted.zip(Some(until))),
+            Permit::Until(until) => self.inputs.ensure_clocks_agree().map(|()| wanted.zip(Some(until))),
         }
     }
 
@@ -219,37 +215,48 @@ impl Expirer<'_> {
             // Each removal takes the catalog's lock exclusively.
             drop(shared);
             let Some(purge) = plan else { break };
-            if !self.remove(policy, purge, &mut survey.stuck).await? {
+            if !self.purge_batch(policy, purge, &mut survey.stuck).await? {
                 return Ok(());
             }
         }
         deletions::forget_old(session)?;
         // Some obstacles are usually brief, such as an open file. Report those only if the last round could not delete
         // the recording either.
-        let stuck_before = std::mem::replace(&mut self.stuck, survey.stuck.iter().map(|it| it.path.clone()).collect());
-        let may_pass = |it: &Stuck| matches!(it.why, Error::Changed | Error::Held | Error::Open | Error::NotArchived);
+        let stuck_before = std::mem::replace(
+            &mut self.stuck,
+            survey.stuck.iter().map(|stuck| stuck.path.clone()).collect(),
+        );
+        let is_often_brief = |stuck: &Stuck| {
+            matches!(
+                stuck.why,
+                Error::Changed | Error::Held | Error::Open | Error::NotArchived
+            )
+        };
         survey
             .stuck
-            .retain(|it| !may_pass(it) || stuck_before.contains(&it.path));
-        ensure!(survey.stuck.is_empty(), describe(&survey.stuck).join(". "));
+            .retain(|stuck| !is_often_brief(stuck) || stuck_before.contains(&stuck.path));
+        ensure!(survey.stuck.is_empty(), describe_stuck(&survey.stuck).join(". "));
         Ok(())
     }
 
     /// Purges one batch of expired recordings. Returns false if it stopped early because the policy no longer allows
     /// the purge.
-    async fn remove(&mut self, policy: &ExpiryPolicy, mut purge: Purge, stuck: &mut Vec<Stuck>) -> Result<bool> {
+    async fn purge_batch(&mut self, policy: &ExpiryPolicy, mut purge: Purge, stuck: &mut Vec<Stuck>) -> Result<bool> {
         let (session, work) = (self.session, self.session.work());
         let (archives, mut count) = (super::purge::archives(session, &purge).await?, 0_u64);
         let is_complete = loop {
             let _exclusive = work.catalog.write().await;
             // A batch can take long. Ask again for each recording, because the settings or the clocks may have changed.
-            if !self.permit()?.is_some_and(|(now, _)| policy::covers(&now, policy)) {
+            if !self
+                .permit()?
+                .is_some_and(|(current, _)| policy::covers(&current, policy))
+            {
                 break false;
             }
             match purge
                 .remove_next(session, &Vec::from_iter(&archives))
                 .await?
-                .map(|mut it| it.pop())
+                .map(|mut outcomes| outcomes.pop())
             {
                 None => break true,
                 Some(Some(Outcome::Failed(path, why))) => stuck.push(Stuck { path, why }),

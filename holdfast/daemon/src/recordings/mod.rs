@@ -17,7 +17,7 @@ mod tally;
 mod threads;
 
 pub(crate) use confirmed::Confirmed;
-pub(crate) use expiry::Surroundings;
+pub(crate) use expiry::RetentionInputs;
 pub(crate) use holdfast_fuse_mount::recordings::session::rules;
 pub(crate) use preview::preview;
 pub(crate) use retention::RetentionService;
@@ -55,7 +55,7 @@ pub(crate) struct Sessions {
     node_name: String,
     settings: ReadSettings,
     on_panic: OnPanic,
-    surroundings: Surroundings,
+    retention_inputs: RetentionInputs,
     running: Mutex<Option<Running>>,
 }
 
@@ -65,14 +65,14 @@ impl Sessions {
         node_name: String,
         settings: ReadSettings,
         on_panic: OnPanic,
-        surroundings: Surroundings,
+        retention_inputs: RetentionInputs,
     ) -> Self {
         Self {
             handle,
             node_name,
             settings,
             on_panic,
-            surroundings,
+            retention_inputs,
             running: Mutex::default(),
         }
     }
@@ -114,7 +114,7 @@ impl Sessions {
         // A session that is still running belongs to an earlier period.
         self.end();
         let Some(files) = files() else { return };
-        self.surroundings.confirmed.follow_file();
+        self.retention_inputs.confirmed.follow_file();
         let failover = failover();
         let takeover = Interruption {
             term,
@@ -133,10 +133,10 @@ impl Sessions {
             session: Arc::clone(&session),
             threads: Threads::new(&self.on_panic),
         };
-        let (expiring, surroundings) = (Arc::clone(&session), self.surroundings.clone());
-        running
-            .threads
-            .keep_running("expiry", async move || expiry::run(&expiring, &surroundings).await);
+        let (expiry_session, retention_inputs) = (Arc::clone(&session), self.retention_inputs.clone());
+        running.threads.keep_running("expiry", async move || {
+            expiry::run(&expiry_session, &retention_inputs).await
+        });
         let on_panic = Arc::clone(&self.on_panic);
         running
             .threads
@@ -170,7 +170,7 @@ impl Sessions {
     pub(crate) fn notices(&self, is_cleared: impl Fn(u64) -> bool) -> Vec<Notice> {
         let facts = self
             .current()
-            .map(|session| notices::Facts::of(&*session, self.surroundings.confirmed.waiting_keys()));
+            .map(|session| notices::Facts::of(&*session, self.retention_inputs.confirmed.waiting_keys()));
         facts.map_or_else(Vec::new, |facts| notices::notices(facts, is_cleared))
     }
 }
@@ -185,8 +185,8 @@ async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic) {
             // Dropping the previous group cancels the threads that work with the old settings.
             archiving = Threads::new(on_panic);
             if let Some(archive) = archive {
-                let (session, counted) = (Arc::clone(session), Arc::clone(session));
-                archiving.keep_running("archive-census", async move || census::run(&counted).await);
+                let (session, census_session) = (Arc::clone(session), Arc::clone(session));
+                archiving.keep_running("archive-census", async move || census::run(&census_session).await);
                 archiving.keep_running("archive", async move || archiver::run(&*session, archive.clone()).await);
             }
         });

@@ -55,7 +55,7 @@ impl Facts {
 }
 
 /// Returns a sentence about the files that are not deleted because their directory also holds other files of the PBX.
-pub(super) fn protected(files: u64, archive: &Archive) -> String {
+pub(super) fn describe_protected(files: u64, archive: &Archive) -> String {
     let (files, mixed) = (words::count(files, "file"), archive.mixed_directories().join(", "));
     format!("archive.delete_after_s does not delete {files} in {mixed}, where the PBX also keeps prompts and logos")
 }
@@ -102,7 +102,7 @@ pub(super) fn notices(facts: Facts, is_cleared: impl Fn(u64) -> bool) -> Vec<Not
     if let Some(archive) = facts.archive.filter(|_| report.protected_files > 0) {
         raise(
             Kind::ArchiveMixedDirectory,
-            protected(report.protected_files, &archive),
+            describe_protected(report.protected_files, &archive),
             0,
         );
     }

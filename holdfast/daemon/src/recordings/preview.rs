@@ -18,7 +18,7 @@ use super::threads::Threads;
 
 /// The time limit for each of the two checks: probing the archive and counting the files. The node that coordinates
 /// `config apply` waits 15 seconds for each node's answer.
-const WITHIN: Duration = Duration::from_secs(4);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Checks the archive settings, and adds notes or a refusal to `prepared`. This function blocks.
 pub(crate) fn preview(sessions: &Sessions, settings: &Settings, force: bool, prepared: &mut Prepared) {
@@ -39,7 +39,7 @@ pub(crate) fn preview(sessions: &Sessions, settings: &Settings, force: bool, pre
 
 /// Probes the archive, and counts the affected recordings if this node is active and so has a session.
 async fn check(session: Option<&Session>, settings: &Settings, force: bool, prepared: &mut Prepared) {
-    match store::probe(settings, WITHIN).await {
+    match store::probe(settings, CHECK_TIMEOUT).await {
         Err(Error::Rejected(why)) if why.wrong_setting().is_some() && !force => {
             prepared.refusal = format!("the archive cannot be used: {why}; --force applies the settings anyway");
         }
@@ -60,7 +60,7 @@ async fn check(session: Option<&Session>, settings: &Settings, force: bool, prep
         },
     }
     if let Some(session) = session {
-        let notes = effects(session, settings);
+        let notes = describe_coverage(session, settings);
         let warning = |error| vec![format!("Warning: cannot count the recordings: {error:#}.")];
         prepared.notes.extend(notes.unwrap_or_else(warning));
     }
@@ -73,16 +73,16 @@ fn is_on_system_disk(location: &Location) -> bool {
 }
 
 /// Returns notes on how many files the archive covers, and how many of them the deletion rule would remove.
-fn effects(session: &Session, settings: &Settings) -> Result<Vec<String>> {
-    let (mut walk, until) = (session.walk(&Bytes::new())?, boottime() + WITHIN);
+fn describe_coverage(session: &Session, settings: &Settings) -> Result<Vec<String>> {
+    let (mut walk, until) = (session.walk(&Bytes::new())?, boottime() + CHECK_TIMEOUT);
     let retention = Retention::new(settings);
-    let (mut files, mut removed, mut due, mut protected, mut at_least) = (0, 0, 0, 0, "");
+    let (mut files, mut removed, mut due, mut protected_files, mut at_least) = (0, 0, 0, 0, "");
     while let Some(found) = walk.next_file()? {
         files += 1;
         if let Some(retention) = &retention {
             let file = session.as_file(&found, true);
             removed += u64::from(retention.covers(&file));
-            protected += u64::from(retention.protects(&file.path));
+            protected_files += u64::from(retention.protects(&file.path));
             let mut is_due = false;
             for listed in catalog::owned(session, &file)? {
                 is_due |= retention.is_due(session, &file, &listed)?;
@@ -105,8 +105,8 @@ fn effects(session: &Session, settings: &Settings) -> Result<Vec<String>> {
              and unused for that time. The PBX can no longer play a removed file.",
             words::count(removed, "file")
         );
-        if protected > 0 {
-            note += &format!(" {}.", super::notices::protected(protected, settings));
+        if protected_files > 0 {
+            note += &format!(" {}.", super::notices::describe_protected(protected_files, settings));
         }
         notes.push(note);
     }

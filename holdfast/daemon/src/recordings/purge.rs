@@ -91,7 +91,8 @@ pub(super) async fn purge(
 pub(super) async fn await_index(session: &Session, may_be_unread: bool) -> Result<RwLockReadGuard<'_, ()>> {
     loop {
         let guard = session.work().indexing.read().await;
-        let is_unread = session.settings().archive.is_some() && current(session)?.is_some_and(|it| !it.is_indexed);
+        let is_unread =
+            session.settings().archive.is_some() && current(session)?.is_some_and(|known| !known.is_indexed);
         if !is_unread || may_be_unread {
             return Ok(guard);
         }
@@ -103,7 +104,11 @@ pub(super) async fn await_index(session: &Session, may_be_unread: bool) -> Resul
 /// Opens the archives that hold the selected copies: the configured one, and each earlier one that can be reached.
 pub(super) async fn archives(session: &Session, purge: &Purge) -> Result<Vec<Archive>> {
     // One copy from each archive is enough to find that archive.
-    let samples = BTreeMap::from_iter(purge.copies().map(|it| ((&it.copy.archive, &it.copy.url), &it.copy)));
+    let samples = BTreeMap::from_iter(
+        purge
+            .copies()
+            .map(|listed| ((&listed.copy.archive, &listed.copy.url), &listed.copy)),
+    );
     let mut archives = Vec::new();
     if !samples.is_empty() && session.settings().archive.is_some() {
         archives.push(session.attach(false).await?);

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use super::expiry::{Surroundings, describe, wanted};
+use super::expiry::{RetentionInputs, configured_policy, describe_stuck};
 use super::purge::{REINDEX_WITHIN, await_index};
 use super::service::{Answers, RecordingsService, send};
 use super::tally::Tally;
@@ -42,9 +42,9 @@ pub(crate) struct RetentionService(pub(crate) RecordingsService);
 
 impl RetentionService {
     /// Checks that the caller is a local program or a current peer, and returns what the handlers need.
-    pub(super) fn admit<T>(&self, request: &Request<T>) -> Result<Surroundings, Status> {
-        let surroundings = &self.0.0.surroundings;
-        crate::peers::admit(&surroundings.live, request).map(|()| surroundings.clone())
+    pub(super) fn admit<T>(&self, request: &Request<T>) -> Result<RetentionInputs, Status> {
+        let inputs = &self.0.0.retention_inputs;
+        crate::peers::admit(&inputs.live, request).map(|()| inputs.clone())
     }
 }
 
@@ -55,22 +55,22 @@ impl Retention for RetentionService {
     type DeletionsStream = Answers<Piece>;
 
     async fn hold(&self, request: Request<HoldRequest>) -> Result<Response<Answers<Item>>, Status> {
-        let surroundings = self.admit(&request)?;
+        let inputs = self.admit(&request)?;
         let tally = Tally::new(&request, if request.get_ref().release { "released" } else { "held" });
         let request = request.into_inner();
         self.0.answer(move |session, sender| async move {
-            let result = hold(&session, &surroundings, &request, &sender, &tally).await;
+            let result = hold(&session, &inputs, &request, &sender, &tally).await;
             tally.finish(result)
         })
     }
 
     async fn review(&self, request: Request<ReviewRequest>) -> Result<Response<Answers<Reviewed>>, Status> {
-        let surroundings = self.admit(&request)?;
+        let inputs = self.admit(&request)?;
         // The same call also confirms an edit of the rules that delete local recordings, which needs no review.
         if !request.get_ref().confirmed_rules.is_empty() {
             let rules = request.into_inner().confirmed_rules;
             return self.0.answer(move |_, sender| async move {
-                surroundings.confirmed.confirm(&rules).await?;
+                inputs.confirmed.confirm(&rules).await?;
                 send(&sender, Reviewed::default()).await
             });
         }
@@ -78,7 +78,7 @@ impl Retention for RetentionService {
         let shown = request.into_inner().confirmed;
         self.0.answer(move |session, sender| async move {
             let answer = async {
-                let reviewed = review(&session, &surroundings, shown).await?;
+                let reviewed = review(&session, &inputs, shown).await?;
                 tally.changed.set(reviewed.due + reviewed.later);
                 send(&sender, reviewed).await
             };
@@ -91,7 +91,7 @@ impl Retention for RetentionService {
         self.admit(&request)?;
         self.0.answer(move |session, sender| async move {
             let mut lines = deletions::recorded(&*session)
-                .map(|found| found.map(|it| format!("{it}\n")))
+                .map(|found| found.map(|deletion| format!("{deletion}\n")))
                 .peekable();
             while lines.peek().is_some() {
                 let data = lines
@@ -109,7 +109,7 @@ impl Retention for RetentionService {
 /// Sets or releases the legal hold on the recordings at the request's paths, and sends an item for each.
 async fn hold(
     session: &Session,
-    surroundings: &Surroundings,
+    inputs: &RetentionInputs,
     request: &HoldRequest,
     sender: &mpsc::Sender<Item>,
     tally: &Tally,
@@ -121,7 +121,7 @@ async fn hold(
     );
     // Check all preconditions before the first change. A node with an older release would ignore a hold once it becomes
     // active.
-    surroundings.ensure_holds_are_known(session)?;
+    inputs.ensure_holds_are_known(session)?;
     let hold = (!request.release).then(|| LegalHold {
         reason,
         unix_ms: session.unix_ms(),
@@ -168,7 +168,7 @@ async fn hold(
     };
     // A path without recordings is an error, unless such an imported hold was just released there.
     for path in request.paths.iter().filter(|path| !selected.has_any_within(path)) {
-        let was_held = released.iter().any(|it| is_within(it, path));
+        let was_held = released.iter().any(|released| is_within(released, path));
         report(path.clone(), was_held.then_some(true).ok_or(Error::NoSuchRecording)).await?;
     }
     // Change one recording at a time. Nothing else may change the catalog or the archive during that step.
@@ -184,11 +184,11 @@ async fn hold(
 
 /// Counts the recordings that the configured `archive.keep_for` would delete. If `shown` is set, the operator has
 /// confirmed that policy, and the confirmation is recorded.
-async fn review(session: &Session, surroundings: &Surroundings, shown: Option<ExpiryPolicy>) -> Result<Reviewed> {
+async fn review(session: &Session, inputs: &RetentionInputs, shown: Option<ExpiryPolicy>) -> Result<Reviewed> {
     // Wait until the archive's index has been read, because it may have copies and holds that the catalog lacks.
     let until = session.boottime() + REINDEX_WITHIN;
     let wanted = loop {
-        match wanted(session)? {
+        match configured_policy(session)? {
             None => return Ok(Reviewed::default()),
             Some(wanted) if policy::is_indexed(session, &wanted)? => break wanted,
             Some(_) => ensure!(session.boottime() < until, NOT_INDEXED),
@@ -206,13 +206,13 @@ async fn review(session: &Session, surroundings: &Surroundings, shown: Option<Ex
         held: survey.held,
         protected: survey.protected,
         stuck: survey.stuck.len() as u64,
-        why_stuck: describe(&survey.stuck).join("\n"),
+        why_stuck: describe_stuck(&survey.stuck).join("\n"),
         may_lack_holds: policy::may_lack_holds(session)?,
         ..Reviewed::default()
     };
     // Accept the confirmation only if it is recent, and the current policy deletes no more than the one that was shown.
     if let Some(shown) = shown {
-        surroundings.ensure_clocks_agree()?;
+        inputs.ensure_clocks_agree()?;
         ensure!(
             policy::covers(&shown, &wanted) && shown.unix_ms.abs_diff(wanted.unix_ms) < ANSWER_WITHIN_MS,
             "the settings or the time have changed since the question; run the command again"

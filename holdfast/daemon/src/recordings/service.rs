@@ -101,11 +101,11 @@ impl RecordingsService {
             .ok_or_else(|| Status::failed_precondition("this node is not active"))?;
         let (sender, receiver) = mpsc::channel(32);
         let (done, outcome) = oneshot::channel();
-        let (session, watched) = (Arc::clone(&running.session), Arc::downgrade(&running.session));
+        let (session, weak_session) = (Arc::clone(&running.session), Arc::downgrade(&running.session));
         running.threads.run_once("recordings-command", async move || {
             let _ = done.send(work(session, sender).await);
         });
-        let is_active = move || watched.upgrade().is_some_and(|session| !session.has_ended());
+        let is_active = move || weak_session.upgrade().is_some_and(|session| !session.has_ended());
         // If `work` never returns, it has either panicked or was cancelled at the end of the session.
         let failure = stream::once(async move {
             let why = match outcome.await {
@@ -192,7 +192,7 @@ impl Recordings for RecordingsService {
                 };
                 let Some(file) = session
                     .file(found.ino.0)?
-                    .filter(|it| it.is_recording && !it.is_written)
+                    .filter(|file| file.is_recording && !file.is_written)
                 else {
                     continue;
                 };
@@ -269,7 +269,7 @@ async fn list(session: &Session, request: &ListRequest, path: &Bytes, out: &mut 
 /// address that has been used before.
 async fn reindex(session: &Session, is_replaced: bool, sender: &mpsc::Sender<Reindexed>, tally: &Tally) -> Result<()> {
     // A purge must know all copies, so none may run meanwhile.
-    let _alone = session.work().indexing.write().await;
+    let _no_purge = session.work().indexing.write().await;
     let archive = session.attach(is_replaced).await?;
     let (added, failures) = archive.read_index(session, &tokio::task::yield_now).await?;
     let failures = Vec::from_iter(failures.iter().map(|(name, error)| format!("{name}: {error}")));

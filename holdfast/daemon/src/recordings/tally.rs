@@ -17,7 +17,7 @@ pub(super) struct Tally {
     failed: Cell<u64>,
     first_failure: OnceCell<String>,
     /// Why the command ended early. The initial value covers work that never returns, and `finish` replaces it.
-    stop: Option<String>,
+    early_end: Option<String>,
 }
 
 impl Tally {
@@ -28,7 +28,7 @@ impl Tally {
             changed: Cell::default(),
             failed: Cell::default(),
             first_failure: OnceCell::new(),
-            stop: Some("this node is not active, or the command failed unexpectedly".to_owned()),
+            early_end: Some("this node is not active, or the command failed unexpectedly".to_owned()),
         }
     }
 
@@ -43,7 +43,7 @@ impl Tally {
 
     /// Records how the command has ended, reports the summary, and passes `result` on.
     pub(super) fn finish(mut self, result: Result<()>) -> Result<()> {
-        self.stop = result.as_ref().err().map(|error| format!("{error:#}"));
+        self.early_end = result.as_ref().err().map(|error| format!("{error:#}"));
         result
     }
 }
@@ -56,7 +56,7 @@ impl Drop for Tally {
             .first_failure
             .get()
             .map(|first| format!("{failed} failed, the first because {first}"));
-        let problems = Vec::from_iter(failures.into_iter().chain(self.stop.take()));
+        let problems = Vec::from_iter(failures.into_iter().chain(self.early_end.take()));
         if let Some(outcome) = &self.outcome {
             match problems.is_empty() {
                 true => outcome.report(Ok(&done)),

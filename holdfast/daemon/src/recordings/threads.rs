@@ -48,10 +48,10 @@ impl Threads {
         let mut alive = self.alive.subscribe();
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_all().thread_name(&name);
-        let not_started = move |error| tracing::error!(%error, part, "cannot start a thread for the recordings");
+        let log_start_failure = move |error| tracing::error!(%error, part, "cannot start a thread for the recordings");
         let run = move || {
             let mut pause = Duration::ZERO;
-            while let Ok(runtime) = builder.build().map_err(not_started) {
+            while let Ok(runtime) = builder.build().map_err(log_start_failure) {
                 let attempt = async {
                     tokio::select! {
                         biased;
@@ -70,7 +70,7 @@ impl Threads {
                 pause = restart_after;
             }
         };
-        background::spawn(&name, run).unwrap_or_else(not_started);
+        background::spawn(&name, run).unwrap_or_else(log_start_failure);
     }
 }
 

@@ -91,7 +91,7 @@ async fn is_described_as_empty(socket: &str, image: &str) -> bool {
 
 fn lacking(agent: &AgentLink) -> Vec<RecordedImage> {
     let state = agent.state();
-    let images = state.agent.iter().flat_map(|report| &report.images);
+    let images = state.report.iter().flat_map(|report| &report.images);
     images.filter(|image| image.id.is_empty()).cloned().collect()
 }
 
@@ -109,7 +109,7 @@ pub(crate) async fn fetch_images(peers: Arc<Peers>, agent: Arc<AgentLink>) {
             }
         }
         // Only the agent can tell a copy's id, and it first creates the containers.
-        let reported = Vec::from_iter(agent.state().agent.iter().flat_map(|report| report.images.clone()));
+        let reported = Vec::from_iter(agent.state().report.iter().flat_map(|report| report.images.clone()));
         for image in reported.iter().filter(|it| !it.id.is_empty()) {
             if unmarked
                 .extract_if(.., |it| {

@@ -114,7 +114,7 @@ impl Software for SoftwareService {
 
 impl SoftwareService {
     fn own_report(&self) -> Option<AgentReport> {
-        self.agent.state().agent.clone()
+        self.agent.state().report.clone()
     }
 
     async fn reports(&self) -> Vec<AgentReport> {

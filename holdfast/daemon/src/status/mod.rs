@@ -86,7 +86,7 @@ pub(crate) fn node(sources: &Sources) -> NodeStatus {
     let mount_fault = state.mount_fault.clone();
     drop(state);
     let reported = sources.agent.state();
-    let (agent, agent_gone) = (reported.agent.clone(), reported.agent_gone_since);
+    let (agent, agent_gone) = (reported.report.clone(), reported.disconnected_unix_ms);
     let accounts = reported.accounts.clone();
     drop(reported);
     let offer = sources

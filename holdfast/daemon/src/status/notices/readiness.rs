@@ -20,7 +20,12 @@ pub(crate) fn findings(sources: &Sources, view: &View, offer: Option<&str>) -> F
         .with_if(offer.is_some(), Finding::NeedsResync);
     match sources.local.config.never_serves() {
         true => {
-            let reported = sources.agent.state().agent.as_ref().map_or(Findings::NONE, findings_of);
+            let reported = sources
+                .agent
+                .state()
+                .report
+                .as_ref()
+                .map_or(Findings::NONE, findings_of);
             let findings = findings.without(&Vec::from(reported)).except(Rule::OfServer);
             findings.with(Finding::NeverServes)
         }
