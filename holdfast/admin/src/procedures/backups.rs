@@ -1,4 +1,8 @@
-//! `holdfast backup setup`: gives all nodes the settings of the backup job, and makes the first backup. It interrupts nothing.
+//! `holdfast backup setup`: gives all nodes the settings of the backup job, and makes the first backup. It interrupts
+//! nothing.
+//!
+//! The backup job is a systemd timer that runs restic. Its settings are a file of environment variables next to the
+//! configuration, and the repository's password is in a second file.
 
 use std::path::Path;
 use std::time::Duration;
@@ -28,7 +32,8 @@ use crate::runner::{Action, Check, Procedure, Step, Superseded};
 
 pub const NAME: &str = "backup";
 const TEMPLATE: &str = include_str!("../../../../deploy/backup/backup.env");
-/// The variables of restic's back ends, which are taken from the operator's environment.
+/// The prefixes of the variables of restic's back ends. They are copied from the operator's environment to the
+/// settings.
 const INHERITED: [&str; 9] = [
     "AWS_",
     "AZURE_",
@@ -41,21 +46,25 @@ const INHERITED: [&str; 9] = [
     "ST_",
 ];
 const HOUR_S: u64 = 3600;
-/// The first backup may wait for that of another node, and for a repository that is locked.
+/// The limit for a first backup that makes no progress. It may wait for the backup of another node, and for a
+/// repository that is locked.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(2 * HOUR_S);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Job {
+    /// The contents of the settings file.
     text: String,
     password: String,
+    /// The interval between two backups.
     every_s: u64,
-    /// The interval stays, and so does the limit of `holdfast backup expect` if there is one.
+    /// The setup leaves the interval as it is, so it also keeps a limit that `holdfast backup expect` has set.
     #[doc(hidden)]
     #[serde(default)]
     pub keeps_limit: bool,
 }
 
-/// All nodes must start the job at the same moments, so the interval divides the hour or the day.
+/// Returns the timer's systemd calendar expression for this interval, or `None` if the interval is not supported. All
+/// nodes must start the job at the same moments, so the interval must divide the hour or the day.
 pub fn calendar(every_s: u64) -> Option<String> {
     match every_s {
         600 | 720 | 900 | 1200 | 1800 => Some(format!("*-*-* *:00/{}:00 UTC", every_s / 60)),
@@ -76,7 +85,8 @@ pub fn installed_interval_s() -> Option<u64> {
         .find(|it| calendar(*it).as_ref() == Some(&installed))
 }
 
-/// The timer's job gets the settings from systemd, and a command gets them from the shell. Returns true if both read the line alike.
+/// Returns true if systemd and the shell read this line of the settings alike. The timer's job gets the settings from
+/// systemd, and a command gets them from the shell.
 fn is_portable(line: &str) -> bool {
     let Some((name, value)) = line.split_once('=').filter(|_| !line.starts_with('#')) else {
         return line.is_empty() || line.starts_with('#');
@@ -98,7 +108,8 @@ fn is_portable(line: &str) -> bool {
 }
 
 impl Job {
-    /// The other lines of this node's settings stay. Without any password, a new one is made.
+    /// Builds the new settings from this node's present ones, or else from the template. Lines that this setup does not
+    /// replace are kept. If no password is found anywhere, a random one is generated.
     pub fn new(config: &Config, repository: &str, password_file: Option<&Path>, every_s: u64) -> Result<Self> {
         let path = Path::new(repository.trim_start_matches("local:"));
         ensure!(
@@ -123,6 +134,8 @@ impl Job {
             Repository::with_settings(&earlier).with_context(|| format!("reading {}", escape::path(&settings)))?;
         let named = present.setting("RESTIC_PASSWORD_FILE").filter(|_| settings.exists());
         let own = named.map_or(own, Into::into);
+        // The password comes from the first of these: the option, the operator's environment, this node's password file
+        // and the present settings.
         let password = match (
             password_file
                 .map(Path::to_owned)
@@ -176,7 +189,8 @@ impl Job {
         }
     }
 
-    /// Returns false if the operator has replaced the settings while a step waited for another node.
+    /// Returns true if this node has this job's settings and password. It is false if the operator has replaced them
+    /// while a step waited for another node.
     fn is_installed(&self, config: &Config) -> bool {
         let read = |name| text::read(&config.file.with_file_name(name)).unwrap_or_default();
         read(SETTINGS_FILE).starts_with(&self.text) && read(PASSWORD_FILE).trim() == self.password
@@ -192,7 +206,8 @@ impl Job {
         ))
     }
 
-    /// This takes the place of an unfinished setup, whose settings may have been wrong.
+    /// Runs the setup. It replaces an unfinished setup instead of continuing it, because those settings may have been
+    /// wrong.
     pub fn run(self, cx: &Context<'_>) -> Result<Ended> {
         let config = cx.config()?;
         let nodes = Vec::from_iter(members(&config).map(|node| (node, config.cluster.nodes[node].name.as_str())));
@@ -217,10 +232,11 @@ impl Job {
             Action::TestRepository => {
                 if let Err(unopened) = self.existing() {
                     let new = Some(config.file.with_file_name(PASSWORD_FILE)).filter(|it| !it.exists());
+                    // Store the password first, so that a new repository is never left without it.
                     keep_password(&config.file, &self.password)?;
-                    // restic refuses this for a repository that exists.
+                    // restic refuses `init` for a repository that exists, so a wrong password does no harm.
                     restic(&self.settings(Stage::Test), &["init"]).map_err(|error| {
-                        // Nobody should keep a password that opens nothing.
+                        // Remove a password file that was only just written, because it opens nothing.
                         let _ = new.map(|file| RootedPath::anywhere(&file)?.remove_file());
                         anyhow!("the repository can be neither opened nor created. If it exists, give its password with --password-file.\n{unopened:#}\n{error:#}")
                     })?;
@@ -251,6 +267,7 @@ impl Job {
                 {
                     return Ok(());
                 }
+                // Set the age at which the last backup is overdue: four intervals, within bounds.
                 backup(
                     cx,
                     &["expect", &format!("{}s", (4 * self.every_s).clamp(HOUR_S, 36 * HOUR_S))],
@@ -286,6 +303,7 @@ fn backup(cx: &Context<'_>, arguments: &[&str]) -> Result<()> {
     Ok(program.interactive().output_to(Output::Inherited).output().map(drop)?)
 }
 
+/// Checks that a node has restic. Empty settings ask the node for nothing else.
 pub(super) fn check(cx: &Context<'_>, check: &Check) -> Result<State> {
     let Check::HasRestic(node) = check else {
         bail!("the setup of backups has no check {check:?}")
@@ -293,6 +311,8 @@ pub(super) fn check(cx: &Context<'_>, check: &Check) -> Result<State> {
     block_on(Nodes(&cx.config()?).set_up_backups(*node, BackupSettings::default())).map(|_| State::MET)
 }
 
+/// Returns the steps. `nodes` has each node's position in the configuration and its name, this node first. Installing
+/// the settings on this node is the point of no return, and a peer that fails afterwards gets them later.
 pub(super) fn procedure(nodes: &[(usize, &str)]) -> Procedure {
     let mut steps = vec![Step {
         guards: nodes.iter().map(|(node, _)| Check::HasRestic(*node)).collect(),

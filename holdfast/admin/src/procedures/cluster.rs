@@ -1,4 +1,8 @@
 //! The checks and actions that several procedures share.
+//!
+//! A check returns a `State`. `State::Failed` ends a wait at once. The runner keeps polling after `State::Starting`,
+//! `State::Stalled` or an error. An *order* is an instruction that stays in force on all nodes, such as a stop of the
+//! PBX or a drain. The nodes share the orders in the *register*; see docs/glossary.md.
 
 use std::time::Duration;
 
@@ -20,16 +24,19 @@ use crate::outcome::{State, Waiter, readiness};
 use crate::{configure, pbx};
 
 const DIFF_WITHIN: Duration = Duration::from_secs(20);
-/// The answer has all settings of all nodes.
+/// The limit for an answer about the configuration, which has all settings of all nodes.
 const DIFF_BYTES_MAX: usize = 64 << 20;
-/// This allows for the graceful stop of the PBX in a switchover that somebody else has begun.
+/// How long `switch` waits for an active node. It allows for the graceful stop of the PBX in a switchover that somebody
+/// else has begun.
 const ROLE_SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
+/// Fetches the cluster's status from this node's daemon, and applies a check to it.
 pub(super) fn judge(cx: &Context<'_>, judge: impl FnOnce(&Cluster<'_>) -> State) -> Result<State> {
     Ok(judge(&Cluster::of(&cx.status()?)))
 }
 
-/// A node that is down runs nothing, and other guards report it.
+/// Checks that no procedure is unfinished on any node, except the one named `own` on this node. A node that is down is
+/// ignored, because it runs nothing and other guards report it.
 pub(super) fn no_other_procedure(cx: &Context<'_>, own: &str) -> Result<State> {
     let advice = "Only one procedure runs at a time; see `holdfast status`";
     for other in Files::unfinished(&cx.config_file)?.iter().filter(|it| it.name != own) {
@@ -51,6 +58,7 @@ pub(super) fn no_other_procedure(cx: &Context<'_>, own: &str) -> Result<State> {
     ))
 }
 
+/// Checks that neither a restore nor any procedure but the one with the id `own` keeps the PBX down.
 pub(super) fn no_other_outage(cluster: &Cluster<'_>, own: u64) -> State {
     match cluster
         .procedures()
@@ -61,7 +69,8 @@ pub(super) fn no_other_outage(cluster: &Cluster<'_>, own: u64) -> State {
     }
 }
 
-/// Unlike `no_other_procedure`, this accepts one that has failed and keeps nothing down.
+/// Checks that no procedure is running. Unlike `no_other_procedure`, it accepts one that has failed and does not keep
+/// the PBX down.
 pub(super) fn none_is_running(cluster: &Cluster<'_>) -> State {
     let mut all = cluster.procedures();
     let running = all.find(|(node, it)| node.reachable && (it.is_down || it.failure.is_none()));
@@ -82,8 +91,10 @@ pub(super) fn no_maintenance(cluster: &Cluster<'_>) -> State {
     }
 }
 
-/// A restart must not put files into effect that contradict each other. A release that cannot report its file is not
-/// compared, and a node that is down is reported by `nodes_up`.
+/// Checks that the nodes' configuration files have the same shared settings, because a restart must not put files into
+/// effect that contradict each other. It also fails if a node has been removed.
+///
+/// A node whose release cannot report its file is not compared, and a node that is down is reported by `nodes_up`.
 pub(super) fn files_agree(cx: &Context<'_>) -> Result<State> {
     if let Some(node) = cx.config()?.cluster.nodes.iter().find(|node| node.removed) {
         let why = "was removed, so restarting another node would stop the cluster. Replace it first";
@@ -133,7 +144,7 @@ pub(super) fn can_start(cluster: &Cluster<'_>) -> State {
     pbx::obstacle_to_start(cluster).map_or(State::MET, State::Failed)
 }
 
-/// Unlike `pbx::serves`, this needs no standby that sees the PBX.
+/// Judges whether the PBX has started. Unlike `pbx::serves`, it does not wait until a standby has reached the PBX.
 pub(super) fn has_started(cluster: &Cluster<'_>) -> State {
     match pbx::serves(cluster) {
         state @ (State::Starting(_) | State::Stalled(_)) if !pbx::is_working(cluster) => state,
@@ -146,11 +157,13 @@ pub(super) fn is_stopped_by_another(cluster: &Cluster<'_>, owner: Option<Owner<'
     (cluster.in_force(Key::Stop).zip(owner)).is_some_and(|(order, owner)| Owner::of(order) != Some(owner))
 }
 
-/// Gives or ends a procedure's orders. Giving none still makes the daemon look for the marker of a restore.
+/// Gives (`on`) or ends a procedure's orders. A request to give no orders is still sent, because it makes the daemon
+/// look for the marker of a restore.
 pub(super) fn set_orders(cx: &Context<'_>, owner: Option<Owner<'_>>, keys: &[String], on: bool) -> Result<()> {
     block_on(async {
         let daemon = cx.daemon().await?;
         let mut keys = keys.to_vec();
+        // Without an owner, the daemon cannot tell whose an order is. Only those given on this node are ended.
         if owner.is_none() && !on {
             let status = daemon.cluster().await?;
             let cluster = Cluster::of(&status);
@@ -169,7 +182,7 @@ pub(super) fn set_orders(cx: &Context<'_>, owner: Option<Owner<'_>>, keys: &[Str
     })
 }
 
-/// Stores the ends of this node's procedures on a quorum, and returns the register as that quorum has it.
+/// Stores on a quorum which of this node's procedures have ended, and returns the register as that quorum has it.
 pub(super) fn exchange_ends(cx: &Context<'_>) -> Result<Orders> {
     let request = OrderRequest {
         of_procedure: true,
@@ -182,13 +195,14 @@ pub(super) fn exchange_ends(cx: &Context<'_>) -> Result<Orders> {
 /// Switches over, to the best standby if `to` is empty, unless `wanted` accepts the node that is active.
 pub(super) fn switch(cx: &Context<'_>, to: &str, wanted: impl Fn(&str) -> bool) -> Result<()> {
     block_on(async {
+        // First let any switchover or election end that is under way.
         let has_settled = |cluster: &Cluster<'_>| active_is(cluster, |_| true);
         Waiter::for_start(ROLE_SETTLES_WITHIN)
             .run(&cx.socket, &cx.show(), has_settled)
             .await?;
         let daemon = cx.daemon().await?;
         let status = daemon.cluster().await?;
-        // Without a PBX, the daemon's words about stopping it would alarm the operator.
+        // Without a PBX, the daemon's messages about stopping it would alarm the operator, so they are not shown.
         let has_pbx = Cluster::of(&status)
             .active()
             .and_then(|it| it.agent())
@@ -225,20 +239,22 @@ pub(super) async fn apply(cx: &Context<'_>, text: &str, dry_run: bool) -> Result
     Ok(())
 }
 
-/// What a node says about itself. All of it comes from one answer, so nothing predates its restart.
+/// What a node reports about itself. All fields come from one answer, so they cannot mix the states before and after a
+/// restart.
 #[derive(Default)]
 pub(super) struct Observed {
     /// Why the node cannot count for the quorum, or is active and does not serve.
     pub unavailable: Option<String>,
-    /// Says that writes are slow while the node is away, if they are.
+    /// A warning for the operator if writes will be slow while this node is down.
     delay: Option<String>,
     /// Why this standby could not take over, unless it is drained.
     pub not_ready: Option<String>,
     /// Why the node needs a restart.
     pub outdated: Option<String>,
     pub is_active: bool,
-    /// This changes with each start of the daemon.
+    /// A number that changes with each start of the daemon. It is 0 if the node has reported none.
     pub instance: u64,
+    /// The daemon can restart on request. An older release cannot, and neither can a daemon outside systemd.
     is_automatic: bool,
 }
 
@@ -287,7 +303,8 @@ pub(super) fn observe_one(cx: &Context<'_>, node: usize) -> Result<Observed> {
     block_on(async { Ok(observe(&Nodes(&config), node).await) })
 }
 
-/// A standby that needs no further restart must be able to take over. A bad package therefore reaches one node.
+/// Checks that all nodes are up and one is active. `due` has the nodes that await a restart, each with its instance
+/// before that restart. Any other standby must also be able to take over, so a bad package reaches only one node.
 pub(super) fn nodes_up(cx: &Context<'_>, due: &[(usize, u64)]) -> Result<State> {
     let all = observe_all(cx)?;
     let obstacle = |(index, node): (usize, &Observed)| {
@@ -304,6 +321,7 @@ pub(super) fn nodes_up(cx: &Context<'_>, due: &[(usize, u64)]) -> Result<State> 
     })
 }
 
+/// Checks that a node is ready, needs no restart, and has another instance than `before`.
 pub(super) fn restarted(cx: &Context<'_>, node: usize, before: Option<u64>) -> Result<State> {
     let (seen, name) = (observe_one(cx, node)?, &cx.config()?.cluster.nodes[node].name);
     let is_same = (before == Some(seen.instance)).then(|| format!("{name} has not been restarted"));
@@ -311,7 +329,8 @@ pub(super) fn restarted(cx: &Context<'_>, node: usize, before: Option<u64>) -> R
     Ok(obstacle.map_or(State::Good(String::new()), State::Stalled))
 }
 
-/// With `in_place`, the node may be active or needed for the quorum while the PBX is kept stopped.
+/// Asks a node to restart Holdfast, or tells the operator how to if it cannot. With `in_place`, the node may be active
+/// or needed for the quorum, provided that the PBX is kept stopped.
 pub(super) fn restart(cx: &Context<'_>, node: usize, in_place: bool) -> Result<()> {
     let config = cx.config()?;
     let nodes = Nodes(&config);

@@ -1,4 +1,4 @@
-//! What every procedure works with: this node, and the operator.
+//! What every procedure works with: this node's files and daemon, and the operator's terminal.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,28 +15,30 @@ use crate::outcome::{POLL, State, Waiter};
 use crate::runner::ABORTED;
 use crate::{Observer, error};
 
+/// The operator's terminal. The command line implements it.
 pub trait Console: Observer {
-    /// Shows a line. A terminal that has gone is no error.
+    /// Prints a line. It is not an error if the terminal has gone.
     fn say(&self, line: &str);
     fn confirm(&self, question: &str) -> Result<bool>;
     fn show_drill(&self, result: &DrillResult);
-    /// Calls in progress are about to be interrupted. An operator at a terminal may still cancel that. Returns true if
-    /// this has waited for the operator.
+    /// Warns that calls in progress are about to be interrupted, so that an operator at a terminal can still cancel.
+    /// Returns true if it has waited for the operator.
     #[doc(hidden)]
     fn warn_of_interruption(&self, _socket: &std::path::Path) -> bool {
         false
     }
-    /// The procedure is confirmed, so nothing that happens to the terminal may affect this process any more.
+    /// Detaches this process from the terminal. It is called once the procedure is confirmed, after which nothing that
+    /// happens to the terminal may affect the process.
     #[doc(hidden)]
     fn detach(&self) {}
-    /// Ends the process with this error, because a step hangs. It is called on another thread than that step's.
+    /// Ends the process with this error, because a step hangs. The watchdog calls it from its own thread.
     #[doc(hidden)]
     fn exit(&self, _why: &str) {}
 }
 
 pub struct Context<'a> {
     pub socket: PathBuf,
-    /// The progress is kept next to this file.
+    /// This node's configuration file. The procedures' records are in a directory next to it.
     pub config_file: PathBuf,
     pub console: &'a dyn Console,
     /// Check the guards and show the steps, but do nothing.
@@ -52,6 +54,7 @@ impl Context<'_> {
         Ok(holdfast_config::load(&self.config_file)?)
     }
 
+    /// Returns the record, the lock and the other files of the procedure with this name.
     pub(super) fn files(&self, name: &str) -> Files {
         Files::new(&self.config_file, name)
     }
@@ -68,7 +71,7 @@ impl Context<'_> {
         self.console.say(line);
     }
 
-    /// Returns `say` for the functions that accept a failure to print.
+    /// Returns `say` as a callback for the functions that expect printing to return a `Result`.
     pub(super) fn show(&self) -> impl Fn(&str) -> error::Result<()> {
         |line| {
             self.say(line);
@@ -76,16 +79,18 @@ impl Context<'_> {
         }
     }
 
+    /// Asks the operator, unless the answer was given in advance. If nobody can be asked, the answer is no.
     pub(super) fn agrees(&self, question: &str) -> Result<bool> {
         Ok(self.is_confirmed || (!self.is_unattended && self.console.confirm(question)?))
     }
 
+    /// Asks like `agrees`, and fails with the message `otherwise` if the answer is no.
     pub(super) fn confirm(&self, question: &str, otherwise: &str) -> Result<()> {
         ensure!(self.agrees(question)?, "{otherwise}");
         Ok(())
     }
 
-    /// Repeats `look` until the waiter ends the wait. Returns the obstacle that remains then, if there is one.
+    /// Polls `observe` until the waiter ends the wait. Returns the obstacle that remains then, if there is one.
     pub(super) fn wait(&self, mut waiter: Waiter, mut look: impl FnMut() -> Result<State>) -> Result<Option<String>> {
         let began = Stopwatch::start();
         loop {
@@ -99,7 +104,7 @@ impl Context<'_> {
         }
     }
 
-    /// Runs a wait that has no short limit, until it ends or the procedure of this name is aborted.
+    /// Runs a future that may wait for a long time. Fails early if the operator aborts the procedure of this name.
     pub(super) fn unless_aborted(&self, name: &str, wait: impl Future<Output = Result<()>>) -> Result<()> {
         let aborted = async {
             while self.files(name).request() != Some(Request::Abort) {

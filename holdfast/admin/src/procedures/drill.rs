@@ -1,6 +1,8 @@
-//! `holdfast drill`. With `--all`, each node runs the PBX and fails once, and the first one is active again at the end.
+//! `holdfast drill`: makes the active node fail on purpose, and checks that another node takes over the PBX.
 //!
-//! A drill begins only while every node is ready, and the first failure ends the tour. Nothing needs undoing.
+//! With `--all`, it is a procedure, the *tour*: each node runs the PBX and fails once, and the node that was active at
+//! first is active again at the end. A drill begins only while every node is ready, and the first drill that does not
+//! pass ends the tour. Nothing needs undoing.
 
 use std::time::Duration;
 
@@ -21,14 +23,17 @@ use crate::runner::{Action, Check, Effect, Procedure, Step};
 
 pub const NAME: &str = "drill";
 const BEGIN_WITHIN: Duration = Duration::from_secs(10);
-/// One step may be the start of the PBX. The daemon enforces the units' own timeouts.
+/// The limit for one step of the daemon's drill, which may be the start of the PBX. The daemon enforces the units' own
+/// timeouts.
 const STEP_WITHIN: Duration = Duration::from_secs(3600);
-/// The daemon decides sooner, unless the PBX keeps failing.
+/// How long to wait for the PBX's TCP ports. The daemon reports a missing port sooner, unless the PBX keeps failing.
 const PORTS_WITHIN: Duration = Duration::from_secs(60);
+/// How long a drilled node may take to become ready again.
 const REJOINS_WITHIN: Duration = Duration::from_secs(120);
-/// A peer's status may still show the procedure that has just ended there.
+/// How long to wait for the guards. A peer's status may still show a procedure that has just ended there.
 const GUARDS_WITHIN: Duration = Duration::from_secs(2);
 
+/// Asks the daemon for a drill, shows its steps as they happen, and returns its result.
 fn call(cx: &Context<'_>, request: DrillRequest) -> Result<DrillResult> {
     block_on(async {
         let daemon = cx.daemon().await?;
@@ -45,7 +50,8 @@ fn call(cx: &Context<'_>, request: DrillRequest) -> Result<DrillResult> {
     })
 }
 
-/// Makes this node fail, or the active one if the name is empty. The drill passes only if the PBX then serves.
+/// Makes the named node fail, or the active one if the name is empty, and shows the result. The drill passes only if
+/// the PBX then serves; otherwise the result's `failure` says why.
 fn fail(cx: &Context<'_>, active: String) -> Result<DrillResult> {
     let mut result = call(cx, DrillRequest { active, dry_run: false })?;
     if result.failure.is_empty()
@@ -64,6 +70,7 @@ fn fail(cx: &Context<'_>, active: String) -> Result<DrillResult> {
     Ok(result)
 }
 
+/// Waits until the PBX serves on `node`, with all the TCP ports that it had before.
 fn wait_for_same_service(cx: &Context<'_>, node: &str) -> crate::error::Result<()> {
     block_on(wait_for_takeover(&cx.socket, node, None, &cx.show()))?;
     block_on(Waiter::new(PORTS_WITHIN).run(&cx.socket, &cx.show(), has_its_ports))
@@ -93,7 +100,8 @@ fn confirm(cx: &Context<'_>, who: &str) -> Result<()> {
     )
 }
 
-/// Drills the active node, and returns whether it has passed. This is one action of the daemon, so no progress is kept.
+/// Drills the active node, and returns whether it has passed. The daemon does this in one action, so there is no record
+/// to continue.
 pub fn once(cx: &Context<'_>) -> Result<bool> {
     block_on(Waiter::new(GUARDS_WITHIN).run(&cx.socket, &|_| Ok(()), cluster::none_is_running))?;
     let request = DrillRequest {
@@ -132,8 +140,10 @@ pub fn all(cx: &Context<'_>) -> Result<(String, Result<Ended, String>)> {
     Ok((status.active, ended))
 }
 
+/// The stored state of `holdfast drill --all`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Tour {
+    /// The names of the nodes that have not passed their drill yet.
     remaining: Vec<String>,
     pub passed: usize,
 }
@@ -143,6 +153,7 @@ impl Tour {
         Self { remaining, passed: 0 }
     }
 
+    /// Returns the steps. `first` is the node that is active at the beginning.
     pub(super) fn procedure(&self, first: &str) -> Procedure {
         let when_ready = |step| Step {
             guards: vec![Check::DrillIsPossible],
@@ -171,7 +182,8 @@ impl Tour {
         Procedure::new("drill --all", &[Check::NoOtherProcedure], steps)
     }
 
-    /// A drill cannot choose who is elected. If that node has had its turn, a switchover leads to the next one.
+    /// Returns the node to drill next: the active one, unless it has passed already. A drill cannot choose which node
+    /// is elected, so the caller may have to switch over to the returned node.
     pub(super) fn next(&self, active: &str) -> Option<&String> {
         self.remaining
             .iter()
@@ -209,7 +221,7 @@ impl Tour {
             cluster::switch(cx, &node, |active| active == node)?;
             block_on(wait_for_takeover(&cx.socket, &node, None, &cx.show()))?;
         }
-        // The peers' reports lag, so their readiness must last.
+        // The peers' reports lag, so wait until they have been ready for a while.
         block_on(Waiter::new(REJOINS_WITHIN).run(&cx.socket, &cx.show(), is_possible))?;
         let DrillResult { to, failure, .. } = fail(cx, node.clone())?;
         let successor = if to.is_empty() { "no node" } else { &to };
@@ -219,10 +231,12 @@ impl Tour {
     }
 }
 
+/// Returns why Holdfast does not start the PBX on the active node, such as a stop by hand or an unfinished upgrade.
 fn kept_down(cluster: &Cluster<'_>) -> Option<String> {
     crate::outcome::kept_down(cluster.active()?.agent()?).map(str::to_owned)
 }
 
+/// Judges whether a drill may begin: the PBX is not stopped, maintenance is off, and every node is ready.
 fn is_possible(cluster: &Cluster<'_>) -> State {
     let mut found = Vec::new();
     if cluster.in_force(Key::Stop).is_some() || kept_down(cluster).is_some() {

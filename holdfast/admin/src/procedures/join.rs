@@ -21,13 +21,14 @@ pub const KEY_FILE: &str = "join.key";
 #[derive(Default, Serialize, Deserialize)]
 pub struct Job {
     node: String,
-    /// They include keys, and are not needed once they have been written.
+    /// The files to install. They are not stored in the record, because they include keys and are not needed once they
+    /// have been written.
     #[serde(skip)]
     files: Vec<SharedFile>,
-    /// The paths of those that did not exist.
+    /// The paths of the files that did not exist before, which an undo removes.
     created: Vec<OsString>,
     pub with_backups: bool,
-    /// The operator starts the services.
+    /// The services are not started, because the operator will do that.
     pub no_start: bool,
 }
 
@@ -50,7 +51,7 @@ pub(super) fn check(cx: &Context<'_>, check: &Check) -> Result<State> {
 }
 
 impl Job {
-    /// `files` is empty if an earlier command has written them.
+    /// Creates the job for the node of this name. `files` is empty if an earlier command has written them.
     pub fn new(node: &str, files: Vec<SharedFile>) -> Self {
         Self {
             node: node.to_owned(),

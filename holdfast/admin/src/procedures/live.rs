@@ -1,4 +1,5 @@
-//! Connects the runner to the real cluster.
+//! Connects the runner to the real cluster. `Live` implements the runner's `System`: it passes each check and action to
+//! `cluster` or to the procedure's own job, and stores the procedure's record.
 
 use std::time::Duration;
 
@@ -29,18 +30,20 @@ pub(super) struct Live<'a> {
     files: &'a Files,
     watchdog: &'a Watchdog,
     id: u64,
-    /// It is `None` if the procedure does not mark its orders.
+    /// The owner that the procedure's orders name. It is `None` if the procedure does not mark its orders.
     owner: Option<Owner<'a>>,
     process: Process,
     pub job: Job,
-    /// When the PBX was told to stop, or 0, and how long it was down once it is known to run again.
+    /// When the PBX was told to stop, or 0.
     pub down_since_unix_ms: u64,
+    /// How long the PBX was down. It is set once the PBX is known to run again.
     pub outage: Option<Duration>,
     clock: Stopwatch,
     /// The active node has checked its software since the last action.
     has_surveyed: bool,
+    /// This process has saved a record in which calls had been interrupted.
     pub has_interrupted: bool,
-    /// The event history has the beginning of this procedure, which it gets when the PBX is stopped.
+    /// The event history has the beginning of this procedure. That event is added when the procedure stops the PBX.
     pub is_in_history: bool,
 }
 
@@ -70,7 +73,8 @@ impl<'a> Live<'a> {
         }
     }
 
-    /// An older daemon refuses this, which must not fail the procedure.
+    /// Adds an event to the cluster's history. Errors are ignored, because an older daemon refuses the request, and
+    /// that must not fail the procedure.
     pub(super) fn record_event(&self, command: FinishedCommand) {
         let request = RecordRequest {
             fact: Some(Fact::Finished(command)),
@@ -83,7 +87,8 @@ impl<'a> Live<'a> {
         });
     }
 
-    /// Notes the end of the outage. Until the PBX is stopped, its last start lies before the outage's beginning.
+    /// Notes the end of the outage, given the time at which the PBX last started. A time before the outage's beginning
+    /// is ignored, because the previous start is reported until the PBX has stopped.
     fn note_start(&mut self, unix_ms: u64) {
         if self.down_since_unix_ms > 0 && unix_ms >= self.down_since_unix_ms {
             self.outage
@@ -91,6 +96,8 @@ impl<'a> Live<'a> {
         }
     }
 
+    /// Judges whether the PBX could start again. The first call after each action waits until the active node has
+    /// checked its software anew.
     fn can_start(&mut self) -> Result<State> {
         let status = match self.has_surveyed {
             true => self.cx.status()?,
@@ -100,6 +107,7 @@ impl<'a> Live<'a> {
         Ok(cluster::can_start(&Cluster::of(&status)))
     }
 
+    /// Judges the cluster's status with `judge`, and notes the end of the outage if the PBX works on this node.
     fn observe_start(&mut self, judge: fn(&Cluster<'_>) -> State) -> Result<State> {
         let status = self.cx.status()?;
         let cluster = Cluster::of(&status);
@@ -112,6 +120,7 @@ impl<'a> Live<'a> {
         Ok(judge(&cluster))
     }
 
+    /// Evaluates a check. Those that several procedures share come first, and the job evaluates all others.
     fn observe(&mut self, check: &Check) -> Result<State> {
         let cx = self.cx;
         match (check, &mut self.job) {
@@ -162,6 +171,7 @@ impl System for Live<'_> {
 
     fn act(&mut self, action: &Action) -> Result<()> {
         let cx = self.cx;
+        // The outage is measured only for a migration and for `leave`, from the action that stops the PBX.
         if let (Action::StopOldPbx, _) | (Action::Give(_), Job::Leave(_)) = (action, &self.job)
             && self.down_since_unix_ms == 0
         {
@@ -213,6 +223,7 @@ impl System for Live<'_> {
             job: &self.job,
         };
         record.write(self.files)?;
+        // The record replaces the marker of release 0.2.0, so that marker is removed only after the record is written.
         if matches!(self.job, Job::Migrate(_)) {
             migrate::remove_old_marker(self.cx)?;
         }
@@ -234,7 +245,7 @@ impl System for Live<'_> {
         loop {
             let (read, status) = (cluster::exchange_ends(cx), cx.status().unwrap_or_default());
             let recorded = |given: &Orders| End::recorded(given, &status.asked, name);
-            // The status has what any peer that answers knows.
+            // The status has what any reachable peer knows, even without a quorum.
             let heard = recorded(&Cluster::of(&status).orders);
             let end = own.max(heard).max(read.as_ref().ok().and_then(recorded));
             let no_quorum = match read {
@@ -253,7 +264,7 @@ impl System for Live<'_> {
     }
 
     fn withdraw_request(&mut self) {
-        // It is withdrawn again before every step.
+        // A failure is ignored, because the runner withdraws the request again before every step.
         let _ = (self.files.withdraw(Request::Abort), self.files.withdraw(Request::Undo));
     }
 
@@ -284,11 +295,12 @@ impl System for Live<'_> {
     }
 }
 
-/// Removes a procedure's record, and leaves its end for the daemon.
+/// Removes a procedure's record, and notes its end in a file from which the daemon stores it on a quorum.
 pub(super) fn remove(files: &Files, end: End) -> Result<()> {
+    // Note the end first, so that a crash in between leaves a record that is known to have ended.
     let noted = files.note_end(end);
     (files.remove()).with_context(|| format!("removing {}", escape::path(files.record())))?;
-    // Removing the record has made room on a disk that was full.
+    // If noting the end has failed on a full disk, removing the record has made room for a second attempt.
     (noted.or_else(|_| files.note_end(end))).context("noting the end of the procedure")?;
     if files.name == super::leave::NAME {
         holdfast_host::leaving::remove_service()?;

@@ -1,8 +1,10 @@
 //! The procedures: setup, the join of a replacement, migration, rolling restart, a change of images, the setup of
 //! backups, restore, the drill of all nodes, and leaving the cluster.
 //!
-//! Each module lists its steps for the `runner`, and has the checks and actions that only it needs. `cluster` has the
-//! shared ones, and `session` keeps the progress.
+//! A procedure is a command that works through a stored list of steps, which `crate::runner` runs. Each procedure's
+//! module lists its steps, and has the checks and actions that only it needs. `cluster` has the shared checks and
+//! actions, and `live` connects them all to the runner. `session` holds a procedure's lock, and `record` stores its
+//! progress. See docs/procedures.md.
 
 pub mod backups;
 mod cluster;

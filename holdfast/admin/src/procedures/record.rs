@@ -1,4 +1,5 @@
-//! The file in which a procedure is stored, with the data that its steps need.
+//! The record: the JSON file in which a procedure is stored, with the data that its steps need. Later releases read it,
+//! so no field or variant may be renamed.
 
 use anyhow::{Context as _, Result};
 use holdfast_host::procedures::Files;
@@ -9,6 +10,7 @@ use super::{backups, drill, join, leave, migrate, restart, restore, setup, upgra
 use crate::escape;
 use crate::runner::Procedure;
 
+/// The data that the checks and actions of one kind of procedure need.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Job {
     Backups(backups::Job),
@@ -22,11 +24,12 @@ pub(super) enum Job {
     Upgrade(upgrade::Job),
 }
 
+/// The contents of the file. The type parameters let a record be written from references.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record<P = Procedure, J = Job> {
-    /// The daemon reads only this.
+    /// The summary for `holdfast status`. The daemon reads only this field.
     pub progress: Progress,
-    /// The daemon has started the process that wrote this.
+    /// The daemon, not an operator, has started the process that wrote this record.
     pub is_unattended: bool,
     #[serde(default)]
     pub process: Process,
@@ -58,7 +61,7 @@ impl<P: Serialize, J: Serialize> Record<P, J> {
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Process {
     pub id: u32,
-    /// The command that follows it in a terminal.
+    /// The id of the parent process, which is the operator's command that shows this process's output.
     parent: i32,
 }
 
@@ -70,6 +73,7 @@ impl Process {
         }
     }
 
+    /// Returns a field of the process's `/proc/PID/status`.
     fn status(self, field: &str) -> Option<String> {
         let text = std::fs::read_to_string(format!("/proc/{}/status", self.id)).ok()?;
         Some(
@@ -80,6 +84,7 @@ impl Process {
         )
     }
 
+    /// Returns true if the operator's command has ended, so that the process has got another parent.
     pub(super) fn has_lost_terminal(self) -> bool {
         self.status("PPid:")
             .is_some_and(|parent| parent != self.parent.to_string())

@@ -1,4 +1,5 @@
-//! `holdfast cluster restart`.
+//! `holdfast cluster restart`: restarts Holdfast on one node after another, to put a new package or configuration into
+//! effect.
 //!
 //! 1. A step begins only while all three nodes are up and the active one serves.
 //! 2. Standbys are restarted first, and each must be ready before the next.
@@ -20,8 +21,9 @@ pub const NAME: &str = "restart";
 const COMMAND: &str = "cluster restart";
 
 pub struct Restart {
-    /// Also restart the nodes that run what is installed.
+    /// Also restart the nodes that already run the installed release and configuration.
     pub all: bool,
+    /// Wait until the PBX has no calls before the switchover.
     pub when_idle: bool,
     /// How long to wait for an idle PBX.
     pub deadline: Option<Duration>,
@@ -31,6 +33,7 @@ pub struct Restart {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Job {
+    /// The name of the node that was active when the command began.
     active: String,
     deadline: Option<Duration>,
 }
@@ -42,7 +45,8 @@ impl Restart {
         if self.when_idle && config.units.iter().all(|unit| unit.calls_command.is_empty()) {
             found.push("--when-idle needs a unit with a `calls_command`; see docs/units.md".to_owned());
         }
-        // The steps depend on what the nodes say, so they must all be up. Other obstacles are reported at once.
+        // The steps depend on what the nodes report, so wait until all are up. If the command will be refused anyway,
+        // or is a dry run, do not wait, so that the obstacles are reported at once.
         let is_refused = [cluster::files_agree(cx), cluster::judge(cx, cluster::no_maintenance)]
             .iter()
             .any(|state| matches!(state, Ok(State::Failed(_))));
@@ -76,7 +80,8 @@ impl Restart {
         )
     }
 
-    /// `due` has the nodes that need a restart, each with its present instance.
+    /// Returns the steps. `due` has the nodes that need a restart, each with its daemon's present instance, a number
+    /// that changes with each start. Nodes are given by their positions in `names`.
     pub(super) fn procedure(&self, names: &[&str], due: &[(usize, u64)], active: usize) -> Procedure {
         let (all_up, name) = (Check::NodesUp(due.to_vec()), names[active].to_owned());
         let restart = |&(node, instance): &(usize, u64)| Step {

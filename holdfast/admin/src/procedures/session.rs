@@ -1,4 +1,8 @@
-//! Runs a procedure while holding its lock.
+//! Runs a procedure while holding its lock, and reports the outcome to the operator.
+//!
+//! Each kind of procedure has one lock and one record on a node. The record is the file with the steps and their
+//! progress, and exists until the procedure has ended. The *end* is the procedure's id, which is then stored on a
+//! quorum, so that a record from a restored disk is not continued. `crate::runner` explains the other terms.
 
 use std::fs::File;
 use std::time::Duration;
@@ -19,11 +23,13 @@ use crate::outcome::POLL;
 use crate::runner::{Effect, Mark, Outcome, Procedure, Runner, System as _, obstacles};
 use crate::{escape, words};
 
-/// The daemon tests the lock now and then, and its process needs a moment until the record shows that it has it.
+/// How long to wait for a lock whose holder is unknown. The daemon takes the lock briefly to test it, and a process
+/// that the daemon has started needs a moment until the record names it.
 const LOCK_WITHIN: Duration = Duration::from_secs(3);
 /// The daemon notices the end of a procedure within this time.
 const PUBLISHED_WITHIN: Duration = Duration::from_secs(2);
 
+/// How a procedure's command has succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     Done,
@@ -31,26 +37,30 @@ pub enum Ended {
     Unchanged,
 }
 
-/// A procedure that has failed after it had interrupted the service.
+/// The error of a procedure that has failed after it had interrupted calls.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct AfterInterruption(String);
 
+/// The exclusive right to run one kind of procedure on this node.
 pub(super) struct Session<'a> {
     cx: &'a Context<'a>,
     files: Files,
+    /// The lock, which is released when the file is closed. A dry run takes none.
     lock: Option<File>,
     watchdog: Watchdog,
-    /// Another process had the procedure at first.
+    /// Another process was running the procedure when this session began, and the session has waited for it.
     pub has_waited: bool,
 }
 
 impl<'a> Session<'a> {
-    /// Waits while the procedure of this name runs without a terminal, and refuses while a command follows it.
+    /// Takes the lock of the procedure of this name. If another process runs that procedure without a terminal, this
+    /// waits and shows its progress. If an operator's command still follows that process, this fails.
     pub(super) fn open(cx: &'a Context<'a>, name: &str) -> Result<Self> {
         Self::acquire(cx, name, false)
     }
 
+    /// Takes the lock like `open`. With `follows_commands`, it also waits for a process that has a terminal.
     pub(super) fn acquire(cx: &'a Context<'a>, name: &str, follows_commands: bool) -> Result<Self> {
         let mut this = Self {
             cx,
@@ -69,6 +79,7 @@ impl<'a> Session<'a> {
             if this.lock.is_some() {
                 return Ok(this);
             }
+            // Another process has the lock. As long as that is one to wait for, the deadline starts anew.
             if let Some(record) = this
                 .earlier()
                 .ok()
@@ -99,7 +110,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Goes on in another context on the same node.
+    /// Returns this session, with its lock, for another context on the same node.
     pub(super) fn with<'b>(self, cx: &'b Context<'b>) -> Session<'b> {
         Session {
             cx,
@@ -119,8 +130,9 @@ impl<'a> Session<'a> {
         Live::new(self.cx, &self.files, &self.watchdog, procedure, job)
     }
 
-    /// Returns the id of a new procedure, and whether the daemon can mark orders as that procedure's. The time serves
-    /// as the id while the cluster cannot be asked, as during a setup.
+    /// Returns the id for a new procedure, and whether the daemon can mark orders as that procedure's. The id is the
+    /// present time in milliseconds, raised above every earlier id that is known. The time alone must do while the
+    /// cluster cannot be asked, as during a setup.
     pub(super) fn identify(&self) -> (u64, bool) {
         let status = self.cx.status().unwrap_or_default();
         let cluster = Cluster::of(&status);
@@ -138,7 +150,9 @@ impl<'a> Session<'a> {
         )
     }
 
-    /// Undoes what an earlier command has left, if the daemon would. It returns a procedure that would go on instead.
+    /// Undoes the procedure that an earlier command has left, if the daemon would undo it too, and drops a record whose
+    /// procedure has ended. Returns the record of a procedure that must be continued instead. A dry run changes
+    /// nothing, and returns any record.
     pub(super) fn undo_earlier(&self) -> Result<Option<Record>> {
         let Some(record) = self.earlier()? else {
             return Ok(None);
@@ -160,7 +174,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Runs a new procedure, in place of an earlier one. `found` has the obstacles that planning it has shown.
+    /// Runs a new procedure, which replaces any unfinished one of the same name. `found` has the obstacles that the
+    /// caller has found while planning. `patience` is how long to wait for guards that do not hold yet.
     pub(super) fn begin(
         &self,
         mut procedure: Procedure,
@@ -170,10 +185,12 @@ impl<'a> Session<'a> {
     ) -> Result<Ended> {
         if procedure.id == 0 {
             let (id, marks_orders) = self.identify();
-            // An earlier release has given the orders of a procedure that has already begun.
+            // A new procedure whose steps have interrupted calls already completes the work of an earlier release. That
+            // release has given the orders, without an owner.
             (procedure.id, procedure.marks_orders) = (id, marks_orders && !procedure.has_interrupted());
         }
         let mut live = self.live(&procedure, job);
+        // Check the guards of all steps first, so that the operator learns of every obstacle at once.
         let is_hopeless = self.cx.is_dry_run || !found.is_empty();
         for obstacle in obstacles(
             &mut live,
@@ -209,7 +226,9 @@ impl<'a> Session<'a> {
             self.cx.say("Nothing was changed, because this was a dry run.");
             return Ok(Ended::Unchanged);
         }
+        // A request that was meant for an earlier procedure must not end this one.
         self.files.withdraw_request()?;
+        // The replaced procedure gets an end, so that it is not continued if its record returns from a restored disk.
         if let Ok(Some(replaced)) = self.files.progress() {
             self.files.note_end(End {
                 id: replaced.id,
@@ -220,6 +239,7 @@ impl<'a> Session<'a> {
         self.conclude(&live, &procedure, outcome)
     }
 
+    /// Continues or undoes the procedure in this record, as the runner decides.
     pub(super) fn resume(&self, record: Record) -> Result<Ended> {
         let Record { mut procedure, job, .. } = record;
         let mut live = self.live(&procedure, job);
@@ -231,7 +251,7 @@ impl<'a> Session<'a> {
     /// Undoes the procedure, or gives up its remaining steps.
     pub(super) fn abort(&self, record: Record) -> Result<()> {
         let Record { mut procedure, job, .. } = record;
-        // The process that has just left may have found the request too late.
+        // Repeat the request, because the process that has just exited may have withdrawn it as too late.
         self.files.ask(Request::Abort).context("asking for the abort")?;
         let mut live = self.live(&procedure, job);
         let outcome = self.drive(&mut live, &mut procedure, true);
@@ -242,6 +262,8 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Runs the procedure under the watchdog, adds its outcome to the event history and publishes its end. `is_earlier`
+    /// is true if the procedure comes from the record of another process.
     fn drive(&self, live: &mut Live<'_>, procedure: &mut Procedure, is_earlier: bool) -> Outcome {
         let had_failed = procedure.failure.is_some();
         let has_stopped = |it: &Procedure| {
@@ -259,6 +281,8 @@ impl<'a> Session<'a> {
             runner => runner.run(),
         };
         let outcome = on_behalf_of(&command, || self.watchdog.watch(self.cx.console, run));
+        // An empty error means success, and `None` means that there is no event. The daemon keeps retrying a procedure
+        // that has failed, and only the first failure becomes an event.
         let error = match &outcome {
             Outcome::Outdated => None,
             Outcome::Unfinished(_) | Outcome::Postponed(_) if had_failed => None,
@@ -293,6 +317,7 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Turns the runner's outcome into messages for the operator and the command's result.
     fn conclude(&self, live: &Live<'_>, procedure: &Procedure, outcome: Outcome) -> Result<Ended> {
         let command = &procedure.command;
         self.cx.console.clear_progress();
@@ -331,6 +356,7 @@ impl<'a> Session<'a> {
     }
 }
 
+/// Returns what the operator can do about an unfinished procedure.
 pub(super) fn advice(job: &Job, is_undoing: bool) -> String {
     let retry = "Fix the cause. The daemon keeps trying, and `holdfast procedure continue` tries now.";
     match job {

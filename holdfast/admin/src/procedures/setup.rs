@@ -22,33 +22,38 @@ use crate::runner::{Action, Check, Procedure, Step};
 use crate::{escape, install, words};
 
 pub const NAME: &str = "setup";
-/// The first start of a profile creates its database.
+/// How long to wait until all nodes are ready. The first start of a profile's PBX creates its database.
 const READY_WITHIN: Duration = Duration::from_secs(600);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Job {
-    /// They include keys, and are not needed once they have been written.
+    /// The files to install. They are not stored in the record, because they include keys and are not needed once they
+    /// have been written.
     #[serde(skip)]
     files: Vec<SharedFile>,
-    /// The paths of those that did not exist.
+    /// The paths of the files that did not exist before, which an undo removes.
     created: Vec<OsString>,
+    /// How long the tokens for `holdfast join` are valid.
     expires: Duration,
 }
 
-/// `draft` returns the new node's files, or none if it has them, and the path of its socket.
+/// Runs the setup. `expires` is the lifetime of the tokens with which the other servers join. `draft` returns the new
+/// node's files, or none if they are installed already, and the path of the daemon's socket.
 pub fn run(
     cx: &Context<'_>,
     expires: Duration,
     draft: impl FnOnce() -> Result<(Vec<SharedFile>, PathBuf)>,
 ) -> Result<Ended> {
     let into = cx.config_file.with_file_name("");
-    // A setup that has lost its terminal still waits for tokens that nobody can read any more.
+    // An earlier setup that has lost its terminal still waits for servers to join, with tokens that nobody can read any
+    // more. Abort it, and wait until it has released its lock.
     let earlier = Record::read(&cx.files(NAME)).ok().flatten();
     if !cx.is_dry_run && earlier.is_some_and(|it| it.progress.is_committed && it.process.has_lost_terminal()) {
         cx.files(NAME).ask(Request::Abort)?;
         drop(Session::open(cx, NAME)?);
     }
     let (_keeps_join_out, session) = (install::lock(&into)?, Session::open(cx, NAME)?);
+    // Undo an unfinished setup first, so that `draft` does not find half of its files.
     session.undo_earlier()?;
     let (files, socket) = draft()?;
     let job = Job {
@@ -89,7 +94,8 @@ pub(super) fn procedure() -> Procedure {
 impl Job {
     pub(super) fn check(&mut self, cx: &Context<'_>, check: &Check) -> Result<State> {
         match check {
-            // The doctor examines the files in their place. Otherwise, writing them includes this.
+            // The checks of the machine need the files in their place, so a dry run writes them and removes them again.
+            // In a real run, `Action::WriteFiles` makes these checks.
             Check::MachineIsReady if cx.is_dry_run => {
                 let examined = self.write_files(cx);
                 remove_files(cx, &self.created)?;
@@ -120,7 +126,7 @@ impl Job {
         install::write(&cx.config_file.with_file_name(""), &self.files, check).map(drop)
     }
 
-    /// Invites the nodes that do not answer, and waits until they do.
+    /// Prints a token for each node that does not answer, and serves their `holdfast join` until all nodes answer.
     async fn enrol(&self, cx: &Context<'_>) -> Result<()> {
         let (config, ca, mut missing) = (&cx.config()?, cx.config_file.with_file_name("ca"), Vec::new());
         for (index, node) in config.cluster.nodes.iter().enumerate() {
@@ -174,7 +180,7 @@ pub(super) fn remove_files(cx: &Context<'_>, created: &[OsString]) -> Result<()>
     let into = cx.config_file.with_file_name("");
     for path in created.iter().rev().map(PathBuf::from).filter(|path| path.exists()) {
         std::fs::remove_file(&path).with_context(|| format!("removing {}", escape::path(&path)))?;
-        // This succeeds for the last file of a directory that was created for them.
+        // This removes a subdirectory with its last file, and fails harmlessly while it has others.
         let _ = path.parent().filter(|it| *it != into).map(std::fs::remove_dir);
     }
     Ok(())

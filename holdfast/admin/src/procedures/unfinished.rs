@@ -1,4 +1,7 @@
 //! `holdfast procedure continue` and `abort`, and Ctrl-C: the ways to act on a procedure that has begun.
+//!
+//! An abort or a Ctrl-C leaves a request in a file, which the process that runs the procedure reads. If no process runs
+//! it, `continue` and `abort` take its lock and work from its record, the file with its steps and their progress.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_host::procedures::{Files, OLD_MIGRATION_MARKER, Request};
@@ -9,7 +12,8 @@ use super::record::Record;
 use super::session::{Session, advice};
 use super::{Context, Ended, live, restore};
 
-/// Returns the files of the procedure that is meant, if there is one. A restore goes before the others.
+/// Returns the files of this node's unfinished procedure of this name, or of any name. Of several, a restore comes
+/// first. If there is none, it tells the operator so, or fails with advice if a procedure has been begun elsewhere.
 fn choose(cx: &Context<'_>, name: Option<&str>) -> Result<Option<Files>> {
     let mut all = Files::unfinished(&cx.config_file).context("looking for unfinished procedures")?;
     all.retain(|files| name.is_none_or(|name| files.name == name));
@@ -38,6 +42,7 @@ fn choose(cx: &Context<'_>, name: Option<&str>) -> Result<Option<Files>> {
 
 /// Follows a procedure while another process runs it, and then does what is left.
 pub fn resume(cx: &Context<'_>, name: Option<&str>) -> Result<()> {
+    // A restore that another node has begun has no record here, only its marker in the file system.
     if name.is_none_or(|name| name == restore::NAME) && restore::complete_inherited(cx)? {
         return Ok(());
     }
@@ -58,6 +63,7 @@ pub fn resume(cx: &Context<'_>, name: Option<&str>) -> Result<()> {
     Ok(())
 }
 
+/// Fails if the PBX does not serve. A server that has left its cluster has no daemon to ask, and passes.
 fn bail_unless_serving(cx: &Context<'_>) -> Result<()> {
     if holdfast_host::leaving::state(&cx.config_file).is_some() {
         return Ok(());
@@ -68,7 +74,8 @@ fn bail_unless_serving(cx: &Context<'_>) -> Result<()> {
     }
 }
 
-/// Undoes a procedure, or gives up its remaining steps. With `force`, it only forgets it.
+/// Undoes a procedure, or gives up its remaining steps if it has passed its point of no return. With `force`, it only
+/// removes the record, and undoes nothing.
 pub fn abort(cx: &Context<'_>, name: Option<&str>, force: bool) -> Result<()> {
     if force {
         super::migrate::remove_old_marker(cx)?;
@@ -85,6 +92,7 @@ pub fn abort(cx: &Context<'_>, name: Option<&str>, force: bool) -> Result<()> {
             advice(&record.job, false)
         );
     }
+    // Make the request before waiting for the lock, so that a process that runs the procedure obeys it and exits.
     let request = if force { Request::Forget } else { Request::Abort };
     files.ask(request).context("asking for the abort")?;
     let session = Session::acquire(cx, &files.name, true)?;
@@ -99,10 +107,12 @@ pub fn abort(cx: &Context<'_>, name: Option<&str>, force: bool) -> Result<()> {
     Ok(())
 }
 
+/// Removes a procedure's record and publishes its end, without undoing anything.
 fn forget(cx: &Context<'_>, session: &Session<'_>, files: &Files) -> Result<()> {
     let progress = files.progress().ok().flatten();
     let end = End {
-        // The id of a record that cannot be read is lower than that of a new one.
+        // If the record cannot be read, the id for a new procedure is used. It is higher, so this end covers the
+        // record.
         id: progress.as_ref().map_or_else(|| session.identify().0, |it| it.id),
         is_forgotten: true,
     };

@@ -1,5 +1,7 @@
-//! `holdfast pbx restart` after an edit of a compose file's `image:`. The new images are recorded as those of the data
-//! while the PBX is stopped.
+//! `holdfast pbx restart` after an edit of a compose file's `image:`.
+//!
+//! The cluster records which images belong to the PBX's data; see docs/upgrades.md. This procedure stops the PBX,
+//! *accepts* each edit by recording its image as that of the data, and starts the PBX again.
 
 use std::time::Duration;
 
@@ -22,12 +24,13 @@ const RECORDED_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Job {
-    /// The versions to accept, each as `UNIT/VERSION`, and how many of them are known to have been.
+    /// The versions to accept, each as `UNIT/VERSION`.
     edits: Vec<String>,
+    /// How many of `edits` are known to have been accepted.
     accepted: usize,
 }
 
-/// Records a version as that of the data.
+/// Asks the daemon to record the named version as the one that belongs to the data.
 pub async fn accept(daemon: &Daemon, name: String, force: bool) -> error::Result<()> {
     let mut client = SoftwareClient::new(daemon.channel());
     let answer = daemon.answer(RECORDED_WITHIN, client.accept(AcceptRequest { name, force }));
@@ -65,7 +68,8 @@ pub(super) fn procedure() -> Procedure {
 }
 
 impl Job {
-    /// An earlier process may have ended before it could note what it had accepted.
+    /// Returns true if the active node still lists this edit as one to accept. The count in the record is not enough,
+    /// because an earlier process may have ended before it could save what it had accepted.
     fn is_pending(cx: &Context<'_>, edit: &str) -> Result<bool> {
         let status = cx.status()?;
         let cluster = Cluster::of(&status);
@@ -74,7 +78,7 @@ impl Job {
         Ok(versions.any(|it| format!("{}/{}", it.unit, it.name) == edit))
     }
 
-    /// There is no way back once the first edit has been accepted.
+    /// Checks whether the point of no return has been passed, which it has once the first edit has been accepted.
     pub(super) fn check(&self, cx: &Context<'_>, check: &Check) -> Result<State> {
         ensure!(
             *check == Check::EditsAreAccepted,

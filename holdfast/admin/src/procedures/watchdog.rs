@@ -1,4 +1,5 @@
-//! Watches the runner from another thread, and ends the process when `runner::hang` says so.
+//! Watches the runner from another thread, and ends the process if a step hangs or ignores an abort. `runner::hang` has
+//! the rules. The daemon then undoes or continues the procedure from its record.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,14 +15,15 @@ use crate::outcome::POLL;
 use crate::runner::hang::{Interruption, PROGRESS_WITHIN, interruption};
 use crate::words;
 
-/// A thread that is stuck in a system call uses no processor time, and any copying or scanning uses more than this.
+/// This much processor time counts as progress. A thread that is stuck in a system call uses none, and any copying or
+/// scanning uses more.
 const WORK_MIN: Duration = Duration::from_millis(100);
 
 pub(super) struct Watchdog {
     files: Files,
-    /// The request that the runner has seen last.
+    /// The operator's request that the runner has seen last, with the time at which it was made.
     noticed: Mutex<Option<(Request, SystemTime)>>,
-    /// The runner waits for a person or for the cluster, so doing nothing is no fault.
+    /// The runner waits for a person or for the cluster, so a lack of progress is not a hang.
     is_waiting: AtomicBool,
 }
 
@@ -42,7 +44,8 @@ impl Watchdog {
         self.noticed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the request to the runner, which is to handle it. Only the watchdog handles `Request::Forget`.
+    /// Returns the operator's pending request, and notes that the runner has seen it. `Request::Forget` is left out,
+    /// because only the watchdog handles it.
     pub(super) fn take_request(&self) -> Option<Request> {
         let request = self.files.last_request().filter(|(it, _)| *it != Request::Forget);
         *self.noticed() = request;
@@ -57,6 +60,7 @@ impl Watchdog {
     pub(super) fn watch<T>(&self, console: &dyn Console, work: impl FnOnce() -> T) -> T {
         self.take_request();
         std::thread::scope(|scope| {
+            // Nothing is sent. The sender is dropped when `work` returns, which ends the watching thread.
             let (_working, ended) = crossbeam_channel::bounded(0);
             scope.spawn(move || {
                 if let Some(why) = self.await_hang(&ended) {
@@ -67,12 +71,15 @@ impl Watchdog {
         })
     }
 
-    /// Returns what to tell the operator, or nothing if the work has ended.
+    /// Polls until the process must exit, and returns the message for the operator. Returns `None` once `ended` is
+    /// disconnected, which means that the work has returned.
     fn await_hang(&self, ended: &Receiver<()>) -> Option<String> {
         let now = || read_clock(ClockId::Monotonic);
+        // This is the processor time of all threads but the watchdog's own.
         let work = || read_clock(ClockId::ProcessCPUTime).saturating_sub(read_clock(ClockId::ThreadCPUTime));
         let (mut progress, mut unnoticed_since) = ((now(), work()), None);
         while ended.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
+            // An external program has its own deadline, so waiting for one counts as progress.
             let is_waiting = self.is_waiting.load(Ordering::Relaxed) || holdfast_system::program::is_any_running();
             if is_waiting || work() >= progress.1 + WORK_MIN {
                 progress = (now(), work());
@@ -93,7 +100,8 @@ impl Watchdog {
         None
     }
 
-    /// Leaves the record as a failed step would, so that status reports it and the next run undoes what it can.
+    /// Leaves the record as a failed step would, so that status reports it and the next run undoes what it can. Returns
+    /// the message for the operator.
     fn note_stall(&self) -> String {
         let why = format!(
             "a step has made no progress for {}",
@@ -101,7 +109,7 @@ impl Watchdog {
         );
         if let Ok(Some(mut record)) = Record::read(&self.files) {
             (record.procedure.failure, record.progress.failure) = (Some(why.clone()), Some(why.clone()));
-            // The disk may be what hangs.
+            // Errors are ignored, because the disk may be the reason why the step hangs.
             let _ = (record.write(&self.files), self.files.ask(Request::Undo));
         }
         format!("{why}. The daemon undoes or continues the procedure; see `holdfast status`")

@@ -1,5 +1,14 @@
-//! Runs a procedure, which is a list of steps. `next`, `takeover` and `hang` have the rules, and a `System` does the
-//! work.
+//! Runs a procedure: a command such as `holdfast migrate` that works through a stored list of steps, so that a later
+//! process can complete or undo it. docs/procedures.md has the rules as the operator sees them.
+//!
+//! - A step's *guards* are checks that must hold before its actions run. A guard that does not hold is an *obstacle*.
+//! - A step's *evidence* is a check that shows that its actions have had their effect.
+//! - A procedure is *committed* once it has passed its point of no return. Before that point, a failure undoes the
+//!   steps that have begun. After it, nothing is undone.
+//! - The *record* is the file that holds the steps and their progress.
+//! - A *request* is an operator's wish to undo, abort or forget the procedure.
+//!
+//! The modules `next`, `takeover` and `hang` make the decisions, and a `System` does all I/O.
 
 pub(crate) mod hang;
 mod next;
@@ -18,58 +27,66 @@ use self::takeover::Takeover;
 use crate::outcome::{State, Waiter};
 
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// A wait for a guard is shown only after this long, and no more often.
+/// The operator is told about a wait for a guard only after this long, and at most once in this interval.
 const QUIET_FOR: Duration = Duration::from_secs(5);
+/// A line that is shown only briefly is printed permanently if the wait has the same reason for this long.
 const PASSES_WITHIN: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(200);
 
-/// The cluster and its machines, or a model of them.
+/// Everything outside the runner: the cluster, its machines, the record and the terminal. The tests use a model.
 pub(crate) trait System {
-    /// Whatever cannot be read gives `State::Stalled` or `State::Failed`.
+    /// Evaluates a check. If the facts cannot be read, the result is `State::Stalled` or `State::Failed`.
     fn check(&mut self, check: &Check) -> State;
     fn act(&mut self, action: &Action) -> Result<()>;
-    /// Makes the progress durable. `None` removes it, and records the procedure's end.
+    /// Makes the procedure's record durable. With `None`, it removes the record and notes that the procedure has ended.
     fn save(&mut self, procedure: Option<&Procedure>) -> Result<()>;
+    /// Asks this node and a quorum for the last procedure of this kind that has ended.
     fn known_end(&mut self) -> KnownEnd;
+    /// Returns the operator's pending request, if there is one.
     fn request(&mut self) -> Option<Request>;
     fn withdraw_request(&mut self);
+    /// Returns the time on a monotonic clock.
     fn now(&self) -> Duration;
     fn pause(&mut self, time: Duration);
+    /// Prints a line for the operator.
     fn say(&mut self, line: &str);
-    /// Shows a line until the next one replaces it, and returns true. Without a terminal, it prints the line and returns false.
+    /// Shows a line until the next one replaces it, and returns true. Without a terminal, it prints the line
+    /// permanently and returns false.
     fn say_briefly(&mut self, line: &str) -> bool {
         self.say(line);
         false
     }
-    /// Gives the operator a last chance to cancel, before the first step that interrupts calls. Returns true if that
-    /// has taken time.
+    /// Gives the operator a last chance to cancel, before the first step that interrupts calls. Returns true if it has
+    /// waited for the operator, in which case the guards must be checked again.
     fn warn_of_interruption(&mut self) -> bool {
         false
     }
 }
 
-/// An action returns this if the rest of the work has passed to another node, so that nothing is left to do here.
+/// The error with which an action ends its procedure because something else has taken its place, such as another node.
+/// The runner then neither retries nor undoes anything.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Superseded(pub(crate) String);
 
+/// How one run of a procedure has ended. Each string is the reason, for the operator.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Outcome {
     Finished,
-    /// It had ended before, so nothing was done.
+    /// The procedure had ended before this run, so its record was removed and nothing else was done.
     Outdated,
-    /// The service is as it should be. Some steps wait for a node, for this reason.
+    /// All steps are done except those of a node that has failed. The record stays, so that a later run completes them.
     Postponed(String),
     Undone(String),
-    /// It ended after the point of no return, without its remaining steps.
+    /// The procedure has ended without its remaining steps: it was aborted after the point of no return, or superseded.
     GivenUp(String),
-    /// Neither the work nor its undoing could be completed. The progress stays.
+    /// The run could neither complete the procedure nor undo it. The record stays for a later run.
     Unfinished(String),
 }
 
 /// Returns every obstacle to the steps that remain. It waits up to `patience` for those that may be temporary.
 pub(crate) fn obstacles(system: &mut dyn System, procedure: &Procedure, patience: Duration) -> Vec<String> {
-    // A step that can be left for later keeps nothing else from beginning.
+    // A step that belongs to one node can be left for later, so its guards do not keep the procedure from beginning.
     let remaining = procedure
         .steps
         .iter()
@@ -77,6 +94,8 @@ pub(crate) fn obstacles(system: &mut dyn System, procedure: &Procedure, patience
     unmet(system, remaining.flat_map(|step| &step.guards), patience)
 }
 
+/// Polls the guards until all have held, one has failed for good, or `patience` is over. Returns the reasons of those
+/// that still do not hold. A guard that has held once is not checked again.
 fn unmet<'a>(system: &mut dyn System, guards: impl Iterator<Item = &'a Check>, patience: Duration) -> Vec<String> {
     let mut open = Vec::new();
     for guard in guards {
@@ -105,10 +124,11 @@ fn unmet<'a>(system: &mut dyn System, guards: impl Iterator<Item = &'a Check>, p
     }
 }
 
+/// One run of a procedure, which lasts until there is an `Outcome`.
 pub(crate) struct Runner<'a> {
     system: &'a mut dyn System,
     procedure: &'a mut Procedure,
-    /// The nodes whose steps are left for a later run.
+    /// The nodes for which a step has failed after the point of no return. Their steps are left for a later run.
     absent: Vec<usize>,
 }
 
@@ -121,14 +141,15 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Goes on with a procedure that another process has left.
+    /// Continues or undoes a procedure whose earlier process has ended.
     pub(crate) fn take_over(mut self) -> Outcome {
+        // The record may come from a restored disk, so first find out whether the procedure has ended already.
         let (known, is_committed) = (self.system.known_end(), self.is_committed());
         match takeover::decide(self.procedure.id, known, self.procedure.without_quorum(), is_committed) {
             Takeover::Drop => return self.end(Outcome::Outdated),
             Takeover::Continue => {}
             Takeover::Undo(why) => self.undo_because(&why),
-            // Giving up does nothing, so it needs no quorum.
+            // Giving up performs no action, so it needs no quorum.
             Takeover::Wait(_) if next(&self.procedure.steps.clone(), &self.observe()) == Next::GiveUp => {}
             Takeover::Wait(why) => {
                 let why = format!("only a quorum can tell whether it has ended already, but {why}");
@@ -136,9 +157,11 @@ impl<'a> Runner<'a> {
             }
         }
         if !is_committed {
+            // A stored plan must not begin to interrupt calls long after its operator has left.
             if !self.procedure.has_interrupted() {
                 self.undo_because("its command has ended before it interrupted anything");
             }
+            // The result of a volatile step may have been lost while no process ran, so the step is repeated.
             let steps = self.procedure.steps.iter_mut();
             for step in steps.filter(|step| step.is_volatile && step.mark == Mark::Done) {
                 step.mark = Mark::Begun;
@@ -147,6 +170,7 @@ impl<'a> Runner<'a> {
         self.run()
     }
 
+    /// Performs or undoes steps, as `next` chooses them, until the procedure ends or cannot go on.
     pub(crate) fn run(mut self) -> Outcome {
         let mut failures = 0;
         loop {
@@ -180,6 +204,7 @@ impl<'a> Runner<'a> {
         }
     }
 
+    /// Keeps the record, with the reason, if work remains. Otherwise it removes the record.
     fn end(self, outcome: Outcome) -> Outcome {
         if let Outcome::Unfinished(why) | Outcome::Postponed(why) = &outcome {
             self.procedure.failure = Some(why.clone());
@@ -190,7 +215,8 @@ impl<'a> Runner<'a> {
         outcome
     }
 
-    /// Decides what follows a step that has failed. It returns nothing if the run goes on.
+    /// Decides what follows a failed step: an undo, a postponement, another attempt or the end of this run. `failures`
+    /// counts the failures since the last step that succeeded. Returns `None` if the run goes on.
     fn fail(&mut self, index: usize, why: String, failures: usize) -> Option<Outcome> {
         if !self.is_committed() {
             self.undo_because(&why);
@@ -206,6 +232,7 @@ impl<'a> Runner<'a> {
         None
     }
 
+    /// Turns the procedure into an undo. If it is being undone already, the first reason stays.
     fn undo_because(&mut self, why: &str) {
         self.procedure.undo_because.get_or_insert_with(|| why.to_owned());
     }
@@ -214,8 +241,11 @@ impl<'a> Runner<'a> {
         self.procedure.undo_because.as_deref().unwrap_or(ABORTED).to_owned()
     }
 
+    /// Returns true if the point of no return has been passed. If the step at that point has begun but is not done, the
+    /// step's `commits` check decides. Once that check holds, it is replaced with `Check::Always`, so that the answer
+    /// cannot change again.
     pub(crate) fn is_committed(&mut self) -> bool {
-        // An undo that has begun is completed, and what cannot be observed counts as not having happened.
+        // An undo that has begun is always completed. A check that cannot be evaluated counts as "not passed".
         let may_have_passed = self.procedure.undo_because.is_none();
         for step in self
             .procedure
@@ -234,9 +264,11 @@ impl<'a> Runner<'a> {
         self.procedure.is_committed()
     }
 
+    /// Collects the facts from which `next` chooses a step.
     fn observe(&mut self) -> Seen {
         let (is_committed, is_down) = (self.is_committed(), self.procedure.is_down());
-        // An abort that came too late must not take effect once the PBX has started.
+        // In this state an abort cannot be obeyed. It is withdrawn, so that it does not take effect later, once the PBX
+        // has started.
         if is_committed && is_down {
             self.system.withdraw_request();
         }
@@ -249,7 +281,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Returns true if a request has ended this step.
+    /// Returns true if an operator's request means that the step with this index is not to be continued.
     fn is_withdrawn(&mut self, index: usize) -> bool {
         self.system.request().is_some() && {
             let seen = self.observe();
@@ -257,13 +289,16 @@ impl<'a> Runner<'a> {
         }
     }
 
+    /// Returns true if the step may be skipped when its evidence holds, and that evidence holds.
     fn is_evident(&mut self, step: &Step) -> bool {
         let evidence = step.evidence.as_ref().filter(|_| step.is_skipped_if_evident);
         evidence.is_some_and(|evidence| self.system.check(evidence).obstacle().is_none())
     }
 
+    /// Waits for the step's guards, and fails with the reasons of those that do not hold.
     fn check_guards(&mut self, step: &Step) -> Result<()> {
-        // Hours may have passed since the guards were first checked.
+        // Hours may have passed since the procedure began, so the guards of all remaining steps are checked again
+        // before calls are first interrupted.
         let found = match step.interrupts() && !self.procedure.has_interrupted() {
             true => obstacles(self.system, self.procedure, step.patience()),
             false => unmet(self.system, step.guards.iter(), step.patience()),
@@ -272,11 +307,14 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
+    /// Performs one step: waits for its guards, records that it has begun, runs its actions and waits for its evidence.
     fn perform(&mut self, index: usize, seen: &Seen) -> Result<()> {
         let step = self.procedure.steps[index].clone();
-        // What an earlier run has begun may come to its end while the guards are awaited.
+        // The evidence is checked before and after the guards, because work that an earlier run has begun may finish
+        // during the wait for the guards.
         let is_done = self.is_evident(&step) || {
-            // The guards of the point of no return are the conditions for passing it, and hold up nothing afterwards.
+            // The guards up to the point of no return are the conditions for passing that point. Once it has been
+            // passed, they must not hold up those steps any more.
             if !seen.is_committed || self.procedure.steps[index..].iter().all(|it| it.commits.is_none()) {
                 self.check_guards(&step)?;
                 if step.interrupts() && !self.procedure.has_interrupted() && self.system.warn_of_interruption() {
@@ -286,11 +324,13 @@ impl<'a> Runner<'a> {
             step.mark == Mark::Begun && self.is_evident(&step)
         };
         if !is_done {
+            // Note whether the PBX works before it is first interrupted. `may_stay_down` needs that afterwards.
             if step.interrupts() && !self.procedure.has_interrupted() && self.procedure.was_working.is_none() {
                 self.procedure.was_working = Some(!matches!(self.system.check(&Check::Working), State::Failed(_)));
             }
             self.procedure.steps[index].mark = Mark::Begun;
-            // Before the point of no return, nothing is done that a later run would not know of.
+            // Save the mark before acting. Before the point of no return, a later run must know of every step that it
+            // has to undo, so a failed save fails the step. After that point, the work goes on regardless.
             if let (Err(error), false) = (self.system.save(Some(self.procedure)), seen.is_committed) {
                 self.procedure.steps[index].mark = step.mark;
                 return Err(error);
@@ -318,17 +358,18 @@ impl<'a> Runner<'a> {
         if self.absent.is_empty() {
             self.procedure.failure = None;
         }
-        // The step can be repeated, so losing this costs only time.
+        // A step can be repeated, so a failure to save its completion only costs time.
         let _ = self.system.save(Some(self.procedure));
         Ok(())
     }
 
-    /// Success and undo mean that the PBX is at least as it was before.
+    /// Returns true if this evidence requires a serving PBX, although the PBX did not work before the procedure either.
+    /// Success and undo only promise that the PBX is at least as it was.
     fn may_stay_down(&self, evidence: &Check) -> bool {
         *evidence == Check::Serving && self.procedure.was_working == Some(false)
     }
 
-    /// The undoing goes on even if the progress cannot be saved.
+    /// Undoes one step, and waits for the evidence of the undo. It goes on even if the record cannot be saved.
     fn undo(&mut self, index: usize) -> Result<()> {
         self.undo_because(ABORTED);
         let step = self.procedure.steps[index].clone();
@@ -344,10 +385,12 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// A request can end the wait for the step with this index.
+    /// Polls the evidence until it holds. Fails if it has failed for good or has stalled for `patience`. With the
+    /// `index` of a step, an operator's request that ends this step also ends the wait.
     fn wait_for(&mut self, evidence: &Check, patience: Duration, index: Option<usize>) -> Result<()> {
         let (began, mut waiter) = (self.system.now(), Waiter::for_start(patience));
-        // A state that passes quickly is expected, such as that of a node that restarts. One that lasts stays on the screen.
+        // A short-lived state, such as that of a node that restarts, is expected and is shown only briefly. This holds
+        // that line and when it appeared, so that it can be printed permanently if the state lasts.
         let mut passing: Option<(Duration, String)> = None;
         loop {
             let state = self.system.check(evidence);

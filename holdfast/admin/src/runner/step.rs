@@ -1,4 +1,10 @@
-//! Procedures and their steps as values. They are stored as they are, so no field or variant may be renamed or removed.
+//! Procedures and their steps as plain values. The parent module explains guards, evidence and the point of no return.
+//!
+//! These types are stored with serde, and a later release must be able to finish what an earlier one has begun. No
+//! field or variant may therefore be renamed or removed.
+//!
+//! An *order* is an instruction that stays in force on all nodes until it is ended, such as a stop of the PBX or the
+//! drain of a node. `Key` names the orders.
 
 use std::time::Duration;
 
@@ -8,52 +14,64 @@ use serde::{Deserialize, Serialize};
 
 use super::takeover::WithoutQuorum;
 
-/// A change, which can be repeated. A number is a node's position in the configuration.
+/// A change that a step makes. Every action can be repeated, because a later run repeats a step that was interrupted. A
+/// number is a node's position in the configuration, and a single string is a node's name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Action {
-    /// Tells the operator what follows, and asks.
+    /// Tells the operator what will happen, and asks for a confirmation.
     Confirm,
     /// Gives the orders with these keys.
     Give(Vec<String>),
-    /// Ends those of these orders that are the procedure's own.
+    /// Ends those of these orders that the procedure itself has given.
     Release(Vec<String>),
+    /// Restarts Holdfast on a node.
     Restart(usize),
     SwitchTo(String),
-    /// Switches over if this node is active.
+    /// Switches over to the best standby if the named node is active.
     SwitchFrom(String),
+    /// Waits until the PBX has no calls.
     AwaitIdle,
 
+    /// Adds the classes that the PBX's directories need to the cluster's configuration.
     ApplyClasses,
-    /// Gives a node's server what the PBX will need there.
+    /// Copies the files and images that the PBX will need to a node's server.
     Equip(usize),
+    /// Copies the PBX's data into the mount while the PBX still runs.
     Import,
-    /// Notes again what the old PBX consists of and which parts run.
+    /// Examines again what the old PBX consists of and which parts run. The old PBX is the one before the migration.
     SurveyOldPbx,
     /// Keeps the old PBX's services from starting at boot. That is slow, so it is done while they still run.
     DisableOldPbx,
     StopOldPbx,
     StartOldPbx,
+    /// Copies the remaining changes into the mount while the PBX is stopped.
     FinalPass,
     /// Disables the PBX's own services on a node, sets its directories aside and writes its new mount path.
     Prepare(usize),
+    /// Removes the marks of an unfinished import from the copied directories.
     EndImport,
+    /// Applies the migration's new configuration to the cluster.
     Configure,
     /// Replaces a node's links with local directories.
     Unlink(usize),
 
-    /// Makes a node fail that has not had its turn.
+    /// Makes a node fail that has not been drilled yet.
     Drill,
 
+    /// Writes the marker that keeps every node from starting the PBX during a restore.
     MarkRestore,
     UnmarkRestore,
     /// Downloads the backup of a restore that another node has begun.
     Download,
+    /// Copies the downloaded files into the mount, and then removes the marker.
     CopyBackup,
     DeleteDownload,
 
+    /// Writes the configuration and the other files of a new node.
     WriteFiles,
     RemoveFiles,
     StartServices,
+    /// Prints a token for each other server, and waits until those servers have joined.
     Enrol,
     /// Removes the secret with which this machine could repeat its `holdfast join`.
     RemoveJoinKey,
@@ -63,6 +81,7 @@ pub(crate) enum Action {
 
     /// Copies the data out of the mount. With `true`, this is the final pass, which leaves the mount read-only.
     CopyOut(bool),
+    /// Makes the mount writable again after the final pass.
     AllowWrites,
     DeleteCopy,
     /// Starts the service that continues the procedure once the daemon has gone.
@@ -74,8 +93,9 @@ pub(crate) enum Action {
     /// Takes a standby out of the cluster, or tells the operator how to.
     Dismiss(usize),
     StopHoldfast,
+    /// Puts the local copies in the places of the replicated directories.
     PlaceCopy,
-    /// Gives this server the address, and starts the PBX without Holdfast.
+    /// Gives this server the VIP's address, and starts the PBX without Holdfast.
     StartHere,
     /// Does what `StartHere` does unless that has been done, and makes it last beyond a reboot.
     StartAlone,
@@ -88,7 +108,7 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// Returns true if it waits for a person or for the cluster, which may rightly take long.
+    /// Returns true if the action waits for a person or for the cluster. The watchdog does not take that for a hang.
     pub(crate) fn waits(&self) -> bool {
         use Action::*;
         matches!(
@@ -98,26 +118,30 @@ impl Action {
     }
 }
 
-/// An observation, which serves as a guard or as evidence.
+/// A condition that the runner can observe, which serves as a step's guard or evidence. As in `Action`, a number is
+/// usually a node's position in the configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Check {
+    /// This condition always holds.
     Always,
     NoOtherProcedure,
     /// No other procedure keeps the PBX down.
     NoOtherOutage,
     NoMaintenance,
+    /// The nodes' configuration files have the same shared settings, and no node is marked as removed.
     FilesAgree,
     Answers(usize),
-    /// All nodes are up. Each is also ready, unless it still runs as the listed instance and so awaits its restart.
+    /// All nodes are up and ready. The list has the nodes that await a restart, each with its daemon's instance, a
+    /// number that changes with each start. Such a node need not be ready while it still has that instance.
     NodesUp(Vec<(usize, u64)>),
     NodesReady,
-    /// The node is ready and runs what is installed, as another instance than this one.
+    /// The node is ready, runs the installed release and configuration, and no longer has the given instance.
     Restarted(usize, Option<u64>),
     IsActive(String),
-    /// Another node is active.
+    /// A node other than the named one is active.
     IsStandby(String),
     PbxStopped,
-    /// The PBX works now. Only `State::Failed` shows that it does not.
+    /// The PBX works at this moment. Only `State::Failed` shows that it does not; any other state counts as working.
     Working,
     /// The PBX could start again after a stop, or does not work anyway.
     CanStart,
@@ -125,14 +149,20 @@ pub(crate) enum Check {
     HasStarted,
     /// The definition of success: the PBX serves at the VIP, unless an operator keeps it stopped or there is none.
     Serving,
+    /// `Action::AcceptEdits` has recorded at least the first of the new images.
     EditsAreAccepted,
 
+    /// The node's own checks find no obstacle to the migration.
     AcceptsMigration(usize),
+    /// A dry run of applying the migration's new configuration succeeds.
     AcceptsConfiguration,
+    /// No other host has the address that is to become the VIP.
     VipIsAvailable,
+    /// No program but the old PBX uses its data, and no other service would stop with it.
     OnlyPbxUsesData,
     DataIsUnused,
     OldPbxRuns,
+    /// The first of the old PBX's directories has been renamed.
     DataIsSetAside,
     /// The node runs with the new mount path and the VIP.
     Migrated(usize),
@@ -143,17 +173,22 @@ pub(crate) enum Check {
     /// This many nodes have passed their drill.
     Drilled(usize),
 
+    /// The machine is fit to become a node. Only a dry run tests this; otherwise `Action::WriteFiles` does.
     MachineIsReady,
+    /// This node's configuration file exists.
     Installed,
+    /// All nodes of the new cluster answer.
     Joined,
 
     CanLeave,
     HasLeft,
+    /// This server has the VIP's address and runs the PBX without Holdfast, unless the PBX is to stay stopped.
     ServesAlone,
 
     HasRestic(usize),
 }
 
+/// What a step does to the telephone service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Effect {
     #[default]
@@ -165,6 +200,7 @@ pub(crate) enum Effect {
     Starts,
 }
 
+/// How far a step has come. An undone step is `New` again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Mark {
     #[default]
@@ -177,30 +213,34 @@ pub(crate) enum Mark {
 #[serde(default)]
 pub(crate) struct Step {
     pub title: String,
-    /// These must hold before the procedure begins, before it interrupts service, and before this step.
+    /// The conditions that must hold before the procedure begins, before it first interrupts calls, and before this
+    /// step.
     pub guards: Vec<Check>,
     pub actions: Vec<Action>,
-    /// Without it, the step is done when its actions have succeeded.
+    /// The condition that shows that the actions have worked. With `None`, the step is done when they have succeeded.
     pub evidence: Option<Check>,
     pub undo: Vec<Action>,
     pub undo_evidence: Option<Check>,
     pub effect: Effect,
-    /// This step is the point of no return. While it has only begun, the check tells whether that has been passed.
+    /// If this is set, the step is the point of no return. While the step has begun but is not done, the check tells
+    /// whether that point has been passed.
     pub commits: Option<Check>,
-    /// After the point of no return, the procedure goes on without this node if the step fails.
+    /// The node to which the step belongs. If the step fails after the point of no return, all steps of that node are
+    /// left for a later run, and the procedure goes on with the others.
     pub node: Option<usize>,
-    /// The evidence alone shows that nothing needs to be done.
+    /// If the evidence holds before the step begins, the actions are skipped.
     pub is_skipped_if_evident: bool,
     /// The evidence is awaited, but the procedure also goes on without it.
     pub is_optional: bool,
     /// A terminal shows the title only while the step is under way.
     #[serde(default)]
     pub is_minor: bool,
-    /// What the step has achieved may be lost while nobody watches, so a later run repeats it.
+    /// The step's result may be lost while no process runs the procedure; for example, a reboot may start a stopped
+    /// PBX. Before the point of no return, a later run therefore repeats the step.
     pub is_volatile: bool,
-    /// After the point of no return, a failure is left to the daemon only after this many further attempts.
+    /// How often the step is tried again after the point of no return, before the run ends and leaves it to the daemon.
     pub retries: usize,
-    /// How long guards and evidence may make no progress.
+    /// How many seconds the runner waits for guards or evidence that make no progress.
     pub patience_s: u64,
     pub mark: Mark,
 }
@@ -256,24 +296,26 @@ impl Step {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Procedure {
-    /// It is higher than that of every earlier procedure of this kind on this node. Release 0.3.0 has none, which is 0.
+    /// The id is higher than that of every earlier procedure of this kind on this node. In a record of release 0.3.0,
+    /// which has no ids, it is 0.
     pub id: u64,
-    /// The orders that it gives name it as their owner. Otherwise an earlier release is involved, and every order that
-    /// was given on this node counts as its own.
+    /// The orders that the procedure gives name it as their owner. This is false if an earlier release is involved;
+    /// every order that was given on this node then counts as the procedure's own.
     pub marks_orders: bool,
     /// Whether the PBX worked before the procedure interrupted it. If that is unknown, it counts as having worked.
     pub was_working: Option<bool>,
     /// The command, without the program's name.
     pub command: String,
     pub steps: Vec<Step>,
+    /// Why the procedure is being undone. It is `None` while the procedure goes forward.
     pub undo_because: Option<String>,
     /// Why the last run has left work undone.
     pub failure: Option<String>,
 }
 
 impl Procedure {
-    /// Every step gets these guards until the point of no return, in addition to its own. A step that stops the PBX
-    /// also asks whether it could start again.
+    /// Creates a procedure. Every step up to and including the point of no return gets `guards` in addition to its own.
+    /// A step that stops the PBX also gets the guard that the PBX could start again.
     pub(crate) fn new(command: impl Into<String>, guards: &[Check], mut steps: Vec<Step>) -> Self {
         let last = steps.iter().position(|step| step.commits.is_some());
         for step in steps.iter_mut().take(last.map_or(usize::MAX, |last| last + 1)) {
@@ -293,12 +335,14 @@ impl Procedure {
         self.steps.iter().filter(|step| step.mark != Mark::New)
     }
 
+    /// Returns true if any step or its undo has this action.
     fn has(&self, action: &Action) -> bool {
         (self.steps.iter()).any(|step| step.actions.contains(action) || step.undo.contains(action))
     }
 
     /// Returns what may be done with this procedure's record while no quorum can tell whether it has ended.
     pub(super) fn without_quorum(&self) -> WithoutQuorum {
+        // These actions identify `setup` and `join`, `leave`, and a migration.
         if self.has(&Action::WriteFiles) || self.has(&Action::MarkAsLeft) {
             WithoutQuorum::Continue
         } else if self.has(&Action::StartOldPbx) {
@@ -313,6 +357,7 @@ impl Procedure {
         (self.steps.iter()).any(|step| step.mark != Mark::Done && step.actions.contains(&Action::Confirm))
     }
 
+    /// Returns true if a step that interrupts calls has begun and has not been undone.
     pub(crate) fn has_interrupted(&self) -> bool {
         self.begun().any(Step::interrupts)
     }
@@ -326,6 +371,7 @@ impl Procedure {
         })
     }
 
+    /// Returns true while the procedure keeps the PBX down.
     pub(crate) fn is_down(&self) -> bool {
         let has_started = |step: &Step| step.effect == Effect::Starts && step.mark == Mark::Done;
         self.begun().any(|step| step.effect == Effect::Stops) && !self.steps.iter().any(has_started)
@@ -340,21 +386,23 @@ impl Procedure {
             Action::Restart(node) if mark == Mark::Begun => Some(*node),
             _ => None,
         });
-        // A node that leaves stops its daemon before it has told its peers.
+        // A node that leaves stops its daemon before it has told its peers, so all three nodes count as absent.
         match self.begun().any(|step| step.actions.contains(&Action::MarkAsLeft)) {
             true => Vec::from_iter(0..3),
             false => absent.collect(),
         }
     }
 
-    /// Returns what status shows.
+    /// Returns the summary of this procedure that the daemon publishes for `holdfast status` and for the other nodes.
     pub(crate) fn progress(&self) -> Progress {
+        // Find the step to show. An undo works backwards from the last step that has begun.
         let at = match self.undo_because {
             Some(_) => self.steps.iter().rposition(|step| step.mark != Mark::New),
             None => (self.steps.iter().rposition(|step| step.mark == Mark::Begun))
                 .or(self.steps.iter().position(|step| step.mark == Mark::New)),
         };
         let at = at.unwrap_or(self.steps.len().saturating_sub(1));
+        // Collect the orders that the procedure has given and not yet ended.
         let mut orders = Vec::new();
         for (step, action) in self
             .begun()
@@ -366,14 +414,15 @@ impl Procedure {
                 _ => {}
             }
         }
-        // Status shows a stop on the active node as the cluster's, and `holdfast pbx start` would end it.
+        // Status shows a stop on the active node as a stop of the whole cluster, and `holdfast pbx start` would end it.
+        // The procedure therefore claims the cluster's stop too.
         if orders
             .iter()
             .any(|key| matches!(Key::parse(key), Some(Key::LocalStop(_))))
         {
             orders.push(Key::Stop.to_string());
         }
-        // An order to stop that outlasts the step that `Starts` is meant for the operator to end.
+        // A stop that is still in force after the step that `Starts` is for the operator to end, so it is not claimed.
         if self
             .steps
             .iter()
@@ -391,7 +440,7 @@ impl Procedure {
             is_committed: self.is_committed(),
             is_down: self.is_down(),
             down_since_unix_ms: 0,
-            // The PBX starts on the new node during the step after a switchover.
+            // The PBX starts on the new node during the step after a switchover, so the previous step counts too.
             interrupts: self
                 .steps
                 .iter()

@@ -1,4 +1,7 @@
-//! The local copy of the replicated data. Each bound or linked directory has its own, and the rest of the mount has one.
+//! The local copy of the replicated data that `holdfast leave` makes, and later puts in the place of that data.
+//!
+//! Each directory in the units' `binds` or `links` has its own copy, and the rest of the mount has one more. A copy is
+//! made next to its directory, or below the directory that the operator names with `--to`.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,21 +18,24 @@ use serde::{Deserialize, Serialize};
 use crate::import::{self, Spared};
 use crate::{Observer, escape, words};
 
-/// The store may share the volume, and must not run out of space during the copy.
+/// The space that must stay free on a volume, at most a tenth of it. The store may share the volume, and must not run
+/// out of space during the copy.
 const RESERVE_BYTES: u64 = 2 << 30;
-/// Each file and directory may leave its last block almost empty.
+/// The estimate adds this for each file and directory, because each may leave its last block almost empty.
 const BLOCK_BYTES: u64 = 4096;
-/// systemd hides these from many services, or empties them.
+/// `--to` must not be below these directories. systemd hides them from many services, or empties them.
 const UNFIT: [&str; 5] = ["/home", "/root", "/run", "/tmp", "/var/tmp"];
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct LocalCopy {
     mount: PathBuf,
+    /// The directories in the units' `binds` and `links`.
     directories: Vec<PathBuf>,
-    /// The directories of `keep_local` that show this node's own files. Those are copied instead of the replicated ones.
+    /// The directories in the units' `keep_local` over which this node's own files are mounted. Those files are copied
+    /// instead of the replicated ones.
     #[serde(default)]
     kept_local: Vec<PathBuf>,
-    /// The copies stay below this directory, and links lead to them.
+    /// The directory of `--to`. The copies stay below it, and symbolic links lead to them.
     to: Option<PathBuf>,
     /// The rest of the mount has only the parents of `directories`, so it needs no copy.
     is_rest_empty: bool,
@@ -68,15 +74,17 @@ impl LocalCopy {
         links(&config.units).union(&binds(&config.units)).cloned().collect()
     }
 
+    /// Returns true if the configuration still has the mount path and the directories for which the copy was planned.
     pub(super) fn matches(&self, config: &Config) -> bool {
         self.mount == config.mount.path && self.directories == Self::directories_of(config)
     }
 
+    /// Returns every directory that gets a copy. The mount comes last.
     fn all(&self) -> impl Iterator<Item = &PathBuf> {
         self.directories.iter().chain([&self.mount])
     }
 
-    /// Returns a directory's place in the mount.
+    /// Returns the path of a directory's data, relative to the mount.
     fn source(&self, directory: &Path) -> PathBuf {
         if directory == self.mount {
             PathBuf::new()
@@ -85,6 +93,7 @@ impl LocalCopy {
         }
     }
 
+    /// Returns the path of a directory's copy.
     fn target(&self, directory: &Path) -> PathBuf {
         match &self.to {
             Some(to) => link_target(to, directory),
@@ -92,7 +101,8 @@ impl LocalCopy {
         }
     }
 
-    /// Returns what is in the way before the first pass.
+    /// Returns the reasons why the copy cannot be made, such as a lack of space. It must be called before the first
+    /// pass, because an existing copy counts as an obstacle.
     pub(super) fn obstacles(&self, observer: &dyn Observer) -> Result<Vec<String>> {
         let (mut found, mut volumes, mut counted) = (Vec::new(), BTreeMap::<u64, (PathBuf, u64)>::new(), 0);
         found.extend(self.to.as_deref().and_then(unfitness));
@@ -115,6 +125,7 @@ impl LocalCopy {
             }
             let (bytes, inodes) = import::measure(&self.mount.join(self.source(directory)), observer)?;
             let bytes = bytes + inodes * BLOCK_BYTES;
+            // The mount comes last and contains the other directories, which have been counted already.
             let bytes = if *directory == self.mount {
                 bytes.saturating_sub(counted)
             } else {
@@ -146,6 +157,7 @@ impl LocalCopy {
         Ok(found)
     }
 
+    /// Brings all copies up to date. `last` is true for the final pass, which is made while nothing writes.
     pub(super) fn pass(&mut self, last: bool, observer: &dyn Observer) -> Result<()> {
         let mount = RootedPath::open_root(&self.mount)?;
         for directory in self.all() {
@@ -176,6 +188,8 @@ impl LocalCopy {
             };
             copy().with_context(|| format!("copying {}", escape::path(directory)))?;
         }
+        // The copy of the rest of the mount is dropped if it has nothing but the empty parents of the other
+        // directories.
         if last && !self.directories.is_empty() {
             let rest = RootedPath::anywhere(&self.target(&self.mount))?;
             for source in self.directories.iter().map(|it| self.source(it)) {
@@ -199,6 +213,7 @@ impl LocalCopy {
         Ok(())
     }
 
+    /// Replaces each directory with its copy, or with a link to the copy if that is below `--to`.
     pub(super) fn install(&self) -> Result<()> {
         let mut all = self.all().filter(|it| !(self.is_rest_empty && **it == self.mount));
         all.try_for_each(|it| leaving::place(&self.target(it), it, self.to.is_some()))

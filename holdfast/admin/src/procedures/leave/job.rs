@@ -1,4 +1,8 @@
-//! The checks and actions of `holdfast leave`, and what they need to remember.
+//! The checks and actions of `holdfast leave`, and the data that they keep in the procedure's record.
+//!
+//! The parent module has the order of the steps, and `runner::Action` describes each action. The *stand-in* is
+//! `holdfast-leave.service`, which continues an interrupted procedure once the daemon has gone. To *dismiss* a peer is
+//! to take it out of the cluster for good.
 
 use std::path::Path;
 use std::time::Duration;
@@ -28,7 +32,8 @@ use crate::procedures::{Context, cluster};
 use crate::runner::{Action, Check};
 use crate::words;
 
-/// The stop of both services cannot be timed in advance.
+/// The estimate of the downtime assumes this time for stopping the daemon and vip-agent, which cannot be measured in
+/// advance.
 const HOLDFAST_STOP: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
@@ -36,23 +41,27 @@ pub(in crate::procedures) struct Job {
     copy: LocalCopy,
     /// Each VIP, followed by its interface.
     addresses: Vec<String>,
-    /// The commands that give the images of the data their names, which a former standby may lack.
+    /// The `docker tag` commands that give the images that belong to the data their names. A former standby may have
+    /// the images without those names.
     tags: Vec<Vec<String>>,
     /// The operator's `--start`, until it has succeeded.
     start: Option<Vec<String>>,
+    /// The PBX is started at the end. One that the operator has stopped stays stopped.
     starts_pbx: bool,
-    /// The units that have been given back. A repetition must not recreate their containers.
+    /// The units that have been given back to systemd or Docker. A repeated step must not recreate their containers.
     enabled: Vec<String>,
     #[serde(default)]
     has_stand_in: bool,
+    /// How long the last pass before the final one took.
     #[serde(skip)]
     pass_time: Duration,
+    /// This guard keeps the mount read-only from the final pass on.
     #[serde(skip)]
     read_only: Option<ReadOnly>,
 }
 
 impl Job {
-    /// Also returns the obstacles that can only be seen before the first pass.
+    /// Creates the job, and returns it with the obstacles that can only be seen before the first pass of the copy.
     pub(super) fn plan(
         cx: &Context<'_>,
         config: &Config,
@@ -117,12 +126,14 @@ impl Job {
         owner: Option<Owner<'_>>,
     ) -> Result<()> {
         let (config, has_left) = (&cx.config()?, leaving::state(&cx.config_file).is_some());
-        // The operator may have stopped or started the PBX since the command began. The daemons refuse that from now on.
+        // The operator may have stopped or started the PBX since the command began. From this step on, the daemons
+        // refuse both, so the answer stays valid.
         if *action == Action::MarkAsLeft && owner.is_some() {
             self.starts_pbx = !cluster::is_stopped_by_another(&Cluster::of(&cx.status()?), owner);
         }
         let done = self.perform(cx, config, action, has_left);
-        // The other servers must not remain a quorum that could serve beside this one.
+        // If a step fails after this server has left, the peers are dismissed at once. They must not remain a quorum
+        // that could serve at the same time as this server.
         if done.is_err() && has_left {
             (0..3)
                 .filter(|node| *node != config.this)
@@ -144,6 +155,7 @@ impl Job {
             }
             Action::CopyOut(true) => {
                 ensure_at_rest(cx, config)?;
+                // Drop the guard of an earlier attempt first, because dropping it makes the mount writable.
                 self.read_only = None;
                 self.read_only = Some(ReadOnly::begin(config)?);
                 self.copy.pass(true, cx.console)?;
@@ -185,7 +197,7 @@ impl Job {
         }
     }
 
-    /// Notes the images of the data, and returns every obstacle.
+    /// Returns every obstacle to leaving, and fills `tags` from the images that this node's agent reports.
     fn survey(&mut self, cx: &Context<'_>) -> Result<Vec<String>> {
         let (config, status) = (cx.config()?, cx.status()?);
         let cluster = Cluster::of(&status);
@@ -212,7 +224,8 @@ impl Job {
                 .filter_map(Result::err)
                 .map(|error| format!("{error:#}")),
         );
-        // Only vip-agent takes that address away again after a boot.
+        // A peer must not have the VIP in its network files. It would get the address at boot, and only vip-agent,
+        // which will no longer run there, takes it away again.
         for peer in cluster
             .nodes
             .iter()
@@ -222,7 +235,8 @@ impl Job {
             found.extend(files.map(|it| format!("{}: {}. Remove it there", peer.name, it.what)));
         }
         let Some(own) = cluster.asked() else { return Ok(found) };
-        // The file must name the directories in use, and a PBX that Holdfast would not start is not started here either.
+        // The configuration file must name the directories that are in use, so no change of it may be pending. A PBX
+        // that Holdfast would not start is not started here either.
         let waits = |id: &String| {
             *id == Kind::ConfigPending
                 || *id == Kind::UpgradeUnfinished
@@ -270,19 +284,20 @@ impl Job {
         Ok(())
     }
 
-    /// Estimates the outage without the PBX's own stop and start. Beside the final pass, it consists of searches for
-    /// the data's users and of requests to systemd, which are timed here, and of stopping Holdfast.
+    /// Estimates the outage without the PBX's own stop and start. It consists of the final pass, of stopping Holdfast,
+    /// and of several searches for processes that use the data and requests to systemd, which are timed here.
     fn estimate(&self, config: &Config) -> Duration {
         let began = Stopwatch::start();
-        // The steps judge the answers.
+        // Only the time matters here. The steps make the same calls and evaluate the results.
         let _ = (users::of(&config.mount.path), leaving::ensure_possible(config));
         self.pass_time + 10 * began.elapsed() + HOLDFAST_STOP
     }
 
-    /// A repetition starts only what a reboot has stopped.
+    /// Gives this server the VIP's address, and starts the PBX without Holdfast. If it is repeated, it starts only what
+    /// a reboot has stopped.
     fn start_here(&mut self, cx: &Context<'_>, config: &Config) -> Result<()> {
         if let Some(vip) = &config.vip {
-            // vip-agent has released the address when it stopped.
+            // vip-agent released the address when it stopped, so it must be acquired again.
             if !vip.commands.acquire.is_empty() {
                 let words = command(&["HOLDFAST_VIP_ACTION=acquire"], &vip.commands.acquire);
                 run_within(&pbx::with_variables(config, words), vip.commands.timeout)?;
@@ -307,6 +322,7 @@ impl Job {
     }
 }
 
+/// Takes a peer out of the cluster. If that fails, it tells the operator how to do it there.
 fn dismiss(cx: &Context<'_>, config: &Config, node: usize) {
     if !config.cluster.nodes[node].removed
         && let Err(error) = block_on(Nodes(config).dismiss(node, false))
@@ -343,7 +359,7 @@ fn enable(cx: &Context<'_>, config: &Config, addresses: &[String]) -> Result<()>
     services::sync()
 }
 
-/// Fails unless this node shows the current data, and nothing can change that.
+/// Fails unless this node is active, the PBX is stopped, and no other process uses the mount.
 fn ensure_at_rest(cx: &Context<'_>, config: &Config) -> Result<()> {
     let status = cx.status()?;
     let cluster = Cluster::of(&status);
@@ -358,7 +374,8 @@ fn ensure_at_rest(cx: &Context<'_>, config: &Config) -> Result<()> {
     }
 }
 
-/// Each period as the active node begins with a writable mount, so a read-only one is still that of the final pass.
+/// Fails if this node has lost the active role since the final pass, so that the data may have changed. Each period as
+/// the active node begins with a writable mount, so a read-only mount is still that of the final pass.
 fn ensure_copy_is_current(cx: &Context<'_>, config: &Config) -> Result<()> {
     let status = cx.status()?;
     ensure!(

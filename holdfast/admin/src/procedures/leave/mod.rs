@@ -1,11 +1,16 @@
 //! `holdfast leave`: turns the active node into one ordinary server with the current data, and ends the cluster.
 //!
+//! The data is copied out of the mount in *passes*, of which the final one is made while the PBX is stopped. An *order*
+//! is an instruction that stays in force on all nodes, such as a stop of the PBX or a drain.
+//!
 //! 1. The cluster has the valid data until this server is marked as having left. That is the point of no return.
-//! 2. During the final pass, the PBX is stopped on this node alone, so a standby takes over if this node is lost.
-//! 3. The standbys are drained and stopped by order at the point of no return, so one that is not reached serves nothing.
-//! 4. Afterwards a systemd service stands in for the daemon, and completes the procedure if its process dies.
-//! 5. The PBX starts before the other servers are taken out, and before anything is enabled or disabled. If a step fails
-//!    on the way there, they are taken out at once.
+//! 2. During the final pass, the order to stop the PBX applies to this node alone, so a standby takes over if this node
+//!    is lost.
+//! 3. At the point of no return, orders drain the standbys and stop the PBX everywhere, so a standby that cannot be
+//!    reached afterwards serves nothing.
+//! 4. From then on, a systemd service stands in for the daemon, and completes the procedure if its process dies.
+//! 5. The PBX starts before the other servers are taken out, and before anything is enabled or disabled. If a step
+//!    fails before that start, the other servers are taken out at once.
 
 mod copy;
 mod job;
@@ -33,7 +38,8 @@ pub const NAME: &str = "leave";
 const GUARDS_WITHIN: Duration = Duration::from_secs(3);
 const RETRIES: usize = 2;
 
-/// `to` is another volume for the data. `start` is the shell command for the units that only vip-agent could start.
+/// Runs `holdfast leave` on the active node. `to` is a directory on another volume for the data. `start` is the shell
+/// command for the units that only vip-agent could start.
 pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<Ended> {
     let session = Session::open(cx, NAME)?;
     if let Some(earlier) = session.undo_earlier()? {
@@ -61,7 +67,8 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<E
     let peers = [1, 2].map(|step| (config.this + step) % 3);
     let mut held = Vec::from(peers.map(|node| Key::Drain(&config.cluster.nodes[node].name).to_string()));
     held.push(Key::Stop.to_string());
-    // The daemon of an earlier release would let an undo end the operator's own orders.
+    // The daemon of an earlier release does not know who has given an order, so an undo would end the operator's own.
+    // With such a daemon, the procedure leaves out the orders that exist already.
     let (_, marks_orders) = session.identify();
     held.retain(|key| marks_orders || cluster.order(key).is_none());
     let starts_pbx = cluster.in_force(Key::Stop).is_none();
@@ -80,7 +87,7 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<E
     )
 }
 
-/// Takes this standby out of a cluster that has ended without it.
+/// Runs `holdfast leave --standby`, which takes this standby out of a cluster that has ended without it.
 pub fn standby(cx: &Context<'_>) -> Result<()> {
     let config = holdfast_config::load_without_keys(&cx.config_file)?;
     leaving::ensure_possible(&config)?;
@@ -111,6 +118,8 @@ pub fn standby(cx: &Context<'_>) -> Result<()> {
     leaving::retire_standby(&config)
 }
 
+/// Returns the steps. `own` is this node's name, and `held` has the keys of the orders that keep the peers from
+/// serving. `start_within` is how long the PBX may take to start.
 pub(super) fn procedure(own: &str, peers: [usize; 2], held: Vec<String>, start_within: Duration) -> Procedure {
     let guards = vec![Check::IsActive(own.to_owned()), Check::CanLeave];
     let stop_here = vec![Key::LocalStop(own).to_string()];

@@ -1,4 +1,5 @@
-//! Gives the units back to systemd and Docker.
+//! Gives the PBX's units back to systemd and Docker when a server leaves its cluster, so that they run without
+//! vip-agent.
 
 use anyhow::{Result, ensure};
 use holdfast_config::{Compose, Config, Unit, UnitControl};
@@ -22,6 +23,7 @@ pub(super) fn with_variables(config: &Config, words: impl IntoIterator<Item = im
     )
 }
 
+/// Returns a Compose command for this project, with the variables that vip-agent would give it.
 fn compose(config: &Config, project: &Compose, arguments: &[&str]) -> Vec<String> {
     command(
         &command(
@@ -32,7 +34,7 @@ fn compose(config: &Config, project: &Compose, arguments: &[&str]) -> Vec<String
     )
 }
 
-/// Fails if the unit would not work without Holdfast. `has_start` tells whether the operator has a command of their own.
+/// Fails if the unit would not work without Holdfast. `has_start` is true if the operator has passed `--start`.
 pub(super) fn ensure_independent(config: &Config, unit: &Unit, has_start: bool) -> Result<()> {
     match &unit.control {
         _ if unit.cluster_only => {}
@@ -58,12 +60,14 @@ pub(super) fn ensure_independent(config: &Config, unit: &Unit, has_start: bool) 
     Ok(())
 }
 
-/// Lets the unit run without Holdfast. With `is_repeated`, its containers are kept.
+/// Lets the unit run without Holdfast, and with `starts` also starts it. A Compose project's containers are recreated,
+/// unless `is_repeated` says that an earlier attempt has done so.
 pub(super) fn give_back(config: &Config, unit: &Unit, starts: bool, is_repeated: bool) -> Result<()> {
     match &unit.control {
         UnitControl::Systemd { unit } if starts => Ok(systemctl::control(&["start"], &[unit])?),
         UnitControl::Compose(project) if !is_repeated => {
-            // New containers have the file's restart policy again. Compose 1 lacks --pull, and pulls only what is missing.
+            // Recreated containers get the compose file's restart policy back. Compose 1 lacks --pull, and pulls only
+            // what is missing.
             let mut arguments = vec!["up", "--force-recreate", if starts { "--detach" } else { "--no-start" }];
             arguments.extend(
                 output(&compose(config, project, &["up", "--help"]))?
@@ -76,7 +80,7 @@ pub(super) fn give_back(config: &Config, unit: &Unit, starts: bool, is_repeated:
     }
 }
 
-/// Returns false if nothing will start the unit at the next boot.
+/// Enables the unit's service, if it has one. Returns false if nothing will start the unit at the next boot.
 pub(super) fn enable(unit: &Unit) -> Result<bool> {
     match &unit.control {
         UnitControl::Systemd { unit } => {
@@ -87,13 +91,14 @@ pub(super) fn enable(unit: &Unit) -> Result<bool> {
     }
 }
 
+/// Fails unless every critical unit runs and `vip-agent --probe` passes.
 pub(super) fn ensure_serving(config: &Config) -> Result<()> {
     for unit in config.units.iter().filter(|unit| unit.critical) {
         let runs = match &unit.control {
             UnitControl::Systemd { unit } => properties(unit, "ActiveState")? == ["active"],
             UnitControl::Compose(project) => {
                 let services = |filter| words_of(&compose(config, project, &["ps", "--services", "--filter", filter]));
-                // Compose 1 refuses the second filter.
+                // Compose 1 refuses the filter `status=restarting`, so an error counts as no service restarting.
                 !services("status=running")?.is_empty()
                     && services("status=restarting")
                         .unwrap_or_default()

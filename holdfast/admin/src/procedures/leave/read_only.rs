@@ -1,4 +1,5 @@
-//! Keeps the mount read-only from the final pass on, because a later write would succeed and then be missing from the copy.
+//! Keeps the mount read-only from the final pass of `holdfast leave` on, which is the last copy of the data. A later
+//! write would succeed and then be missing from the copy.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +9,8 @@ use holdfast_host::{leaving, mounts};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::mount::{MountFlags, mount_remount};
 
-/// Dropping this allows writes again unless the server has left, because an aborted procedure undoes nothing.
+/// A guard that keeps the mount read-only. Dropping it allows writes again unless the server has left its cluster,
+/// because a procedure that is aborted may not get to undo its steps.
 pub(super) struct ReadOnly {
     mount: PathBuf,
     config_file: PathBuf,
@@ -28,19 +30,21 @@ impl ReadOnly {
 impl Drop for ReadOnly {
     fn drop(&mut self) {
         if leaving::state(&self.config_file).is_none() {
-            // An undo repeats this, and reports a failure.
+            // An error is ignored here. The step's undo makes the same call, and reports a failure.
             let _ = end(&self.mount);
         }
     }
 }
 
+/// Returns true if something is mounted at this path, and is read-only.
 pub(super) fn is_on(mount: &Path) -> bool {
     let point = holdfast_config::binds::resolve_parent(mount);
     mounts::containing(&point).is_some_and(|it| it.point == point)
         && statvfs(mount).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
-/// A mount that has ended needs nothing, since the next active one is writable. A standby's stays read-only.
+/// Makes the mount writable again. Nothing is needed if it has been unmounted, because the next active mount is
+/// writable. A standby's mount, which holds only the file `NOT-ACTIVE-HERE`, stays read-only.
 pub(super) fn end(mount: &Path) -> Result<()> {
     let is_standby = || mount.join("NOT-ACTIVE-HERE").exists() && mount.read_dir().is_ok_and(|it| it.count() == 1);
     if is_on(mount) && !is_standby() {
@@ -49,9 +53,10 @@ pub(super) fn end(mount: &Path) -> Result<()> {
     Ok(())
 }
 
-/// This changes the file system itself, and so all its binds in all namespaces.
+/// Remounts with `access` as the read-only flag, and keeps `nosuid`, `nodev` and `noexec`. This changes the file system
+/// itself, and so all its binds in all namespaces.
 fn remount(mount: &Path, access: MountFlags) -> rustix::io::Result<()> {
-    // Both calls use the same bits for these flags.
+    // `statvfs` and `mount` use the same bits for these flags.
     let kept = MountFlags::from_bits_retain(statvfs(mount)?.f_flag.bits() as u32)
         & (MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC);
     mount_remount(mount, kept | access, "")

@@ -1,7 +1,9 @@
-//! Changes the directories of a cluster that runs the PBX. `holdfast migrate --from-links` turns its `links` into `binds`,
-//! and `holdfast migrate --add` takes in further directories.
+//! Changes the directories of a cluster that already runs the PBX. `holdfast migrate --from-links` turns the units'
+//! `links` into `binds`, and `holdfast migrate --add` replicates further directories.
 //!
-//! A node serves on a link at one of its `binds` as before, so the configuration changes first and each node afterwards.
+//! A *link* is a symbolic link from one of the PBX's directories into the mount. A *bind* is a mount of the replicated
+//! directory over a local one, on the active node. A node that still has a link at the path of a bind serves as before,
+//! so the configuration is changed first, and each node's links are replaced afterwards.
 
 use std::path::{Path, PathBuf};
 
@@ -23,12 +25,14 @@ const RETRIES: usize = 5;
 /// The list of the added files must fit into one gRPC message.
 const LISTED_BYTES_MAX: usize = 3 << 20;
 
-/// `discovered` has further directories of the PBX, which are taken in unless the cluster has them.
+/// Runs `holdfast migrate --from-links`. `discovered` has further directories of the PBX, which are imported unless the
+/// cluster replicates them already. With `accept`, files that cannot be imported are left out.
 pub fn convert_links(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool) -> Result<Ended> {
     change(cx, discovered, accept, true)
 }
 
-/// Each directory keeps its present contents under the bind.
+/// Runs `holdfast migrate --add`. Each directory keeps its present contents under the bind. With `accept`, files that
+/// cannot be imported are left out.
 pub fn add_directories(cx: &Context<'_>, directories: Vec<PathBuf>, accept: bool) -> Result<Ended> {
     change(cx, directories, accept, false)
 }
@@ -58,6 +62,7 @@ fn ensure_addable(config: &Config, directories: &[PathBuf]) -> Result<()> {
     Ok(())
 }
 
+/// Plans and runs either command. `has_links` is true for `--from-links`.
 fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: bool) -> Result<Ended> {
     let session = Session::open(cx, NAME)?;
     if let Some(earlier) = session.undo_earlier()? {
@@ -79,7 +84,9 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
     let added = Data::Linked(Vec::from_iter(
         all.directories().iter().filter(|it| !present.contains(it)).cloned(),
     ));
-    // Ending a stop that has an owner leaves that of the operator alone, whenever it was given.
+    // Decide whether the procedure ends its order to stop the PBX. If the daemon marks orders with their owner, that is
+    // always safe, because an operator's stop is left alone whenever it was given. Otherwise the PBX must not be
+    // stopped already.
     let ends_stop = session.identify().1 || Cluster::of(&cx.status()?).in_force(Key::Stop).is_none();
     if !has_links && added.directories().is_empty() {
         cx.say("The cluster replicates that already. Nothing was changed.");
@@ -94,6 +101,7 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
     }
     jobs::warning(all.directories()).iter().for_each(|line| cx.say(line));
     let (text, _) = edit::with_links_as_binds(&config.file, &text::read(&config.file)?)?;
+    // The peers compare this list with their own directories, to find files that the new binds would hide.
     let mut files = if accept { Vec::new() } else { list(added.directories()) };
     if files.iter().map(|it| it.path.len() + 16).sum::<usize>() > LISTED_BYTES_MAX {
         cx.say(
@@ -114,6 +122,7 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
     session.begin(procedure, record::Job::Migrate(job.into()), GUARDS_WITHIN, Vec::new())
 }
 
+/// Returns the steps. `this` is this node's position in `names`. Without `ends_stop`, the PBX stays stopped at the end.
 pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: bool, has_links: bool) -> Procedure {
     let (stop, is_active) = (vec![Key::Stop.to_string()], Check::IsActive(names[this].to_owned()));
     let start = Action::Release(if ends_stop { stop.clone() } else { Vec::new() });

@@ -1,4 +1,8 @@
-//! The checks and actions of a migration, and what they need to remember.
+//! The checks and actions of `holdfast migrate`, and the data that they keep in the procedure's record.
+//!
+//! The *old PBX* is the PBX as it runs on this server before the migration. Its data is imported in *passes*, of which
+//! the final one is made while it is stopped. Its directories are then *set aside*, which means renamed. `steps` has
+//! the order of the actions, and `runner::Action` and `runner::Check` describe each of them.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -29,7 +33,7 @@ use crate::procedures::{Context, cluster};
 use crate::runner::{Action, Check};
 use crate::{escape, install, unit_check, words};
 
-/// These restarts cannot be timed in advance.
+/// The estimate of the downtime assumes these times, because the restarts cannot be measured in advance.
 const AGENT_RESTART: Duration = Duration::from_secs(2);
 const DAEMON_RESTART: Duration = Duration::from_secs(5);
 /// Once this node has the new configuration, a peer that has died meanwhile is awaited no longer than this.
@@ -38,34 +42,43 @@ const PEERS_WITHIN: Duration = Duration::from_secs(3);
 #[derive(Serialize, Deserialize)]
 pub(in crate::procedures) struct Job {
     pub(super) data: Data,
-    /// Those of its directories that the operator has not named.
+    /// Those directories in `data` that were found in the PBX's settings, and that the operator has not named.
     #[serde(default)]
     pub(super) discovered: Vec<PathBuf>,
-    /// The compared files that are not copied. The PBX's user may have made its settings name any file of root's.
+    /// The files that the units compare between the nodes, but that are not copied to the other servers. The PBX's user
+    /// can edit the settings that name them, and so could have named any of root's files.
     #[serde(default)]
     pub(super) unconfirmed_files: Vec<PathBuf>,
-    /// This node's future configuration.
+    /// The text of this node's configuration after the migration.
     pub(super) text: String,
     /// The mount path during the import.
     mount: PathBuf,
     pub(super) old: OldPbx,
+    /// Files that cannot be imported are left out, instead of failing the migration.
     pub(super) accept: bool,
-    /// The cluster has the PBX already, and any links become binds. `data` has the directories that are added.
+    /// The cluster runs the PBX already (`--from-links` or `--add`), and any links become binds. `data` then has only
+    /// the directories that are added.
     #[serde(default)]
     pub(super) is_conversion: bool,
-    /// The copies of volumes in the copy of each directory.
+    /// For each directory, the places in its copy that hold the copies of volumes that were mounted in it.
     volumes: BTreeMap<PathBuf, Vec<OsString>>,
-    /// Until then, whatever lets the old PBX survive a reboot is no obstacle.
+    /// The operator has confirmed the cut-over. Until then, the checks accept whatever the old PBX needs to survive a
+    /// reboot.
     is_confirmed: bool,
-    // The rest is needed only before the PBX is stopped.
+    // The remaining fields are not stored, because they are needed only before the PBX is stopped.
     #[serde(skip)]
     files: Vec<SharedFile>,
+    /// The owners of the data, which must have the same ids on all nodes.
     #[serde(skip)]
     pub(super) accounts: Vec<Account>,
+    /// This node's present configuration with the classes that it lacks, if it lacks any.
     #[serde(skip)]
     pub(super) with_classes: Option<String>,
+    /// For each node, whether `Action::Equip` has yet to bring it the PBX's files and images. Its checks then do not
+    /// require those.
     #[serde(skip)]
     pub(super) awaits_equipment: [bool; 3],
+    /// How long the last pass of the import took.
     #[serde(skip)]
     pass_time: Duration,
 }
@@ -89,7 +102,7 @@ fn last_start_time(units: &[Unit]) -> Option<Duration> {
         let began_us = time_us("InactiveExitTimestampMonotonic").filter(|time| *time > 0)?;
         total += Duration::from_micros(time_us("ActiveEnterTimestampMonotonic")?.checked_sub(began_us)?);
     }
-    // systemd does not wait for a service that never reports its readiness.
+    // A very short time says nothing, because systemd does not wait for a service that never reports its readiness.
     Some(total).filter(|total| *total >= Duration::from_millis(500))
 }
 
@@ -114,6 +127,7 @@ impl Job {
         }
     }
 
+    /// Tells the operator how to go back by hand after the point of no return.
     pub(in crate::procedures) fn way_back(&self) -> String {
         match self.is_conversion {
             true => "The old data is in its place, and a node that still has links can serve with them.".to_owned(),
@@ -126,7 +140,8 @@ impl Job {
         !self.is_conversion
     }
 
-    /// Answers `Check::Working` and `Check::CanStart`.
+    /// Evaluates `Check::Working` and `Check::CanStart` for the old PBX. `owner` identifies this procedure's own
+    /// orders.
     pub(in crate::procedures) fn check_old_pbx(
         &self,
         cx: &Context<'_>,
@@ -217,7 +232,8 @@ impl Job {
             Action::DisableOldPbx => self.old.disable(&self.future(cx)?.units),
             Action::StopOldPbx => self.old.stop(),
             Action::StartOldPbx => {
-                // The runner also undoes a migration if it could not see whether the directory has been renamed.
+                // The runner also undoes a migration if it could not see whether the directory has been renamed, so
+                // check again before starting the PBX on it.
                 ensure!(
                     !self.is_set_aside()?,
                     "the old data has been set aside, so the old PBX cannot start"
@@ -226,7 +242,8 @@ impl Job {
             }
             Action::FinalPass => self.final_pass(cx),
             Action::Prepare(node) | Action::Unlink(node) => match cx.config()? {
-                // In the daemon, this could go on while a later run undoes it.
+                // This node is prepared in this process. In the daemon, the work could outlive this process and go on
+                // while a later run undoes it.
                 config if config.this == *node => migration::prepare(&config, &self.request()),
                 config => {
                     let equipment = Some(self.equipment(cx)?);
@@ -247,6 +264,7 @@ impl Job {
         }
     }
 
+    /// Returns the PBX's files that the other servers get, without `unconfirmed_files`.
     fn equipment(&self, cx: &Context<'_>) -> Result<Equipment> {
         let mut equipment = holdfast_host::equipment::read(&self.future(cx)?)?;
         let is_unconfirmed = |path: &str| self.unconfirmed_files.iter().any(|file| file == Path::new(path));
@@ -254,7 +272,8 @@ impl Job {
         Ok(equipment)
     }
 
-    /// A directory that the PBX's settings name need not exist before the final pass.
+    /// Returns the directories to import. A discovered directory that does not exist is left out; the final pass
+    /// creates it.
     fn existing(&self) -> Vec<PathBuf> {
         let all = self.data.directories().iter();
         all.filter(|it| it.exists() || !self.discovered.contains(it))
@@ -262,6 +281,7 @@ impl Job {
             .collect()
     }
 
+    /// Returns true if the first directory has been renamed, which is the point of no return.
     fn is_set_aside(&self) -> Result<bool> {
         let kept = aside(&self.data.directories()[0]);
         match kept.symlink_metadata() {
@@ -272,7 +292,8 @@ impl Job {
         }
     }
 
-    /// A node may have the future configuration and still await a restart for a new package.
+    /// Returns true if the node has the new configuration in effect, and does not await a restart for another reason,
+    /// such as a new package.
     fn needs_no_restart(&self, cx: &Context<'_>, node: usize) -> Result<bool> {
         Ok(self.migration_of(cx, node)?.0 && cluster::observe_one(cx, node)?.outdated.is_none())
     }
@@ -286,6 +307,7 @@ impl Job {
         }
     }
 
+    /// Returns this node's configuration after the migration.
     fn future(&self, cx: &Context<'_>) -> Result<Config> {
         Ok(holdfast_config::parse_without_keys(&cx.config_file, &self.text)?)
     }
@@ -302,7 +324,8 @@ impl Job {
         let has_units = node.agent().is_none_or(|agent| !agent.units.is_empty()) || node.never_serves();
         let is_restarted = Path::new(&node.status.mount_path) == mount && !status.vip.is_empty() && has_units;
         let is_back = is_restarted && is_up(&node.status) && node.agent().is_some() && cluster.active().is_some();
-        // A cluster that had a VIP takes the units without a restart, and a restart must not be overlooked for that.
+        // A cluster that already had a VIP takes over the units without a restart. The node may then look restarted
+        // although other settings still await one.
         let is_current = node.notices().all(|it| it.id != holdfast_status::Kind::ConfigPending);
         Ok((
             is_restarted && is_current,
@@ -334,6 +357,7 @@ impl Job {
         ))
     }
 
+    /// Returns one pass of the import of one directory. `last` is true for the final pass.
     fn pass<'a>(&'a self, source: &'a Path, last: bool) -> Import<'a> {
         Import {
             source,
@@ -346,7 +370,8 @@ impl Job {
         }
     }
 
-    /// The second pass shows how long the final one will take.
+    /// Imports the data in two passes while the PBX runs. The second copies only the changes, so it shows how long the
+    /// final pass will take.
     fn import(&mut self, cx: &Context<'_>) -> Result<()> {
         self.data.create_parents(&self.mount)?;
         let mut findings = String::new();
@@ -370,8 +395,9 @@ impl Job {
         Ok(())
     }
 
-    /// Estimates the outage without the PBX's own stop and start. The steps of the cut-over repeat the checks that are
-    /// timed here, and make about as many changes. Moving the mount point also takes a restart and an election.
+    /// Estimates the outage without the PBX's own stop and start. The cut-over repeats the checks that are timed here,
+    /// and makes about as many changes, so their time counts three times. Moving the mount point also takes a restart
+    /// and an election.
     fn estimate(&self, cx: &Context<'_>) -> Result<Duration> {
         let (config, began) = (cx.config()?, Stopwatch::start());
         for check in [
@@ -379,7 +405,7 @@ impl Job {
             Check::AcceptsMigration(config.this),
             Check::AcceptsConfiguration,
         ] {
-            // The guards judge the answers.
+            // Only the time matters here. The runner evaluates the same checks as guards.
             let _ = self.check(cx, &check);
         }
         let election = match self.data {
@@ -389,6 +415,7 @@ impl Job {
         Ok(self.pass_time + 3 * began.elapsed() + AGENT_RESTART + election)
     }
 
+    /// Tells the operator which files a failover would leave behind, and which of the PBX's settings must change.
     pub(super) fn show_consequences(&self, cx: &Context<'_>) -> Result<()> {
         let future = self.future(cx)?;
         for line in [
@@ -420,6 +447,7 @@ impl Job {
         Ok(failure.map(|error| format!("{error:#}. The PBX runs, so check the probe's address, port or script")))
     }
 
+    /// Shows the warnings and the estimated downtime, and asks whether to stop the PBX.
     fn confirm(&mut self, cx: &Context<'_>) -> Result<()> {
         self.show_consequences(cx)?;
         if let Some(why) = self.failing_probe(cx)? {
@@ -448,6 +476,7 @@ impl Job {
         Ok(())
     }
 
+    /// Creates the discovered directories that are missing, and imports the remaining changes of every directory.
     fn final_pass(&mut self, cx: &Context<'_>) -> Result<()> {
         for directory in self.discovered.iter().filter(|it| !it.exists()) {
             let name = directory.file_name().unwrap_or_default();
@@ -471,7 +500,8 @@ impl Job {
         Ok(())
     }
 
-    /// A mark that stays only keeps another import out of that directory, so it does not hold up the PBX on another node.
+    /// Removes the marks of an unfinished import from the copies. If another node has become active, the marks stay.
+    /// They only keep another import out of those directories, so they must not hold up the start of the PBX.
     fn end_import(&self, cx: &Context<'_>) -> Result<()> {
         let status = cx.status()?;
         let cluster = Cluster::of(&status);
@@ -486,6 +516,7 @@ impl Job {
         Ok(())
     }
 
+    /// Returns true if this node's file has the units and, after a conversion, binds for all directories and no links.
     fn is_configured(&self, cx: &Context<'_>) -> bool {
         holdfast_config::load_without_keys(&cx.config_file).is_ok_and(|Config { units, .. }| {
             let is_bound = |directory| migration::binds(&units).contains(directory);
@@ -494,12 +525,14 @@ impl Job {
         })
     }
 
+    /// Applies the new configuration to the cluster.
     fn configure(&self, cx: &Context<'_>) -> Result<()> {
         let has_units = || self.is_configured(cx);
-        // A repetition must not replace what the operator has applied since.
+        // If this step is repeated, it must not replace what the operator has applied since.
         if has_units() {
             return Ok(());
         }
+        // A dead peer would delay the daemon's answer, so stop waiting shortly after this node has the new file.
         let installed = async {
             while !has_units() {
                 tokio::time::sleep(POLL).await;

@@ -1,4 +1,8 @@
-//! `holdfast migrate`: takes a running PBX into the cluster. `steps` has the order, and `job` does the work.
+//! `holdfast migrate`: takes a running PBX into the cluster.
+//!
+//! This file plans a migration, `steps` has the order of its steps, and `job` does the work. The *cut-over* is the part
+//! in which the PBX is stopped and its old directories are renamed. Release 0.2.0 kept no record of a migration, only a
+//! marker file with its directories, and a cut-over that it has begun is completed here too.
 
 mod conversion;
 mod job;
@@ -28,7 +32,7 @@ use crate::migrate::{Data, Stage, jobs};
 use crate::{escape, words};
 
 pub const NAME: &str = "migrate";
-/// A standby may be catching up, or a job may have a file open.
+/// How long to wait for the guards. A standby may be catching up, or a job may have a file open for a moment.
 const GUARDS_WITHIN: Duration = Duration::from_secs(3);
 
 pub struct Migration<'a> {
@@ -40,9 +44,9 @@ pub struct Migration<'a> {
     /// Returns the compared files of that request that the migration must not copy to the other servers.
     #[doc(hidden)]
     pub unconfirmed_files: &'a dyn Fn() -> Vec<PathBuf>,
-    /// This node's file with the classes that it lacks, if it lacks any.
+    /// This node's configuration with the classes that it lacks, if it lacks any.
     pub with_classes: Option<String>,
-    /// The operator's shell commands for the running PBX.
+    /// The operator's shell commands that stop and start the PBX as it runs before the migration.
     pub stop: Option<&'a str>,
     pub start: Option<&'a str>,
     /// Files that cannot be imported are left out.
@@ -52,6 +56,7 @@ pub struct Migration<'a> {
 impl Migration<'_> {
     pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
         let (session, data) = (Session::open(cx, NAME)?, self.data);
+        // An unfinished migration that cannot be undone is continued instead of beginning a new one.
         if let Some(earlier) = session.undo_earlier()? {
             if let record::Job::Migrate(job) = &earlier.job
                 && !job.is_conversion
@@ -118,7 +123,8 @@ impl Migration<'_> {
         session.begin(plan.procedure(), record::Job::Migrate(job.into()), GUARDS_WITHIN, found)
     }
 
-    /// Examines the PBX as it runs, and returns the obstacles that this shows.
+    /// Examines the running PBX and the owners of its data, stores the results in `job`, and returns the obstacles
+    /// found.
     fn survey(&self, config: &Config, job: &mut Job, is_begun: bool) -> Result<Vec<String>> {
         let (directories, mut found) = (&job.data.directories().to_vec(), Vec::new());
         if config.never_serves() {
@@ -132,7 +138,8 @@ impl Migration<'_> {
                 found.push(format!("{error:#}"));
             }
         }
-        // The ids in a container have nothing to do with the names on its host.
+        // The nodes must have the same ids for the owners of the data, unless the whole PBX runs in containers. The ids
+        // in a container have nothing to do with the names on its host.
         if units
             .iter()
             .any(|unit| !matches!(unit.control, UnitControl::Compose(_)))
@@ -146,6 +153,7 @@ impl Migration<'_> {
     }
 }
 
+/// Fails unless the unfinished migration of the directories `begun` may be continued, and `data` has the same ones.
 fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> Result<()> {
     ensure!(
         may_continue && begun.iter().map(AsRef::as_ref).eq(data.directories()),
@@ -155,7 +163,7 @@ fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> R
     Ok(())
 }
 
-/// Returns where the migration begins, and whether release 5a04c3b has begun its cut-over.
+/// Returns the stage at which a migration without a record begins, and whether release 0.2.0 has begun its cut-over.
 fn stage(config: &Config, data: &Data) -> Result<(Stage, bool)> {
     let marker = config.file.with_file_name(OLD_MIGRATION_MARKER);
     let begun = match marker.exists() {
@@ -173,7 +181,7 @@ fn stage(config: &Config, data: &Data) -> Result<(Stage, bool)> {
     Ok((stage, facts.is_begun))
 }
 
-/// The procedure's own record has taken its place.
+/// Removes the marker file of release 0.2.0, once a procedure's record has replaced it or the migration is forgotten.
 #[expect(clippy::disallowed_methods, reason = "it is next to root's configuration")]
 pub(super) fn remove_old_marker(cx: &Context<'_>) -> Result<()> {
     let marker = cx.config_file.with_file_name(OLD_MIGRATION_MARKER);

@@ -1,9 +1,13 @@
-//! The steps of a migration.
+//! Lists the steps of `holdfast migrate`. `crate::runner` explains what a step consists of.
+//!
+//! The data is imported in *passes*, of which the final one is made while the PBX is stopped. Each node is then
+//! *prepared*: the PBX's own services are disabled there, and its old directories are *set aside*, which means renamed.
 //!
 //! 1. The old directories are the valid copy until the first one is set aside. That is the point of no return.
-//! 2. Before it, a failure starts the old PBX again. A later run stops it and makes the final pass once more.
-//! 3. After it, nothing is imported, because a pass would delete what the PBX has written to the cluster.
-//! 4. The PBX starts before the peers are prepared. Each stays drained until it has been, and has the new configuration.
+//! 2. Before that point, a failure starts the old PBX again. A later run stops it and makes the final pass once more.
+//! 3. After that point, nothing is imported, because a pass would delete what the PBX has written to the cluster.
+//! 4. The PBX starts before the peers are prepared. Each peer stays drained until it is prepared and has the new
+//!    configuration.
 //! 5. If the mount point moves, the peers are prepared first. With the units but without that mount point, a peer would
 //!    run the PBX on its local directory.
 
@@ -11,24 +15,29 @@ use crate::migrate::Stage;
 use crate::runner::{Action, Check, Effect, Mark, Procedure, Step};
 use holdfast_status::internal::Key;
 
-/// After the point of no return, a step may meet a daemon that is restarting.
+/// Steps after the point of no return are tried again, because they may meet a daemon that is restarting.
 const RETRIES: usize = 5;
 /// A restart may have to open a large store, or wait for the operator.
 const RESTART_WITHIN_S: u64 = 180;
-/// A process that only happened to have a file open has ended by then.
+/// How long to wait until nothing uses the data. A process that only happened to have a file open has ended by then.
 pub(super) const UNUSED_WITHIN_S: u64 = 5;
 
+/// The facts that determine the steps of one migration.
 pub(in crate::procedures) struct Plan<'a> {
+    /// The names of the nodes. `this` and `outdated` are positions in this list.
     pub names: Vec<&'a str>,
     pub this: usize,
+    /// The configuration lacks classes that the PBX's directories need.
     pub adds_classes: bool,
+    /// The PBX's one directory becomes the mount point, instead of getting a bind.
     pub moves_mount: bool,
     /// The nodes that need a restart before the import.
     pub outdated: Vec<usize>,
+    /// The PBX is started at the end. One that was not running stays stopped.
     pub starts_pbx: bool,
-    /// How far release 5a04c3b has come, if it began this migration.
+    /// The stage that release 0.2.0 has reached, if it began this migration.
     pub begun: Option<Stage>,
-    /// It has also restarted this node, so the PBX may be serving already.
+    /// That release has also restarted this node with the new configuration, so the PBX may be serving already.
     pub is_restarted: bool,
 }
 
@@ -40,13 +49,15 @@ impl Plan<'_> {
         }
         let mut old = self.on_old_data();
         let mut new = self.on_new_data();
-        // Undoing the migration also starts the PBX that the earlier release has stopped.
+        // Release 0.2.0 has stopped the PBX but set nothing aside. The steps that have an undo count as begun, so that
+        // undoing the migration starts that PBX again.
         for step in old
             .iter_mut()
             .filter(|it| self.begun == Some(Stage::Import) && !it.undo.is_empty())
         {
             step.mark = Mark::Begun;
         }
+        // Release 0.2.0 has passed the point of no return. All steps count as done, except those that must be repeated.
         if let Some(stage @ (Stage::Configure | Stage::Start)) = self.begun {
             let is_redone = |step: &Step| match step.actions[..] {
                 // The operator may have ended the orders, and this node may be prepared only in part.
@@ -65,7 +76,7 @@ impl Plan<'_> {
             }
         }
         steps.extend(old.into_iter().chain(new));
-        // The operator needs to see only what takes long, or what callers notice.
+        // The operator needs to see only the steps that take long, or that callers notice.
         for step in &mut steps {
             let is_import = step.actions.contains(&Action::Import);
             step.is_minor = !is_import && !matches!(step.effect, Effect::Stops | Effect::Starts);
@@ -77,8 +88,10 @@ impl Plan<'_> {
         [1, 2].map(|step| (self.this + step) % 3)
     }
 
-    /// A directory gets its class when it is created, so the classes must be in effect before the import. A daemon of an
-    /// older release needs a restart for that, so it is replaced first.
+    /// Returns the steps before the import.
+    ///
+    /// A directory gets its class when it is created, so the classes must be in effect before the import. A daemon of
+    /// an older release needs a restart for that, so the outdated nodes are restarted first.
     fn preparation(&self) -> Vec<Step> {
         let own = self.names[self.this].to_owned();
         let mut steps = vec![Step {
@@ -114,6 +127,7 @@ impl Plan<'_> {
         steps
     }
 
+    /// Returns the steps from the import up to the point of no return, during which the old directories are valid.
     fn on_old_data(&self) -> Vec<Step> {
         let mut guards = vec![
             Check::OnlyPbxUsesData,
@@ -121,11 +135,12 @@ impl Plan<'_> {
             Check::AcceptsConfiguration,
         ];
         guards.extend((0..3).map(Check::AcceptsMigration));
+        // These orders keep the active role on this node, and keep the cluster from starting its own PBX too early.
         let drains = self.peers().map(|node| Key::Drain(self.names[node]).to_string());
         let held = [&[Key::Stop.to_string()], &drains[..]].concat();
         vec![
             Step::new("Importing the data while the PBX runs", [Action::Import]),
-            // The question may be open for hours.
+            // The question may stay open for hours, so the old PBX is examined again after the answer.
             Step::new("Estimating the downtime", [Action::Confirm, Action::SurveyOldPbx]),
             Step {
                 undo: vec![Action::Release(held.clone())],
@@ -158,6 +173,7 @@ impl Plan<'_> {
         ]
     }
 
+    /// Returns the steps after the point of no return, during which the cluster's copy is valid.
     fn on_new_data(&self) -> Vec<Step> {
         let name = |node: usize| self.names[node];
         let needed = |step| Step {

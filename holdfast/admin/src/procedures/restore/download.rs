@@ -1,4 +1,5 @@
-//! Downloads the selected files of a backup, without the recordings that have been deleted since.
+//! Downloads the selected files of a backup into a work directory outside the mount. Recordings that have been deleted
+//! since the backup are removed from the download, so that a restore does not bring them back.
 
 use std::path::Path;
 
@@ -17,13 +18,14 @@ use crate::restore::Rules;
 pub(super) struct Download<'a> {
     pub repository: &'a Repository,
     pub backup: &'a Backup,
+    /// The archive of the recordings is not asked which recordings have been deleted.
     pub without_archive: bool,
-    /// The creation time of the cluster's file system.
+    /// The creation time of the cluster's file system, which identifies it.
     pub file_system: u64,
 }
 
 impl Download<'_> {
-    /// Returns the top of the backup's files in `work`.
+    /// Downloads the backup into `work`, and returns the directory there that corresponds to the top of the mount.
     pub(super) fn run(
         &self,
         cx: &Context<'_>,
@@ -34,7 +36,8 @@ impl Download<'_> {
         let (repository, backup, say) = (self.repository, self.backup, &|line: &str| cx.say(line));
         let files = backup::download(repository, backup, rules, mount, work, cx.console)?;
         let mut filter = Filter::new(repository, backup, &files, work, say)?;
-        // The cluster knows the recent deletions of its own file system, and the archive knows all.
+        // The cluster remembers only the recent deletions in its own file system. For an older or a foreign backup,
+        // later backups and the archives, which know all deletions, are asked too.
         filter.ask_cluster(&cx.socket)?;
         let is_recent = backup.made_unix_ms() + KEPT_FOR_MS > Clock::read().now_unix_ms;
         if !(is_recent && backup.file_system() == Some(self.file_system)) {
@@ -59,6 +62,7 @@ pub(super) fn work_directory(parent: &Path, status: &ClusterStatus, mount: &Root
     Ok(parent.join(format!("holdfast-restore-{:.8}-{}", status.cluster_id, status.asked)))
 }
 
+/// Asks the daemon which directories have which class, such as `recordings`.
 pub(super) fn classes(cx: &Context<'_>) -> Result<Classes> {
     block_on(async {
         let daemon = cx.daemon().await?;

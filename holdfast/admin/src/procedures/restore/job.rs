@@ -1,4 +1,8 @@
-//! The actions of a restore, and what they need to remember.
+//! The actions of `holdfast backup restore`, and the data that they keep in the procedure's record.
+//!
+//! The *marker* is an extended attribute of the mount's root. It is replicated, describes the restore, and keeps every
+//! node from starting the PBX. Any active node that finds it can complete the restore, so this node must give up once
+//! another has become active.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -29,15 +33,18 @@ const WORK_DIR: &str = "/var/cache";
 #[derive(Serialize, Deserialize)]
 pub(in crate::procedures) struct Job {
     pub(super) marker: Marker,
-    /// The term in which the operator has confirmed.
+    /// The Raft term in which the operator has confirmed. Another term means that there has been an election since.
     pub(super) term: u64,
-    /// The directory of the download, and the top of the backup's files in it.
+    /// The work directory that holds the download.
     pub(super) work: OsString,
+    /// The directory in `work` that corresponds to the top of the mount.
     pub(super) files: OsString,
+    /// When the backup was made.
     #[serde(default)]
     pub(super) backup_unix_ms: u64,
-    /// The mount of one period as the active node, and its lock. A path could reach a later mount, in which another node
-    /// may have finished the restore and started the PBX.
+    /// The open mount and its lock. They are kept open between actions, because they belong to one period as the active
+    /// node. Opening the path again could reach a later mount, in which another node may have finished the restore and
+    /// started the PBX.
     #[serde(skip)]
     pub(super) mount: Option<(RootedPath, File)>,
     /// This process has read every byte of the download.
@@ -46,6 +53,7 @@ pub(in crate::procedures) struct Job {
 }
 
 impl Job {
+    /// Tells the operator how an interrupted restore is completed.
     pub(in crate::procedures) fn how_to_resume(&self) -> String {
         let mut text = match self.marker.procedure {
             Some(_) => "The active node completes the restore; see `holdfast status`. If it cannot,".to_owned(),
@@ -62,6 +70,7 @@ impl Job {
     }
 
     pub(in crate::procedures) fn act(&mut self, cx: &Context<'_>, action: &Action) -> Result<()> {
+        // Deleting the download needs neither the active role nor the mount, and a failure is only reported.
         if *action == Action::DeleteDownload {
             if let Err(error) = RootedPath::anywhere(Path::new(&self.work)).and_then(|work| work.remove_tree()) {
                 cx.console
@@ -74,6 +83,7 @@ impl Job {
             return Err(self.superseded(&format!("{} has become active", status.active)));
         }
         let node = active_here(&status)?;
+        // The mount is put back only if the action succeeds, so the attempt after a failure opens it anew.
         let (mount, held) = self
             .mount
             .take()
@@ -82,6 +92,8 @@ impl Job {
         match action {
             Action::Download => self.download(cx, &status, &mount).context(lacks)?,
             Action::CopyBackup => {
+                // The download may have changed or gone since the last action. A process that has not read it yet must
+                // verify its contents; otherwise comparing the metadata is enough.
                 let is_usable = if self.is_verified {
                     checksums::is_unchanged
                 } else {
@@ -109,7 +121,8 @@ impl Job {
         Ok(())
     }
 
-    /// Uses the repository of the backup job. A backup's id is the hash of its contents, so any copy of it will do.
+    /// Downloads the marker's backup from the repository of this node's backup job, and checks that the mount has room
+    /// for it. A backup's id is the hash of its contents, so a copy in any repository will do.
     fn download(&mut self, cx: &Context<'_>, status: &ClusterStatus, mount: &RootedPath) -> Result<()> {
         let (marker, file_system) = (&self.marker, active_here(status)?.file_system_created_ns);
         let repository = &Repository::open(&cx.config_file.with_file_name(SETTINGS_FILE))?;
@@ -142,7 +155,8 @@ impl Job {
         Superseded(format!("{why}\n{}", self.how_to_resume())).into()
     }
 
-    /// The backup may be older than the recorded images. An older daemon has no such record.
+    /// Tells the daemon that the data has been restored, because the backup may be older than the images that the
+    /// cluster has recorded for the data. An older daemon records no images, and does not implement the request.
     fn doubt_versions(&self, cx: &Context<'_>) -> Result<()> {
         let request = RestoredRequest {
             backup_unix_ms: self.backup_unix_ms,
@@ -159,7 +173,11 @@ impl Job {
         })
     }
 
-    /// All changes form one log, so a node that has any of them also has those before it.
+    /// Makes the mount equal to the download, and then removes the marker. Without a marker, the restore is complete
+    /// already.
+    ///
+    /// All changes to the mount form one log, so a node that has any change also has those before it. A node that takes
+    /// over therefore finds the marker as it was when the last file that it has was copied.
     fn copy(&self, cx: &Context<'_>, mount: &RootedPath) -> Result<()> {
         let Some(mut marker) = Marker::read(mount)? else {
             return Ok(());
@@ -175,18 +193,21 @@ impl Job {
             is_copying: marker.copying,
         };
         if marker.copying {
-            // Unfinished copies must not get mixed with the files from before the restore.
+            // An earlier attempt has begun to copy. Its unfinished copies are set aside in a new directory, so that
+            // they do not get mixed with the files from before the restore.
             marker.set_aside = name_by_time();
         }
-        // The PBX has gone on writing since the preview, and recordings have gone on expiring.
+        // Filter and plan again: the PBX has gone on writing since the preview, and recordings have gone on expiring.
         let work = RootedPath::open_root(self.work.as_ref())?;
         let mut filter = Filter::reopen(comparison.backup, &work, self.backup_unix_ms)?;
         filter.ask_cluster(&cx.socket).and_then(|()| filter.apply())?;
         let plan = comparison.plan()?;
         let spared = comparison.clear_way(&plan, &marker.set_aside)?;
+        // Record that copying has begun before the first file is copied, so that a later attempt knows it.
         (marker.copying, marker.procedure) = (true, self.marker.procedure.clone());
         marker.write(mount)?;
         comparison.copy(&plan, spared, &marker.set_aside, cx.console)?;
+        // Removing the marker lets the PBX start, so it comes last.
         checksums::ensure_unchanged(comparison.backup)?;
         self.doubt_versions(cx)?;
         Marker::remove(mount)?;

@@ -1,7 +1,9 @@
-//! `holdfast backup restore`. No other procedure is an obstacle to it.
+//! `holdfast backup restore`: downloads a backup, stops the PBX, and replaces the mount's files with the backup's. It
+//! never waits for another procedure.
 //!
-//! The marker in the file system keeps the PBX stopped on every node, and has all that another node needs to complete
-//! the restore. A node continues only while it is active and finds its own marker.
+//! The *marker* is a replicated extended attribute of the mount's root. It keeps the PBX stopped on every node, and has
+//! all that another node needs to complete the restore. A node continues only while it is active and finds its own
+//! marker. Some earlier releases also keep the PBX stopped with an *order*, as `holdfast pbx stop` does.
 
 mod download;
 mod job;
@@ -28,9 +30,11 @@ use crate::{escape, pbx};
 
 pub const NAME: &str = holdfast_host::internal::RESTORE;
 
-/// Finds a backup by the operator's words for its cluster and for itself, and returns it with the cluster's name.
+/// Finds a backup, given the cluster's status and the operator's choice of a cluster and a backup. Returns the backup
+/// with the name of the cluster that has made it.
 pub type Choose<'a> = &'a dyn Fn(&ClusterStatus, Option<String>, &str) -> Result<(Backup, String)>;
 
+/// The options of `holdfast backup restore`.
 pub struct Restore<'a> {
     pub repository: &'a Repository,
     pub backup: Option<&'a str>,
@@ -45,6 +49,8 @@ pub struct Restore<'a> {
 }
 
 impl Restore<'_> {
+    /// Downloads the backup, shows what would change and asks the operator, all while the PBX still runs. Only then
+    /// does it begin the procedure that stops the PBX.
     pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
         let session = Session::open(cx, NAME)?;
         let status = cx.status()?;
@@ -63,6 +69,7 @@ impl Restore<'_> {
             cx.say("The restore that was under way has ended; see `holdfast status`. No other was begun.");
             return Ok(Ended::Unchanged);
         }
+        // Choose the backup. Without options, the marker of an unfinished restore supplies the choice.
         let host = self.host.or(earlier.as_ref().map(|it| &*it.host)).map(str::to_owned);
         let wanted = self.backup.or(earlier.as_ref().map(|it| &*it.backup));
         let (backup, host) = (self.choose)(&status, host, wanted.unwrap_or("latest"))?;
@@ -78,6 +85,7 @@ impl Restore<'_> {
         let (mount_path, options) = (escape::path(&node.mount_path), selection.options());
         cx.say(&format!("{verb} backup {backup} into {mount_path}{options}."));
 
+        // Download the backup, show what would change, and check that the mount has room.
         let delete_newer_recordings =
             self.delete_newer_recordings || resumed.is_some_and(|it| it.delete_newer_recordings);
         let classes = classes(cx)?;
@@ -121,7 +129,8 @@ impl Restore<'_> {
             let question = "This stops the PBX and ends all calls. Continue?";
             cx.confirm(question, &format!("the restore was not confirmed. {unchanged}"))?;
             checksums::ensure_unchanged(comparison.backup).context("nothing was changed. Run the command again")?;
-            // The holds precede the marker in the log, so every node that gets a restored file has them.
+            // Apply the legal holds before the marker is written. They then precede it in the log, so every node that
+            // gets a restored file also has the holds.
             let is_foreign = backup.file_system() != Some(node.file_system_created_ns);
             let archive_unix_ms = is_foreign.then(|| if self.without_archive { 0 } else { backup.made_unix_ms() });
             let applied = holds.apply(&cx.socket, comparison.backup, archive_unix_ms);
@@ -133,13 +142,15 @@ impl Restore<'_> {
             }
         }
 
+        // The download and the question may have taken long, so the marker is based on a new status.
         let now = cx.status()?;
         let (cluster, (id, can_mark)) = (Cluster::of(&now), session.identify());
         let is_working = pbx::is_working(&cluster);
         // During maintenance, Holdfast does not start what the operator has stopped by hand.
         let is_left_stopped =
             cluster.in_force(Key::Stop).is_some() || (cluster.in_force(Key::Maintenance).is_some() && !is_working);
-        // An earlier release has also given the order to stop, and that has no owner.
+        // If an earlier release has begun this restore, it has also given the order to stop, and that order has no
+        // owner.
         let is_marked = can_mark && !owes_unmarked_start && earlier.as_ref().is_none_or(|it| it.procedure.is_some());
         let marker = Marker {
             backup: backup.id.clone(),
@@ -182,7 +193,8 @@ impl Restore<'_> {
         session.begin(procedure, record::Job::Restore(job.into()), Duration::ZERO, Vec::new())
     }
 
-    /// A restore must cover all that an unfinished one has begun to change.
+    /// Returns the paths to restore. They must cover all that an unfinished restore, whose marker is `earlier`, has
+    /// begun to change.
     fn selection(&self, mount: &RootedPath, earlier: Option<&Marker>, backup: &Backup) -> Result<Selection> {
         let given = Selection::new(&mount.path(), self.only, self.except)?;
         match earlier {
@@ -196,15 +208,16 @@ impl Restore<'_> {
     }
 }
 
-/// Completes the restore whose marker this active node has found, unless it has a record of one. Returns false if there
-/// is none to complete.
+/// Completes a restore whose marker this active node has found, although it has no record of that procedure, as after a
+/// failover. Returns false if there is no such restore to complete.
 pub(super) fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
     let status = cx.status().unwrap_or_default();
     let has_record = || cx.files(NAME).record().exists();
     let Some(node) = active_here(&status).ok().filter(|it| it.marks_orders && !has_record()) else {
         return Ok(false);
     };
-    // Locking the mount would disturb a restore that is still asking its operator.
+    // Read the marker without locking the mount, because the lock would disturb a restore that is still asking its
+    // operator.
     let path = Path::new(&node.mount_path);
     let origin = Marker::read(&RootedPath::open_root(path)?)?.and_then(|it| it.procedure);
     if origin.is_none_or(|it| it.is_forgotten(&Cluster::of(&status).orders, &status.asked, &cx.config_file)) {
@@ -212,6 +225,7 @@ pub(super) fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
     }
     let session = Session::acquire(cx, NAME, true)?;
     let (mount, held) = lock(path)?;
+    // Another process may have gone on with the restore while this one waited for the locks, so check again.
     let Some(marker) = Marker::read(&mount)?.filter(|_| !has_record()) else {
         return Ok(false);
     };
@@ -236,20 +250,23 @@ pub(super) fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
     Ok(true)
 }
 
+/// How a restore begins.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Begins {
     Anew,
-    /// The data may be half restored already, so there is no way back.
+    /// An operator repeats the command for an unfinished restore. The data may be half restored, so there is no way
+    /// back.
     Resumed,
-    /// It is resumed without an operator, so the backup has not been downloaded yet.
+    /// An unfinished restore is continued without an operator, so the backup has not been downloaded here yet.
     Inherited,
 }
 
 pub(super) fn procedure(marker: &Marker, begins: Begins) -> Procedure {
     let (stop, marks_orders) = (vec![Key::Stop.to_string()], marker.procedure.is_some());
     let start = Action::Release(if marker.start_pbx { stop.clone() } else { Vec::new() });
-    // The marker alone keeps the PBX stopped, so no order is left behind if this node is lost. The daemon looks for
-    // the marker when it gets a request, but that of an earlier release only when it gets the order.
+    // The marker alone keeps the PBX stopped, so no order is left behind if this node is lost. A request without any
+    // order makes the daemon look for the marker. The daemon of an earlier release looks only when it gets the order to
+    // stop.
     let announce = Action::Give(if marks_orders { Vec::new() } else { stop });
     let mut steps = vec![Step {
         evidence: Some(Check::PbxStopped),
@@ -277,7 +294,7 @@ pub(super) fn procedure(marker: &Marker, begins: Begins) -> Procedure {
         Step::new("Deleting the download", [Action::DeleteDownload]),
         match marker.start_pbx {
             true => Step::check_service(),
-            // No start is to be waited for.
+            // The PBX stays stopped, so there is no start to wait for.
             false => Step {
                 patience_s: 3,
                 ..Step::check_service()

@@ -1,4 +1,4 @@
-//! Each procedure, with the cluster on which it begins.
+//! The test cases: each procedure, with the model of the cluster on which it begins.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(super) struct Case {
     pub name: &'static str,
     pub procedure: Procedure,
     pub model: Model,
-    /// The procedure has had its whole effect.
+    /// Returns true if the procedure has had its whole effect on the model.
     pub is_complete: fn(&Model) -> bool,
 }
 

@@ -1,4 +1,4 @@
-//! What can happen to the model while a procedure is at one of its actions. The procedure runs on node 0.
+//! The faults that can strike the model while a procedure is at one of its actions. The procedure runs on node 0.
 
 use std::time::Duration;
 
@@ -86,10 +86,11 @@ impl Fault {
     }
 }
 
-/// The end of the process that runs the procedure.
+/// The payload of the panic that simulates the end of the procedure's process.
 pub(super) struct Death;
 
 impl Model {
+    /// Applies a fault during this action. If the fault ends the process, this unwinds with `Death`.
     pub(super) fn strike(&mut self, fault: Fault, action: &Action) -> Result<()> {
         match fault {
             Fault::Fails => bail!("a fault"),

@@ -1,5 +1,8 @@
-//! Every action of every procedure fails, hangs, is killed and is repeated. Each node is lost at it, the operator gives
-//! each order at it, and its record returns from a restored disk.
+//! Runs the real steps of every procedure against a model of the cluster, with one fault in each run.
+//!
+//! Every action fails, hangs, is killed and is repeated. At every action, each node is lost and the operator gives each
+//! order, and the record of that moment later returns from a restored disk. The tests named `the_model_notices_*` break
+//! a procedure on purpose, to show that these checks would find it.
 
 mod cases;
 mod faults;
@@ -18,13 +21,14 @@ use super::restore::Begins;
 use crate::migrate::Stage;
 use crate::runner::{Action, Check, Effect, Outcome, Procedure, Runner, obstacles};
 
+/// The result of a trial. An error says which promise was broken.
 type Promise = Result<(), &'static str>;
 
 fn check(holds: bool, promise: &'static str) -> Promise {
     holds.then_some(()).ok_or(promise)
 }
 
-/// Returns nothing if the process has died.
+/// Runs a procedure, or with `is_earlier` takes it over from its record. Returns `None` if the process has died.
 fn run(model: &mut Model, mut procedure: Procedure, is_earlier: bool) -> Option<Outcome> {
     let name = procedure.command.split(' ').next().unwrap();
     model.owner = procedure.marks_orders.then(|| format!("{name} {}", procedure.id));
@@ -37,8 +41,8 @@ fn run(model: &mut Model, mut procedure: Procedure, is_earlier: bool) -> Option<
     ended.map_err(|cause| assert!(cause.is::<Death>())).ok()
 }
 
-/// The daemon continues the procedure a few times, if its node is up. An active node completes a restore whose marker
-/// it finds.
+/// Does what the daemons do, a few times: node 0 continues its procedure if it is up, and an active node completes a
+/// restore whose marker it finds.
 fn supervise(model: &mut Model) {
     for _ in 0..3 {
         if let Some(record) = model.record.clone().filter(|_| !model.nodes[0].is_down) {
@@ -63,7 +67,7 @@ fn serves_or_is_told_not_to(model: &Model) -> bool {
     model.serves() || model.operators_orders.contains(STOP)
 }
 
-/// Returns the promise that a case breaks with this fault.
+/// Runs a case with a fault at the action with the number `at`, and fails with the first promise that is broken.
 fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
     let mut model = case.model.clone();
     model.fault = Some((at, moment, fault));
@@ -78,7 +82,7 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
     let is_installation = matches!(case.name, "setup" | "join");
     let is_restore = case.name.starts_with("restore");
     let is_excused = fault == Fault::KeepsFailing || (fault == Fault::Loses(0) && !is_restore) || is_installation;
-    // This is how release 5a04c3b has left it, and the model's operator does not repeat the command.
+    // Release 0.2.0 has left the PBX stopped like this, and the model's operator does not repeat the command.
     let is_as_found = !case.model.serves() && !is_restore && model.has_order(STOP) && model.record.is_none();
     if !serves_or_is_told_not_to(&model) && !is_as_found {
         check(is_excused, "the PBX is down")?;

@@ -35,14 +35,16 @@ pub(super) struct Model {
     pub nodes: [Node; 3],
     pub active: Option<usize>,
     pub orders: Orders,
-    /// The orders that the operator has given and not ended, and the target of a switchover that waits.
+    /// The orders that the operator has given and not ended.
     pub operators_orders: BTreeSet<String>,
+    /// The target of an operator's switchover that has not happened yet.
     pub switchover: Option<usize>,
 
     /// The node on which the procedure runs. It is 0, unless a restore has been inherited.
     pub here: usize,
-    /// The procedure's id, and what its orders have as their owner.
+    /// The procedure's id.
     pub id: u64,
+    /// The owner that the procedure's orders name, if it marks them.
     pub owner: Option<String>,
     pub record: Option<Procedure>,
     pub request: Option<Request>,
@@ -52,7 +54,7 @@ pub(super) struct Model {
 
     /// The PBX works until it is stopped, and never afterwards.
     pub cannot_start: bool,
-    /// No guard can know that.
+    /// The guards cannot see that the PBX would not start again.
     pub hides_that_it_cannot_start: bool,
     pub has_been_stopped: bool,
     pub has_new_images: bool,
@@ -85,10 +87,13 @@ pub(super) struct Model {
 
     /// The fault, with the number of the action at which it strikes.
     pub fault: Option<(usize, Moment, Fault)>,
+    /// The action that fails each time.
     pub failing: Option<Action>,
     pub is_disk_full: bool,
+    /// How many actions have begun.
     pub actions: usize,
     pub now: Duration,
+    /// The first promise that was broken.
     pub broken: Option<&'static str>,
 }
 
@@ -120,6 +125,7 @@ impl Model {
         }
     }
 
+    /// Returns true if the cluster wants the PBX to run on the active node.
     fn is_wanted(&self) -> bool {
         let runs = |node: usize| self.nodes[node].has_units && !self.has_order(&local_stop(NAMES[node]));
         self.active.is_some_and(runs) && !self.has_order(STOP) && !self.has_marker
@@ -151,7 +157,7 @@ impl Model {
         self.active = self.successor(except);
     }
 
-    /// Carries out the operator's switchover or drain, unless the procedure holds the role.
+    /// Carries out the operator's switchover or drain, unless the procedure makes it wait by keeping the PBX down.
     fn obey_operator(&mut self) {
         let progress = self.record.as_ref().map(Procedure::progress);
         let is_held = progress.is_some_and(|it| it.holds_role()) && self.active == Some(self.here);
@@ -223,6 +229,7 @@ impl Model {
         Ok(())
     }
 
+    /// Applies an action to the model. With `only_half`, the action is interrupted halfway.
     pub(super) fn perform(&mut self, action: &Action, only_half: bool) -> Result<()> {
         match action {
             Action::DisableOldPbx => self.old_is_enabled = false,
