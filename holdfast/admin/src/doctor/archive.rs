@@ -1,4 +1,4 @@
-//! Tries the archive of the recordings, without changing it.
+//! Checks that the archive of the recordings can be reached with this node's settings, without changing it.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! Writes the support bundle: a tar.gz file that only its owner can read. Everything in it passes through the redactor.
+//! Writes the support bundle: a tar.gz file with the configuration, the doctor's findings, the cluster's status and
+//! events, the logs and the network settings. Only its owner can read it, and everything in it passes through the
+//! `Redactor`, which removes secrets.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -29,12 +31,12 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 pub struct Bundle {
     path: PathBuf,
-    /// It has mode 0600, and gets its name when it is complete.
+    /// The archive while it is written. It has mode 0600, and is renamed to `path` when it is complete.
     file: NamedTempFile,
 }
 
 impl Bundle {
-    /// Refuses to replace anything but an empty file or an earlier archive.
+    /// Prepares a bundle at this path. It refuses to replace anything but an empty file or an earlier gzip archive.
     pub fn create(path: &Path) -> Result<Self> {
         let is_archive = || {
             let mut magic = [0; 2];
@@ -57,6 +59,7 @@ impl Bundle {
         })
     }
 
+    /// Collects the contents and writes the archive. Returns its absolute path.
     pub async fn write(self, node: &Node, report: &Report) -> Result<PathBuf> {
         let mut contents = Contents::default();
         contents.configuration(node);
@@ -82,12 +85,14 @@ fn unwritten(path: &Path, source: io::Error) -> Error {
 #[derive(Default)]
 struct Contents {
     redactor: Redactor,
+    /// The name and the redacted text of each file.
     files: Vec<(String, String)>,
     /// What could not be collected, and why.
     missing: Vec<String>,
 }
 
 impl Contents {
+    /// Redacts a file and adds it. In JSON, only the strings are redacted, so that it stays valid.
     fn add(&mut self, name: &str, text: &str) {
         let json = serde_json::from_str(text).ok().filter(|_| name.ends_with(".json"));
         let text = match json {
@@ -100,7 +105,8 @@ impl Contents {
         self.files.push((name.to_owned(), text));
     }
 
-    /// This comes first, because the redactor learns the secrets from it.
+    /// Adds the configuration. This must be called first, because the redactor learns the secrets from the
+    /// configuration and from the files that it names.
     fn configuration(&mut self, node: &Node) {
         match text::read(&node.file) {
             Ok(text) => {
@@ -112,7 +118,7 @@ impl Contents {
                 .push(format!("holdfast.toml: {}: {error}", escape::path(&node.file))),
         }
         let Some(review) = &node.review else { return };
-        // The logs may be older than the last change.
+        // The logs may be older than the last change of the configuration, so learn the previous version's secrets too.
         if let Ok(text) = text::read(&PathBuf::from(format!("{}.bak", node.file.display()))) {
             self.redactor.configuration(&text);
         }
@@ -137,20 +143,22 @@ impl Contents {
         }
     }
 
-    /// A finding about the configuration may quote any value, so the bundle gets only its key and its line.
+    /// Adds the doctor's report. A finding about the configuration may quote any value, so the bundle gets only its key
+    /// and its line.
     fn findings(&mut self, report: &Report) {
         let mut report = report.clone();
         for finding in &mut report.findings {
             if let Some(key) = finding.key.as_deref().map(escape::printable) {
                 finding.summary = format!("{key} has a problem, which `holdfast config validate` describes.");
             }
-            // The text form wraps its lines, which could split a secret.
+            // Redact before formatting, because the text form wraps its lines, which could split a secret.
             finding.summary = self.redactor.text(&finding.summary);
         }
         self.add("doctor.txt", &report.text());
         self.add("doctor.json", &report.json().to_string());
     }
 
+    /// Adds the output of `holdfast status` and `holdfast events`.
     async fn cluster(&mut self, node: &Node) {
         let Ok(holdfast) = holdfast_config::version::installed_path() else {
             return self
@@ -171,11 +179,13 @@ impl Contents {
         }
     }
 
+    /// Adds the logs of the daemon and of vip-agent, from the file that each writes to or else from the journal.
     async fn logs(&mut self, node: &Node) {
         let own = node.status.as_ref().ok().and_then(|status| {
             let mut nodes = status.nodes.iter().filter_map(|view| view.status.as_ref());
             nodes.find(|node| node.name == status.asked)
         });
+        // The daemon's process id comes from the credentials of its socket.
         let daemon = UnixStream::connect(&node.socket).ok().filter(|_| own.is_some());
         let daemon = daemon.and_then(|stream| rustix::net::sockopt::socket_peercred(&stream).ok());
         let daemon = daemon.and_then(|peer| u64::try_from(peer.pid.as_raw_nonzero().get()).ok());
@@ -223,7 +233,8 @@ impl Contents {
         }
     }
 
-    /// `status` exits with other codes than 0 when it has the most to say, so only the output counts.
+    /// Adds a program's output, or notes why there is none. The exit code is ignored, because `holdfast status` also
+    /// fails when the cluster is unhealthy, which is when its output matters most.
     async fn capture(&mut self, name: &str, path: &Path, arguments: &[impl AsRef<OsStr>]) {
         let mut program = Program::new(path, Limit::Total(Duration::from_secs(20)));
         program.args(arguments).output_to(Output::Returned(256 << 20));
@@ -254,7 +265,7 @@ impl Contents {
     }
 }
 
-/// The end of a service's log, if it runs without systemd and its standard error is a file.
+/// Returns the end of a service's log, if it runs without systemd and its standard error is a file.
 fn log_file(service: &str, pid: u64) -> Option<String> {
     let path = PathBuf::from(format!("/proc/{pid}/fd/2"));
     let is_service = fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == service);
@@ -266,6 +277,6 @@ fn log_file(service: &str, pid: u64) -> Option<String> {
     let start = file.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES_MAX))).ok()?;
     file.take(LOG_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);
-    // The redactor would not recognize a secret in a line whose beginning is cut off.
+    // Drop a first line whose beginning is cut off, because the redactor would not recognize a secret in it.
     Some(if start == 0 { &text } else { text.split_once('\n')?.1 }.to_owned())
 }

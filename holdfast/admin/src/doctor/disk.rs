@@ -24,10 +24,10 @@ const USE_LOCAL: &str = "Put the store on a local XFS, or on ext4 created with `
 const SYNCS: usize = 50;
 const MEASURE_FOR: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// Every commit of the PBX's database waits for a sync.
+/// A median sync latency above this is a warning. Every commit of the PBX's database waits for a sync.
 const SLOW_MEDIAN: Duration = Duration::from_millis(10);
 
-/// The test runs on a thread of its own, so that a disk that hangs becomes a finding.
+/// Tests the store's disk. The test runs on its own thread, so that a disk that hangs becomes a finding.
 pub(super) fn check(store: Store, timers: Timers) -> Vec<Finding> {
     let (done, findings) = mpsc::channel();
     std::thread::spawn(move || done.send(examine(&store, &timers)));
@@ -73,7 +73,8 @@ fn examine(store: &Store, timers: &Timers) -> Vec<Finding> {
     vec![suitability, latency]
 }
 
-/// Tries what the daemon tries before it creates a store.
+/// Returns the first feature that the file system lacks, as words that follow "cannot". These are the tests that the
+/// daemon makes before it creates a store.
 fn missing_feature(file: &File) -> Option<&'static str> {
     let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     let features = [
@@ -95,10 +96,11 @@ fn missing_feature(file: &File) -> Option<&'static str> {
         .map(|(feature, _)| feature)
 }
 
+/// Judges the free space, and whether Holdfast is tested on this kind of file system.
 fn space(store: &Store, directory: &Path, kind: &str) -> Finding {
     let free = statvfs(directory).map_or(0, |space| space.f_bavail * space.f_frsize);
     let summary = format!("{} is on {kind}, with {} free.", escape::path(&store.path), bytes(free));
-    // The log is allocated once, and the same amount stays free as a reserve.
+    // As much space as the log takes must stay free as a reserve. A store without a log yet needs room for both.
     let needed = store.log_bytes * if store.path.join("log").exists() { 1 } else { 2 };
     if free < needed {
         let advice = format!(
@@ -113,12 +115,13 @@ fn space(store: &Store, directory: &Path, kind: &str) -> Finding {
     }
 }
 
-/// Overwrites one allocated block and syncs it, as the log does.
+/// Measures how long it takes to overwrite one allocated block and sync it, as the log does. Returns at least one time.
 fn sync_times(file: &File) -> io::Result<Vec<Duration>> {
     let write = |fill: usize| {
         file.write_all_at(&[fill as u8; BLOCK as usize], 0)
             .and_then(|()| file.sync_data())
     };
+    // The first write allocates the block, so it is not measured.
     write(0)?;
     let (start, mut times) = (boottime(), Vec::new());
     while times.is_empty() || (times.len() < SYNCS && boottime() - start < MEASURE_FOR) {

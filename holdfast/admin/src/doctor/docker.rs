@@ -61,8 +61,10 @@ pub(super) async fn check(config: Option<&Config>) -> Vec<Finding> {
     findings
 }
 
-/// A phone's first packet after a move creates a conntrack entry before the container's NAT rule exists. An old Docker
-/// leaves that entry, which lasts for as long as the phone keeps sending.
+/// Warns if this Docker version keeps stale conntrack entries and a unit publishes a UDP port.
+///
+/// After the PBX has moved, a phone's first packet creates a conntrack entry before the container's NAT rule exists. An
+/// old Docker leaves that entry, which lasts for as long as the phone keeps sending.
 fn stale_flows(config: &Config, socket: &Path, version: &str) -> Option<Finding> {
     if !keeps_stale_flows(version) {
         return None;

@@ -1,4 +1,4 @@
-//! The result of one check, and the report in its two forms.
+//! The result of one of the doctor's checks, and the report of all results as text or JSON.
 
 use holdfast_logging::escape::printable;
 use serde::Serialize;
@@ -9,7 +9,8 @@ use crate::words::count;
 const COLUMNS: usize = 100;
 /// The width of the problems that other commands print among their own lines.
 const COLUMNS_IN_COMMAND: usize = 80;
-/// The warnings of these two checks say nothing about whether the node works, so they do not count in the verdict.
+/// The warnings of these two checks say nothing about whether the node works, so they do not count in the verdict at
+/// the end of the report.
 pub(super) const SECURITY: Check = Check("security");
 pub(super) const SITE: Check = Check("site");
 
@@ -36,7 +37,7 @@ pub(super) struct Finding {
     pub(super) key: Option<String>,
 }
 
-/// Creates the findings of one check.
+/// A check, identified by its stable name. Its methods create that check's findings.
 #[derive(Clone, Copy)]
 pub(super) struct Check(pub(super) &'static str);
 
@@ -76,6 +77,7 @@ pub struct Report {
 }
 
 impl Report {
+    /// Returns the findings that count in the verdict.
     fn counted(&self) -> impl Iterator<Item = &Finding> {
         self.findings
             .iter()
@@ -86,7 +88,7 @@ impl Report {
         self.counted().filter(|finding| finding.status == status).count() as u64
     }
 
-    /// Like `text`, with only the warnings and the failures. It is empty if there are none.
+    /// Returns the report like `text`, but with only the warnings and the failures. It is empty if there are none.
     pub fn problems(&self) -> String {
         let mut report = self.clone();
         report.findings.retain(|finding| finding.status >= Status::Warning);

@@ -1,4 +1,5 @@
-//! Says how long a node can be away before it needs a resync.
+//! Reports how long an outage the replicated log covers. A node that is down for longer cannot catch up from the log,
+//! and needs a resync.
 
 use holdfast_status::view::Cluster;
 use holdfast_status::words::duration;

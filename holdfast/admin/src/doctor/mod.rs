@@ -41,7 +41,8 @@ pub async fn examine(node: &Node, store_path: Option<PathBuf>, wait: Duration) -
     report
 }
 
-/// Runs the checks that `holdfast setup` has not made before it began, and leaves out the advice that it gives itself.
+/// Runs the checks that `holdfast setup` has not made before it began. It leaves out the findings about the CA's key
+/// and about what the site lacks, because setup gives that advice itself.
 #[doc(hidden)]
 pub async fn examine_after_setup(node: &Node) -> Report {
     let mut findings = examine_in_cluster(node, Duration::ZERO).await;
@@ -54,6 +55,7 @@ pub async fn examine_after_setup(node: &Node) -> Report {
     }
 }
 
+/// Runs the checks that `examine` and `examine_after_setup` share, among them those that need the peers or a daemon.
 async fn examine_in_cluster(node: &Node, wait: Duration) -> Vec<finding::Finding> {
     let config = node.config();
     let surveyed = config.into_iter().flat_map(holdfast_host::survey::of_server);
@@ -84,7 +86,7 @@ pub fn examine_machine(node: &Node, store_path: Option<PathBuf>) -> Report {
     findings.extend(node.configuration_findings());
     let mut store = config.map_or_else(Store::default, |config| config.store.clone());
     store.path = store_path.unwrap_or(store.path);
-    // The configuration's findings already say why such a store cannot be used.
+    // If the configuration's findings already say why the store cannot be used, its disk is not tested.
     if !findings
         .iter()
         .any(|found| found.check == disk::STORE.0 && found.status == Status::Failed)

@@ -23,7 +23,7 @@ pub(super) struct PathMtu {
     pub(super) passes: u32,
 }
 
-/// `None` if the peer answers no echo request at all.
+/// Measures the path from a local address to a peer. Returns `None` if the peer answers no echo request at all.
 pub(super) fn measure(from: IpAddr, to: IpAddr) -> io::Result<Option<PathMtu>> {
     let pinger = Pinger::open(from, to)?;
     let route = || route_mtu(from, to).map(|mtu| mtu.min(u16::MAX.into()));
@@ -33,7 +33,7 @@ pub(super) fn measure(from: IpAddr, to: IpAddr) -> io::Result<Option<PathMtu>> {
     Ok(passes.map(|passes| PathMtu { route, passes }))
 }
 
-/// The largest size up to `limit` that passes.
+/// Finds the largest size up to `limit` that passes, by a binary search. Returns `None` if even a small packet is lost.
 fn largest(limit: u32, passes: impl Fn(u32) -> bool) -> Option<u32> {
     if passes(limit) {
         return Some(limit);
@@ -43,7 +43,7 @@ fn largest(limit: u32, passes: impl Fn(u32) -> bool) -> Option<u32> {
         let middle = good.midpoint(bad);
         *(if passes(middle) { &mut good } else { &mut bad }) = middle;
     }
-    // If only the first probe was lost, the search ends just below the limit.
+    // If only the first probe was lost, the search ends just below the limit, so the limit gets a second try.
     Some(if bad == limit && passes(limit) { limit } else { good })
 }
 
@@ -70,9 +70,10 @@ impl Pinger {
         Ok(Self { socket, is_ipv4 })
     }
 
-    /// Sends one request that makes an IP packet of `size` bytes.
+    /// Sends one echo request that makes an IP packet of `size` bytes, and returns true if its reply arrives in time.
     fn is_answered(&self, size: u32) -> bool {
         let (header_bytes, request_type, reply_type) = if self.is_ipv4 { (20, 8, 0) } else { (40, 128, 129) };
+        // A random identifier and sequence number tell the reply from other ICMP packets on the raw socket.
         let tag: [u8; 4] = rand::random();
         let mut request = vec![0; (size as usize).saturating_sub(header_bytes).max(8)];
         request[0] = request_type;

@@ -1,4 +1,8 @@
-//! Finds what the PBX's settings have come to name outside the replicated directories since its migration.
+//! Finds files that the PBX's settings name but that a standby may lack, because the settings have changed since the
+//! migration.
+//!
+//! The profile lists the paths in the settings, and `migrate::named_files` decides whether each must be replicated,
+//! compared between the nodes, or only present on each.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +20,7 @@ use crate::migrate::named_files::{Common, is_shared};
 use crate::profile::{Directories, Profile};
 use crate::{escape, words};
 
-/// Only the active node sees the PBX's settings.
+/// Runs the check on the active node. A standby has no findings, because it does not see the PBX's settings.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
     let Some(config) = node.config().filter(|_| node.runs_unit_checks()) else {
         return Vec::new();
@@ -87,14 +91,15 @@ fn review(config: &Config, named: &Directories) -> Vec<Finding> {
     findings
 }
 
-/// Returns what is wrong with the files, and no command can correct.
+/// Returns the problems with the named files that no command can correct, so that the operator must.
 pub fn left_to_operator(config: &Config, named: &Directories) -> impl Iterator<Item = Lack> + use<> {
     missing_certificates(named)
         .into_iter()
         .chain(machine_bound_files(config, named))
 }
 
-/// Only the server that was migrated may have such a file, if an earlier release has taken the PBX in.
+/// Reports the certificates and keys that the settings name and this node lacks. If an earlier release has migrated the
+/// PBX, only the PBX's original server may have such a file.
 fn missing_certificates(named: &Directories) -> Option<Lack> {
     let is_certificate = |file: &&PathBuf| {
         let extension = file.extension().unwrap_or_default();
@@ -108,7 +113,8 @@ fn missing_certificates(named: &Directories) -> Option<Lack> {
     })
 }
 
-/// Names what is replicated although each server needs its own, such as licences. Only the operator has those files.
+/// Reports the files that are replicated although each server needs its own, such as licences. Only the operator can
+/// supply those.
 fn machine_bound_files(config: &Config, named: &Directories) -> Option<Lack> {
     let bound = binds(&config.units);
     let is_replicated = |path: &&PathBuf| {

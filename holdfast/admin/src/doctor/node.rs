@@ -21,20 +21,25 @@ use crate::error::{Error, Result};
 const CONFIGURATION: Check = Check("configuration");
 const CLUSTER: Check = Check("cluster");
 
+/// What the doctor knows about this node before it runs its checks.
 pub struct Node {
+    /// The path of the configuration file, which need not exist.
     pub(super) file: PathBuf,
     pub(super) socket: PathBuf,
-    /// `None` if there is no configuration yet.
+    /// The parsed configuration with its problems, or `None` if there is no configuration yet.
     pub(super) review: Option<Review>,
     /// The findings that follow from the file alone. The others in `review` are about this machine.
     file_findings: Vec<holdfast_config::Finding>,
     /// This user may not open the socket, so a daemon may be running although it gave no status.
     is_socket_forbidden: bool,
+    /// The cluster's status from this node's daemon, or why there is none.
     pub(super) status: Result<ClusterStatus>,
 }
 
 impl Node {
-    /// Fails only if a configuration exists, or was named, and cannot be read.
+    /// Finds the configuration and asks the daemon for its status. A given `config` takes precedence; with only a
+    /// socket, the daemon is asked for its file. Fails only if a configuration exists, or was named, and cannot be
+    /// read.
     pub async fn find(socket: Option<PathBuf>, config: Option<PathBuf>) -> Result<Self> {
         let from_environment = std::env::var_os("HOLDFAST_SOCKET").filter(|socket| !socket.is_empty());
         let socket = socket.or(from_environment.map(PathBuf::from));
@@ -46,6 +51,7 @@ impl Node {
         let file = named.clone().unwrap_or_else(|| defaults::CONFIG_FILE.into());
         let is_absent = named.is_none() && matches!(file.try_exists(), Ok(false));
         let mut review = (!is_absent).then(|| Review::of_file(&file)).transpose()?;
+        // Take the file's own findings before `preflight::check` adds those about this machine.
         let file_findings = review.as_ref().map(Review::findings).unwrap_or_default();
         review.iter_mut().for_each(preflight::check);
         let configured = review
@@ -63,7 +69,8 @@ impl Node {
         })
     }
 
-    /// The configuration, if it says reliably which node this is and where its store and its peers are.
+    /// Returns the configuration, if it says reliably which node this is and where its store and its peers are. Its
+    /// other sections may have errors.
     pub(super) fn config(&self) -> Option<&Config> {
         let review = self.review.as_ref()?;
         review
@@ -71,6 +78,7 @@ impl Node {
             .filter(|_| ["node", "cluster", "store"].iter().all(|key| review.is_valid(key)))
     }
 
+    /// Returns true if there is a configuration, and this key or section of it has no error.
     pub(super) fn is_valid(&self, key: &str) -> bool {
         self.review.as_ref().is_some_and(|review| review.is_valid(key))
     }
@@ -79,11 +87,13 @@ impl Node {
         matches!(self.status, Err(Error::NoDaemon { .. })) && !self.is_socket_forbidden
     }
 
+    /// Returns true if the checks that run the PBX's own commands can be made, which needs root on the active node.
     pub(super) fn runs_unit_checks(&self) -> bool {
         let is_active = self.status.as_ref().is_ok_and(|it| it.active == it.asked);
         is_active && self.config().is_some() && rustix::process::geteuid().is_root()
     }
 
+    /// Reports the configuration's problems. One that is about this machine goes under the check for its section.
     pub(super) fn configuration_findings(&self) -> Vec<Finding> {
         let file = escape::path(&self.file);
         let Some(review) = &self.review else {
@@ -117,6 +127,7 @@ impl Node {
         findings
     }
 
+    /// Reports the problems that `holdfast status` shows, or why the daemon cannot be asked.
     pub(super) fn cluster_findings(&self) -> Vec<Finding> {
         let status = match &self.status {
             Ok(status) => status,

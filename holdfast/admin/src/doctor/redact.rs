@@ -55,6 +55,7 @@ const HARMLESS: [&str; 41] = [
     "scrub.every_h",
     "vip.valid_s",
 ];
+/// Keys whose values are commands. Only the program's path is kept.
 const COMMANDS: [&str; 10] = [
     "vip.acquire",
     "vip.release",
@@ -67,18 +68,25 @@ const COMMANDS: [&str; 10] = [
     "unit.calls_command",
     "alerts.command",
 ];
+/// A pattern for the names of keys, options and variables that usually hold a secret.
 const SECRET_NAME: &str = r"(?i:pass|pwd|secret|token|api[_-]?key|access[_-]?key|private[_-]?key|credential|auth)";
 
-/// Each pattern with its replacement.
+/// The patterns for text that has the form of a secret, each with its replacement. A pattern's first group is the text
+/// before the secret, which is kept.
 static PATTERNS: LazyLock<Vec<(Regex, String)>> = LazyLock::new(|| {
     let value = r#"(?:\\?"[^"\n]*"|'[^'\n]*'|[^\s"',;&]+)"#;
     let patterns = [
         r"(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|$)".to_owned(),
         r"()holdfast-join-\d+\.[\w-]+".to_owned(),
+        // The user and password in a URL.
         r"(://)[^\s/]+@".to_owned(),
+        // The query of a URL.
         r#"(://[^\s?"']+\?)[^\s"']+"#.to_owned(),
+        // The credentials in an HTTP Authorization header.
         r"((?i:bearer|basic) +)[\w.~+/=-]{6,}".to_owned(),
+        // A secret's name, followed by `=` or `:` and the value.
         format!(r#"({SECRET_NAME}[\w.-]*\\?"? *[=:] *){value}"#),
+        // A command-line option with a secret's name, followed by the value.
         format!(r"(--[\w-]*{SECRET_NAME}[\w-]* +){value}"),
         // An environment variable.
         format!(r"(\b[A-Z][A-Z0-9_]{{2,}}=){value}"),
@@ -94,11 +102,13 @@ static NAMES_SECRET: LazyLock<Regex> = LazyLock::new(|| Regex::new(SECRET_NAME).
 
 #[derive(Default)]
 pub(super) struct Redactor {
+    /// The values that have been learned, also in the escaped forms in which a log may show them.
     secrets: BTreeSet<String>,
 }
 
 impl Redactor {
-    /// Remembers a value to replace wherever it appears. A very short one would match almost anywhere.
+    /// Remembers a value to replace wherever it appears. A very short value is ignored, because it would match almost
+    /// anywhere.
     pub(super) fn learn(&mut self, secret: &str) {
         let secret = secret.trim_matches(|c: char| c.is_whitespace() || "\"'\u{feff}".contains(c));
         if secret.len() >= 4 {
@@ -129,12 +139,15 @@ impl Redactor {
         }
     }
 
+    /// Redacts a value of the configuration, and all values in it. `key` is its dotted path, without array indexes.
     fn value(&mut self, key: &str, value: &mut Value) {
         let is_duration = |text: &str| key.ends_with("_ms") && humantime::parse_duration(text).is_ok();
         match value {
             Value::Table(table) => {
                 for (name, value) in table.iter_mut() {
                     match name.as_str() {
+                        // In a probe that is a table, `service` is a harmless name, and `target` is the probe's own
+                        // value.
                         "service" if key.starts_with("unit.health_") => self.value("unit.name", value),
                         "target" if key.starts_with("unit.health_") => self.value(key, value),
                         _ => self.value(format!("{key}.{name}").trim_start_matches('.'), value),
@@ -158,6 +171,7 @@ impl Redactor {
         }
     }
 
+    /// Replaces a value with the mark, and learns the parts of it that may be secret.
     fn remove(&mut self, key: &str, value: &mut Value) {
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         if NAMES_SECRET.is_match(key) {
@@ -167,7 +181,7 @@ impl Redactor {
         *value = MARK.into();
     }
 
-    /// Keeps only the program.
+    /// Redacts a command, and learns its arguments. Only the program is kept, if it is an absolute path.
     fn command(&mut self, words: &mut [Value]) {
         self.learn_words(words.iter().filter_map(Value::as_str));
         for (index, word) in words.iter_mut().enumerate() {
@@ -179,7 +193,8 @@ impl Redactor {
         }
     }
 
-    /// Keeps only the scheme, the host and the port.
+    /// Returns a URL with only its scheme, host and port, and learns the rest. `is_path_secret` is true for a webhook,
+    /// whose whole path is learned as a secret.
     fn url(&mut self, url: &str, is_path_secret: bool) -> String {
         let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
         let (user, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
@@ -201,6 +216,7 @@ impl Redactor {
             .flat_map(|text| text.split(|c: char| c.is_whitespace() || "\"'`;&|<>()[],".contains(c)));
         let mut follows_secret_name = false;
         for word in words.filter(|word| !word.is_empty()) {
+            // Paths, variables, options, short or plain lowercase words, numbers and IP addresses are ordinary.
             let is_ordinary = word.starts_with(['/', '$'])
                 || word.starts_with("--")
                 || word.len() < 6
@@ -223,14 +239,16 @@ impl Redactor {
         }
     }
 
+    /// Returns the text without the learned secrets, and without anything that has the form of a secret.
     pub(super) fn text(&self, text: &str) -> String {
         let mut secrets: Vec<&String> = self.secrets.iter().collect();
+        // Replace the longest first, so that no part of a secret is left because a shorter one was found inside it.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         let known = secrets.into_iter().filter(|secret| text.contains(*secret));
         known.fold(scrub_patterns(text), |text, secret| text.replace(secret, MARK))
     }
 
-    /// Changes only the strings, so that the document keeps its structure.
+    /// Redacts a JSON document. It changes only the strings, so that the document keeps its structure.
     pub(super) fn json(&self, value: &mut serde_json::Value) {
         match value {
             serde_json::Value::String(text) => *text = self.text(text),

@@ -1,4 +1,5 @@
-//! Warns of a PBX at real-time priority, which can keep the daemon from running and so cost the lease.
+//! Warns of a PBX that runs at real-time priority on all cores. It can keep the daemon from running, so that the node
+//! loses its lease and the PBX fails over.
 
 use std::collections::BTreeSet;
 
@@ -29,11 +30,13 @@ pub(super) fn check(config: &Config) -> Option<Finding> {
     })
 }
 
+/// Returns the cores on which a thread may run. `None` stands for the calling thread.
 fn cores(thread: Option<Pid>) -> BTreeSet<usize> {
     let set = sched_getaffinity(thread).unwrap_or_default();
     (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect()
 }
 
+/// Returns true if the process's real-time threads together may run on every core that this program may use.
 fn can_take_all_cores(process: &Process) -> bool {
     let threads = std::fs::read_dir(process.0.join("task"))
         .into_iter()
@@ -41,6 +44,7 @@ fn can_take_all_cores(process: &Process) -> bool {
         .flatten();
     let real_time = threads.map(|entry| Process(entry.path())).filter(|thread| {
         let stat = thread.text("stat");
+        // The scheduling policy is field 41 of `stat`. The fields after the program's name begin with field 3.
         let policy = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(38));
         policy.is_some_and(|it| REAL_TIME.contains(&it))
     });
@@ -49,6 +53,7 @@ fn can_take_all_cores(process: &Process) -> bool {
     !taken.is_empty() && taken.is_superset(&cores(None))
 }
 
+/// Returns true if the process is a part of the unit. For a Compose unit, any process in a container counts.
 fn belongs(process: &Process, unit: &Unit) -> bool {
     match &unit.control {
         UnitControl::Systemd { unit } => process.cgroups().contains(unit),
@@ -60,12 +65,13 @@ fn belongs(process: &Process, unit: &Unit) -> bool {
     }
 }
 
-/// On a standby, only the service's settings can tell.
+/// Returns true if systemd would start the unit's service at real-time priority on all cores. On a standby, the service
+/// does not run, so only its settings can tell.
 fn is_started_so(unit: &Unit) -> bool {
     let UnitControl::Systemd { unit } = &unit.control else {
         return false;
     };
-    // A service that is limited to some cores has further values.
+    // Empty properties have no value, so a service that is limited to some cores has more than this one.
     let values = systemctl::properties(unit, "CPUSchedulingPolicy,CPUAffinity,AllowedCPUs").unwrap_or_default();
     matches!(&values[..], [policy] if REAL_TIME.contains(&policy.as_str()))
 }

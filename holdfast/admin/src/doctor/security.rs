@@ -1,4 +1,5 @@
-//! Checks what would let another user become root, or one node's intruder join the cluster.
+//! Checks for files that would let another user become root, and for a key that would let an intruder on this node act
+//! as any node of the cluster.
 
 use holdfast_host::exposure;
 use holdfast_host::files::entries;
@@ -12,6 +13,8 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     exposed.map(|what| SECURITY.warning(what, exposure::ADVICE)).collect()
 }
 
+/// Warns if the private key of the cluster's certificate authority is still next to the configuration or the CA's
+/// certificate.
 pub(super) fn check_ca_key(node: &Node) -> Vec<Finding> {
     let mut findings = Vec::new();
     let directory = node.file.with_file_name("");

@@ -1,4 +1,5 @@
-//! Finds what a site with a PBX still lacks. `holdfast migrate` ends with this, and `holdfast doctor` repeats it.
+//! Finds what a cluster with a PBX, a *site*, still lacks: suitable timers, alerts and backups. `holdfast migrate`
+//! prints this at its end, and `holdfast doctor` repeats it.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
         .collect()
 }
 
-/// Without a status, nothing is known about backups.
+/// Returns what the site lacks. Backups are judged only if there is a `status`.
 pub fn lacks(config: &Config, status: Option<&ClusterStatus>) -> Vec<Lack> {
     let mut found = Vec::new();
     found.extend(timers_advice(config, is_virtual_machine()));
@@ -52,8 +53,8 @@ pub fn lacks(config: &Config, status: Option<&ClusterStatus>) -> Vec<Lack> {
     found
 }
 
-/// Returns other timers if they would suit this machine and its PBX better. Timers that the operator has chosen between the
-/// usual ones are left alone.
+/// Advises another election timeout if that would suit this machine and its PBX better. A timeout that the operator has
+/// chosen between the usual ones is left alone.
 fn timers_advice(config: &Config, is_virtual: bool) -> Option<Lack> {
     let restores_calls = config.units.iter().any(|unit| unit.restores_calls)
         || Profile::of_units(&config.units).is_some_and(|profile| profile.restores_calls());

@@ -1,4 +1,4 @@
-//! Checks the kernel, FUSE, cgroups and the clock.
+//! Checks the kernel, FUSE, cgroups, the clock and the host name.
 
 use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
@@ -84,7 +84,8 @@ pub(super) fn clock() -> Finding {
     }
 }
 
-/// Reads the resolver's files instead of asking it, because a working name server would hide the fault.
+/// Checks that the host name resolves without DNS. It reads the resolver's files instead of asking the resolver,
+/// because a working name server would hide the fault.
 pub(super) fn host_name() -> Finding {
     let check = Check("hostname");
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();

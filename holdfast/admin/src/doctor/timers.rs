@@ -1,4 +1,5 @@
-//! Compares the timers with what the history shows: how long the PBX takes to start, and how long nodes have paused.
+//! Compares the timers with what the event history shows: how long the PBX takes to start, and how long nodes have
+//! paused, as a virtual machine may. It also reports whether a hold is set.
 
 use holdfast_config::Timers;
 use holdfast_config::defaults::INIT_HOLD;
@@ -32,6 +33,7 @@ pub(super) async fn check(node: &Node) -> Vec<Finding> {
     ]
 }
 
+/// Reports `timers.hold_ms`, the time for which the PBX is frozen instead of killed while there is no quorum.
 fn hold(timers: &Timers) -> Finding {
     if timers.hold.is_zero() {
         let advice = format!(
@@ -50,7 +52,8 @@ fn hold(timers: &Timers) -> Finding {
     ))
 }
 
-/// `events` are in the form of `holdfast events --json`, oldest first.
+/// Advises a longer election timeout if a recorded pause was long enough to cause a failover, but shorter than that
+/// failover with the start of the PBX. `events` are in the form of `holdfast events --json`, oldest first.
 fn pauses(timers: &Timers, events: &[Value]) -> Finding {
     let start_time = |event: &Value| {
         event["failover"]["units_ms"]

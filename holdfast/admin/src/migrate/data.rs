@@ -1,4 +1,8 @@
-//! Where the PBX keeps its data, and how it finds that data after a migration.
+//! The directories in which the PBX keeps its data, and how the PBX finds that data after a migration.
+//!
+//! A migration copies each directory into Holdfast's mount, and then *sets it aside* by renaming it to
+//! `DIR.before-holdfast`. The PBX then finds the copy at the old path, through the mount itself, a bind mount or a
+//! symbolic link.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use super::{Facts, parents};
 use crate::{escape, words};
 
-/// Lets the PBX's services start on the local directories.
+/// The shell commands that remove Holdfast's systemd drop-ins, so that the PBX's services can start on the local
+/// directories.
 const DROP_INS: &str = "rm -f /etc/systemd/system/*.d/holdfast-binds.conf; systemctl daemon-reload";
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -32,7 +37,8 @@ impl Data {
         }
     }
 
-    /// Adds directories that overlap none of the present ones.
+    /// Returns this data with those of `more` that overlap no other directory. `Mounted` data cannot have more
+    /// directories, and is returned unchanged.
     pub(crate) fn with(&self, more: Vec<PathBuf>) -> Self {
         let Self::Linked(present) = self else {
             return self.clone();
@@ -73,7 +79,8 @@ impl Data {
         ))
     }
 
-    /// The directories are set aside in their order after all final passes, so the first one stands for all of them.
+    /// Reads the facts that decide where a migration begins. The directories are set aside in their order after all
+    /// final passes, so the state of the first one stands for all of them.
     pub(crate) fn facts(&self, config: &Config, is_begun: bool) -> Facts {
         let first = &self.directories()[0];
         let (has_old_data, is_mount) = match self {
@@ -82,7 +89,7 @@ impl Data {
                 let is_mount = all
                     .iter()
                     .all(|it| links(&config.units).contains(it) || binds(&config.units).contains(it));
-                // A directory that is bound has a local one in its place.
+                // At the path of a bound or set-aside directory there is a new local one, which is not the old data.
                 let is_replaced = binds(&config.units).contains(first) || (is_begun && aside(first).exists());
                 (
                     !is_replaced && is_linked(first, &config.mount.path).is_err() && first.is_dir(),
@@ -121,6 +128,7 @@ impl Data {
         )
     }
 
+    /// Returns the shell commands that put one set-aside directory back in its place.
     fn restore_command(&self, directory: &Path) -> String {
         let quoted = |path: &Path| holdfast_host::shell_line(&[escape::path(path)]);
         let (name, kept) = (quoted(directory), quoted(&aside(directory)));

@@ -1,4 +1,5 @@
-//! Finds the site's scheduled jobs that name the migrated directories. On a standby they would work on stale files.
+//! Finds the cron jobs and systemd timers on this server that use the directories that are being migrated. On a standby
+//! they would work on stale files, so the operator must run them through `holdfast if-active`.
 
 use std::fs;
 use std::io::Read as _;
@@ -42,7 +43,8 @@ pub fn warning(directories: &[PathBuf]) -> Vec<String> {
     let mut lines = Vec::new();
     for file in files.filter(|file| !is_guarded_by_profile(file, directories)) {
         let numbers = lines_naming(&text_of(&file), directories);
-        // A package's own job works as well on the local directories as on any other server.
+        // A package's own job works as well on the local directories as on any other server, so it is not reported.
+        // /etc/crontab is reported although it comes from a package.
         if !numbers.is_empty()
             && (file == Path::new(CRON[0]) || run(&["dpkg-query", "--search", &file.to_string_lossy()]).is_err())
         {
@@ -62,13 +64,14 @@ pub fn warning(directories: &[PathBuf]) -> Vec<String> {
     lines
 }
 
-/// This also covers the copy that a server keeps of its own version, which cron does not run.
+/// Returns true for one of FusionPBX's own jobs, which its profile restricts to the active node. This includes the
+/// renamed copy that a server keeps of its own version, which cron does not run.
 fn is_guarded_by_profile(file: &Path, directories: &[PathBuf]) -> bool {
     let is_job = |job: &Path| file == job || file == aside(job);
     FUSIONPBX_JOBS.map(Path::new).into_iter().any(is_job) && directories.contains(&FUSIONPBX.into())
 }
 
-/// Returns nothing for a program, or for anything but a regular file.
+/// Returns the beginning of a text file. It is empty for a binary file, and for anything but a regular file.
 fn text_of(file: &Path) -> String {
     let mut bytes = Vec::new();
     let read = file.is_file()
@@ -82,13 +85,15 @@ fn text_of(file: &Path) -> String {
     }
 }
 
+/// Returns the absolute paths in a line of a crontab, a service or a script. A comment has none.
 fn paths_in(line: &str) -> impl Iterator<Item = &Path> {
     let code = if line.trim_start().starts_with('#') { "" } else { line };
     let words = code.split(|c: char| c.is_whitespace() || "=\"';:<>|&()`,".contains(c));
     words.filter(|word| word.starts_with('/')).map(Path::new)
 }
 
-/// certbot finds its directory without being told. The snap's service runs it under another name, and has a drop-in.
+/// Returns true if the line runs `certbot renew`, which uses certbot's directory without naming it. The snap's service
+/// does not match, because it runs certbot under another name, but that service gets a drop-in.
 fn runs_certbot(line: &str) -> bool {
     let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
     words.any(|word| Path::new(word).ends_with("certbot")) && words.any(|word| word.starts_with("renew"))
@@ -105,7 +110,8 @@ fn dumps_database(line: &str, directories: &[PathBuf]) -> bool {
     })
 }
 
-/// Returns the numbers of the lines that name one of the directories, or a script that does.
+/// Returns the numbers of the lines that use one of the directories, directly or through a script, without `holdfast
+/// if-active`.
 fn lines_naming(text: &str, directories: &[PathBuf]) -> Vec<usize> {
     let is_named = |path: &Path| directories.iter().any(|directory| path.starts_with(directory));
     let uses_data = |line: &str| paths_in(line).any(is_named) || dumps_database(line, directories);

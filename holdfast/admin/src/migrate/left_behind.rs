@@ -1,4 +1,5 @@
-//! Finds what the running PBX writes outside the directories that a migration takes in.
+//! Finds what the running PBX writes outside the directories that a migration replicates. A failover would leave those
+//! files behind on this server.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,13 +13,15 @@ use super::old_pbx::OldPbx;
 use super::users::{self, User};
 use crate::escape;
 
-/// Returns the lines that tell the operator about it, if there is anything.
+/// Returns the lines of a warning that gives examples of such files, or no lines if there are none. `future` is the
+/// configuration after the migration. Units that are not critical are ignored.
 pub(crate) fn warning(old: &OldPbx, future: &Config, directories: &[PathBuf]) -> Vec<String> {
     let is_optional = |user: &User| {
         let mut optional = future.units.iter().filter(|unit| !unit.critical);
         optional.any(|it| matches!(&it.control, UnitControl::Systemd { unit } if user.is_in_service(unit)))
     };
-    // With `--stop`, the PBX is only known as what uses the data.
+    // If the operator has given `--stop`, the PBX's services are unknown, so any process that uses the data counts as a
+    // part of the PBX.
     let of_data = directories.iter().flat_map(|it| users::of(it).unwrap_or_default());
     let all = Process::all()
         .map(User::new)

@@ -1,7 +1,9 @@
 //! What `holdfast migrate` knows about the PBX and its data. `procedures::migrate` has the steps.
 //!
-//! [`Facts::stage`] decides where a migration without a record begins, including one that release 5a04c3b has left.
-//! Nothing is imported once the old directory has been set aside, or into a cluster that has units.
+//! A migration imports the PBX's directory and then *sets it aside* by renaming it. The *cut-over* is the part that
+//! begins with the stop of the PBX. [`Facts::stage`] decides where a migration begins if no procedure has a record of
+//! it, which includes one that release 0.2.0 has left unfinished. Nothing is imported once the old directory has been
+//! set aside, or into a cluster that has units.
 
 mod data;
 pub mod jobs;
@@ -18,27 +20,35 @@ pub(crate) mod users;
 pub use crate::compat::profiles::{asterisk, freepbx};
 pub use data::Data;
 
+/// What this node's disk and configuration show about the directory that is to be migrated.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Facts {
     /// The directory holds something other than Holdfast's mount.
     pub has_old_data: bool,
+    /// The renamed old directory exists.
     pub is_set_aside: bool,
     /// A cut-over of this directory was confirmed on this node and has not finished.
     pub is_begun: bool,
+    /// The configuration has units, so the cluster runs a PBX.
     pub has_units: bool,
-    /// This node's file has the directory as the mount path or as a link.
+    /// This node's configuration has the directory as the mount path, a link or a bind.
     pub is_mount: bool,
 }
 
+/// The part of a migration that comes next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
+    /// The old directory is still the valid copy, and must be imported.
     Import,
+    /// The old directory has been set aside, but the cluster lacks the new configuration.
     Configure,
+    /// The cluster has the new configuration, but the cut-over has not finished.
     Start,
     Finished,
 }
 
 impl Facts {
+    /// Returns the stage, or why the directory cannot be migrated.
     pub fn stage(self) -> Result<Stage, &'static str> {
         match self {
             Self {

@@ -1,9 +1,13 @@
 //! Decides what the servers must share so that each has a file that the PBX's settings name, such as a certificate.
 //!
+//! A unit has three lists for files that are not replicated. Those in `compare` must be equal on all servers, those in
+//! `requires` must only exist, and those in `local_data` are accepted as local.
+//!
 //! 1. A file needs nothing if it is replicated, compared or accepted as local.
 //! 2. A file that a package has installed, and that nobody has changed, must only exist on each server.
-//! 3. For any other file, its directory can be replicated, unless that is a shared system directory. For a certificate of
-//!    certbot's, that is certbot's whole directory, which also has the account and the settings for the renewal.
+//! 3. For any other file, its directory can be replicated, unless that is a shared system directory. For a certificate
+//!    from certbot, certbot's whole directory is replicated, which also has the account and the settings for the
+//!    renewal.
 //! 4. A file whose directory is not replicated is compared. So is a link that leads into a replicated directory.
 
 use std::collections::BTreeSet;
@@ -54,7 +58,8 @@ const SHARED_TREES: [&str; 11] = [
     "/usr/local/share/ca-certificates",
     "/usr/sbin",
 ];
-/// These outlast no boot, or are the lists of certificate authorities that a package generates.
+/// Files here need nothing. They do not survive a reboot, or are the lists of certificate authorities that a package
+/// generates.
 const IGNORED: [&str; 7] = [
     "/dev",
     "/etc/pki/ca-trust/extracted",
@@ -65,7 +70,8 @@ const IGNORED: [&str; 7] = [
     "/tmp",
 ];
 
-/// Returns true for a directory that no bind may cover.
+/// Returns true for a directory that the PBX shares with the rest of the server, and that must therefore not be
+/// replicated.
 pub fn is_shared(directory: &Path) -> bool {
     let is_home = directory.parent() == Some(Path::new("/home"));
     is_home
@@ -73,7 +79,7 @@ pub fn is_shared(directory: &Path) -> bool {
         || SHARED_TREES.iter().any(|tree| directory.starts_with(tree))
 }
 
-/// What all servers have in common.
+/// What all servers have in common already: the replicated directories, and the paths that the units list.
 pub struct Common<'a> {
     pub replicated: &'a [PathBuf],
     pub units: &'a [Unit],
@@ -84,14 +90,15 @@ pub struct Common<'a> {
 pub struct Need {
     /// The directory to replicate, if rule 3 allows one.
     pub directory: Option<PathBuf>,
-    /// The paths to compare otherwise.
+    /// The paths to add to `compare` if no directory is replicated.
     pub compared: Vec<PathBuf>,
-    /// The path that must exist, by rule 2.
+    /// The path to add to `requires`, by rule 2.
     pub required: Option<PathBuf>,
 }
 
 impl Common<'_> {
-    /// Returns `None` if the file needs nothing. It may also be a directory that the PBX reads.
+    /// Returns what must be done so that every server has this file, or `None` if it needs nothing. `file` may also be
+    /// a directory that the PBX reads.
     pub fn need_of(&self, file: &Path) -> Option<Need> {
         let steps = links::trace(file, &[]);
         let target = &steps.last()?.entry;
@@ -123,6 +130,7 @@ impl Common<'_> {
             .any(|unit| unit.requires.iter().any(|known| known == path))
     }
 
+    /// Applies rules 1, 3 and 4. `steps` has each symbolic link that leads to the file, followed by the file itself.
     fn need_on_way(&self, steps: &[links::Step]) -> Option<Need> {
         let target = &steps.last()?.entry;
         let mut outside = steps.iter().filter(|step| !self.has(&step.entry));
@@ -134,7 +142,7 @@ impl Common<'_> {
                 ..Need::default()
             });
         }
-        // A comparison follows the links from where the way leaves the replicated directories.
+        // A comparison follows links, so it is enough to compare the first path outside the replicated directories.
         let first = outside.next()?;
         if self.compares(&first.whole) || self.compares(target) {
             return None;
@@ -160,7 +168,9 @@ impl Common<'_> {
     }
 }
 
-/// certbot keeps each version of a certificate as `archive/NAME/FILE`, and links to the latest in `live/NAME`.
+/// Returns the directory to replicate for this file. That is usually its parent, but for a certificate from certbot it
+/// is certbot's whole directory. certbot keeps each version of a certificate as `archive/NAME/FILE`, and links to the
+/// latest in `live/NAME`.
 fn directory_of(target: &Path) -> &Path {
     let archive = target.ancestors().nth(2).filter(|above| above.ends_with("archive"));
     match archive.and_then(Path::parent) {
@@ -170,7 +180,8 @@ fn directory_of(target: &Path) -> &Path {
     }
 }
 
-/// Returns true for a file that each server gets with its own updates.
+/// Returns true for a file that a package has installed, so that each server gets it with its own updates. Outside
+/// /usr, the file must also be unchanged.
 fn is_as_packaged(target: &Path) -> bool {
     let name = target.to_string_lossy();
     let owner = |name: &str| output(&["dpkg-query", "--search", name]).ok();

@@ -1,4 +1,8 @@
 //! The PBX as it runs before the migration: what belongs to it, how it is stopped, and how it is started again.
+//!
+//! `OldPbx` is stored in the migration's record, so that a later process can undo the migration and start exactly the
+//! services and containers that ran before. The operator can replace the commands with `--stop` and `--start`. This
+//! file also has helpers for building and running commands, which `holdfast leave` uses too.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Seek as _};
@@ -20,12 +24,14 @@ use super::users::{self, User};
 pub use crate::compat::users;
 use crate::{escape, words};
 
-/// After `fwconsole restart` these run outside FreePBX's service, which still stops them.
+/// The names of the programs that run outside FreePBX's service after `fwconsole restart`. Stopping that service still
+/// stops them.
 const STARTED_BY_FWCONSOLE: [&str; 4] = ["asterisk", "safe_asterisk", "node", "PM2"];
 
-/// The limit for a stop or a start in the record of release 0.3.0, which has none.
+/// The time limit for a stop or a start if the record has none, as one of release 0.3.0 does not.
 const CONTROL_WITHIN: Duration = Duration::from_secs(30 * 60);
 
+/// A program, followed by its arguments.
 type Command = Vec<String>;
 
 /// Returns how long a command may take that stops or starts these units, whose own timeouts apply.
@@ -39,11 +45,13 @@ pub(crate) fn run_within(words: &[String], within: Duration) -> Result<()> {
     Ok(program.output_to(Output::Discarded).output().map(drop)?)
 }
 
+/// Concatenates two lists of words into one command.
 pub(crate) fn command(first: &[impl AsRef<str>], rest: impl IntoIterator<Item = impl AsRef<str>>) -> Command {
     let rest = rest.into_iter().map(|word| word.as_ref().to_owned());
     first.iter().map(|word| word.as_ref().to_owned()).chain(rest).collect()
 }
 
+/// Runs a command, and returns its output split at whitespace.
 pub(crate) fn words_of(words: &[impl AsRef<str>]) -> Result<Vec<String>> {
     Ok(output(words)?.split_whitespace().map(str::to_owned).collect())
 }
@@ -66,7 +74,7 @@ pub fn stop_commands(units: &[Unit]) -> Result<Vec<Vec<String>>> {
 
 /// Returns the beginning of a Compose command for this project.
 pub(crate) fn compose_words(compose: &Compose) -> Command {
-    // Without Compose, running the command reports that.
+    // If Compose is not installed, the usual command is assumed, and running it reports the error.
     let program = docker::Compose::find().map_or(&["docker", "compose"][..], |it| it.words);
     let mut words = with_engine(compose, program);
     words.extend(compose.files().iter().map(|file| format!("--file={}", file.display())));
@@ -74,14 +82,16 @@ pub(crate) fn compose_words(compose: &Compose) -> Command {
     words
 }
 
+/// Returns the words of `compose_words`, after testing that they work.
 fn compose_command(compose: &Compose) -> Result<Command> {
     let words = compose_words(compose);
-    // This fails while the PBX still runs if Compose, its file or Docker does not work.
+    // If Compose, its file or Docker does not work, this finds out while the PBX still runs.
     run(&command(&words, ["ps"]))?;
     Ok(words)
 }
 
-/// Returns the command that runs the operator's line in the present directory, whichever process does that later.
+/// Returns a command that runs the operator's shell line with the present working directory and `PATH`, even if another
+/// process, such as one that the daemon starts, runs it later.
 pub(crate) fn shell(line: &str) -> Result<Command> {
     let directory = std::env::current_dir().context("reading the working directory")?;
     let mut words = command(&["env", "-C"], [directory.to_string_lossy()]);
@@ -94,7 +104,8 @@ fn boot_id() -> Result<String> {
     std::fs::read_to_string(FILE).with_context(|| format!("reading {FILE}"))
 }
 
-/// Runs a command that may leave the PBX running behind it, which must outlive the terminal and must not be waited for.
+/// Runs the command of `--start`. It may leave the PBX running as its child, which must outlive the terminal and must
+/// not be waited for. Error output therefore goes to a file, not to a pipe that the child would keep open.
 pub(crate) fn run_detached(words: &[String], within: Duration) -> Result<()> {
     let mut complaint = tempfile::tempfile().context("creating a temporary file")?;
     let mut program = Program::from_words(words, Limit::Total(within));
@@ -113,8 +124,10 @@ pub(crate) fn run_detached(words: &[String], within: Duration) -> Result<()> {
     Ok(())
 }
 
+/// A Compose project of the old PBX.
 #[derive(Clone, Serialize, Deserialize)]
 struct Project {
+    /// The beginning of a Compose command for this project.
     compose: Command,
     /// The services that ran.
     services: Vec<String>,
@@ -132,39 +145,47 @@ impl Project {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct OldPbx {
+    /// The commands that stop the PBX, in their order.
     stop: Vec<Command>,
     /// The operator's `--start`.
     start: Option<Command>,
     /// The operator has given `--stop`, so it is not known what the PBX consists of.
     is_custom: bool,
-    /// The systemd units that stop with the PBX, and those of them that ran or were enabled.
+    /// The systemd units that stop with the PBX.
     services: Vec<String>,
+    /// Those of `services` that ran, which an undo starts.
     active: Vec<String>,
+    /// Those of the PBX's own services and triggers that were enabled, which an undo enables again.
     enabled: Vec<String>,
     projects: Vec<Project>,
-    /// The command line of `docker`, and the running containers that stop with the PBX.
+    /// The beginning of a `docker` command for the PBX's engine.
     docker: Command,
+    /// The ids of the running containers that stop with the PBX.
     containers: Vec<String>,
     /// Those of `containers` that belong to no project.
     single_containers: Vec<String>,
     /// The services that require one of the PBX's, and so would stop with it for good.
     dependents: Vec<String>,
-    /// With `--stop`: the programs that used the data, and those of them that were gone when the undo began.
+    /// With `--stop`: the names of the programs that used the data before the stop.
     programs: BTreeSet<String>,
+    /// Those of `programs` that were gone when the undo began. The return of any of them shows that the PBX has
+    /// started.
     awaited: BTreeSet<String>,
     /// An earlier release has stopped the PBX, so every part counts as having run.
     has_been_stopped: bool,
     /// A stop may have been cut short, and Docker may still be carrying it out.
     may_be_stopping: bool,
-    /// The boot in which the PBX was surveyed.
+    /// The kernel's id of the boot in which the PBX was examined.
     boot: String,
     /// How long one command may take to stop or start it.
     control_within: Option<Duration>,
+    /// The images of the PBX's containers, which the other servers need too.
     #[serde(skip)]
     pub(crate) images: Vec<Image>,
 }
 
 impl OldPbx {
+    /// Examines the PBX that the future `units` describe. `stop` and `start` are the operator's shell commands.
     pub(crate) fn survey(
         units: &[Unit],
         directories: &[PathBuf],
@@ -182,7 +203,8 @@ impl OldPbx {
         Ok(this)
     }
 
-    /// Notes what the PBX consists of now, and which parts run.
+    /// Examines what the PBX consists of at this moment, and which parts run. It replaces the results of an earlier
+    /// call.
     pub(crate) fn look(&mut self, units: &[Unit], directories: &[PathBuf]) -> Result<()> {
         *self = Self {
             stop: self.stop.clone(),
@@ -211,6 +233,7 @@ impl OldPbx {
             self.dependents = self.active.iter().filter(is_dependent).cloned().collect();
             return Ok(());
         }
+        // With `--stop`, whatever uses the data is taken to be a part of the PBX.
         for directory in directories.iter().filter(|it| it.is_dir()) {
             for user in users::of(directory)? {
                 match (user.container(), user.service()) {
@@ -219,7 +242,8 @@ impl OldPbx {
                         self.containers.push(id.to_owned());
                         self.single_containers.push(id.to_owned());
                     }
-                    // The cgroups may be those of a host on which this machine is a container.
+                    // The service's name comes from the process's cgroup. If this machine is a container, that may be a
+                    // service of its host, so ask systemd whether it runs here.
                     (None, Some(service)) if systemctl::run(&["is-active", "--", service]).is_ok() => {
                         self.add_service(service, false)?;
                     }
@@ -231,6 +255,7 @@ impl OldPbx {
         self.allow_for_timeouts(units)
     }
 
+    /// Sets the time limit for a stop or a start from the timeouts of the units, the services and the containers.
     fn allow_for_timeouts(&mut self, units: &[Unit]) -> Result<()> {
         let of_systemd = match Vec::from_iter(self.active.iter().map(String::as_str)) {
             names if names.is_empty() => Duration::ZERO,
@@ -242,11 +267,13 @@ impl OldPbx {
         Ok(())
     }
 
+    /// Runs a command that stops or starts the PBX, within the time limit for that.
     fn control(&self, words: &[String]) -> Result<()> {
         run_within(words, self.control_within.unwrap_or(CONTROL_WITHIN))
     }
 
-    /// Returns a PBX of which nothing is known, so that none of its processes is taken for another user.
+    /// Returns a stand-in for a PBX that could not be examined. Every process counts as a part of it, so that the PBX's
+    /// own processes are not reported as other users of the data.
     pub(crate) fn unknown() -> Self {
         Self {
             is_custom: true,
@@ -263,6 +290,7 @@ impl OldPbx {
         self.stop.iter().map(line).collect()
     }
 
+    /// Adds a service, the sockets and timers that trigger it, and the services that stop with it.
     fn add_service(&mut self, unit: &str, has_been_stopped: bool) -> Result<()> {
         // systemd stops the services that are a part of a unit or require it.
         let related = properties(unit, "Id,ConsistsOf,BoundBy,RequiredBy")?;
@@ -290,6 +318,8 @@ impl OldPbx {
         Ok(())
     }
 
+    /// Adds a Compose project with its containers and images. For a critical unit, it fails if an image's tag has moved
+    /// since the container was started.
     fn add_project(&mut self, unit: &Unit, compose: &Compose, has_been_stopped: bool) -> Result<()> {
         let mut project = Project {
             compose: compose_command(compose)?,
@@ -320,6 +350,7 @@ impl OldPbx {
         Ok(())
     }
 
+    /// Returns true if this process belongs to one of the PBX's containers or services.
     pub(super) fn includes(&self, user: &User) -> bool {
         match user.container() {
             Some(id) => self.containers.iter().any(|own| id.starts_with(own)),
@@ -341,6 +372,7 @@ impl OldPbx {
         has_containers || self.active.iter().any(|name| name.ends_with(".service"))
     }
 
+    /// Returns true if the PBX ran when it was examined. With `--stop`, that is assumed.
     pub(crate) fn was_running(&self) -> bool {
         self.is_custom || self.has_running_parts()
     }
@@ -354,6 +386,7 @@ impl OldPbx {
             let others = all
                 .iter()
                 .filter(|user| !(ignores_pbx && (self.is_custom || self.includes(user))));
+            // Each container is named once, however many of its processes use the directory.
             let mut named = Vec::<(Option<&str>, String)>::new();
             for user in others {
                 if user.container().is_none() || named.iter().all(|(id, _)| *id != user.container()) {
@@ -382,6 +415,7 @@ impl OldPbx {
         Ok(())
     }
 
+    /// Names a process for the operator, with its container or service.
     fn describe(&self, user: &User) -> String {
         const FORMAT: &str = r#"--format={{.Name}} {{index .Config.Labels "com.docker.compose.project.config_files"}}"#;
         match (user.container(), user.service()) {
@@ -422,7 +456,8 @@ impl OldPbx {
     pub(crate) fn stop(&mut self) -> Result<()> {
         let stopped = self.stop.iter().try_for_each(|words| self.control(words));
         let stopped = stopped.context("stopping the PBX");
-        // The operator's command may fail when it finds nothing left to stop. The step's evidence decides then.
+        // The operator's command may fail when it is repeated and finds nothing left to stop. Its error is then
+        // ignored, and the step's check that nothing uses the data decides.
         if self.may_be_stopping || !self.is_custom {
             stopped?;
         }
@@ -432,10 +467,11 @@ impl OldPbx {
 
     /// Enables and starts what ran before. A part that fails does not keep the others from starting.
     pub(crate) fn start(&mut self, directories: &[PathBuf]) -> Result<()> {
-        // No stop outlasts a reboot, after which the containers may be serving again.
+        // No stop is still under way after a reboot, and the containers may be serving again.
         let is_same_boot = boot_id().is_ok_and(|boot| boot == self.boot);
         if std::mem::take(&mut self.may_be_stopping) && is_same_boot && !self.containers.is_empty() {
-            // A container that is still stopping would count as started. Only the start has to succeed.
+            // Complete a stop that may have been cut short, because a container that is still stopping would count as
+            // started. An error is ignored, because only the start has to succeed.
             let _ = self.stop();
         }
         let is_by_hand = self.start.is_some() || (self.is_custom && !self.can_be_started());
@@ -444,7 +480,8 @@ impl OldPbx {
         } else {
             BTreeSet::new()
         };
-        // The operator's command may not be repeatable, and a reboot may have started the PBX.
+        // The operator's command runs only if the PBX is not back already. The command may not be repeatable, and a
+        // reboot may have started the PBX.
         let needs_start = is_by_hand && !self.is_back(&gone);
         if needs_start {
             self.awaited = gone;
@@ -490,12 +527,16 @@ impl OldPbx {
         Ok(gone)
     }
 
+    /// Returns true if the PBX runs again, given the programs that are `gone`: either none is gone, or one that was
+    /// gone when the undo began has returned.
     fn is_back(&self, gone: &BTreeSet<String>) -> bool {
         (!self.programs.is_empty() && gone.is_empty()) || !self.awaited.is_subset(gone)
     }
 
+    /// Fails unless the PBX runs again after `start`.
     pub(crate) fn ensure_running(&self, directories: &[PathBuf]) -> Result<()> {
-        // The operator's command need not start the PBX in the way in which it ran.
+        // The operator's command may start the PBX in another way than it ran before, so only the programs are
+        // compared.
         if self.start.is_some() && !self.programs.is_empty() {
             let gone = self.gone(directories)?;
             ensure!(

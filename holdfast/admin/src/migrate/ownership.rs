@@ -1,6 +1,6 @@
-//! Decides which discovered directories a migration may take in without a question.
+//! Decides which of the directories in the PBX's settings a migration may replicate without asking the operator.
 //!
-//! The PBX's user can edit the settings that name them, and must not make root move another program's data.
+//! The PBX's user can edit those settings, and must not be able to make root move another program's data.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,8 +12,9 @@ use holdfast_host::services::{self, properties};
 use holdfast_system::accounts::Account;
 use holdfast_system::processes::Process;
 
-/// Returns the users other than root as which the units' services run. Where a profile has `named` them, the running
-/// processes do not count, because a PBX may choose its user by a setting that this user can edit.
+/// Returns the ids of the users other than root as which the units' services run. `named` has the users that the
+/// profile lists. If it lists any, the running processes do not count, because a PBX may choose its user by a setting
+/// that this user can edit.
 pub fn users(units: &[Unit], named: &[&str]) -> BTreeSet<u32> {
     let mut users = BTreeSet::new();
     for service in services::of(units) {
@@ -32,8 +33,9 @@ pub fn users(units: &[Unit], named: &[&str]) -> BTreeSet<u32> {
     users
 }
 
-/// Returns true if the directory really lies in one of the profile's `places`, or one of `users` owns it. For a directory
-/// that does not exist yet, the one above it counts.
+/// Returns true if the directory, with its links resolved, lies in one of the profile's `places` or belongs to one of
+/// `users`. For a directory that does not exist yet, the owner of its nearest existing ancestor counts. A path with
+/// `..` is never accepted.
 pub fn is_of_pbx(directory: &Path, places: &[&str], users: &BTreeSet<u32>) -> bool {
     let Ok(real) = holdfast_beneath::resolve(directory) else {
         return false;

@@ -1,4 +1,4 @@
-//! Creates the directories above the copy of a linked directory.
+//! Creates the parents of a migrated directory's copy. For /var/lib/pbx, those are `var` and `var/lib` in the mount.
 
 use std::io;
 use std::path::Path;

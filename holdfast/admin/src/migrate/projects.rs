@@ -12,7 +12,8 @@ use toml::Value;
 use super::old_pbx::{command, compose_words, words_of};
 use super::users;
 
-/// Returns the compose file of each, with a `[[unit]]` table for it. The migration's guards report any other user.
+/// Returns the compose file of each other project that uses the directories, with a `[[unit]]` table for that project.
+/// The migration's guards report any other process that uses them.
 pub fn others(units: &[Unit], directories: &[PathBuf]) -> Result<BTreeMap<PathBuf, String>> {
     let (mut containers, mut found) = (BTreeSet::new(), BTreeMap::new());
     for directory in directories.iter().filter(|it| it.is_dir()) {
@@ -39,7 +40,8 @@ pub fn others(units: &[Unit], directories: &[PathBuf]) -> Result<BTreeMap<PathBu
     Ok(found)
 }
 
-/// A project that was started with further files would run differently as a unit.
+/// Returns the compose file and a `[[unit]]` table for the project of a container with these labels. Returns `None` for
+/// a project that was started with further files besides an override file, because it would run differently as a unit.
 fn unit(labels: &BTreeMap<String, String>, socket: Option<&Path>) -> Option<(PathBuf, String)> {
     let label = |suffix: &str| labels.get(&format!("com.docker.compose.project{suffix}"));
     let mut files = label(".config_files")?.split(',');

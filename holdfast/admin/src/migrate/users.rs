@@ -1,7 +1,8 @@
 //! Finds the processes that use a directory. What they wrote after a migration would never reach the cluster.
 //!
-//! A process uses it if it has a file there open for writing, or has a part of it mounted. Seeing it below a mount of one
-//! of its parents, as a snap or a monitoring container does, is no use.
+//! A process is a *user* of a directory if it has a file there open for writing, or has a part of the directory
+//! mounted, as a container does. A process that only sees the directory below a mount of one of its parents, as a snap
+//! or a monitoring container does, is not a user.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
@@ -14,6 +15,7 @@ use holdfast_system::processes::{Cgroups, Process};
 
 use crate::escape;
 
+/// A process that uses a directory. It is not a user account.
 pub(crate) struct User {
     pub(crate) program: String,
     pub(crate) process: Process,
@@ -58,6 +60,7 @@ impl fmt::Display for User {
 struct Location<'a>(&'a str, PathBuf);
 
 impl<'a> Location<'a> {
+    /// Finds the location of a path from the deepest mount in `table` that contains it.
     fn of(path: &Path, table: &'a [Mount]) -> Option<Self> {
         let above = table.iter().filter(|mount| path.starts_with(&mount.point));
         let mount = above.max_by_key(|mount| mount.point.as_os_str().len())?;
@@ -67,14 +70,17 @@ impl<'a> Location<'a> {
         ))
     }
 
+    /// Returns the location that appears at a mount's mount point.
     fn shown_by(mount: &'a Mount) -> Self {
         Self(&mount.device, mount.root.clone())
     }
 }
 
+/// The locations that make up a directory tree, by which it can be recognized in any mount namespace.
 struct Tree<'a> {
     /// The directory, and the volumes that are mounted in it.
     tops: Vec<Location<'a>>,
+    /// The directories above the directory.
     parents: Vec<Location<'a>>,
 }
 
@@ -100,6 +106,7 @@ impl<'a> Tree<'a> {
             .any(|top| top.0 == location.0 && location.1.starts_with(&top.1))
     }
 
+    /// Returns true if this mount table has a part of the tree mounted, other than below a mount of one of its parents.
     fn is_mounted_in(&self, table: &[Mount]) -> bool {
         let views = Vec::from_iter(table.iter().filter(|it| self.parents.contains(&Location::shown_by(it))));
         let is_only_seen = |mount: &Mount| views.iter().any(|view| mount.point.starts_with(&view.point));
@@ -109,13 +116,16 @@ impl<'a> Tree<'a> {
     }
 }
 
+/// Returns true if reading from /proc has failed because the process or its file descriptor has gone.
 fn has_gone(error: &io::Error) -> bool {
     error.kind() == ErrorKind::NotFound || matches!(error.raw_os_error(), Some(libc::ESRCH | libc::EINVAL))
 }
 
+/// Returns the process with this directory in /proc if it uses the tree. `host` is this server's mount table.
 fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option<User>> {
     let table = mounts::read(process)?;
-    // A process that has only changed its root has paths that count from ours.
+    // If a process has only changed its root and shares our mount namespace, /proc shows its paths relative to our
+    // root. They are then looked up in our mount table.
     let shares_mounts = Process(process.to_owned()).shares_mounts()?;
     let mut is_user = !shares_mounts && tree.is_mounted_in(&table);
     for descriptor in fs::read_dir(process.join("fd"))? {
@@ -132,6 +142,7 @@ fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option
         .filter(|it| !it.program.is_empty()))
 }
 
+/// Returns all processes that use the directory.
 pub(crate) fn of(directory: &Path) -> Result<Vec<User>> {
     let reading = |path: &Path| format!("reading {}", escape::path(path));
     let directory = directory.canonicalize().with_context(|| reading(directory))?;

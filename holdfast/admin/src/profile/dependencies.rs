@@ -1,4 +1,5 @@
-//! Finds what a file that the PBX reads depends on in turn: a script's interpreter, and what renews a certificate.
+//! Finds what a file that the PBX reads depends on in turn: a script's interpreter, and the files with which certbot
+//! renews a certificate.
 
 use std::fs;
 use std::io::Read as _;
@@ -8,10 +9,10 @@ use holdfast_host::files::entries;
 
 /// Where certbot keeps its files unless it is told otherwise.
 pub const CERTBOT: &str = "/etc/letsencrypt";
-/// A certificate with its chain and its key is much smaller.
+/// Only this much of a file is read. A certificate with its chain and its key is much smaller.
 const READ_BYTES_MAX: u64 = 64 << 10;
 
-/// Returns the beginning of a regular file, and nothing for anything else.
+/// Returns the beginning of a regular file, and an empty string for anything else.
 pub(super) fn beginning_of(file: &Path) -> String {
     let mut bytes = Vec::new();
     if file.is_file() {
@@ -37,12 +38,13 @@ pub(super) fn interpreter(text: &str) -> Option<PathBuf> {
 pub(super) struct Renewal {
     /// The certificate itself, the hooks and the credentials.
     pub files: Vec<PathBuf>,
-    /// The directories into which it writes its challenges.
+    /// The directories into which certbot writes its challenges.
     pub web_roots: Vec<PathBuf>,
 }
 
-/// Returns what is needed to renew those of certbot's certificates that this text contains. A hook often copies a
-/// certificate into the PBX's own directory, so the PBX's settings need not name certbot's.
+/// Finds the certificates in `text` that certbot manages in the directory `certbot`, and returns what it needs to renew
+/// them. They are recognized by their contents, because a hook often copies a certificate into the PBX's own directory,
+/// so that the PBX's settings do not name certbot's.
 pub(super) fn renewal_of(text: &str, certbot: &Path) -> Renewal {
     let mut renewal = Renewal::default();
     if !text.contains("-----BEGIN CERTIFICATE-----") {
@@ -68,7 +70,7 @@ pub(super) fn renewal_of(text: &str, certbot: &Path) -> Renewal {
             match key.trim() {
                 "webroot_path" => renewal.web_roots.extend(paths),
                 key if key.ends_with("_credentials") => renewal.files.extend(paths),
-                // The other files in a hook's command are usually those that it writes.
+                // Only scripts count. The other files in a hook's command are usually those that it writes.
                 key if key.ends_with("_hook") => renewal
                     .files
                     .extend(paths.filter(|path| beginning_of(path).starts_with("#!"))),

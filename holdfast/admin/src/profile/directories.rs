@@ -1,4 +1,7 @@
-//! Runs a profile's `directories_command`, and reads what it prints.
+//! Runs a profile's `directories_command`, which finds the PBX's directories and files, and parses its output.
+//!
+//! Each line has a word, a space and an absolute path. The word is `file`, `local`, or the class of a directory to
+//! replicate. See docs/profiles.md.
 
 use std::path::{Path, PathBuf};
 
@@ -14,21 +17,23 @@ use super::odbc::odbc_files;
 
 const ODBC_DRIVERS: &str = "/etc/odbcinst.ini";
 
+/// The paths that a profile's commands have found.
 #[derive(Clone, Debug, Default)]
 pub struct Directories {
-    /// These need not exist yet.
+    /// The directories to replicate. They need not exist yet.
     pub replicated: Vec<PathBuf>,
+    /// The classes of those replicated directories that do not have the default class.
     pub classes: Vec<ClassRule>,
-    /// These belong to the installed version, so each node keeps its own.
+    /// The directories that belong to the installed version of the PBX, so that each node keeps its own.
     pub local: Vec<PathBuf>,
     /// The files and directories that the PBX only reads, such as certificates. Their links are not resolved.
     pub files: Vec<PathBuf>,
-    /// What those files need in turn, and each server may have in its own version, such as an interpreter.
+    /// What those files need in turn, such as an interpreter. It must exist on each server, in any version.
     pub required: Vec<PathBuf>,
 }
 
 impl Directories {
-    /// Runs the command in a copy of the profile's directory.
+    /// Runs the command in a temporary copy of the `files` of the profile `name`, and adds the paths that it prints.
     pub(super) fn add_from(&mut self, command: &[String], name: &str, files: &[SharedFile]) -> Result<()> {
         let copy = tempfile::tempdir()?;
         files::install(copy.path(), files, &mut Vec::new())?;
@@ -39,6 +44,7 @@ impl Directories {
         output.lines().try_for_each(|line| self.add(line))
     }
 
+    /// Adds the path in one line of the command's output.
     fn add(&mut self, line: &str) -> Result<()> {
         let is_path = |text: &str| {
             text.starts_with('/') && !text.contains(|it: char| it.is_control() || it == char::REPLACEMENT_CHARACTER)

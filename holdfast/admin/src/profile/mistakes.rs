@@ -1,4 +1,6 @@
-//! Checks the units of a profile's directory, and names a mistake by that directory's file and line.
+//! Validates the `units.toml` of a profile that the operator has written, and reports a mistake with its file and line.
+//!
+//! The configuration's parser needs a whole configuration, so the units are appended to an example.
 
 use std::path::Path;
 
@@ -8,7 +10,7 @@ use holdfast_config::{ConfigError, defaults};
 use super::{Profile, units};
 use crate::escape;
 
-/// A valid configuration without units, with addresses for documentation.
+/// A valid configuration without units. Its addresses are from the range that is reserved for documentation.
 const EXAMPLE: &str = r#"version = 1
 node = "n1"
 [cluster]
@@ -26,7 +28,8 @@ path = "{mnt}"
 "#;
 
 impl Profile {
-    /// Fails if the units would make any configuration invalid. Tests do that for the built-in profiles.
+    /// Fails if the profile's units are invalid in any configuration. A built-in profile always passes, because tests
+    /// check those.
     pub fn check_units(&self) -> Result<()> {
         let Some(directory) = &self.own().directory else {
             return Ok(());
@@ -48,7 +51,8 @@ impl Profile {
             }) => (line, format!("{}: {problem}; {right}", own_key(&key))),
             Err(error) => return Err(anyhow!(error)),
         };
-        // The units were merged with those of another profile, so the line is found again by its text.
+        // The parser's line number counts the merged text, so the line in the profile's own file is found by its
+        // contents.
         let wrong = template.lines().nth(line.saturating_sub(1)).unwrap_or_default().trim();
         let position = self.own().units.lines().position(|line| line.trim() == wrong);
         let file = escape::path(directory.join("units.toml"));

@@ -1,4 +1,8 @@
-//! A profile is a directory that describes one PBX. docs/profiles.md has the format. Nothing here knows a particular PBX.
+//! Loads profiles. A profile is a directory that describes one kind of PBX: `profile.toml` has its settings, and
+//! `units.toml` its `[[unit]]` tables. docs/profiles.md has the format. Nothing here knows a particular PBX.
+//!
+//! A profile may extend a built-in one, so a `Profile` is a list of *layers*, one for each directory. Units and files
+//! are templates with placeholders such as `{vip}`, which the caller's `fill` function replaces.
 
 mod dependencies;
 mod directories;
@@ -23,7 +27,7 @@ pub use self::dependencies::CERTBOT;
 pub use self::directories::Directories;
 use crate::{escape, words};
 
-/// The keys of profile.toml.
+/// The keys of profile.toml, which docs/profiles.md describes.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Description {
@@ -49,14 +53,15 @@ struct Description {
     classes: BTreeMap<String, String>,
 }
 
-/// One profile's directory.
+/// The contents of one profile's directory, without the profiles that it extends.
 #[derive(Debug)]
 struct Layer {
     description: Description,
+    /// The text of units.toml.
     units: String,
-    /// The files that the description names, also in its command.
+    /// The contents of the files that the description names in `files` or in its `directories_command`, by name.
     files: BTreeMap<String, String>,
-    /// The absolute path from which it was read. A built-in profile has none.
+    /// The absolute path from which the layer was read. A built-in profile has none.
     directory: Option<PathBuf>,
 }
 
@@ -64,7 +69,8 @@ struct Layer {
 pub struct Profile {
     /// The profile itself comes last, after those that it extends.
     layers: Vec<Layer>,
-    /// What the `directories_command`s have found. They take seconds, and a command needs the result several times.
+    /// The cached result of the `directories_command`s. They take seconds, and a command needs the result several
+    /// times.
     found: OnceLock<Directories>,
 }
 
@@ -74,6 +80,7 @@ fn is_file_name(name: &str) -> bool {
 }
 
 impl Layer {
+    /// Reads and validates a layer. `file` returns the contents of the profile's file with a given name.
     fn read(file: impl Fn(&str) -> Result<String>) -> Result<Self> {
         let description: Description = toml::from_str(&file("profile.toml")?).context("profile.toml")?;
         for name in description.files.iter().chain([&description.name]) {
@@ -105,6 +112,7 @@ impl Layer {
         })
     }
 
+    /// Returns one of the layer's files as a node gets it, with its placeholders filled in. A script is executable.
     fn shared_file(&self, name: &str, fill: &dyn Fn(&str) -> String) -> SharedFile {
         let text = &self.files[name];
         SharedFile {
@@ -114,6 +122,7 @@ impl Layer {
         }
     }
 
+    /// Returns true if the server has the file by which this profile recognizes its PBX.
     fn is_recognised(&self, exists: fn(&Path) -> bool) -> bool {
         self.description.recognised_by.as_deref().is_some_and(exists)
     }
@@ -158,6 +167,7 @@ impl Profile {
         Self::with_base(Layer::read(read)?)
     }
 
+    /// Completes a layer with the built-in profiles that it extends, and checks that their units can be merged.
     fn with_base(layer: Layer) -> Result<Self> {
         let base = layer
             .description
@@ -182,15 +192,17 @@ impl Profile {
             .map(|(name, _)| Self::built_in(name).expect("a test loads each of them"))
     }
 
-    /// Like `load`, for the PBX on this server. A built-in profile gives way to one that extends it and is recognised,
-    /// also as the base of a directory.
+    /// Loads a profile like `load`, for the PBX that is installed on this server. A built-in profile is replaced with
+    /// one that extends it and recognizes this server, as `asterisk` is with `freepbx`. The same applies to the
+    /// built-in base of an operator's profile. Fails if the server lacks the profile's PBX.
     pub fn load_installed(source: &str) -> Result<Self> {
         Self::load_for_server(source, Path::exists)
     }
 
-    /// `exists` tells whether the server has a file.
+    /// Does the work of `load_installed`. `exists` tells whether the server has a file, so that tests can replace it.
     fn load_for_server(source: &str, exists: fn(&Path) -> bool) -> Result<Self> {
         let mut this = Self::load(source)?;
+        // Take off the operator's own layer, replace the built-in ones if there is a variant, and put it back on top.
         let own = if built_in::ALL.iter().any(|(name, _)| *name == source) {
             None
         } else {
@@ -227,7 +239,8 @@ impl Profile {
         Self::all().find(fits)
     }
 
-    /// Returns the lines that tell how the firewall of the PBX on this server admits the nodes.
+    /// Returns the lines that tell the operator how to admit the nodes in the PBX's own firewall. There are none unless
+    /// a built-in profile recognizes this server and has such advice.
     pub(crate) fn firewall_advice(config: &Config) -> Vec<String> {
         let Some((profile, advice)) = Self::all()
             .filter(|it| it.own().is_recognised(Path::exists))
@@ -257,6 +270,7 @@ impl Profile {
         lines
     }
 
+    /// Returns the profile's own layer, as opposed to those that it extends.
     fn own(&self) -> &Layer {
         self.layers.last().expect("`with_base` adds one")
     }
@@ -297,7 +311,7 @@ impl Profile {
         self.value(|it| &it.first_step).map(|it| it.trim())
     }
 
-    /// Returns what `holdfast migrate` tells about the PBX.
+    /// Returns the note about this PBX that `holdfast migrate` prints.
     pub fn note(&self) -> Option<&str> {
         self.value(|it| &it.note).map(|it| it.trim())
     }
@@ -312,7 +326,7 @@ impl Profile {
             .collect()
     }
 
-    /// Returns the directories below which a migration takes in what it finds, whoever owns it.
+    /// Returns the directories below which a migration replicates what it finds without a question, whoever owns it.
     pub fn places(&self) -> Vec<&str> {
         self.descriptions()
             .flat_map(|it| &it.places)
@@ -348,7 +362,8 @@ impl Profile {
         all.into_values().collect()
     }
 
-    /// Returns what a site keeps of this profile when it gets the `units` and `files` that `fill` makes.
+    /// Returns the record that a cluster keeps of this profile: these `units` and the profile's files, with their
+    /// placeholders filled in. `update` later compares with it, to tell the operator's changes from the profile's.
     pub fn record(&self, units: &str, fill: &dyn Fn(&str) -> String) -> Record {
         let built_in = self.layers.iter().filter(|layer| layer.directory.is_none());
         let digests = built_in.filter_map(|layer| {
@@ -375,16 +390,18 @@ impl Profile {
         units::without_unused_database(&self.units_with(&units::find_service)?)
     }
 
-    /// Like `units`, without any optional one. This does not depend on what runs now.
+    /// Returns the template like `units`, but without any optional unit, so it does not depend on which services run.
     pub fn required_units(&self) -> Result<String> {
         units::without_unused_database(&self.units_with(&|_| Ok(None))?)
     }
 
+    /// Merges the units of all layers. `find` chooses the service of each optional unit.
     fn units_with(&self, find: units::FindService<'_>) -> Result<String> {
         units::merge(self.layers.iter().map(|it| it.units.as_str()), find)
     }
 
-    /// Runs each `directories_command`, once for this value. They may ask the running PBX.
+    /// Returns what the layers' `directories_command`s find. They run only on the first successful call, and may ask
+    /// the running PBX.
     pub fn directories(&self) -> Result<Directories> {
         if let Some(found) = self.found.get() {
             return Ok(found.clone());

@@ -1,15 +1,16 @@
-//! Reads the settings of unixODBC.
+//! Reads the settings of unixODBC, to find the driver libraries that the PBX's data sources need on each server.
 
 use std::path::{Path, PathBuf};
 
 use super::dependencies::beginning_of;
 
-/// Returns the files that unixODBC needs besides this list of data sources: the list of drivers, and the drivers in use.
+/// Returns the files that unixODBC needs besides `sources` (odbc.ini): `drivers` (odbcinst.ini), and the library of
+/// each driver that a data source uses.
 pub(super) fn odbc_files(sources: &Path, drivers: &Path) -> Vec<PathBuf> {
     let libraries = odbc_drivers(drivers);
     let mut files = vec![drivers.to_owned()];
     for (_, driver) in odbc_drivers(sources) {
-        // A data source names a section of the other file, or the library itself.
+        // A data source's driver is the name of a section in `drivers`, or the library itself.
         let listed = libraries.iter().find(|(name, _)| name.eq_ignore_ascii_case(&driver));
         let library = listed.map_or(&driver, |(_, library)| library);
         // Debian's unixODBC looks for a library without a directory here.

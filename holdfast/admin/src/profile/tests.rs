@@ -2,6 +2,7 @@ use std::fs;
 
 use super::*;
 
+/// Loads a profile named `own` with these two files. Its profile.toml has a byte order mark and a Windows line end.
 fn own(description: &str, units: &str) -> Result<Profile> {
     let directory = tempfile::tempdir()?;
     fs::write(

@@ -1,8 +1,9 @@
 //! Combines the `[[unit]]` tables of a profile with those of the profile that it extends. Comments are kept.
 //!
-//! 1. An optional table counts only if this server uses one of its services.
-//! 2. A table with a known name changes that unit. It adds to its lists of paths, and replaces its other values.
-//! 3. A new unit goes before the next known unit that its file names, and otherwise last.
+//! 1. A table with `optional = true` counts only if this server uses one of its services.
+//! 2. A table with the name of a known unit changes that unit. It adds to the unit's lists of paths, and replaces its
+//!    other values.
+//! 3. A new unit goes before the next known unit that the same file names, and otherwise last.
 
 use std::path::Path;
 
@@ -14,16 +15,19 @@ use holdfast_status::words;
 use holdfast_system::systemctl;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
 
+/// The keys of a unit whose values are lists of paths. These are merged instead of replaced.
 pub(super) const PATH_LISTS: [&str; 5] = ["binds", "compare", "keep_local", "local_data", "requires"];
 
-/// Chooses the service of an optional unit from its names and patterns.
+/// Chooses the service of an optional unit from its names and patterns. `None` leaves the unit out.
 pub(crate) type FindService<'a> = &'a dyn Fn(&[&str]) -> Result<Option<String>>;
 
+/// A `FindService` that does not look at the server, and takes the first pattern as the service.
 pub(super) fn assume_installed(patterns: &[&str]) -> Result<Option<String>> {
     Ok(patterns.first().map(|it| (*it).to_owned()))
 }
 
-/// Returns the first service that runs, or else the first that would start at boot.
+/// Returns the first matching service that runs, or else the first that would start at boot. Fails if one pattern
+/// matches several.
 pub(crate) fn find_service(patterns: &[&str]) -> Result<Option<String>> {
     let runs = |name: &str| {
         Ok(services::properties(name, "ActiveState")?
@@ -57,7 +61,8 @@ fn text_of<'a>(table: &'a Table, key: &str) -> Option<&'a str> {
     table.get(key)?.as_str()
 }
 
-/// Applies rule 1. Returns false if the table does not count.
+/// Applies rule 1: removes the key `optional`, and replaces an optional unit's patterns with the service that was
+/// found. Returns false if there is none, so that the table does not count.
 fn resolve(table: &mut Table, find: FindService<'_>) -> Result<bool> {
     let optional = table
         .remove("optional")
@@ -73,6 +78,7 @@ fn resolve(table: &mut Table, find: FindService<'_>) -> Result<bool> {
     Ok(service.map(|it| table["systemd"] = toml_edit::value(it)).is_some())
 }
 
+/// Applies rule 2: merges the keys of `changes` into a known unit.
 fn change(unit: &mut Table, changes: &Table) {
     for (key, value) in changes.iter().filter_map(|(name, _)| changes.get_key_value(name)) {
         match (unit.get_mut(key).and_then(Item::as_array_mut), value.as_array()) {
@@ -85,6 +91,7 @@ fn change(unit: &mut Table, changes: &Table) {
     }
 }
 
+/// Merges the texts of several units.toml into one. The profile that is extended comes first.
 pub(crate) fn merge<'a>(files: impl IntoIterator<Item = &'a str>, find: FindService<'_>) -> Result<String> {
     let (mut units, mut last_comments) = (Vec::<Table>::new(), String::new());
     for file in files {
@@ -113,7 +120,7 @@ pub(crate) fn merge<'a>(files: impl IntoIterator<Item = &'a str>, find: FindServ
         }
         units.extend(new);
     }
-    // One document would sort the tables by their positions in their own files.
+    // Each table is rendered as its own document. One document would sort them by their positions in their own files.
     let render = |table| {
         let mut document = DocumentMut::new();
         document.insert("unit", ArrayOfTables::from_iter([table]).into());
@@ -132,7 +139,7 @@ pub(super) fn program_of(unit: &Unit) -> Option<String> {
     }
 }
 
-/// Like `program_of`, for the last critical unit of a template.
+/// Returns what `program_of` does, for the last critical unit in the text of a profile's units.
 pub(super) fn main_program(units: &str) -> Option<String> {
     let document = units.parse::<DocumentMut>().ok()?;
     let all = document.get("unit")?.as_array_of_tables()?.iter();
@@ -144,7 +151,7 @@ pub(super) fn main_program(units: &str) -> Option<String> {
     found.map(str::to_owned)
 }
 
-/// Removes a database's default directory from its unit's `binds`, if the site uses another.
+/// Removes MySQL's default data directory from a unit's `binds`, if this server's database keeps its data elsewhere.
 pub(super) fn without_unused_database(units: &str) -> Result<String> {
     let mut document = units.parse::<DocumentMut>()?;
     for unit in document

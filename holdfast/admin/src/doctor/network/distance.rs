@@ -1,4 +1,4 @@
-//! Compares the round trip to a peer with the timers.
+//! Checks that the timers allow for the round-trip time to a peer.
 
 use std::time::Duration;
 
@@ -8,8 +8,11 @@ use super::super::finding::{Check, Finding};
 
 const ROUND_TRIP: Check = Check("round-trip");
 
+/// Judges the round trip to the peer `name`. If the election timeout is too short, it advises the smallest that is
+/// enough.
 pub(super) fn judge(name: &str, round_trip: Duration, timers: &Timers, vip: Option<&Vip>) -> Finding {
-    // An election and a handover take several round trips. The VIP's renewal must bear twice the usual one.
+    // An election and a switchover take several round trips, so the election timeout must be ten times as long as one.
+    // The renewal of the VIP must also succeed if a round trip takes twice as long as measured.
     let is_enough = |election_ticks: &u32| {
         let timers = Timers {
             election_ticks: *election_ticks,

@@ -10,12 +10,14 @@ use tokio::task::JoinSet;
 
 /// Accepts each connection, notes where it came from and closes it. Dropping it frees the ports.
 pub(super) struct Listener {
+    /// The source address and the local port of each connection so far.
     arrivals: watch::Receiver<HashSet<(IpAddr, u16)>>,
     _tasks: JoinSet<()>,
 }
 
 impl Listener {
-    /// A port that is in use is left out. The configuration's findings report it.
+    /// Listens on the node's replication and control ports. A port that is in use is left out, because the
+    /// configuration's findings report it.
     pub(super) async fn open(own: &Node) -> Self {
         let (note, arrivals) = watch::channel(HashSet::new());
         let mut tasks = JoinSet::new();

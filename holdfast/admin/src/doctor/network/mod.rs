@@ -1,4 +1,5 @@
-//! Checks the two ports in both directions, the round trip, the path MTU, the peers' clocks and the interface of the VIP.
+//! Checks the replication and control ports in both directions, the round trip, the path MTU, the peers' clocks and the
+//! interface of the VIP.
 
 mod distance;
 mod listener;
@@ -20,6 +21,8 @@ pub(super) const PORTS: Check = Check("ports");
 pub(super) const VIP: Check = Check("vip");
 const MTU: Check = Check("path-mtu");
 
+/// Tests the network to both peers at the same time. `wait` is how long to wait for the doctors on the peers, which
+/// answer in place of daemons that are stopped.
 pub(super) async fn check(node: &Node, wait: Duration) -> Vec<Finding> {
     let Some(config) = node.config() else {
         return without_configuration(node);
@@ -69,11 +72,13 @@ pub(super) async fn check(node: &Node, wait: Duration) -> Vec<Finding> {
     };
     let (mut findings, more) = tokio::join!(probe(1), probe(2));
     findings.extend(more);
+    // Group the findings of both peers by their check.
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.check));
     findings.extend(vip(config, node));
     findings
 }
 
+/// Reports that the network was not tested. On a machine that is not set up, it checks that the default ports are free.
 fn without_configuration(node: &Node) -> Vec<Finding> {
     let summary = "The connections to the other nodes, the path MTU and the VIP need a valid configuration.";
     let mut findings = vec![PORTS.skipped(summary, "")];
@@ -91,7 +96,8 @@ fn without_configuration(node: &Node) -> Vec<Finding> {
     findings
 }
 
-/// A missing interface is one of the configuration's findings.
+/// Checks the VIP's interface, and that nothing but Holdfast puts the VIP on this machine. Returns `None` if the
+/// interface is missing, which the configuration's findings report.
 fn vip(config: &Config, node: &Node) -> Option<Finding> {
     let Some(vip) = &config.vip else {
         return Some(VIP.skipped("No VIP is configured.", ""));

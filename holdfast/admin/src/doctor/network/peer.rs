@@ -1,4 +1,8 @@
-//! Tests the network between this node and one peer.
+//! Tests the network between this node and one peer: both ports in both directions, TLS, the round trip, the path MTU
+//! and the difference between the clocks.
+//!
+//! To test the way back, the peer's daemon is asked to connect to this node. While the daemons are stopped, `holdfast
+//! doctor --wait` runs on all nodes at once, and each doctor listens on its daemon's ports and notes who connects.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -27,27 +31,30 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// The peer needs up to three seconds to find that a port is blocked.
 const CONNECT_BACK_WITHIN: Duration = Duration::from_secs(7);
 const RETRY_EVERY: Duration = Duration::from_millis(500);
-/// Several packets, even with jumbo frames.
+/// The padding makes a request fill several packets of the largest size, even with jumbo frames.
 const PADDING_BYTES: usize = 48 << 10;
 const CLOCKS_APART_MS: u64 = 1000;
 
 pub(super) struct Probe<'a> {
     pub(super) config: &'a Config,
     pub(super) peer: &'a Node,
-    /// Present while this node's daemon is stopped.
+    /// The stand-in for this node's daemon, if that is stopped.
     pub(super) listener: Option<&'a Listener>,
     pub(super) has_certificates: bool,
 }
 
 /// What the peer's daemon answered.
 struct Answers {
-    /// The peer's clock minus ours, and the uncertainty of that.
+    /// The peer's clock minus ours, and the uncertainty of that difference, in milliseconds.
     clock_ms: (i64, u64),
-    /// `None` from an older release, during a resync, or if the large packets were lost.
+    /// The result of the peer's connections to this node. It is `None` if the peer runs an older release or is being
+    /// resynced, or if the large packets were lost.
     back: Option<ConnectBackAnswer>,
+    /// The padded request has timed out, although a small one was answered.
     lost_large_packets: bool,
 }
 
+/// Why a request to the peer's daemon has failed, although its port accepts connections.
 struct NoAnswer {
     why: String,
     /// The peer took part in a TLS handshake, which a waiting doctor never does.
@@ -70,6 +77,7 @@ impl Probe<'_> {
         &self.config.cluster.nodes[self.config.this]
     }
 
+    /// Runs all tests. The path MTU is measured on another thread in the meantime.
     pub(super) async fn run(&self, wait: Duration) -> Vec<Finding> {
         let (from, to) = (self.own().address, self.peer.address);
         let path = tokio::task::spawn_blocking(move || mtu::measure(from, to));
@@ -105,7 +113,8 @@ impl Probe<'_> {
         findings
     }
 
-    /// Connects to both ports. Until `wait` is over, it retries and waits for the peer's connections too.
+    /// Connects to the peer's replication and control ports, and returns the results in that order. Until `wait` is
+    /// over, it retries, and also waits for the peer's connections to the listener.
     async fn connect(&self, wait: Duration) -> [io::Result<()>; 2] {
         let (own, started) = (self.own(), Stopwatch::start());
         let attempt = async |earlier: io::Result<()>, to| match earlier {
@@ -137,6 +146,7 @@ impl Probe<'_> {
         Ok(crate::client::route(self.config, self.peer)?.connect().await?)
     }
 
+    /// Asks the peer's daemon for its time, and then, with a padded request, to connect back to this node.
     async fn ask(&self) -> Result<Answers, NoAnswer> {
         let status = async {
             let channel = self.channel().await.map_err(|error| NoAnswer::connecting(&error))?;
@@ -149,6 +159,7 @@ impl Probe<'_> {
                 speaks_tls: true,
             };
             let theirs_ms = status.map_err(refused)?.into_inner().unix_ms;
+            // The peer is assumed to have read its clock halfway through the round trip.
             let half_ms = unix_ms().saturating_sub(before_ms) / 2;
             Ok((
                 channel,
@@ -175,6 +186,7 @@ impl Probe<'_> {
         })
     }
 
+    /// Reports a failed request. That is no fault if only the peer's doctor may be listening on the port.
     fn no_answer(&self, NoAnswer { why, speaks_tls }: &NoAnswer, wait: Duration) -> Finding {
         let name = &self.peer.name;
         if !wait.is_zero() && self.listener.is_some() && !speaks_tls {
@@ -189,6 +201,7 @@ impl Probe<'_> {
         )
     }
 
+    /// Reports a connection from this node to one of the peer's ports. `peer_listens` is true if either port is open.
     fn outgoing(&self, purpose: &str, to: SocketAddr, result: io::Result<()>, peer_listens: bool) -> Finding {
         let (own, name, port) = (self.own(), &self.peer.name, to.port());
         let route = format!("{} to {name}, {purpose} port {port}", own.name);
@@ -218,6 +231,7 @@ impl Probe<'_> {
         }
     }
 
+    /// Reports whether the peer can connect to one of this node's ports, as its daemon or the listener has seen it.
     fn incoming(&self, purpose: &str, to: SocketAddr, back: Option<&ConnectBackAnswer>, wait: Duration) -> Finding {
         let (peer, port) = (self.peer, to.port());
         let route = format!("{} to {}, {purpose} port {port}", peer.name, self.own().name);
@@ -254,8 +268,11 @@ impl Probe<'_> {
         }
     }
 
+    /// Judges the path MTU from the ICMP measurement and from the padded request.
     fn path_mtu(&self, path: io::Result<Option<PathMtu>>, answers: Option<&Answers>) -> Finding {
         let name = &self.peer.name;
+        // This is the MTU of the peer's route to this node, or 0 if the peer does not know it. It is present only if
+        // the padded request has succeeded.
         let theirs = answers.and_then(|answers| Some(answers.back.as_ref()?.mtu.min(u16::MAX.into())));
         let same = "Set the same MTU on all nodes and on the switches between them";
         match path {

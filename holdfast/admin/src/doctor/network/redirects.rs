@@ -1,4 +1,5 @@
-//! Names the setting that the router needs for a routed VIP. The nodes can neither read nor change it.
+//! Warns that the router must not send ICMP redirects for a routed VIP, which is one with a host prefix such as /32.
+//! The nodes can neither read nor change that setting, so the warning appears whenever two nodes share a network.
 
 use std::net::IpAddr;
 
@@ -33,7 +34,8 @@ fn neighbour(config: &Config) -> Option<&str> {
     Some(&neighbour.name)
 }
 
-/// A warning about the site does not count in the verdict, so a site that has the setting still passes.
+/// Returns the warning. It belongs to the check `site`, which does not count in the doctor's verdict, so a site whose
+/// router has the setting still passes.
 fn warning(vip: IpAddr, own: &str, neighbour: &str) -> Finding {
     let setting = match vip {
         IpAddr::V4(_) => "`send_redirects = 0` for `all` and for the interface on Linux, or `no ip redirects` on Cisco",

@@ -1,4 +1,8 @@
-//! Applies the rules of an update to the profile's scripts and settings files.
+//! Merges a new version of the profile's scripts and settings files into those of the site, which is the operator's
+//! cluster. The parent module has the rules.
+//!
+//! Each file has up to three versions: `recorded` as the profile had it when the site last took it, `present` as the
+//! site has it, and `wanted` as the new profile has it.
 
 use anyhow::{Context as _, Result};
 use diffy::{ConflictStyle, DiffOptions, Line, MergeOptions};
@@ -6,9 +10,10 @@ use holdfast_host::profiles::Record;
 
 use super::{Decide, Difference, Site, Update, diff_lines, hunk_lines};
 
-/// No script has a line of this many equal signs.
+/// The length of the conflict markers. They are so long that no line of a script is mistaken for one.
 const MARKER_LENGTH: usize = 499;
 
+/// Adds the files that are new or change to `update`.
 pub(super) fn merge(site: &Site, profile: &Record, decide: Decide<'_>, update: &mut Update) -> Result<()> {
     for (path, wanted) in &profile.files {
         let Some(present) = site.files.get(path) else {
@@ -24,6 +29,7 @@ pub(super) fn merge(site: &Site, profile: &Record, decide: Decide<'_>, update: &
         let result = match recorded {
             Some(recorded) => {
                 let parts = merge_parts(recorded, present, wanted);
+                // Keeping the site's side of every conflict shows the changes that need no decision.
                 let merged = resolve(path, &parts, &mut |_| Ok(false))?;
                 if merged != *present {
                     update.taken.push(Difference {
@@ -74,7 +80,8 @@ fn resolve(path: &str, marked: &str, decide: Decide<'_>) -> Result<String> {
     Ok(result + rest)
 }
 
-/// Returns the site's file with those parts of the profile's that the operator takes.
+/// Asks about every difference, for a file without a recorded version. Returns the site's file with the changes that
+/// the operator takes.
 fn decide_each_part(path: &str, present: &str, wanted: &str, decide: Decide<'_>) -> Result<String> {
     let patch = DiffOptions::new().set_context_len(1).create_patch(present, wanted);
     let lines: Vec<&str> = present.split_inclusive('\n').collect();

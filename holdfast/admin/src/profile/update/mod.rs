@@ -1,9 +1,11 @@
-//! Decides what a site takes from the present version of its profile. It does no I/O.
+//! Plans `holdfast config update`: decides what a site takes from the present version of its profile. It does no I/O.
 //!
-//! Each setting of a unit and each part of a file is judged by itself:
+//! The *site* is the operator's cluster, with its configuration and its copies of the profile's files. Its *record*
+//! holds the profile's units and files as they were when the site last took them, and is the base of a three-way merge.
+//! Each setting of a unit and each part of a file is decided separately:
 //!
-//! 1. What only the profile has changed since the site's record is taken, and what only the site has changed is kept.
-//! 2. The operator decides where both have changed. Without a record, that is every difference.
+//! 1. What only the profile has changed since the record is taken, and what only the site has changed is kept.
+//! 2. The operator decides where both have changed. Without a record, the operator decides about every difference.
 //! 3. A unit, a file or a replicated directory is never removed, because the site may rely on it.
 
 mod files;
@@ -49,7 +51,8 @@ pub struct Update {
     pub taken: Vec<Difference>,
 }
 
-/// `profile` is the record that the site gets afterwards.
+/// Returns the changes that bring the site up to date. `profile` is the present version of the profile, in the form of
+/// the record that the site gets afterwards.
 pub fn plan(site: &Site, profile: &Record, decide: Decide<'_>) -> Result<Update> {
     let mut update = Update::default();
     units::merge(site, profile, decide, &mut update)?;

@@ -1,4 +1,8 @@
-//! Applies the rules of an update to the `[[unit]]` tables. The rest of the configuration and its comments stay.
+//! Merges a new version of the profile's `[[unit]]` tables into the configuration of the site, which is the operator's
+//! cluster. The parent module has the rules. The rest of the configuration and its comments stay.
+//!
+//! Each unit has up to three versions: the site's own, `earlier` as the profile had it when the site last took it, and
+//! `wanted` as the new profile has it. `earlier` comes from the site's *record*, which it may lack.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +15,8 @@ use crate::profile::units::PATH_LISTS;
 
 /// A unit can have only one of these keys, so they are one setting.
 const CRITICAL_SERVICES: [&str; 2] = ["critical_services", "non_critical"];
-/// The site keeps its unit's name, and a migration decides about the replicated directories.
+/// An update never changes these keys. The site keeps its unit's name, and a migration decides about the replicated
+/// directories.
 const KEPT: [&str; 3] = ["name", "binds", "links"];
 
 fn tables(document: &DocumentMut) -> Vec<Table> {
@@ -50,6 +55,7 @@ fn position_of(units: &[Table], wanted: &Table) -> Option<usize> {
     })
 }
 
+/// Writes the merged configuration to `update`, with the changes that needed no decision and the binds that are new.
 pub(super) fn merge(site: &Site, profile: &Record, decide: Decide<'_>, update: &mut Update) -> Result<()> {
     let mut document: DocumentMut = site.config.parse().context("reading the configuration")?;
     let recorded = match &site.record {
@@ -68,7 +74,7 @@ pub(super) fn merge(site: &Site, profile: &Record, decide: Decide<'_>, update: &
             merge_unit(&mut units[index], earlier, &wanted, decide, update)?;
             next_index = next_index.max(index + 1);
         } else if earlier.is_some() {
-            // The site has removed it.
+            // The record has this unit and the site lacks it, so the operator has removed it.
             continue;
         } else {
             let mut shown = wanted.clone();
@@ -93,7 +99,8 @@ pub(super) fn merge(site: &Site, profile: &Record, decide: Decide<'_>, update: &
         update.binds.extend(added.map(Into::into));
     }
     if has_added {
-        // Tables with the same position are written in the order of their list.
+        // toml_edit writes tables in the order of their positions. Giving all units the same position makes it write
+        // them in the order of the list.
         for unit in &mut units {
             unit.set_position(first_position.or(Some(isize::MAX)));
             unit.iter_mut().for_each(|(_, item)| item.make_value());
@@ -104,6 +111,7 @@ pub(super) fn merge(site: &Site, profile: &Record, decide: Decide<'_>, update: &
     Ok(())
 }
 
+/// Merges each setting of one unit, and asks the operator where both sides have changed it.
 fn merge_unit(
     unit: &mut Table,
     earlier: Option<&Table>,
@@ -111,6 +119,7 @@ fn merge_unit(
     decide: Decide<'_>,
     update: &mut Update,
 ) -> Result<()> {
+    // Collect the keys of both sides, one for each setting.
     let mut keys: Vec<String> = wanted.iter().chain(&*unit).map(|(key, _)| key.to_owned()).collect();
     let mut seen = BTreeSet::new();
     keys.retain(|key| {
@@ -138,6 +147,7 @@ fn merge_unit(
         let present = setting(unit, group)?;
         let new = setting(&changed, group)?;
         let recorded = earlier.map(|earlier| setting(earlier, group)).transpose()?;
+        // There is nothing to do if the site has the new value already, or if the profile has not changed its value.
         if new == present || (!is_list && recorded.as_ref() == Some(&new)) {
             continue;
         }
@@ -145,6 +155,7 @@ fn merge_unit(
             subject: format!("unit {}, {key}", name_of(unit)),
             lines: diff_lines(&present, &new),
         };
+        // With a record, lists merge without a conflict, and a value that the site has not changed is simply taken.
         if recorded.is_some_and(|recorded| is_list || recorded == present) {
             update.taken.push(difference);
         } else if !decide(&difference)? {
@@ -165,8 +176,8 @@ fn copy_keys(unit: &mut Table, wanted: &Table, keys: &[&str]) {
     }
 }
 
-/// Adds and removes the paths that the profile has added and removed. A migration adds paths of its own to these lists, so
-/// without a record none is removed.
+/// Adds and removes the paths that the profile has added and removed. A migration adds paths of its own to these lists,
+/// so without a record none is removed.
 fn merge_list(unit: &mut Table, earlier: Option<&Table>, wanted: &Table, key: &str) {
     let present = paths(unit, key);
     let earlier = earlier.map(|earlier| paths(earlier, key)).unwrap_or_default();
