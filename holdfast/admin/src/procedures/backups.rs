@@ -82,7 +82,7 @@ pub fn installed_interval_s() -> Option<u64> {
     let installed = holdfast_host::backups::installed_calendar()?;
     (60..=24 * HOUR_S)
         .step_by(60)
-        .find(|it| calendar(*it).as_ref() == Some(&installed))
+        .find(|interval_s| calendar(*interval_s).as_ref() == Some(&installed))
 }
 
 /// Returns true if systemd and the shell read this line of the settings alike. The timer's job gets the settings from
@@ -97,14 +97,17 @@ fn is_portable(line: &str) -> bool {
         (_, Some(text)) => {
             let rest = [r"\\", r"\$", r"\`", r#"\""#]
                 .iter()
-                .fold(text.to_owned(), |rest, it| rest.replace(it, ""));
+                .fold(text.to_owned(), |rest, escape| rest.replace(escape, ""));
             !rest.contains(['$', '`', '"'])
         }
         _ => value
             .chars()
-            .all(|it| it.is_alphanumeric() || "%+,-./:=@_".contains(it)),
+            .all(|character| character.is_alphanumeric() || "%+,-./:=@_".contains(character)),
     };
-    is_literal && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+    is_literal
+        && name
+            .chars()
+            .all(|character| character.is_ascii_alphanumeric() || character == '_')
 }
 
 impl Job {
@@ -120,7 +123,7 @@ impl Job {
             !binds(&config.units)
                 .iter()
                 .chain([&config.mount.path, &config.store.path])
-                .any(|it| path.starts_with(it)),
+                .any(|directory| path.starts_with(directory)),
             "the repository must be outside the replicated data and the store"
         );
         let read = |file: &Path| text::read(file).with_context(|| format!("reading {}", escape::path(file)));
@@ -151,9 +154,10 @@ impl Job {
         };
         ensure!(!password.trim().is_empty(), "the password is empty");
         let all = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        let mut variables = Vec::from_iter(all.filter(|(name, _)| INHERITED.iter().any(|it| name.starts_with(it))));
+        let mut variables =
+            Vec::from_iter(all.filter(|(name, _)| INHERITED.iter().any(|prefix| name.starts_with(prefix))));
         variables.push(("RESTIC_REPOSITORY".to_owned(), repository.to_owned()));
-        let stays = |line: &&str| {
+        let is_kept = |line: &&str| {
             let name = line.split('=').next().unwrap_or_default();
             !names_repository(name) && variables.iter().all(|(other, _)| other != name)
         };
@@ -161,7 +165,7 @@ impl Job {
         let lines = earlier
             .lines()
             .map(|line| line.trim().trim_start_matches("export ").trim_start());
-        for (number, line) in (1..).zip(lines).filter(|(_, line)| stays(line)) {
+        for (number, line) in (1..).zip(lines).filter(|(_, line)| is_kept(line)) {
             ensure!(
                 is_portable(line),
                 "{}, line {number}: expected NAME='value', because systemd and the shell would read this line differently",
@@ -230,15 +234,15 @@ impl Job {
         };
         match action {
             Action::TestRepository => {
-                if let Err(unopened) = self.existing() {
-                    let new = Some(config.file.with_file_name(PASSWORD_FILE)).filter(|it| !it.exists());
+                if let Err(open_error) = self.existing() {
+                    let new = Some(config.file.with_file_name(PASSWORD_FILE)).filter(|file| !file.exists());
                     // Store the password first, so that a new repository is never left without it.
                     keep_password(&config.file, &self.password)?;
                     // restic refuses `init` for a repository that exists, so a wrong password does no harm.
                     restic(&self.settings(Stage::Test), &["init"]).map_err(|error| {
                         // Remove a password file that was only just written, because it opens nothing.
                         let _ = new.map(|file| RootedPath::anywhere(&file)?.remove_file());
-                        anyhow!("the repository can be neither opened nor created. If it exists, give its password with --password-file.\n{unopened:#}\n{error:#}")
+                        anyhow!("the repository can be neither opened nor created. If it exists, give its password with --password-file.\n{open_error:#}\n{error:#}")
                     })?;
                 }
                 let ids = members(config)
@@ -263,7 +267,7 @@ impl Job {
                 if self.keeps_limit
                     && Cluster::of(&cx.status()?)
                         .in_force(Key::BackupMaxAge)
-                        .is_some_and(|it| it.value != "0")
+                        .is_some_and(|order| order.value != "0")
                 {
                     return Ok(());
                 }

@@ -39,7 +39,10 @@ pub(super) fn judge(cx: &Context<'_>, judge: impl FnOnce(&Cluster<'_>) -> State)
 /// ignored, because it runs nothing and other guards report it.
 pub(super) fn no_other_procedure(cx: &Context<'_>, own: &str) -> Result<State> {
     let advice = "Only one procedure runs at a time; see `holdfast status`";
-    for other in Files::unfinished(&cx.config_file)?.iter().filter(|it| it.name != own) {
+    for other in Files::unfinished(&cx.config_file)?
+        .iter()
+        .filter(|files| files.name != own)
+    {
         if let Some(progress) = other.progress()? {
             bail!("`holdfast {}` is unfinished on this node. {advice}", progress.command);
         }
@@ -62,7 +65,7 @@ pub(super) fn no_other_procedure(cx: &Context<'_>, own: &str) -> Result<State> {
 pub(super) fn no_other_outage(cluster: &Cluster<'_>, own: u64) -> State {
     match cluster
         .procedures()
-        .find(|(node, it)| node.reachable && it.is_down && it.id != own)
+        .find(|(node, progress)| node.reachable && progress.is_down && progress.id != own)
     {
         Some((node, it)) => State::Failed(format!("`holdfast {}` on {} keeps the PBX down", it.command, node.name)),
         None => State::once(!cluster.is_restoring(), "a restore is unfinished"),
@@ -73,11 +76,11 @@ pub(super) fn no_other_outage(cluster: &Cluster<'_>, own: u64) -> State {
 /// the PBX down.
 pub(super) fn none_is_running(cluster: &Cluster<'_>) -> State {
     let mut all = cluster.procedures();
-    let running = all.find(|(node, it)| node.reachable && (it.is_down || it.failure.is_none()));
-    running.map_or(State::MET, |(node, it)| {
+    let running = all.find(|(node, progress)| node.reachable && (progress.is_down || progress.failure.is_none()));
+    running.map_or(State::MET, |(node, progress)| {
         State::Stalled(format!(
             "`holdfast {}` is under way on {}, so nothing was changed",
-            it.command, node.name
+            progress.command, node.name
         ))
     })
 }
@@ -106,7 +109,7 @@ pub(super) fn files_agree(cx: &Context<'_>) -> Result<State> {
         let call = async {
             match client.diff(DiffRequest {}).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(Vec::new())),
-                answer => answer.map(|answer| answer.map(|it| it.nodes)),
+                answer => answer.map(|answer| answer.map(|diff| diff.nodes)),
             }
         };
         daemon.answer(DIFF_WITHIN, call).await
@@ -115,8 +118,11 @@ pub(super) fn files_agree(cx: &Context<'_>) -> Result<State> {
         .iter()
         .flat_map(|node| &node.file)
         .filter(|(key, _)| settings::is_shared(key));
-    let differs =
-        |(key, value): &(&String, &String)| nodes.iter().any(|it| it.file.get(*key).is_some_and(|it| it != *value));
+    let differs = |(key, value): &(&String, &String)| {
+        nodes
+            .iter()
+            .any(|node| node.file.get(*key).is_some_and(|other| other != *value))
+    };
     Ok(shared.find(differs).map_or(State::MET, |(key, _)| {
         State::Failed(format!(
             "{key} differs between the nodes' files. Run `holdfast config apply` first"
@@ -173,7 +179,7 @@ pub(super) fn set_orders(cx: &Context<'_>, owner: Option<Owner<'_>>, keys: &[Str
             let request = OrderRequest {
                 set: keys.into_iter().map(|key| (key, on)).collect(),
                 of_procedure: true,
-                owner: owner.map(|it| it.to_string()).unwrap_or_default(),
+                owner: owner.map(|owner| owner.to_string()).unwrap_or_default(),
                 records_ends: false,
             };
             daemon.store(request).await?;
@@ -205,8 +211,8 @@ pub(super) fn switch(cx: &Context<'_>, to: &str, wanted: impl Fn(&str) -> bool) 
         // Without a PBX, the daemon's messages about stopping it would alarm the operator, so they are not shown.
         let has_pbx = Cluster::of(&status)
             .active()
-            .and_then(|it| it.agent())
-            .is_some_and(|it| !it.units.is_empty());
+            .and_then(|node| node.agent())
+            .is_some_and(|agent| !agent.units.is_empty());
         if !wanted(&status.active) {
             let request = SwitchoverRequest {
                 to: to.to_owned(),
@@ -268,11 +274,13 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
         };
     };
     let notice = |kinds: &[Kind]| {
-        let found = node.notices().find(|it| kinds.iter().any(|kind| it.id == *kind));
-        found.map(|it| format!("{name}: {}", it.what))
+        let found = node
+            .notices()
+            .find(|notice| kinds.iter().any(|kind| notice.id == *kind));
+        found.map(|notice| format!("{name}: {}", notice.what))
     };
     let (restart, is_active) = (node.status.restart.unwrap_or_default(), node.role == Role::Active);
-    let lacking = readiness(&cluster, name).obstacle().map(str::to_owned);
+    let unreadiness = readiness(&cluster, name).obstacle().map(str::to_owned);
     let is_older = || {
         node.status
             .restart
@@ -282,9 +290,9 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
     Observed {
         unavailable: Obstacle::lasting_reason(&cluster, node)
             .or_else(|| notice(&[Kind::ConfigInvalid]))
-            .or_else(|| lacking.clone().filter(|_| is_active)),
+            .or_else(|| unreadiness.clone().filter(|_| is_active)),
         delay: Absence::of(&cluster, name).delay(),
-        not_ready: lacking.filter(|_| cluster.in_force(Key::Drain(name)).is_none()),
+        not_ready: unreadiness.filter(|_| cluster.in_force(Key::Drain(name)).is_none()),
         outdated: notice(&[Kind::RestartPending, Kind::ConfigPending]).or_else(is_older),
         is_active,
         instance: restart.instance,
@@ -323,9 +331,13 @@ pub(super) fn nodes_up(cx: &Context<'_>, due: &[(usize, u64)]) -> Result<State> 
 
 /// Checks that a node is ready, needs no restart, and has another instance than `before`.
 pub(super) fn restarted(cx: &Context<'_>, node: usize, before: Option<u64>) -> Result<State> {
-    let (seen, name) = (observe_one(cx, node)?, &cx.config()?.cluster.nodes[node].name);
-    let is_same = (before == Some(seen.instance)).then(|| format!("{name} has not been restarted"));
-    let obstacle = seen.unavailable.or(seen.outdated).or(is_same).or(seen.not_ready);
+    let (observed, name) = (observe_one(cx, node)?, &cx.config()?.cluster.nodes[node].name);
+    let is_same = (before == Some(observed.instance)).then(|| format!("{name} has not been restarted"));
+    let obstacle = observed
+        .unavailable
+        .or(observed.outdated)
+        .or(is_same)
+        .or(observed.not_ready);
     Ok(obstacle.map_or(State::Good(String::new()), State::Stalled))
 }
 
@@ -334,14 +346,14 @@ pub(super) fn restarted(cx: &Context<'_>, node: usize, before: Option<u64>) -> R
 pub(super) fn restart(cx: &Context<'_>, node: usize, in_place: bool) -> Result<()> {
     let config = cx.config()?;
     let nodes = Nodes(&config);
-    let seen = observe_one(cx, node)?;
-    if let Some(why) = seen.unavailable.filter(|_| seen.instance == 0) {
+    let observed = observe_one(cx, node)?;
+    if let Some(why) = observed.unavailable.filter(|_| observed.instance == 0) {
         bail!(why);
     }
-    if let Some(delay) = seen.delay.filter(|_| !in_place) {
+    if let Some(delay) = observed.delay.filter(|_| !in_place) {
         cx.say(&delay);
     }
-    if !seen.is_automatic {
+    if !observed.is_automatic {
         cx.say(&format!(
             "{} runs an older release or no systemd service. With the new package installed, run this there now:\n  \
              systemctl restart holdfast vip-agent",
@@ -349,6 +361,6 @@ pub(super) fn restart(cx: &Context<'_>, node: usize, in_place: bool) -> Result<(
         ));
         return Ok(());
     }
-    let instance = seen.instance;
+    let instance = observed.instance;
     block_on(nodes.restart(node, RestartRequest { instance, in_place }))
 }

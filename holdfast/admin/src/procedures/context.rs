@@ -91,10 +91,14 @@ impl Context<'_> {
     }
 
     /// Polls `observe` until the waiter ends the wait. Returns the obstacle that remains then, if there is one.
-    pub(super) fn wait(&self, mut waiter: Waiter, mut look: impl FnMut() -> Result<State>) -> Result<Option<String>> {
+    pub(super) fn wait(
+        &self,
+        mut waiter: Waiter,
+        mut observe: impl FnMut() -> Result<State>,
+    ) -> Result<Option<String>> {
         let began = Stopwatch::start();
         loop {
-            let state = look()?;
+            let state = observe()?;
             let (news, obstacle) = (waiter.news(&state), state.obstacle().map(str::to_owned));
             if waiter.step(began.elapsed(), state).is_some() {
                 return Ok(obstacle);

@@ -34,7 +34,7 @@ const REJOINS_WITHIN: Duration = Duration::from_secs(120);
 const GUARDS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Asks the daemon for a drill, shows its steps as they happen, and returns its result.
-fn call(cx: &Context<'_>, request: DrillRequest) -> Result<DrillResult> {
+fn request_drill(cx: &Context<'_>, request: DrillRequest) -> Result<DrillResult> {
     block_on(async {
         let daemon = cx.daemon().await?;
         let mut events = daemon
@@ -52,8 +52,8 @@ fn call(cx: &Context<'_>, request: DrillRequest) -> Result<DrillResult> {
 
 /// Makes the named node fail, or the active one if the name is empty, and shows the result. The drill passes only if
 /// the PBX then serves; otherwise the result's `failure` says why.
-fn fail(cx: &Context<'_>, active: String) -> Result<DrillResult> {
-    let mut result = call(cx, DrillRequest { active, dry_run: false })?;
+fn fail_node(cx: &Context<'_>, active: String) -> Result<DrillResult> {
+    let mut result = request_drill(cx, DrillRequest { active, dry_run: false })?;
     if result.failure.is_empty()
         && let Err(error) = wait_for_same_service(cx, &result.to)
     {
@@ -108,7 +108,7 @@ pub fn once(cx: &Context<'_>) -> Result<bool> {
         dry_run: true,
         ..DrillRequest::default()
     };
-    let active = call(cx, request)?.from;
+    let active = request_drill(cx, request)?.from;
     if cx.is_dry_run {
         cx.say(&format!(
             "A drill would make {active} fail. Nothing was changed, because this was a dry run."
@@ -117,7 +117,7 @@ pub fn once(cx: &Context<'_>) -> Result<bool> {
     }
     confirm(cx, &format!("the active node {active}"))?;
     cx.console.warn_of_interruption(&cx.socket);
-    Ok(fail(cx, active)?.failure.is_empty())
+    Ok(fail_node(cx, active)?.failure.is_empty())
 }
 
 /// Drills every node. It returns the node that was active at first, and how the tour has ended or why it has failed.
@@ -223,7 +223,7 @@ impl Tour {
         }
         // The peers' reports lag, so wait until they have been ready for a while.
         block_on(Waiter::new(REJOINS_WITHIN).run(&cx.socket, &cx.show(), is_possible))?;
-        let DrillResult { to, failure, .. } = fail(cx, node.clone())?;
+        let DrillResult { to, failure, .. } = fail_node(cx, node.clone())?;
         let successor = if to.is_empty() { "no node" } else { &to };
         ensure!(failure.is_empty(), "{successor} took over from {node}: {failure}");
         self.pass(&node);

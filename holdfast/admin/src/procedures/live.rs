@@ -126,7 +126,7 @@ impl<'a> Live<'a> {
         match (check, &mut self.job) {
             (Check::Always, _) => Ok(State::MET),
             (Check::NoOtherProcedure, _) => cluster::no_other_procedure(cx, &self.files.name),
-            (Check::NoOtherOutage, _) => cluster::judge(cx, |it| cluster::no_other_outage(it, self.id)),
+            (Check::NoOtherOutage, _) => cluster::judge(cx, |view| cluster::no_other_outage(view, self.id)),
             (Check::NoMaintenance, _) => cluster::judge(cx, cluster::no_maintenance),
             (Check::FilesAgree, _) => cluster::files_agree(cx),
             (Check::Answers(node), _) => Ok(match block_on(Nodes(&cx.config()?).status(*node)) {
@@ -136,8 +136,8 @@ impl<'a> Live<'a> {
             (Check::NodesUp(due), _) => cluster::nodes_up(cx, due),
             (Check::NodesReady, _) => cluster::judge(cx, every_node_ready),
             (Check::Restarted(node, before), _) => cluster::restarted(cx, *node, *before),
-            (Check::IsActive(name), _) => cluster::judge(cx, |it| cluster::active_is(it, |active| active == name)),
-            (Check::IsStandby(name), _) => cluster::judge(cx, |it| cluster::active_is(it, |active| active != name)),
+            (Check::IsActive(name), _) => cluster::judge(cx, |view| cluster::active_is(view, |active| active == name)),
+            (Check::IsStandby(name), _) => cluster::judge(cx, |view| cluster::active_is(view, |active| active != name)),
             (Check::PbxStopped, _) => cluster::judge(cx, pbx::has_stopped),
             (Check::Working | Check::CanStart, Job::Migrate(job)) if job.has_old_pbx() => {
                 job.check_old_pbx(cx, check, self.owner)

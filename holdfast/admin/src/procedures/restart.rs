@@ -50,15 +50,15 @@ impl Restart {
         let is_refused = [cluster::files_agree(cx), cluster::judge(cx, cluster::no_maintenance)]
             .iter()
             .any(|state| matches!(state, Ok(State::Failed(_))));
-        let is_hopeless = is_refused || cx.is_dry_run || !found.is_empty();
-        let waiter = Waiter::new(if is_hopeless { Duration::ZERO } else { self.timeout });
+        let skips_wait = is_refused || cx.is_dry_run || !found.is_empty();
+        let waiter = Waiter::new(if skips_wait { Duration::ZERO } else { self.timeout });
         let mut nodes = cluster::observe_all(cx)?;
         let are_up = || {
             nodes = cluster::observe_all(cx)?;
-            let lacking = Vec::from_iter(nodes.iter().filter_map(|node| node.unavailable.clone()));
-            anyhow::Ok(match lacking.is_empty() {
+            let reasons = Vec::from_iter(nodes.iter().filter_map(|node| node.unavailable.clone()));
+            anyhow::Ok(match reasons.is_empty() {
                 true => State::once(nodes.iter().any(|node| node.is_active), "no node is active"),
-                false => State::Stalled(lacking.join("; ")),
+                false => State::Stalled(reasons.join("; ")),
             })
         };
         found.extend(cx.wait(waiter, are_up)?);

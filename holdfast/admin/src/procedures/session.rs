@@ -81,10 +81,10 @@ impl<'a> Session<'a> {
             }
             // Another process has the lock. As long as that is one to wait for, the deadline starts anew.
             if let Some(record) = this
-                .earlier()
+                .earlier_record()
                 .ok()
                 .flatten()
-                .filter(|it| it.is_unattended || follows_commands || it.process.has_lost_terminal())
+                .filter(|record| record.is_unattended || follows_commands || record.process.has_lost_terminal())
             {
                 ensure!(
                     !record.process.is_suspended(),
@@ -122,7 +122,7 @@ impl<'a> Session<'a> {
     }
 
     /// Returns the procedure that an earlier command has left unfinished.
-    pub(super) fn earlier(&self) -> Result<Option<Record>> {
+    pub(super) fn earlier_record(&self) -> Result<Option<Record>> {
         Record::read(&self.files)
     }
 
@@ -140,7 +140,7 @@ impl<'a> Session<'a> {
             End::recorded(&cluster.orders, &status.asked, &self.files.name),
             self.files.end().ok().flatten(),
         ];
-        let unfinished = self.files.progress().ok().flatten().map(|it| it.id);
+        let unfinished = self.files.progress().ok().flatten().map(|progress| progress.id);
         let earlier = ends.into_iter().flatten().map(|end| end.id).chain(unfinished);
         (
             earlier.fold(Clock::read().now_unix_ms, |id, earlier| {
@@ -154,7 +154,7 @@ impl<'a> Session<'a> {
     /// procedure has ended. Returns the record of a procedure that must be continued instead. A dry run changes
     /// nothing, and returns any record.
     pub(super) fn undo_earlier(&self) -> Result<Option<Record>> {
-        let Some(record) = self.earlier()? else {
+        let Some(record) = self.earlier_record()? else {
             return Ok(None);
         };
         if self.cx.is_dry_run {
@@ -166,10 +166,10 @@ impl<'a> Session<'a> {
         let has_ended = live.known_end().end.is_some_and(|end| end.covers(procedure.id));
         // The last step may have passed the point of no return just before the command ended.
         if !has_ended && (!is_undone || Runner::new(&mut live, &mut procedure).is_committed()) {
-            return self.earlier();
+            return self.earlier_record();
         }
-        match self.drive(&mut live, &mut procedure, true) {
-            outcome @ Outcome::Unfinished(_) => self.conclude(&live, &procedure, outcome).map(|_| None),
+        match self.run_watched(&mut live, &mut procedure, true) {
+            outcome @ Outcome::Unfinished(_) => self.report_outcome(&live, &procedure, outcome).map(|_| None),
             _ => Ok(None),
         }
     }
@@ -191,11 +191,11 @@ impl<'a> Session<'a> {
         }
         let mut live = self.live(&procedure, job);
         // Check the guards of all steps first, so that the operator learns of every obstacle at once.
-        let is_hopeless = self.cx.is_dry_run || !found.is_empty();
+        let skips_wait = self.cx.is_dry_run || !found.is_empty();
         for obstacle in obstacles(
             &mut live,
             &procedure,
-            if is_hopeless { Duration::ZERO } else { patience },
+            if skips_wait { Duration::ZERO } else { patience },
         ) {
             if !found.contains(&obstacle) {
                 found.push(obstacle);
@@ -235,8 +235,8 @@ impl<'a> Session<'a> {
                 is_forgotten: false,
             })?;
         }
-        let outcome = self.drive(&mut live, &mut procedure, false);
-        self.conclude(&live, &procedure, outcome)
+        let outcome = self.run_watched(&mut live, &mut procedure, false);
+        self.report_outcome(&live, &procedure, outcome)
     }
 
     /// Continues or undoes the procedure in this record, as the runner decides.
@@ -244,8 +244,8 @@ impl<'a> Session<'a> {
         let Record { mut procedure, job, .. } = record;
         let mut live = self.live(&procedure, job);
         live.down_since_unix_ms = record.down_since_unix_ms;
-        let outcome = self.drive(&mut live, &mut procedure, true);
-        self.conclude(&live, &procedure, outcome)
+        let outcome = self.run_watched(&mut live, &mut procedure, true);
+        self.report_outcome(&live, &procedure, outcome)
     }
 
     /// Undoes the procedure, or gives up its remaining steps.
@@ -254,30 +254,31 @@ impl<'a> Session<'a> {
         // Repeat the request, because the process that has just exited may have withdrawn it as too late.
         self.files.ask(Request::Abort).context("asking for the abort")?;
         let mut live = self.live(&procedure, job);
-        let outcome = self.drive(&mut live, &mut procedure, true);
+        let outcome = self.run_watched(&mut live, &mut procedure, true);
         self.files.withdraw_request()?;
         match outcome {
-            Outcome::Unfinished(_) | Outcome::Postponed(_) => self.conclude(&live, &procedure, outcome).map(drop),
+            Outcome::Unfinished(_) | Outcome::Postponed(_) => self.report_outcome(&live, &procedure, outcome).map(drop),
             _ => Ok(()),
         }
     }
 
-    /// Runs the procedure under the watchdog, adds its outcome to the event history and publishes its end. `is_earlier`
+    /// Runs the procedure under the watchdog, adds its outcome to the event history and publishes its end. `is_takeover`
     /// is true if the procedure comes from the record of another process.
-    fn drive(&self, live: &mut Live<'_>, procedure: &mut Procedure, is_earlier: bool) -> Outcome {
+    fn run_watched(&self, live: &mut Live<'_>, procedure: &mut Procedure, is_takeover: bool) -> Outcome {
         let had_failed = procedure.failure.is_some();
-        let has_stopped = |it: &Procedure| {
-            it.steps
+        let has_begun_stop = |procedure: &Procedure| {
+            procedure
+                .steps
                 .iter()
-                .any(|it| it.effect == Effect::Stops && it.mark != Mark::New)
+                .any(|step| step.effect == Effect::Stops && step.mark != Mark::New)
         };
-        live.is_in_history = is_earlier && has_stopped(procedure);
+        live.is_in_history = is_takeover && has_begun_stop(procedure);
         if self.cx.is_confirmed || !procedure.will_ask() {
             self.cx.console.detach();
         }
         let command = procedure.command.clone();
         let run = || match Runner::new(live, procedure) {
-            runner if is_earlier => runner.take_over(),
+            runner if is_takeover => runner.take_over(),
             runner => runner.run(),
         };
         let outcome = on_behalf_of(&command, || self.watchdog.watch(self.cx.console, run));
@@ -310,7 +311,7 @@ impl<'a> Session<'a> {
         while let Ok(status) = self.cx.status()
             && Cluster::of(&status)
                 .procedures()
-                .any(|(node, it)| node.name == status.asked && it.command == command)
+                .any(|(node, progress)| node.name == status.asked && progress.command == command)
             && began.elapsed() < PUBLISHED_WITHIN
         {
             pause(POLL / 4);
@@ -318,7 +319,7 @@ impl<'a> Session<'a> {
     }
 
     /// Turns the runner's outcome into messages for the operator and the command's result.
-    fn conclude(&self, live: &Live<'_>, procedure: &Procedure, outcome: Outcome) -> Result<Ended> {
+    fn report_outcome(&self, live: &Live<'_>, procedure: &Procedure, outcome: Outcome) -> Result<Ended> {
         let command = &procedure.command;
         self.cx.console.clear_progress();
         if let (Outcome::Finished | Outcome::Postponed(_), Some(outage)) = (&outcome, live.outage) {

@@ -48,11 +48,13 @@ pub fn run(
     // An earlier setup that has lost its terminal still waits for servers to join, with tokens that nobody can read any
     // more. Abort it, and wait until it has released its lock.
     let earlier = Record::read(&cx.files(NAME)).ok().flatten();
-    if !cx.is_dry_run && earlier.is_some_and(|it| it.progress.is_committed && it.process.has_lost_terminal()) {
+    if !cx.is_dry_run
+        && earlier.is_some_and(|record| record.progress.is_committed && record.process.has_lost_terminal())
+    {
         cx.files(NAME).ask(Request::Abort)?;
         drop(Session::open(cx, NAME)?);
     }
-    let (_keeps_join_out, session) = (install::lock(&into)?, Session::open(cx, NAME)?);
+    let (_install_lock, session) = (install::lock(&into)?, Session::open(cx, NAME)?);
     // Undo an unfinished setup first, so that `draft` does not find half of its files.
     session.undo_earlier()?;
     let (files, socket) = draft()?;
@@ -181,19 +183,19 @@ pub(super) fn remove_files(cx: &Context<'_>, created: &[OsString]) -> Result<()>
     for path in created.iter().rev().map(PathBuf::from).filter(|path| path.exists()) {
         std::fs::remove_file(&path).with_context(|| format!("removing {}", escape::path(&path)))?;
         // This removes a subdirectory with its last file, and fails harmlessly while it has others.
-        let _ = path.parent().filter(|it| *it != into).map(std::fs::remove_dir);
+        let _ = path.parent().filter(|parent| *parent != into).map(std::fs::remove_dir);
     }
     Ok(())
 }
 
 fn have_joined(cluster: &Cluster<'_>) -> State {
-    let silent = Vec::from_iter(
+    let unreachable = Vec::from_iter(
         cluster
             .nodes
             .iter()
             .filter(|node| !node.reachable)
             .map(|node| node.name),
     );
-    let names = words::list(&silent);
-    State::once(silent.is_empty(), format!("no answer from {names} yet"))
+    let names = words::list(&unreachable);
+    State::once(unreachable.is_empty(), format!("no answer from {names} yet"))
 }

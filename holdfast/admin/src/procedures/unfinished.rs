@@ -51,13 +51,13 @@ pub fn resume(cx: &Context<'_>, name: Option<&str>) -> Result<()> {
     if files.request() == Some(Request::Forget) {
         return forget(cx, &session, &files);
     }
-    let Some(record) = session.earlier()? else {
+    let Some(record) = session.earlier_record()? else {
         bail_unless_serving(cx)?;
         cx.say("The procedure has ended. `holdfast events` and `holdfast status` show how.");
         return Ok(());
     };
     let command = record.progress.command.clone();
-    if session.resume(record)? == Ended::Done && session.earlier()?.is_none() {
+    if session.resume(record)? == Ended::Done && session.earlier_record()?.is_none() {
         cx.say(&format!("`holdfast {command}` is complete."));
     }
     Ok(())
@@ -99,7 +99,7 @@ pub fn abort(cx: &Context<'_>, name: Option<&str>, force: bool) -> Result<()> {
     if force {
         return forget(cx, &session, &files);
     }
-    if let Some(record) = session.earlier()? {
+    if let Some(record) = session.earlier_record()? {
         session.abort(record)?;
     }
     files.withdraw_request()?;
@@ -113,11 +113,13 @@ fn forget(cx: &Context<'_>, session: &Session<'_>, files: &Files) -> Result<()> 
     let end = End {
         // If the record cannot be read, the id for a new procedure is used. It is higher, so this end covers the
         // record.
-        id: progress.as_ref().map_or_else(|| session.identify().0, |it| it.id),
+        id: progress
+            .as_ref()
+            .map_or_else(|| session.identify().0, |progress| progress.id),
         is_forgotten: true,
     };
     live::remove(files, end)?;
-    session.publish_end(progress.as_ref().map_or(&files.name, |it| &it.command));
+    session.publish_end(progress.as_ref().map_or(&files.name, |progress| &progress.command));
     cx.say("The procedure is forgotten. Nothing was undone, and its orders stay; see `holdfast status`.");
     Ok(())
 }

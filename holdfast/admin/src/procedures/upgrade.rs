@@ -75,7 +75,7 @@ impl Job {
         let cluster = Cluster::of(&status);
         let agent = cluster.active().and_then(|node| node.agent());
         let mut versions = agent.context("no active node reports its images")?.versions.iter();
-        Ok(versions.any(|it| format!("{}/{}", it.unit, it.name) == edit))
+        Ok(versions.any(|version| format!("{}/{}", version.unit, version.name) == edit))
     }
 
     /// Checks whether the point of no return has been passed, which it has once the first edit has been accepted.

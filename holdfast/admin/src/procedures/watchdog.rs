@@ -47,7 +47,10 @@ impl Watchdog {
     /// Returns the operator's pending request, and notes that the runner has seen it. `Request::Forget` is left out,
     /// because only the watchdog handles it.
     pub(super) fn take_request(&self) -> Option<Request> {
-        let request = self.files.last_request().filter(|(it, _)| *it != Request::Forget);
+        let request = self
+            .files
+            .last_request()
+            .filter(|(request, _)| *request != Request::Forget);
         *self.noticed() = request;
         request.map(|(request, _)| request)
     }
@@ -84,11 +87,14 @@ impl Watchdog {
             if is_waiting || work() >= progress.1 + WORK_MIN {
                 progress = (now(), work());
             }
-            let unnoticed = self.files.last_request().filter(|it| Some(*it) != *self.noticed());
+            let unnoticed = self
+                .files
+                .last_request()
+                .filter(|request| Some(*request) != *self.noticed());
             unnoticed_since = unnoticed.map(|_| unnoticed_since.unwrap_or_else(now));
             let unnoticed = unnoticed
                 .zip(unnoticed_since)
-                .map(|((it, _), since)| (it, now() - since));
+                .map(|((request, _), since)| (request, now() - since));
             match interruption(unnoticed, now() - progress.0) {
                 Some(Interruption::Requested) => {
                     return Some("`holdfast procedure abort` has interrupted this; see `holdfast status`".to_owned());

@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use holdfast_host::procedures::Request;
 
-use self::next::{Next, Seen, next};
+use self::next::{Next, Observation, next};
 pub(crate) use self::step::{Action, Check, Effect, Mark, Procedure, Step};
 pub(crate) use self::takeover::KnownEnd;
 use self::takeover::Takeover;
@@ -30,7 +30,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// The operator is told about a wait for a guard only after this long, and at most once in this interval.
 const QUIET_FOR: Duration = Duration::from_secs(5);
 /// A line that is shown only briefly is printed permanently if the wait has the same reason for this long.
-const PASSES_WITHIN: Duration = Duration::from_secs(15);
+const BRIEF_LINE_FOR: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(200);
 
 /// Everything outside the runner: the cluster, its machines, the record and the terminal. The tests use a model.
@@ -91,29 +91,33 @@ pub(crate) fn obstacles(system: &mut dyn System, procedure: &Procedure, patience
         .steps
         .iter()
         .filter(|step| step.mark != Mark::Done && step.node.is_none());
-    unmet(system, remaining.flat_map(|step| &step.guards), patience)
+    await_guards(system, remaining.flat_map(|step| &step.guards), patience)
 }
 
 /// Polls the guards until all have held, one has failed for good, or `patience` is over. Returns the reasons of those
 /// that still do not hold. A guard that has held once is not checked again.
-fn unmet<'a>(system: &mut dyn System, guards: impl Iterator<Item = &'a Check>, patience: Duration) -> Vec<String> {
-    let mut open = Vec::new();
+fn await_guards<'a>(
+    system: &mut dyn System,
+    guards: impl Iterator<Item = &'a Check>,
+    patience: Duration,
+) -> Vec<String> {
+    let mut pending = Vec::new();
     for guard in guards {
-        if !open.contains(&guard) {
-            open.push(guard);
+        if !pending.contains(&guard) {
+            pending.push(guard);
         }
     }
     let (deadline, mut shown, mut quiet_until) = (system.now() + patience, String::new(), system.now() + QUIET_FOR);
     loop {
-        let (mut found, mut may_pass) = (Vec::new(), true);
-        open.retain(|guard| {
+        let (mut found, mut is_temporary) = (Vec::new(), true);
+        pending.retain(|guard| {
             let state = system.check(guard);
-            may_pass &= !matches!(state, State::Failed(_));
-            let why = state.obstacle().filter(|why| !found.iter().any(|it| it == why));
+            is_temporary &= !matches!(state, State::Failed(_));
+            let why = state.obstacle().filter(|why| !found.iter().any(|known| known == why));
             found.extend(why.map(str::to_owned));
             state.obstacle().is_some()
         });
-        if found.is_empty() || !may_pass || system.now() >= deadline {
+        if found.is_empty() || !is_temporary || system.now() >= deadline {
             return found;
         }
         if system.now() >= quiet_until && std::mem::replace(&mut shown, found[0].clone()) != found[0] {
@@ -174,9 +178,9 @@ impl<'a> Runner<'a> {
     pub(crate) fn run(mut self) -> Outcome {
         let mut failures = 0;
         loop {
-            let seen = self.observe();
-            let outcome = match next(&self.procedure.steps, &seen) {
-                Next::Do(index) => match self.perform(index, &seen) {
+            let observed = self.observe();
+            let outcome = match next(&self.procedure.steps, &observed) {
+                Next::Do(index) => match self.perform(index, &observed) {
                     Ok(()) => {
                         failures = 0;
                         continue;
@@ -184,7 +188,7 @@ impl<'a> Runner<'a> {
                     Err(error) if error.is::<Superseded>() => Outcome::GivenUp(format!("{error:#}")),
                     Err(error) => {
                         failures += 1;
-                        match self.fail(index, format!("{error:#}"), failures) {
+                        match self.handle_failure(index, format!("{error:#}"), failures) {
                             Some(outcome) => outcome,
                             None => continue,
                         }
@@ -193,11 +197,13 @@ impl<'a> Runner<'a> {
                 Next::Undo(index) => match self.undo(index) {
                     Ok(()) => continue,
                     Err(error) if error.is::<Superseded>() => Outcome::GivenUp(format!("{error:#}")),
-                    Err(error) => Outcome::Unfinished(format!("{}, and undoing it failed: {error:#}", self.cause())),
+                    Err(error) => {
+                        Outcome::Unfinished(format!("{}, and undoing it failed: {error:#}", self.undo_reason()))
+                    }
                 },
                 Next::Finished => Outcome::Finished,
                 Next::Postponed => Outcome::Postponed(self.procedure.failure.clone().unwrap_or_default()),
-                Next::Undone => Outcome::Undone(self.cause()),
+                Next::Undone => Outcome::Undone(self.undo_reason()),
                 Next::GiveUp => Outcome::GivenUp(ABORTED.to_owned()),
             };
             return self.end(outcome);
@@ -217,14 +223,14 @@ impl<'a> Runner<'a> {
 
     /// Decides what follows a failed step: an undo, a postponement, another attempt or the end of this run. `failures`
     /// counts the failures since the last step that succeeded. Returns `None` if the run goes on.
-    fn fail(&mut self, index: usize, why: String, failures: usize) -> Option<Outcome> {
+    fn handle_failure(&mut self, index: usize, why: String, failures: usize) -> Option<Outcome> {
         if !self.is_committed() {
             self.undo_because(&why);
         } else if let Some(node) = self.procedure.steps[index].node {
             self.system.say(&format!("This is left for later: {why}"));
             self.absent.push(node);
             self.procedure.failure = Some(why);
-        } else if failures > self.procedure.steps[index].retries && !self.is_withdrawn(index) {
+        } else if failures > self.procedure.steps[index].retries && !self.is_cancelled(index) {
             return Some(Outcome::Unfinished(why));
         } else {
             self.system.pause(RETRY_AFTER);
@@ -237,7 +243,7 @@ impl<'a> Runner<'a> {
         self.procedure.undo_because.get_or_insert_with(|| why.to_owned());
     }
 
-    fn cause(&self) -> String {
+    fn undo_reason(&self) -> String {
         self.procedure.undo_because.as_deref().unwrap_or(ABORTED).to_owned()
     }
 
@@ -251,12 +257,12 @@ impl<'a> Runner<'a> {
             .procedure
             .steps
             .iter_mut()
-            .filter(|it| may_have_passed && it.mark == Mark::Begun)
+            .filter(|step| may_have_passed && step.mark == Mark::Begun)
         {
             if let Some(check) = step
                 .commits
                 .as_mut()
-                .filter(|it| self.system.check(it).obstacle().is_none())
+                .filter(|check| self.system.check(check).obstacle().is_none())
             {
                 *check = Check::Always;
             }
@@ -265,14 +271,14 @@ impl<'a> Runner<'a> {
     }
 
     /// Collects the facts from which `next` chooses a step.
-    fn observe(&mut self) -> Seen {
+    fn observe(&mut self) -> Observation {
         let (is_committed, is_down) = (self.is_committed(), self.procedure.is_down());
         // In this state an abort cannot be obeyed. It is withdrawn, so that it does not take effect later, once the PBX
         // has started.
         if is_committed && is_down {
             self.system.withdraw_request();
         }
-        Seen {
+        Observation {
             is_committed,
             has_failed: self.procedure.undo_because.is_some(),
             is_down,
@@ -282,15 +288,15 @@ impl<'a> Runner<'a> {
     }
 
     /// Returns true if an operator's request means that the step with this index is not to be continued.
-    fn is_withdrawn(&mut self, index: usize) -> bool {
+    fn is_cancelled(&mut self, index: usize) -> bool {
         self.system.request().is_some() && {
-            let seen = self.observe();
-            next(&self.procedure.steps, &seen) != Next::Do(index)
+            let observed = self.observe();
+            next(&self.procedure.steps, &observed) != Next::Do(index)
         }
     }
 
     /// Returns true if the step may be skipped when its evidence holds, and that evidence holds.
-    fn is_evident(&mut self, step: &Step) -> bool {
+    fn can_skip(&mut self, step: &Step) -> bool {
         let evidence = step.evidence.as_ref().filter(|_| step.is_skipped_if_evident);
         evidence.is_some_and(|evidence| self.system.check(evidence).obstacle().is_none())
     }
@@ -301,27 +307,31 @@ impl<'a> Runner<'a> {
         // before calls are first interrupted.
         let found = match step.interrupts() && !self.procedure.has_interrupted() {
             true => obstacles(self.system, self.procedure, step.patience()),
-            false => unmet(self.system, step.guards.iter(), step.patience()),
+            false => await_guards(self.system, step.guards.iter(), step.patience()),
         };
         anyhow::ensure!(found.is_empty(), "{}", found.join("\n"));
         Ok(())
     }
 
     /// Performs one step: waits for its guards, records that it has begun, runs its actions and waits for its evidence.
-    fn perform(&mut self, index: usize, seen: &Seen) -> Result<()> {
+    fn perform(&mut self, index: usize, observed: &Observation) -> Result<()> {
         let step = self.procedure.steps[index].clone();
         // The evidence is checked before and after the guards, because work that an earlier run has begun may finish
         // during the wait for the guards.
-        let is_done = self.is_evident(&step) || {
+        let is_done = self.can_skip(&step) || {
             // The guards up to the point of no return are the conditions for passing that point. Once it has been
             // passed, they must not hold up those steps any more.
-            if !seen.is_committed || self.procedure.steps[index..].iter().all(|it| it.commits.is_none()) {
+            if !observed.is_committed
+                || self.procedure.steps[index..]
+                    .iter()
+                    .all(|later| later.commits.is_none())
+            {
                 self.check_guards(&step)?;
                 if step.interrupts() && !self.procedure.has_interrupted() && self.system.warn_of_interruption() {
                     self.check_guards(&step)?;
                 }
             }
-            step.mark == Mark::Begun && self.is_evident(&step)
+            step.mark == Mark::Begun && self.can_skip(&step)
         };
         if !is_done {
             // Note whether the PBX works before it is first interrupted. `may_stay_down` needs that afterwards.
@@ -331,7 +341,7 @@ impl<'a> Runner<'a> {
             self.procedure.steps[index].mark = Mark::Begun;
             // Save the mark before acting. Before the point of no return, a later run must know of every step that it
             // has to undo, so a failed save fails the step. After that point, the work goes on regardless.
-            if let (Err(error), false) = (self.system.save(Some(self.procedure)), seen.is_committed) {
+            if let (Err(error), false) = (self.system.save(Some(self.procedure)), observed.is_committed) {
                 self.procedure.steps[index].mark = step.mark;
                 return Err(error);
             }
@@ -345,7 +355,7 @@ impl<'a> Runner<'a> {
             step.actions.iter().try_for_each(|action| self.system.act(action))?;
             if let Some(evidence) = &step.evidence {
                 match self.wait_for(evidence, step.patience(), Some(index)) {
-                    Err(error) if self.is_withdrawn(index) => return Err(error),
+                    Err(error) if self.is_cancelled(index) => return Err(error),
                     Err(_) if step.is_optional => {}
                     Err(error) if self.may_stay_down(evidence) => self.system.say(&format!(
                         "WARNING: the PBX did not work before, and does not work now: {error:#}."
@@ -378,7 +388,11 @@ impl<'a> Runner<'a> {
             self.system.say(&format!("Undoing step {}: {}.", index + 1, step.title));
             step.undo.iter().try_for_each(|action| self.system.act(action))?;
         }
-        if let Some(evidence) = step.undo_evidence.as_ref().filter(|it| !self.may_stay_down(it)) {
+        if let Some(evidence) = step
+            .undo_evidence
+            .as_ref()
+            .filter(|evidence| !self.may_stay_down(evidence))
+        {
             self.wait_for(evidence, Step::PATIENCE, None)?;
         }
         self.procedure.steps[index].mark = Mark::New;
@@ -391,14 +405,14 @@ impl<'a> Runner<'a> {
         let (began, mut waiter) = (self.system.now(), Waiter::for_start(patience));
         // A short-lived state, such as that of a node that restarts, is expected and is shown only briefly. This holds
         // that line and when it appeared, so that it can be printed permanently if the state lasts.
-        let mut passing: Option<(Duration, String)> = None;
+        let mut brief_line: Option<(Duration, String)> = None;
         loop {
             let state = self.system.check(evidence);
             let now = self.system.now();
             if let Some(line) = waiter.news(&state) {
-                passing = self.system.say_briefly(&line).then_some((now, line));
+                brief_line = self.system.say_briefly(&line).then_some((now, line));
             }
-            if let Some((_, line)) = passing.take_if(|(since, _)| now >= *since + PASSES_WITHIN) {
+            if let Some((_, line)) = brief_line.take_if(|(since, _)| now >= *since + BRIEF_LINE_FOR) {
                 self.system.say(&line);
             }
             match waiter
@@ -410,7 +424,7 @@ impl<'a> Runner<'a> {
                     self.system.say(&what);
                     return Ok(());
                 }
-                None if index.is_some_and(|index| self.is_withdrawn(index)) => return Err(anyhow!(ABORTED)),
+                None if index.is_some_and(|index| self.is_cancelled(index)) => return Err(anyhow!(ABORTED)),
                 None => self.system.pause(POLL),
             }
         }

@@ -11,7 +11,7 @@ use holdfast_host::procedures::Request;
 use super::step::{Mark, Step};
 
 /// What the runner has observed before it chooses a step.
-pub(super) struct Seen {
+pub(super) struct Observation {
     /// The point of no return has been passed.
     pub is_committed: bool,
     /// The procedure has a reason to be undone, such as a failed step.
@@ -38,15 +38,15 @@ pub(super) enum Next {
     GiveUp,
 }
 
-pub(super) fn next(steps: &[Step], seen: &Seen) -> Next {
+pub(super) fn next(steps: &[Step], observed: &Observation) -> Next {
     let is_due = |step: &Step| step.mark != Mark::Done;
-    let is_possible = |step: &Step| is_due(step) && step.node.is_none_or(|node| !seen.absent.contains(&node));
-    if !steps.iter().any(is_due) && !seen.has_failed {
+    let is_possible = |step: &Step| is_due(step) && step.node.is_none_or(|node| !observed.absent.contains(&node));
+    if !steps.iter().any(is_due) && !observed.has_failed {
         Next::Finished
-    } else if !seen.is_committed && (seen.has_failed || seen.request.is_some()) {
+    } else if !observed.is_committed && (observed.has_failed || observed.request.is_some()) {
         let last = steps.iter().rposition(|step| step.mark != Mark::New);
         last.map_or(Next::Undone, Next::Undo)
-    } else if seen.request == Some(Request::Abort) && !seen.is_down {
+    } else if observed.request == Some(Request::Abort) && !observed.is_down {
         Next::GiveUp
     } else {
         steps.iter().position(is_possible).map_or(Next::Postponed, Next::Do)

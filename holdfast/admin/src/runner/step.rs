@@ -336,16 +336,16 @@ impl Procedure {
     }
 
     /// Returns true if any step or its undo has this action.
-    fn has(&self, action: &Action) -> bool {
+    fn has_action(&self, action: &Action) -> bool {
         (self.steps.iter()).any(|step| step.actions.contains(action) || step.undo.contains(action))
     }
 
     /// Returns what may be done with this procedure's record while no quorum can tell whether it has ended.
     pub(super) fn without_quorum(&self) -> WithoutQuorum {
         // These actions identify `setup` and `join`, `leave`, and a migration.
-        if self.has(&Action::WriteFiles) || self.has(&Action::MarkAsLeft) {
+        if self.has_action(&Action::WriteFiles) || self.has_action(&Action::MarkAsLeft) {
             WithoutQuorum::Continue
-        } else if self.has(&Action::StartOldPbx) {
+        } else if self.has_action(&Action::StartOldPbx) {
             WithoutQuorum::Undo
         } else {
             WithoutQuorum::Wait
@@ -381,7 +381,7 @@ impl Procedure {
     fn absent_nodes(&self) -> Vec<usize> {
         let actions = self
             .begun()
-            .flat_map(|step| step.actions.iter().map(|it| (step.mark, it)));
+            .flat_map(|step| step.actions.iter().map(|action| (step.mark, action)));
         let absent = actions.filter_map(|(mark, action)| match action {
             Action::Restart(node) if mark == Mark::Begun => Some(*node),
             _ => None,
@@ -406,7 +406,7 @@ impl Procedure {
         let mut orders = Vec::new();
         for (step, action) in self
             .begun()
-            .flat_map(|step| step.actions.iter().map(move |it| (step, it)))
+            .flat_map(|step| step.actions.iter().map(move |action| (step, action)))
         {
             match action {
                 Action::Give(keys) => orders.extend_from_slice(keys),
@@ -447,9 +447,9 @@ impl Procedure {
                 .take(at + 1)
                 .rev()
                 .take(2)
-                .any(|it| it.mark != Mark::New && it.interrupts()),
+                .any(|step| step.mark != Mark::New && step.interrupts()),
             absent: self.absent_nodes(),
-            reconfigures: self.has(&Action::Configure),
+            reconfigures: self.has_action(&Action::Configure),
             orders,
             failure: self.failure.clone(),
         }

@@ -24,7 +24,7 @@ const RESERVE_BYTES: u64 = 2 << 30;
 /// The estimate adds this for each file and directory, because each may leave its last block almost empty.
 const BLOCK_BYTES: u64 = 4096;
 /// `--to` must not be below these directories. systemd hides them from many services, or empties them.
-const UNFIT: [&str; 5] = ["/home", "/root", "/run", "/tmp", "/var/tmp"];
+const UNSUITABLE: [&str; 5] = ["/home", "/root", "/run", "/tmp", "/var/tmp"];
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct LocalCopy {
@@ -44,15 +44,15 @@ pub(super) struct LocalCopy {
 impl LocalCopy {
     pub(super) fn new(config: &Config, to: Option<&Path>) -> Result<Self> {
         let to = to
-            .map(|it| {
-                it.canonicalize()
-                    .with_context(|| format!("--to: opening {}", escape::path(it)))
+            .map(|path| {
+                path.canonicalize()
+                    .with_context(|| format!("--to: opening {}", escape::path(path)))
             })
             .transpose()?;
         let kept = config.units.iter().flat_map(|unit| unit.keep_local.clone());
         let this = Self {
             kept_local: kept
-                .filter(|path| mounts::containing(path).is_some_and(|it| it.point == *path))
+                .filter(|path| mounts::containing(path).is_some_and(|mount| mount.point == *path))
                 .collect(),
             mount: config.mount.path.clone(),
             directories: Self::directories_of(config),
@@ -64,7 +64,7 @@ impl LocalCopy {
             !this
                 .all()
                 .chain(&own)
-                .any(|it| this.to.as_ref().is_some_and(|to| to.starts_with(it))),
+                .any(|directory| this.to.as_ref().is_some_and(|to| to.starts_with(directory))),
             "--to: expected a directory outside the replicated data and Holdfast's own directories"
         );
         Ok(this)
@@ -105,8 +105,10 @@ impl LocalCopy {
     /// pass, because an existing copy counts as an obstacle.
     pub(super) fn obstacles(&self, observer: &dyn Observer) -> Result<Vec<String>> {
         let (mut found, mut volumes, mut counted) = (Vec::new(), BTreeMap::<u64, (PathBuf, u64)>::new(), 0);
-        found.extend(self.to.as_deref().and_then(unfitness));
-        let own = mounts::containing(&self.mount).map(|it| it.device).unwrap_or_default();
+        found.extend(self.to.as_deref().and_then(why_unsuitable));
+        let own = mounts::containing(&self.mount)
+            .map(|mount| mount.device)
+            .unwrap_or_default();
         for directory in self.all() {
             let target = self.target(directory);
             if target.symlink_metadata().is_ok() {
@@ -115,8 +117,8 @@ impl LocalCopy {
                     escape::path(&target)
                 ));
             }
-            for other in mounts::of("/proc/self".as_ref()).iter().filter(|it| {
-                it.point.starts_with(directory) && it.device != own && !self.kept_local.contains(&it.point)
+            for other in mounts::of("/proc/self".as_ref()).iter().filter(|mount| {
+                mount.point.starts_with(directory) && mount.device != own && !self.kept_local.contains(&mount.point)
             }) {
                 found.push(format!(
                     "another volume is mounted on {}. Unmount it",
@@ -165,7 +167,11 @@ impl LocalCopy {
                 let target = RootedPath::anywhere(&self.target(directory))?;
                 holdfast_system::directories::create_like(&target, directory)?;
                 let separate = self.directories.iter().filter(|_| *directory == self.mount);
-                let kept = || self.kept_local.iter().filter_map(|it| it.strip_prefix(directory).ok());
+                let kept = || {
+                    self.kept_local
+                        .iter()
+                        .filter_map(|path| path.strip_prefix(directory).ok())
+                };
                 for inner in kept() {
                     let (own, copy) = (RootedPath::open_root(&directory.join(inner))?, target.join(inner));
                     holdfast_system::directories::create_like(&copy, &own.path())?;
@@ -173,7 +179,7 @@ impl LocalCopy {
                 }
                 let spared = Spared {
                     paths: separate
-                        .map(|it| self.source(it))
+                        .map(|other| self.source(other))
                         .chain(kept().map(Path::to_owned))
                         .collect(),
                     ..Spared::default()
@@ -192,12 +198,12 @@ impl LocalCopy {
         // directories.
         if last && !self.directories.is_empty() {
             let rest = RootedPath::anywhere(&self.target(&self.mount))?;
-            for source in self.directories.iter().map(|it| self.source(it)) {
+            for source in self.directories.iter().map(|directory| self.source(directory)) {
                 // This fails for each parent that has other contents.
                 source
                     .ancestors()
-                    .filter(|it| it.parent().is_some())
-                    .for_each(|it| drop(rest.join(it).remove_directory()));
+                    .filter(|parent| parent.parent().is_some())
+                    .for_each(|parent| drop(rest.join(parent).remove_directory()));
             }
             self.is_rest_empty = rest.remove_directory().is_ok();
         }
@@ -205,9 +211,13 @@ impl LocalCopy {
     }
 
     pub(super) fn delete(&self) -> Result<()> {
-        for target in self.all().map(|it| self.target(it)).filter(|it| it.exists()) {
+        for target in self
+            .all()
+            .map(|directory| self.target(directory))
+            .filter(|target| target.exists())
+        {
             RootedPath::anywhere(&target)
-                .and_then(|it| it.remove_tree())
+                .and_then(|root| root.remove_tree())
                 .with_context(|| format!("removing {}", escape::path(&target)))?;
         }
         Ok(())
@@ -215,26 +225,28 @@ impl LocalCopy {
 
     /// Replaces each directory with its copy, or with a link to the copy if that is below `--to`.
     pub(super) fn install(&self) -> Result<()> {
-        let mut all = self.all().filter(|it| !(self.is_rest_empty && **it == self.mount));
-        all.try_for_each(|it| leaving::place(&self.target(it), it, self.to.is_some()))
+        let mut all = self
+            .all()
+            .filter(|directory| !(self.is_rest_empty && **directory == self.mount));
+        all.try_for_each(|directory| leaving::place(&self.target(directory), directory, self.to.is_some()))
     }
 }
 
 /// Returns why the PBX could not keep its data below this directory.
-fn unfitness(to: &Path) -> Option<String> {
-    if let Some(top) = UNFIT.iter().find(|it| to.starts_with(it)) {
+fn why_unsuitable(to: &Path) -> Option<String> {
+    if let Some(top) = UNSUITABLE.iter().find(|top| to.starts_with(top)) {
         return Some(format!(
             "--to: many services cannot see {top}. Use another directory, such as one in /srv"
         ));
     }
-    if rustix::fs::statfs(to).is_ok_and(|it| it.f_type == libc::TMPFS_MAGIC) {
+    if rustix::fs::statfs(to).is_ok_and(|stats| stats.f_type == libc::TMPFS_MAGIC) {
         return Some("--to: a tmpfs loses its data at a reboot. Use a directory on a disk".to_owned());
     }
-    let closed = to
+    let inaccessible = to
         .ancestors()
-        .find(|it| it.metadata().is_ok_and(|found| found.mode() & 1 == 0))?;
+        .find(|ancestor| ancestor.metadata().is_ok_and(|found| found.mode() & 1 == 0))?;
     Some(format!(
         "--to: the PBX's users cannot enter {}. Allow that with `chmod o+x`",
-        escape::path(closed)
+        escape::path(inaccessible)
     ))
 }

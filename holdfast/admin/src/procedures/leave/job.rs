@@ -154,12 +154,12 @@ impl Job {
                 Ok(())
             }
             Action::CopyOut(true) => {
-                ensure_at_rest(cx, config)?;
+                ensure_data_is_idle(cx, config)?;
                 // Drop the guard of an earlier attempt first, because dropping it makes the mount writable.
                 self.read_only = None;
                 self.read_only = Some(ReadOnly::begin(config)?);
                 self.copy.pass(true, cx.console)?;
-                ensure_at_rest(cx, config)
+                ensure_data_is_idle(cx, config)
             }
             Action::AllowWrites => read_only::end(&config.mount.path),
             Action::DeleteCopy => self.copy.delete(),
@@ -213,7 +213,7 @@ impl Job {
             cluster
                 .nodes
                 .iter()
-                .any(|it| it.reachable && it.name == config.cluster.nodes[*node].name)
+                .any(|peer| peer.reachable && peer.name == config.cluster.nodes[*node].name)
         };
         let peers = (0..3)
             .filter(is_up)
@@ -229,10 +229,10 @@ impl Job {
         for peer in cluster
             .nodes
             .iter()
-            .filter(|it| it.reachable && it.name != status.asked)
+            .filter(|node| node.reachable && node.name != status.asked)
         {
-            let files = peer.notices().filter(|it| it.id == Kind::VipInNetworkFile);
-            found.extend(files.map(|it| format!("{}: {}. Remove it there", peer.name, it.what)));
+            let files = peer.notices().filter(|notice| notice.id == Kind::VipInNetworkFile);
+            found.extend(files.map(|notice| format!("{}: {}. Remove it there", peer.name, notice.what)));
         }
         let Some(own) = cluster.asked() else { return Ok(found) };
         // The configuration file must name the directories that are in use, so no change of it may be pending. A PBX
@@ -243,12 +243,12 @@ impl Job {
                 || (self.starts_pbx
                     && [Kind::UnitStopped, Kind::UnitRestarting, Kind::UnitRestartOverdue]
                         .iter()
-                        .any(|it| id == it))
+                        .any(|kind| id == kind))
         };
         found.extend(
             own.notices()
-                .filter(|it| waits(&it.id))
-                .map(|it| format!("{}; see `holdfast status`", it.what)),
+                .filter(|notice| waits(&notice.id))
+                .map(|notice| format!("{}; see `holdfast status`", notice.what)),
         );
         let images = own.agent().map_or(&[][..], |agent| &agent.images);
         self.tags.clear();
@@ -353,14 +353,14 @@ fn enable(cx: &Context<'_>, config: &Config, addresses: &[String]) -> Result<()>
     leaving::disable_holdfast()?;
     warn(
         cx,
-        Fail2ban::find().map_or(Ok(()), |it| it.reopen(&it.jails()?.of_pbx(config))),
+        Fail2ban::find().map_or(Ok(()), |fail2ban| fail2ban.reopen(&fail2ban.jails()?.of_pbx(config))),
     );
     warn(cx, firewall::close(config));
     services::sync()
 }
 
 /// Fails unless this node is active, the PBX is stopped, and no other process uses the mount.
-fn ensure_at_rest(cx: &Context<'_>, config: &Config) -> Result<()> {
+fn ensure_data_is_idle(cx: &Context<'_>, config: &Config) -> Result<()> {
     let status = cx.status()?;
     let cluster = Cluster::of(&status);
     ensure!(status.active == status.asked, "this node is no longer active");
@@ -379,7 +379,7 @@ fn ensure_at_rest(cx: &Context<'_>, config: &Config) -> Result<()> {
 fn ensure_copy_is_current(cx: &Context<'_>, config: &Config) -> Result<()> {
     let status = cx.status()?;
     ensure!(
-        status.active == status.asked && read_only::is_on(&config.mount.path),
+        status.active == status.asked && read_only::is_read_only(&config.mount.path),
         "this node has lost the active role since the final pass"
     );
     Ok(())

@@ -65,12 +65,12 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<E
     }
     let cluster = Cluster::of(&status);
     let peers = [1, 2].map(|step| (config.this + step) % 3);
-    let mut held = Vec::from(peers.map(|node| Key::Drain(&config.cluster.nodes[node].name).to_string()));
-    held.push(Key::Stop.to_string());
+    let mut orders = Vec::from(peers.map(|node| Key::Drain(&config.cluster.nodes[node].name).to_string()));
+    orders.push(Key::Stop.to_string());
     // The daemon of an earlier release does not know who has given an order, so an undo would end the operator's own.
     // With such a daemon, the procedure leaves out the orders that exist already.
     let (_, marks_orders) = session.identify();
-    held.retain(|key| marks_orders || cluster.order(key).is_none());
+    orders.retain(|key| marks_orders || cluster.order(key).is_none());
     let starts_pbx = cluster.in_force(Key::Stop).is_none();
     let (job, mut found) = Job::plan(cx, &config, to, start, starts_pbx)?;
     if starts_pbx && !crate::pbx::is_working(&cluster) {
@@ -80,7 +80,7 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<E
     }
     let patience = config.units.iter().map(|unit| unit.start_timeout).sum();
     session.begin(
-        procedure(&status.asked, peers, held, patience),
+        procedure(&status.asked, peers, orders, patience),
         record::Job::Leave(job.into()),
         GUARDS_WITHIN,
         found,
@@ -107,7 +107,7 @@ pub fn standby(cx: &Context<'_>) -> Result<()> {
             "the cluster still runs. Run `holdfast leave` on {active}. Nothing was changed"
         );
         let found = survey::with_jails(&config, &Ok(Jails::default()));
-        if let Some(notice) = found.iter().find(|it| it.id == Kind::VipInNetworkFile) {
+        if let Some(notice) = found.iter().find(|notice| notice.id == Kind::VipInNetworkFile) {
             bail!("{}. Remove it there first. Nothing was changed", notice.what);
         }
         cx.confirm(
@@ -118,12 +118,12 @@ pub fn standby(cx: &Context<'_>) -> Result<()> {
     leaving::retire_standby(&config)
 }
 
-/// Returns the steps. `own` is this node's name, and `held` has the keys of the orders that keep the peers from
+/// Returns the steps. `own` is this node's name, and `orders` has the keys of the orders that keep the peers from
 /// serving. `start_within` is how long the PBX may take to start.
-pub(super) fn procedure(own: &str, peers: [usize; 2], held: Vec<String>, start_within: Duration) -> Procedure {
+pub(super) fn procedure(own: &str, peers: [usize; 2], orders: Vec<String>, start_within: Duration) -> Procedure {
     let guards = vec![Check::IsActive(own.to_owned()), Check::CanLeave];
     let stop_here = vec![Key::LocalStop(own).to_string()];
-    let needed = |step| Step {
+    let with_retries = |step| Step {
         retries: RETRIES,
         ..step
     };
@@ -141,7 +141,7 @@ pub(super) fn procedure(own: &str, peers: [usize; 2], held: Vec<String>, start_w
         Step {
             guards,
             evidence: Some(Check::PbxStopped),
-            undo: vec![Action::Release([&stop_here[..], &held].concat())],
+            undo: vec![Action::Release([&stop_here[..], &orders].concat())],
             undo_evidence: Some(Check::Serving),
             effect: Effect::Stops,
             ..Step::new("Stopping the PBX", [Action::Give(stop_here)])
@@ -155,19 +155,19 @@ pub(super) fn procedure(own: &str, peers: [usize; 2], held: Vec<String>, start_w
             commits: Some(Check::HasLeft),
             ..Step::until(
                 "Leaving the cluster",
-                [Action::InstallStandIn, Action::Give(held), Action::MarkAsLeft],
+                [Action::InstallStandIn, Action::Give(orders), Action::MarkAsLeft],
                 Check::HasLeft,
             )
         },
-        needed(Step::new("Stopping Holdfast", [Action::StopHoldfast])),
-        needed(Step::new("Putting the data in its place", [Action::PlaceCopy])),
-        needed(Step::new(
+        with_retries(Step::new("Stopping Holdfast", [Action::StopHoldfast])),
+        with_retries(Step::new("Putting the data in its place", [Action::PlaceCopy])),
+        with_retries(Step::new(
             "Giving the address and the PBX to this server",
             [Action::StartHere],
         )),
         Step::await_start(Check::ServesAlone),
-        needed(Step::new("Taking the other servers out", peers.map(Action::Dismiss))),
-        needed(Step {
+        with_retries(Step::new("Taking the other servers out", peers.map(Action::Dismiss))),
+        with_retries(Step {
             effect: Effect::Starts,
             ..Step::new("Enabling the PBX at boot", [Action::StartAlone])
         }),

@@ -37,17 +37,18 @@ impl Drop for ReadOnly {
 }
 
 /// Returns true if something is mounted at this path, and is read-only.
-pub(super) fn is_on(mount: &Path) -> bool {
+pub(super) fn is_read_only(mount: &Path) -> bool {
     let point = holdfast_config::binds::resolve_parent(mount);
-    mounts::containing(&point).is_some_and(|it| it.point == point)
-        && statvfs(mount).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY))
+    mounts::containing(&point).is_some_and(|found| found.point == point)
+        && statvfs(mount).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
 /// Makes the mount writable again. Nothing is needed if it has been unmounted, because the next active mount is
 /// writable. A standby's mount, which holds only the file `NOT-ACTIVE-HERE`, stays read-only.
 pub(super) fn end(mount: &Path) -> Result<()> {
-    let is_standby = || mount.join("NOT-ACTIVE-HERE").exists() && mount.read_dir().is_ok_and(|it| it.count() == 1);
-    if is_on(mount) && !is_standby() {
+    let is_standby =
+        || mount.join("NOT-ACTIVE-HERE").exists() && mount.read_dir().is_ok_and(|entries| entries.count() == 1);
+    if is_read_only(mount) && !is_standby() {
         remount(mount, MountFlags::empty()).context("making the mount writable again")?;
     }
     Ok(())

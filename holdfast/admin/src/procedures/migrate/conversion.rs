@@ -51,7 +51,7 @@ fn ensure_addable(config: &Config, directories: &[PathBuf]) -> Result<()> {
         ensure!(directory.is_dir(), "expected a directory; got {name}. Create it first");
         if let Some(bind) = binds(&config.units)
             .iter()
-            .find(|it| it.starts_with(directory) && *it != directory)
+            .find(|bind| bind.starts_with(directory) && *bind != directory)
         {
             anyhow::bail!(
                 "{name} contains {}, which is replicated. Name the other directories in it",
@@ -66,7 +66,11 @@ fn ensure_addable(config: &Config, directories: &[PathBuf]) -> Result<()> {
 fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: bool) -> Result<Ended> {
     let session = Session::open(cx, NAME)?;
     if let Some(earlier) = session.undo_earlier()? {
-        let is_same = |job: &Job| discovered.iter().all(|it| job.data.directories().contains(it));
+        let is_same = |job: &Job| {
+            discovered
+                .iter()
+                .all(|directory| job.data.directories().contains(directory))
+        };
         ensure!(
             has_links || matches!(&earlier.job, record::Job::Migrate(job) if is_same(job)),
             "another migration is unfinished. Run `holdfast procedure continue` first"
@@ -79,10 +83,15 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
         ensure_addable(&config, &discovered)?;
     }
     let present = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
-    let outside = discovered.into_iter().filter(|it| !it.starts_with(&config.mount.path));
+    let outside = discovered
+        .into_iter()
+        .filter(|directory| !directory.starts_with(&config.mount.path));
     let all = Data::Linked(present.clone()).with(outside.collect());
     let added = Data::Linked(Vec::from_iter(
-        all.directories().iter().filter(|it| !present.contains(it)).cloned(),
+        all.directories()
+            .iter()
+            .filter(|directory| !present.contains(directory))
+            .cloned(),
     ));
     // Decide whether the procedure ends its order to stop the PBX. If the daemon marks orders with their owner, that is
     // always safe, because an operator's stop is left alone whenever it was given. Otherwise the PBX must not be
@@ -92,7 +101,7 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
         cx.say("The cluster replicates that already. Nothing was changed.");
         return Ok(Ended::Unchanged);
     }
-    if has_links && !present.iter().any(|it| it.is_symlink()) && links(&config.units).is_empty() {
+    if has_links && !present.iter().any(|path| path.is_symlink()) && links(&config.units).is_empty() {
         cx.say("The cluster has no links. Nothing was changed.");
         return Ok(Ended::Unchanged);
     }
@@ -103,7 +112,7 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
     let (text, _) = edit::with_links_as_binds(&config.file, &text::read(&config.file)?)?;
     // The peers compare this list with their own directories, to find files that the new binds would hide.
     let mut files = if accept { Vec::new() } else { list(added.directories()) };
-    if files.iter().map(|it| it.path.len() + 16).sum::<usize>() > LISTED_BYTES_MAX {
+    if files.iter().map(|file| file.path.len() + 16).sum::<usize>() > LISTED_BYTES_MAX {
         cx.say(
             "WARNING: there are too many files to compare. Any that only another node has stay in its local directory.",
         );
@@ -126,7 +135,7 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
 pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: bool, has_links: bool) -> Procedure {
     let (stop, is_active) = (vec![Key::Stop.to_string()], Check::IsActive(names[this].to_owned()));
     let start = Action::Release(if ends_stop { stop.clone() } else { Vec::new() });
-    let needed = |step| Step {
+    let with_retries = |step| Step {
         retries: RETRIES,
         ..step
     };
@@ -162,13 +171,13 @@ pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: b
             patience_s: super::steps::UNUSED_WITHIN_S,
             ..Step::new("Making the final pass", [Action::FinalPass])
         },
-        needed(Step {
+        with_retries(Step {
             commits: Some(Check::HasBinds),
             ..Step::new("Configuring the binds", [Action::Configure])
         }),
-        needed(Step::new("Ending the import", [Action::EndImport])),
-        needed(unlink(this)),
-        needed(Step {
+        with_retries(Step::new("Ending the import", [Action::EndImport])),
+        with_retries(unlink(this)),
+        with_retries(Step {
             effect: Effect::Starts,
             ..Step::new(
                 if ends_stop {

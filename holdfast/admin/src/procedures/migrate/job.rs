@@ -158,7 +158,7 @@ impl Job {
     }
 
     pub(in crate::procedures) fn check(&self, cx: &Context<'_>, check: &Check) -> Result<State> {
-        let directories = &self.existing();
+        let directories = &self.existing_directories();
         match check {
             Check::AcceptsMigration(node) => {
                 let request = MigrateRequest {
@@ -179,7 +179,11 @@ impl Job {
                     self.old.ensure_unused(directories, true),
                     self.old.ensure_nothing_depends(),
                 ];
-                let found = Vec::from_iter(found.iter().filter_map(|it| Some(format!("{:#}", it.as_ref().err()?))));
+                let found = Vec::from_iter(
+                    found
+                        .iter()
+                        .filter_map(|outcome| Some(format!("{:#}", outcome.as_ref().err()?))),
+                );
                 Ok(State::once(found.is_empty(), found.join("\n  ")))
             }
             Check::DataIsUnused => met(self.old.ensure_unused(directories, false)),
@@ -222,14 +226,15 @@ impl Job {
             Action::Confirm => self.confirm(cx),
             Action::SurveyOldPbx => {
                 let was_running = self.old.was_running();
-                self.old.look(&self.future(cx)?.units, self.data.directories())?;
+                self.old
+                    .examine(&self.future_config(cx)?.units, self.data.directories())?;
                 ensure!(
                     self.old.was_running() == was_running,
                     "the PBX was started or stopped meanwhile. Repeat the command; it imports only the changes"
                 );
                 Ok(())
             }
-            Action::DisableOldPbx => self.old.disable(&self.future(cx)?.units),
+            Action::DisableOldPbx => self.old.disable(&self.future_config(cx)?.units),
             Action::StopOldPbx => self.old.stop(),
             Action::StartOldPbx => {
                 // The runner also undoes a migration if it could not see whether the directory has been renamed, so
@@ -238,7 +243,7 @@ impl Job {
                     !self.is_set_aside()?,
                     "the old data has been set aside, so the old PBX cannot start"
                 );
-                self.old.start(&self.existing())
+                self.old.start(&self.existing_directories())
             }
             Action::FinalPass => self.final_pass(cx),
             Action::Prepare(node) | Action::Unlink(node) => match cx.config()? {
@@ -266,7 +271,7 @@ impl Job {
 
     /// Returns the PBX's files that the other servers get, without `unconfirmed_files`.
     fn equipment(&self, cx: &Context<'_>) -> Result<Equipment> {
-        let mut equipment = holdfast_host::equipment::read(&self.future(cx)?)?;
+        let mut equipment = holdfast_host::equipment::read(&self.future_config(cx)?)?;
         let is_unconfirmed = |path: &str| self.unconfirmed_files.iter().any(|file| file == Path::new(path));
         equipment.trees.retain(|tree| !is_unconfirmed(&tree.path));
         Ok(equipment)
@@ -274,9 +279,9 @@ impl Job {
 
     /// Returns the directories to import. A discovered directory that does not exist is left out; the final pass
     /// creates it.
-    fn existing(&self) -> Vec<PathBuf> {
+    fn existing_directories(&self) -> Vec<PathBuf> {
         let all = self.data.directories().iter();
-        all.filter(|it| it.exists() || !self.discovered.contains(it))
+        all.filter(|directory| directory.exists() || !self.discovered.contains(directory))
             .cloned()
             .collect()
     }
@@ -308,14 +313,14 @@ impl Job {
     }
 
     /// Returns this node's configuration after the migration.
-    fn future(&self, cx: &Context<'_>) -> Result<Config> {
+    fn future_config(&self, cx: &Context<'_>) -> Result<Config> {
         Ok(holdfast_config::parse_without_keys(&cx.config_file, &self.text)?)
     }
 
     /// Returns whether the node has the new configuration in effect, and whether the node is up with it.
     pub(super) fn migration_of(&self, cx: &Context<'_>, index: usize) -> Result<(bool, State)> {
         let config = cx.config()?;
-        let (nodes, mount) = (Nodes(&config), self.future(cx)?.mount.path);
+        let (nodes, mount) = (Nodes(&config), self.future_config(cx)?.mount.path);
         let (name, status) = (nodes.name(index), block_on(nodes.status(index)).unwrap_or_default());
         let cluster = Cluster::of(&status);
         let Some(node) = cluster.asked() else {
@@ -326,7 +331,9 @@ impl Job {
         let is_back = is_restarted && is_up(&node.status) && node.agent().is_some() && cluster.active().is_some();
         // A cluster that already had a VIP takes over the units without a restart. The node may then look restarted
         // although other settings still await one.
-        let is_current = node.notices().all(|it| it.id != holdfast_status::Kind::ConfigPending);
+        let is_current = node
+            .notices()
+            .all(|notice| notice.id != holdfast_status::Kind::ConfigPending);
         Ok((
             is_restarted && is_current,
             State::once(is_back && is_current, format!("{name} is restarting")),
@@ -336,7 +343,7 @@ impl Job {
     /// Returns what the operator must know about the VIP before confirming, and refuses the address of another host.
     fn describe_vip(&self, cx: &Context<'_>) -> Result<String> {
         let vip = self
-            .future(cx)?
+            .future_config(cx)?
             .vip
             .context("the new configuration has no VIP")?
             .address;
@@ -358,7 +365,7 @@ impl Job {
     }
 
     /// Returns one pass of the import of one directory. `last` is true for the final pass.
-    fn pass<'a>(&'a self, source: &'a Path, last: bool) -> Import<'a> {
+    fn import_pass<'a>(&'a self, source: &'a Path, last: bool) -> Import<'a> {
         Import {
             source,
             mount: &self.mount,
@@ -378,10 +385,12 @@ impl Job {
         for _ in 0..2 {
             let began = Stopwatch::start();
             findings.clear();
-            for directory in &self.existing() {
-                let imported =
-                    self.pass(directory, false)
-                        .run_among(self.data.directories(), cx.console, &mut Vec::new())?;
+            for directory in &self.existing_directories() {
+                let imported = self.import_pass(directory, false).run_among(
+                    self.data.directories(),
+                    cx.console,
+                    &mut Vec::new(),
+                )?;
                 ensure!(
                     self.accept || !imported.has_problems,
                     "{}Fix these files, or leave them out with --accept.",
@@ -417,9 +426,9 @@ impl Job {
 
     /// Tells the operator which files a failover would leave behind, and which of the PBX's settings must change.
     pub(super) fn show_consequences(&self, cx: &Context<'_>) -> Result<()> {
-        let future = self.future(cx)?;
+        let future = self.future_config(cx)?;
         for line in [
-            left_behind::warning(&self.old, &future, &self.existing()),
+            left_behind::warning(&self.old, &future, &self.existing_directories()),
             unit_check::describe_changes(&future, &self.files),
         ]
         .concat()
@@ -433,7 +442,7 @@ impl Job {
     ///
     /// Nothing can be learned from a PBX that does not have the VIP yet, or that must first get other settings.
     pub(super) fn failing_probe(&self, cx: &Context<'_>) -> Result<Option<String>> {
-        let future = self.future(cx)?;
+        let future = self.future_config(cx)?;
         let has_vip = future.vip.as_ref().is_some_and(|vip| is_local(vip.address));
         let is_set_up = |unit: &Unit| unit_check::run(&future, unit, &self.files).is_ok_and(|found| found.is_empty());
         if !self.old.was_running() || !has_vip || !future.units.iter().all(is_set_up) {
@@ -453,7 +462,7 @@ impl Job {
         if let Some(why) = self.failing_probe(cx)? {
             cx.say(&escape::printable(&format!("WARNING: {why}.")));
         }
-        let start = last_start_time(&self.future(cx)?.units);
+        let start = last_start_time(&self.future_config(cx)?.units);
         let downtime = words::duration((self.estimate(cx)? + start.unwrap_or_default()).as_secs() + 1);
         let unknown = if start.is_some() { "stop" } else { "stop and start" };
         cx.say(&format!(
@@ -478,7 +487,7 @@ impl Job {
 
     /// Creates the discovered directories that are missing, and imports the remaining changes of every directory.
     fn final_pass(&mut self, cx: &Context<'_>) -> Result<()> {
-        for directory in self.discovered.iter().filter(|it| !it.exists()) {
+        for directory in self.discovered.iter().filter(|directory| !directory.exists()) {
             let name = directory.file_name().unwrap_or_default();
             RootedPath::open_root(&directory.with_file_name(""))
                 .and_then(|parent| {
@@ -490,9 +499,9 @@ impl Job {
         }
         for directory in self.data.directories() {
             let mut volumes = Vec::new();
-            let imported = self
-                .pass(directory, true)
-                .run_among(self.data.directories(), cx.console, &mut volumes)?;
+            let imported =
+                self.import_pass(directory, true)
+                    .run_among(self.data.directories(), cx.console, &mut volumes)?;
             imported.findings.lines().for_each(|line| cx.say(line));
             ensure!(imported.is_whole, "the final pass is incomplete");
             self.volumes.insert(directory.clone(), volumes);

@@ -61,7 +61,11 @@ impl Migration<'_> {
             if let record::Job::Migrate(job) = &earlier.job
                 && !job.is_conversion
             {
-                let named = job.data.directories().iter().filter(|it| !job.discovered.contains(it));
+                let named = job
+                    .data
+                    .directories()
+                    .iter()
+                    .filter(|directory| !job.discovered.contains(directory));
                 ensure_same(data, &Vec::from_iter(named), !cx.is_dry_run)?;
             }
             cx.say("Continuing the unfinished migration. Options do not change it.");
@@ -96,7 +100,7 @@ impl Migration<'_> {
         job.discovered = Vec::from_iter(
             data.directories()
                 .iter()
-                .filter(|it| !self.data.directories().contains(it))
+                .filter(|directory| !self.data.directories().contains(directory))
                 .cloned(),
         );
         let mut found = Vec::new();
@@ -158,7 +162,9 @@ fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> R
     ensure!(
         may_continue && begun.iter().map(AsRef::as_ref).eq(data.directories()),
         "the migration of {} is unfinished. Run `holdfast procedure continue`, or repeat the command with the same directories",
-        words::list(&Vec::from_iter(begun.iter().map(|it| escape::path(it.as_ref()))))
+        words::list(&Vec::from_iter(
+            begun.iter().map(|directory| escape::path(directory.as_ref()))
+        ))
     );
     Ok(())
 }
@@ -171,7 +177,7 @@ fn stage(config: &Config, data: &Data) -> Result<(Stage, bool)> {
         false => String::new(),
     };
     let begun = Vec::from_iter(begun.lines().map(Path::new));
-    if begun.iter().any(|it| aside(it).exists()) {
+    if begun.iter().any(|directory| aside(directory).exists()) {
         ensure_same(data, &begun, true)?;
     }
     let facts = data.facts(config, begun.iter().eq(data.directories()));

@@ -53,7 +53,7 @@ impl Plan<'_> {
         // undoing the migration starts that PBX again.
         for step in old
             .iter_mut()
-            .filter(|it| self.begun == Some(Stage::Import) && !it.undo.is_empty())
+            .filter(|step| self.begun == Some(Stage::Import) && !step.undo.is_empty())
         {
             step.mark = Mark::Begun;
         }
@@ -137,15 +137,15 @@ impl Plan<'_> {
         guards.extend((0..3).map(Check::AcceptsMigration));
         // These orders keep the active role on this node, and keep the cluster from starting its own PBX too early.
         let drains = self.peers().map(|node| Key::Drain(self.names[node]).to_string());
-        let held = [&[Key::Stop.to_string()], &drains[..]].concat();
+        let orders = [&[Key::Stop.to_string()], &drains[..]].concat();
         vec![
             Step::new("Importing the data while the PBX runs", [Action::Import]),
             // The question may stay open for hours, so the old PBX is examined again after the answer.
             Step::new("Estimating the downtime", [Action::Confirm, Action::SurveyOldPbx]),
             Step {
-                undo: vec![Action::Release(held.clone())],
+                undo: vec![Action::Release(orders.clone())],
                 evidence: Some(Check::IsActive(self.names[self.this].to_owned())).filter(|_| self.begun.is_none()),
-                ..Step::new("Holding back the other nodes", [Action::Give(held)])
+                ..Step::new("Holding back the other nodes", [Action::Give(orders)])
             },
             Step {
                 guards,
@@ -176,7 +176,7 @@ impl Plan<'_> {
     /// Returns the steps after the point of no return, during which the cluster's copy is valid.
     fn on_new_data(&self) -> Vec<Step> {
         let name = |node: usize| self.names[node];
-        let needed = |step| Step {
+        let with_retries = |step| Step {
             retries: RETRIES,
             ..step
         };
@@ -209,20 +209,20 @@ impl Plan<'_> {
             true => Step::new("Starting the PBX", [Action::Release(vec![Key::Stop.to_string()])]),
             false => Step::new("Leaving the PBX stopped, as it was", []),
         };
-        let mut steps = vec![needed(Step::new("Ending the import", [Action::EndImport]))];
+        let mut steps = vec![with_retries(Step::new("Ending the import", [Action::EndImport]))];
         if self.moves_mount {
             steps.extend(self.peers().map(prepare));
         }
         steps.extend([
-            needed(Step::new(
+            with_retries(Step::new(
                 "Configuring the mount, the VIP and the units",
                 [Action::Configure],
             )),
-            needed(Step {
+            with_retries(Step {
                 patience_s: RESTART_WITHIN_S,
                 ..restart(self.this)
             }),
-            needed(Step {
+            with_retries(Step {
                 effect: Effect::Starts,
                 ..start
             }),

@@ -84,13 +84,13 @@ impl Job {
         }
         let node = active_here(&status)?;
         // The mount is put back only if the action succeeds, so the attempt after a failure opens it anew.
-        let (mount, held) = self
+        let (mount, mount_lock) = self
             .mount
             .take()
             .map_or_else(|| lock(Path::new(&node.mount_path)), Ok)?;
-        let lacks = format!("this node lacks the backup {:.8} and cannot get it", self.marker.backup);
+        let lacks_backup = format!("this node lacks the backup {:.8} and cannot get it", self.marker.backup);
         match action {
-            Action::Download => self.download(cx, &status, &mount).context(lacks)?,
+            Action::Download => self.download(cx, &status, &mount).context(lacks_backup)?,
             Action::CopyBackup => {
                 // The download may have changed or gone since the last action. A process that has not read it yet must
                 // verify its contents; otherwise comparing the metadata is enough.
@@ -100,9 +100,9 @@ impl Job {
                     checksums::is_intact
                 };
                 if Marker::read(&mount)?.is_some()
-                    && !RootedPath::open_root(self.files.as_ref()).is_ok_and(|it| is_usable(&it))
+                    && !RootedPath::open_root(self.files.as_ref()).is_ok_and(|files| is_usable(&files))
                 {
-                    self.download(cx, &status, &mount).context(lacks)?;
+                    self.download(cx, &status, &mount).context(lacks_backup)?;
                 }
                 self.copy(cx, &mount)?;
             }
@@ -117,7 +117,7 @@ impl Job {
             Action::UnmarkRestore => Marker::remove(&mount)?,
             _ => bail!("a restore has no action {action:?}"),
         }
-        self.mount = Some((mount, held));
+        self.mount = Some((mount, mount_lock));
         Ok(())
     }
 
@@ -127,9 +127,13 @@ impl Job {
         let (marker, file_system) = (&self.marker, active_here(status)?.file_system_created_ns);
         let repository = &Repository::open(&cx.config_file.with_file_name(SETTINGS_FILE))?;
         let mut listed = repository.complete(&marker.host, file_system)?.into_iter();
-        let backup = listed.find(|it| it.backup.id == marker.backup);
+        let backup = listed.find(|entry| entry.backup.id == marker.backup);
         let backup = &backup.context("it is not in this node's repository")?.backup;
-        let parent = marker.work_dir.as_ref().map(Path::new).filter(|it| it.is_dir());
+        let parent = marker
+            .work_dir
+            .as_ref()
+            .map(Path::new)
+            .filter(|directory| directory.is_dir());
         let work = work_directory(parent.unwrap_or(WORK_DIR.as_ref()), status, mount)?;
         let rules = Rules::new(&classes(cx)?, !marker.delete_newer_recordings, marker.selection.clone());
         let download = Download {
@@ -157,7 +161,7 @@ impl Job {
 
     /// Tells the daemon that the data has been restored, because the backup may be older than the images that the
     /// cluster has recorded for the data. An older daemon records no images, and does not implement the request.
-    fn doubt_versions(&self, cx: &Context<'_>) -> Result<()> {
+    fn report_restore(&self, cx: &Context<'_>) -> Result<()> {
         let request = RestoredRequest {
             backup_unix_ms: self.backup_unix_ms,
         };
@@ -209,7 +213,7 @@ impl Job {
         comparison.copy(&plan, spared, &marker.set_aside, cx.console)?;
         // Removing the marker lets the PBX start, so it comes last.
         checksums::ensure_unchanged(comparison.backup)?;
-        self.doubt_versions(cx)?;
+        self.report_restore(cx)?;
         Marker::remove(mount)?;
         cx.say("The restore is complete and on two disks.");
         if let aside = mount.join(SET_ASIDE)

@@ -58,25 +58,28 @@ impl Restore<'_> {
         if let Some(why) = pbx::obstacle_to_start(&Cluster::of(&status)) {
             bail!("{why}. Correct that, or stop the PBX yourself with `holdfast pbx stop`. Nothing was changed");
         }
-        let (mount, held) = lock(Path::new(&node.mount_path))?;
+        let (mount, mount_lock) = lock(Path::new(&node.mount_path))?;
         let earlier = Marker::read(&mount)?;
         // A restore of an earlier release may have copied everything without having ended its order to stop.
-        let owes_unmarked_start = session.earlier().ok().flatten().is_some_and(|it| {
-            let starts_pbx = matches!(it.job, record::Job::Restore(job) if job.marker.start_pbx);
-            starts_pbx && it.progress.is_down && !it.procedure.marks_orders
+        let owes_unmarked_start = session.earlier_record().ok().flatten().is_some_and(|record| {
+            let starts_pbx = matches!(record.job, record::Job::Restore(job) if job.marker.start_pbx);
+            starts_pbx && record.progress.is_down && !record.procedure.marks_orders
         });
         if session.has_waited && earlier.is_none() && self.backup.is_none() {
             cx.say("The restore that was under way has ended; see `holdfast status`. No other was begun.");
             return Ok(Ended::Unchanged);
         }
         // Choose the backup. Without options, the marker of an unfinished restore supplies the choice.
-        let host = self.host.or(earlier.as_ref().map(|it| &*it.host)).map(str::to_owned);
-        let wanted = self.backup.or(earlier.as_ref().map(|it| &*it.backup));
+        let host = self
+            .host
+            .or(earlier.as_ref().map(|marker| &*marker.host))
+            .map(str::to_owned);
+        let wanted = self.backup.or(earlier.as_ref().map(|marker| &*marker.backup));
         let (backup, host) = (self.choose)(&status, host, wanted.unwrap_or("latest"))?;
         let selection = self.selection(&mount, earlier.as_ref(), &backup)?;
         let resumed = earlier
             .as_ref()
-            .filter(|it| it.backup == backup.id && it.selection == selection);
+            .filter(|marker| marker.backup == backup.id && marker.selection == selection);
         let verb = if resumed.is_some() {
             "Resuming the restore of"
         } else {
@@ -87,7 +90,7 @@ impl Restore<'_> {
 
         // Download the backup, show what would change, and check that the mount has room.
         let delete_newer_recordings =
-            self.delete_newer_recordings || resumed.is_some_and(|it| it.delete_newer_recordings);
+            self.delete_newer_recordings || resumed.is_some_and(|marker| marker.delete_newer_recordings);
         let classes = classes(cx)?;
         let rules = Rules::new(&classes, !delete_newer_recordings, selection);
         let work = work_directory(self.work_dir, &status, &mount)?;
@@ -105,7 +108,7 @@ impl Restore<'_> {
             backup: &download.run(cx, &rules, &mount, &work)?,
             mount: &mount,
             rules: &rules,
-            is_copying: resumed.is_some_and(|it| it.copying),
+            is_copying: resumed.is_some_and(|marker| marker.copying),
         };
         let preview = comparison.plan()?;
         cx.say(&preview.describe(self.verbose));
@@ -151,22 +154,23 @@ impl Restore<'_> {
             cluster.in_force(Key::Stop).is_some() || (cluster.in_force(Key::Maintenance).is_some() && !is_working);
         // If an earlier release has begun this restore, it has also given the order to stop, and that order has no
         // owner.
-        let is_marked = can_mark && !owes_unmarked_start && earlier.as_ref().is_none_or(|it| it.procedure.is_some());
+        let is_marked =
+            can_mark && !owes_unmarked_start && earlier.as_ref().is_none_or(|marker| marker.procedure.is_some());
         let marker = Marker {
             backup: backup.id.clone(),
             host,
             delete_newer_recordings,
             start_pbx: earlier
                 .as_ref()
-                .map_or(owes_unmarked_start || !is_left_stopped, |it| it.start_pbx),
+                .map_or(owes_unmarked_start || !is_left_stopped, |marker| marker.start_pbx),
             copying: comparison.is_copying,
             selection: rules.selection.clone(),
-            set_aside: resumed.map_or_else(name_by_time, |it| it.set_aside.clone()),
+            set_aside: resumed.map_or_else(name_by_time, |marker| marker.set_aside.clone()),
             procedure: is_marked.then(|| Origin {
                 node: now.asked.clone(),
                 id,
             }),
-            was_working: earlier.as_ref().map_or(Some(is_working), |it| it.was_working),
+            was_working: earlier.as_ref().map_or(Some(is_working), |marker| marker.was_working),
             work_dir: Some(std::path::absolute(self.work_dir)?.into()),
             without_archive: self.without_archive,
         };
@@ -188,7 +192,7 @@ impl Restore<'_> {
             files: comparison.backup.path().into(),
             backup_unix_ms: backup.made_unix_ms(),
             is_verified: true,
-            mount: Some((mount, held)),
+            mount: Some((mount, mount_lock)),
         };
         session.begin(procedure, record::Job::Restore(job.into()), Duration::ZERO, Vec::new())
     }
@@ -213,18 +217,21 @@ impl Restore<'_> {
 pub(super) fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
     let status = cx.status().unwrap_or_default();
     let has_record = || cx.files(NAME).record().exists();
-    let Some(node) = active_here(&status).ok().filter(|it| it.marks_orders && !has_record()) else {
+    let Some(node) = active_here(&status)
+        .ok()
+        .filter(|node| node.marks_orders && !has_record())
+    else {
         return Ok(false);
     };
     // Read the marker without locking the mount, because the lock would disturb a restore that is still asking its
     // operator.
     let path = Path::new(&node.mount_path);
-    let origin = Marker::read(&RootedPath::open_root(path)?)?.and_then(|it| it.procedure);
-    if origin.is_none_or(|it| it.is_forgotten(&Cluster::of(&status).orders, &status.asked, &cx.config_file)) {
+    let origin = Marker::read(&RootedPath::open_root(path)?)?.and_then(|marker| marker.procedure);
+    if origin.is_none_or(|origin| origin.is_forgotten(&Cluster::of(&status).orders, &status.asked, &cx.config_file)) {
         return Ok(false);
     }
     let session = Session::acquire(cx, NAME, true)?;
-    let (mount, held) = lock(path)?;
+    let (mount, mount_lock) = lock(path)?;
     // Another process may have gone on with the restore while this one waited for the locks, so check again.
     let Some(marker) = Marker::read(&mount)?.filter(|_| !has_record()) else {
         return Ok(false);
@@ -236,7 +243,7 @@ pub(super) fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
             ..marker
         },
         term: node.term,
-        mount: Some((mount, held)),
+        mount: Some((mount, mount_lock)),
         work: Default::default(),
         files: Default::default(),
         backup_unix_ms: 0,

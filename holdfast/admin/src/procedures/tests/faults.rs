@@ -76,7 +76,11 @@ impl Fault {
             all.push(Loses(node));
             commands.extend([Command::Drain(node), Command::Undrain(node), Command::Switchover(node)]);
         }
-        all.extend(commands.into_iter().flat_map(|it| [Operator(it), OperatorAndCtrlC(it)]));
+        all.extend(
+            commands
+                .into_iter()
+                .flat_map(|command| [Operator(command), OperatorAndCtrlC(command)]),
+        );
         all
     }
 
@@ -132,12 +136,12 @@ impl Model {
     fn hang(&mut self, request: Option<Request>) {
         let limit_s = if request.is_some() { 10 } else { 600 };
         let mut ages = (0..limit_s).map(Duration::from_secs);
-        match ages.find_map(|age| interruption(request.map(|it| (it, age)), age)) {
+        match ages.find_map(|age| interruption(request.map(|request| (request, age)), age)) {
             Some(Interruption::Requested) => self.request = request,
             Some(Interruption::Stalled) => {
                 self.record
                     .iter_mut()
-                    .for_each(|it| it.failure = Some("stalled".into()));
+                    .for_each(|record| record.failure = Some("stalled".into()));
                 self.request = Some(Request::Undo);
             }
             None => self.broken = Some("an action hangs for ever"),
@@ -157,10 +161,10 @@ impl Model {
             }
         };
         let progress = self.record.as_ref().map(Procedure::progress);
-        let is_needed = progress.is_some_and(|it| it.orders.contains(&key)) && !self.nodes[0].is_out;
+        let is_needed = progress.is_some_and(|progress| progress.orders.contains(&key)) && !self.nodes[0].is_out;
         let is_refused = match command {
             _ if leaving_node(&self.orders, Key::parse(&key).unwrap(), on, 0).is_some() => true,
-            Command::Drain(node) => (0..3).all(|it| it == node || self.has_order(&drain(NAMES[it]))),
+            Command::Drain(node) => (0..3).all(|other| other == node || self.has_order(&drain(NAMES[other]))),
             Command::Start => is_needed || self.has_marker,
             Command::Undrain(_) => is_needed,
             _ => false,

@@ -28,13 +28,13 @@ fn check(holds: bool, promise: &'static str) -> Promise {
     holds.then_some(()).ok_or(promise)
 }
 
-/// Runs a procedure, or with `is_earlier` takes it over from its record. Returns `None` if the process has died.
-fn run(model: &mut Model, mut procedure: Procedure, is_earlier: bool) -> Option<Outcome> {
+/// Runs a procedure, or with `is_takeover` takes it over from its record. Returns `None` if the process has died.
+fn run(model: &mut Model, mut procedure: Procedure, is_takeover: bool) -> Option<Outcome> {
     let name = procedure.command.split(' ').next().unwrap();
     model.owner = procedure.marks_orders.then(|| format!("{name} {}", procedure.id));
     model.id = procedure.id;
     let ended = catch_unwind(AssertUnwindSafe(|| match Runner::new(model, &mut procedure) {
-        runner if is_earlier => runner.take_over(),
+        runner if is_takeover => runner.take_over(),
         runner => runner.run(),
     }));
     model.settle();
@@ -48,7 +48,7 @@ fn supervise(model: &mut Model) {
         if let Some(record) = model.record.clone().filter(|_| !model.nodes[0].is_down) {
             run(model, record, true);
         }
-        if let Some(heir) = model.active.filter(|it| *it != 0 || model.record.is_none())
+        if let Some(heir) = model.active.filter(|node| *node != 0 || model.record.is_none())
             && model.has_marker
         {
             let first = (model.record.take(), model.request.take());
@@ -86,7 +86,7 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
     let is_as_found = !case.model.serves() && !is_restore && model.has_order(STOP) && model.record.is_none();
     if !serves_or_is_told_not_to(&model) && !is_as_found {
         check(is_excused, "the PBX is down")?;
-        let is_reported = progress.as_ref().is_some_and(|it| it.failure.is_some());
+        let is_reported = progress.as_ref().is_some_and(|progress| progress.failure.is_some());
         let has_other_alarm = model.has_marker || model.has_order(STOP) || model.nodes[0].is_down || is_installation;
         check(is_reported || has_other_alarm, "the PBX is down without an alarm")?;
     }
@@ -106,7 +106,7 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
         Fault::Operator(Command::Switchover(_)) | Fault::OperatorAndCtrlC(Command::Switchover(_))
     );
     let waits_for_operator = (has_switched_over || !model.operators_orders.is_empty())
-        && (model.record.as_ref()).is_some_and(|it| it.failure.is_some() && !it.is_down());
+        && (model.record.as_ref()).is_some_and(|record| record.failure.is_some() && !record.is_down());
     check(model.record.is_none() || waits_for_operator, "the procedure never ends")?;
     if model.has_left {
         return check(serves_or_is_told_not_to(&model), "the PBX stays down");
@@ -150,7 +150,7 @@ fn moments(case: &Case) -> impl Iterator<Item = (usize, Moment)> + use<> {
 }
 
 fn failures_with(case: &Case, faults: Vec<Fault>) -> impl Iterator<Item = String> {
-    let all = moments(case).flat_map(move |it| faults.clone().into_iter().map(move |fault| (it, fault)));
+    let all = moments(case).flat_map(move |point| faults.clone().into_iter().map(move |fault| (point, fault)));
     // An earlier release has not marked its orders, so they cannot be told from the operator's.
     let all = all.filter(|(_, fault)| {
         case.procedure.marks_orders
@@ -264,7 +264,10 @@ fn the_model_notices_an_end_that_is_not_on_a_quorum() {
     for name in ["migrate", "restore", "pbx restart", "backup setup"] {
         let case = case(name);
         let mut found = failures_with_restored_disk(&case, |model| model.recorded_end = None);
-        assert!(found.any(|it| it.ends_with("an old record is acted on")), "{name}");
+        assert!(
+            found.any(|failure| failure.ends_with("an old record is acted on")),
+            "{name}"
+        );
     }
 }
 
@@ -274,7 +277,10 @@ fn the_model_notices_a_procedure_that_ends_the_operators_orders() {
         let mut case = case(name);
         case.procedure.marks_orders = false;
         let mut found = failures_with(&case, vec![Fault::OperatorAndCtrlC(Command::Stop)]);
-        assert!(found.any(|it| it.ends_with("an operator's order was ended")), "{name}");
+        assert!(
+            found.any(|failure| failure.ends_with("an operator's order was ended")),
+            "{name}"
+        );
     }
 }
 
@@ -345,7 +351,7 @@ fn the_model_notices_a_final_pass_that_is_not_repeated() {
 fn a_standby_takes_over_if_the_leaving_node_is_lost_before_its_last_order() {
     let case = case("leave");
     let mut actions = case.procedure.steps.iter().flat_map(|step| &step.actions);
-    for at in 1..actions.position(|it| *it == Action::MarkAsLeft).unwrap() {
+    for at in 1..actions.position(|action| *action == Action::MarkAsLeft).unwrap() {
         let mut model = case.model.clone();
         model.fault = Some((at, Moment::After, Fault::Loses(0)));
         run(&mut model, case.procedure.clone(), false);

@@ -114,7 +114,7 @@ impl Model {
     /// Does what the daemon does with a request. An operator's has no owner.
     pub(super) fn set_order(&mut self, key: &str, on: bool, owner: Option<&str>) {
         let parsed = Key::parse(key).unwrap();
-        if owner.is_none_or(|it| Owner::parse(it).unwrap().may_set(&self.orders, parsed, on)) {
+        if owner.is_none_or(|owner| Owner::parse(owner).unwrap().may_set(&self.orders, parsed, on)) {
             let revision = if matches!(parsed, Key::LocalStop(_)) { "0 " } else { "" };
             let order = Order {
                 on,
@@ -160,7 +160,7 @@ impl Model {
     /// Carries out the operator's switchover or drain, unless the procedure makes it wait by keeping the PBX down.
     fn obey_operator(&mut self) {
         let progress = self.record.as_ref().map(Procedure::progress);
-        let is_held = progress.is_some_and(|it| it.holds_role()) && self.active == Some(self.here);
+        let is_held = progress.is_some_and(|progress| progress.holds_role()) && self.active == Some(self.here);
         let Some(active) = self.active.filter(|_| !is_held) else {
             return;
         };
@@ -221,7 +221,7 @@ impl Model {
     }
 
     fn position(name: &str) -> usize {
-        NAMES.iter().position(|it| *it == name).unwrap()
+        NAMES.iter().position(|known| *known == name).unwrap()
     }
 
     fn writable_here(&self) -> Result<()> {
@@ -262,7 +262,7 @@ impl Model {
             }
             Action::Restart(node) => {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
-                let is_dispensable = self.nodes.iter().all(|it| !it.is_down) && self.active != Some(*node);
+                let is_dispensable = self.nodes.iter().all(|other| !other.is_down) && self.active != Some(*node);
                 ensure!(is_dispensable || self.has_order(STOP), "the daemon refuses");
                 let node = &mut self.nodes[*node];
                 (node.instance, node.is_outdated, node.has_units) = (node.instance + 1, false, self.is_configured);
@@ -310,7 +310,7 @@ impl Model {
                     .or((!self.has_binds).then_some("a node has neither links nor binds"));
             }
             Action::Drill => {
-                let Some(active) = self.active.filter(|_| self.nodes.iter().all(|it| !it.is_down)) else {
+                let Some(active) = self.active.filter(|_| self.nodes.iter().all(|node| !node.is_down)) else {
                     bail!("the daemon refuses")
                 };
                 let tour = self.tour.as_mut().unwrap();
