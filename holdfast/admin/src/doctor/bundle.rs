@@ -51,10 +51,10 @@ impl Bundle {
                 problem: "it exists and is not an earlier bundle; name a new file, such as support.tar.gz",
             });
         }
-        let path = std::path::absolute(path).map_err(|source| unwritten(path, source))?;
+        let path = std::path::absolute(path).map_err(|source| write_error(path, source))?;
         let file = NamedTempFile::new_in(path.parent().unwrap_or(Path::new("/")));
         Ok(Self {
-            file: file.map_err(|source| unwritten(&path, source))?,
+            file: file.map_err(|source| write_error(&path, source))?,
             path,
         })
     }
@@ -62,19 +62,19 @@ impl Bundle {
     /// Collects the contents and writes the archive. Returns its absolute path.
     pub async fn write(self, node: &Node, report: &Report) -> Result<PathBuf> {
         let mut contents = Contents::default();
-        contents.configuration(node);
-        contents.findings(report);
-        contents.cluster(node).await;
-        contents.logs(node).await;
-        contents.system().await;
+        contents.add_configuration(node);
+        contents.add_findings(report);
+        contents.add_status_and_events(node).await;
+        contents.add_logs(node).await;
+        contents.add_system().await;
         let Self { path, file } = self;
         let written = contents.archive(file.as_file()).and_then(|()| Ok(file.persist(&path)?));
-        written.map_err(|source| unwritten(&path, source))?;
+        written.map_err(|source| write_error(&path, source))?;
         Ok(path)
     }
 }
 
-fn unwritten(path: &Path, source: io::Error) -> Error {
+fn write_error(path: &Path, source: io::Error) -> Error {
     Error::File {
         what: "writing the bundle",
         path: path.to_owned(),
@@ -107,7 +107,7 @@ impl Contents {
 
     /// Adds the configuration. This must be called first, because the redactor learns the secrets from the
     /// configuration and from the files that it names.
-    fn configuration(&mut self, node: &Node) {
+    fn add_configuration(&mut self, node: &Node) {
         match text::read(&node.file) {
             Ok(text) => {
                 let redacted = self.redactor.configuration(&text);
@@ -145,7 +145,7 @@ impl Contents {
 
     /// Adds the doctor's report. A finding about the configuration may quote any value, so the bundle gets only its key
     /// and its line.
-    fn findings(&mut self, report: &Report) {
+    fn add_findings(&mut self, report: &Report) {
         let mut report = report.clone();
         for finding in &mut report.findings {
             if let Some(key) = finding.key.as_deref().map(escape::printable) {
@@ -159,7 +159,7 @@ impl Contents {
     }
 
     /// Adds the output of `holdfast status` and `holdfast events`.
-    async fn cluster(&mut self, node: &Node) {
+    async fn add_status_and_events(&mut self, node: &Node) {
         let Ok(holdfast) = holdfast_config::version::installed_path() else {
             return self
                 .missing
@@ -180,7 +180,7 @@ impl Contents {
     }
 
     /// Adds the logs of the daemon and of vip-agent, from the file that each writes to or else from the journal.
-    async fn logs(&mut self, node: &Node) {
+    async fn add_logs(&mut self, node: &Node) {
         let own = node.status.as_ref().ok().and_then(|status| {
             let mut nodes = status.nodes.iter().filter_map(|view| view.status.as_ref());
             nodes.find(|node| node.name == status.asked)
@@ -208,7 +208,7 @@ impl Contents {
         }
     }
 
-    async fn system(&mut self) {
+    async fn add_system(&mut self) {
         let kernel = rustix::system::uname();
         let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
         let system = release

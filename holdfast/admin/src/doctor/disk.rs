@@ -61,7 +61,7 @@ fn examine(store: &Store, timers: &Timers) -> Vec<Finding> {
     };
     let suitability = match missing_feature(&file) {
         Some(feature) => STORE.failed(format!("{name} is on {kind}, which cannot {feature}."), USE_LOCAL),
-        None => space(store, directory, kind),
+        None => judge_space(store, directory, kind),
     };
     let latency = match sync_times(&file) {
         Ok(times) => judge_latency(times, timers.disk_stall),
@@ -97,7 +97,7 @@ fn missing_feature(file: &File) -> Option<&'static str> {
 }
 
 /// Judges the free space, and whether Holdfast is tested on this kind of file system.
-fn space(store: &Store, directory: &Path, kind: &str) -> Finding {
+fn judge_space(store: &Store, directory: &Path, kind: &str) -> Finding {
     let free = statvfs(directory).map_or(0, |space| space.f_bavail * space.f_frsize);
     let summary = format!("{} is on {kind}, with {} free.", escape::path(&store.path), bytes(free));
     // As much space as the log takes must stay free as a reserve. A store without a log yet needs room for both.

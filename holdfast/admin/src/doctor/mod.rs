@@ -59,7 +59,8 @@ pub async fn examine_after_setup(node: &Node) -> Report {
 async fn examine_in_cluster(node: &Node, wait: Duration) -> Vec<finding::Finding> {
     let config = node.config();
     let surveyed = config.into_iter().flat_map(holdfast_host::survey::of_server);
-    let mut findings = Vec::from_iter(surveyed.map(|it| finding::Check("server").warning(it.what + ".", it.advice)));
+    let mut findings =
+        Vec::from_iter(surveyed.map(|notice| finding::Check("server").warning(notice.what + ".", notice.advice)));
     findings.extend(config.and_then(scheduling::check));
     findings.extend(security::check(node));
     findings.extend(network::check(node, wait).await);

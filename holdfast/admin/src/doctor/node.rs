@@ -89,7 +89,7 @@ impl Node {
 
     /// Returns true if the checks that run the PBX's own commands can be made, which needs root on the active node.
     pub(super) fn runs_unit_checks(&self) -> bool {
-        let is_active = self.status.as_ref().is_ok_and(|it| it.active == it.asked);
+        let is_active = self.status.as_ref().is_ok_and(|status| status.active == status.asked);
         is_active && self.config().is_some() && rustix::process::geteuid().is_root()
     }
 

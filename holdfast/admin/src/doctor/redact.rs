@@ -130,7 +130,7 @@ impl Redactor {
                 .to_owned();
         };
         let mut root = Value::Table(table);
-        self.value("", &mut root);
+        self.redact_value("", &mut root);
         match toml::to_string(&root) {
             Ok(text) => format!(
                 "# Comments, the arguments of commands, OCF parameters and the paths of URLs are removed.\n{text}"
@@ -140,7 +140,7 @@ impl Redactor {
     }
 
     /// Redacts a value of the configuration, and all values in it. `key` is its dotted path, without array indexes.
-    fn value(&mut self, key: &str, value: &mut Value) {
+    fn redact_value(&mut self, key: &str, value: &mut Value) {
         let is_duration = |text: &str| key.ends_with("_ms") && humantime::parse_duration(text).is_ok();
         match value {
             Value::Table(table) => {
@@ -148,14 +148,16 @@ impl Redactor {
                     match name.as_str() {
                         // In a probe that is a table, `service` is a harmless name, and `target` is the probe's own
                         // value.
-                        "service" if key.starts_with("unit.health_") => self.value("unit.name", value),
-                        "target" if key.starts_with("unit.health_") => self.value(key, value),
-                        _ => self.value(format!("{key}.{name}").trim_start_matches('.'), value),
+                        "service" if key.starts_with("unit.health_") => self.redact_value("unit.name", value),
+                        "target" if key.starts_with("unit.health_") => self.redact_value(key, value),
+                        _ => self.redact_value(format!("{key}.{name}").trim_start_matches('.'), value),
                     }
                 }
             }
-            Value::Array(words) if COMMANDS.contains(&key) && words.iter().all(Value::is_str) => self.command(words),
-            Value::Array(list) => list.iter_mut().for_each(|value| self.value(key, value)),
+            Value::Array(words) if COMMANDS.contains(&key) && words.iter().all(Value::is_str) => {
+                self.redact_command(words);
+            }
+            Value::Array(list) => list.iter_mut().for_each(|value| self.redact_value(key, value)),
             Value::String(text) if HARMLESS.contains(&key) || key.starts_with("classes.") || is_duration(text) => {
                 *text = scrub_patterns(text);
             }
@@ -163,7 +165,7 @@ impl Redactor {
                 if matches!(key, "alerts.webhook" | "alerts.more_webhooks" | "unit.health_http")
                     && url.contains("://") =>
             {
-                *url = self.url(url, key.starts_with("alerts."));
+                *url = self.redact_url(url, key.starts_with("alerts."));
             }
             Value::String(_) => self.remove(key, value),
             _ if key.starts_with("unit.parameters") || NAMES_SECRET.is_match(key) => self.remove(key, value),
@@ -182,7 +184,7 @@ impl Redactor {
     }
 
     /// Redacts a command, and learns its arguments. Only the program is kept, if it is an absolute path.
-    fn command(&mut self, words: &mut [Value]) {
+    fn redact_command(&mut self, words: &mut [Value]) {
         self.learn_words(words.iter().filter_map(Value::as_str));
         for (index, word) in words.iter_mut().enumerate() {
             let program = word.as_str().filter(|word| index == 0 && word.starts_with('/'));
@@ -195,7 +197,7 @@ impl Redactor {
 
     /// Returns a URL with only its scheme, host and port, and learns the rest. `is_path_secret` is true for a webhook,
     /// whose whole path is learned as a secret.
-    fn url(&mut self, url: &str, is_path_secret: bool) -> String {
+    fn redact_url(&mut self, url: &str, is_path_secret: bool) -> String {
         let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
         let (user, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (host, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));

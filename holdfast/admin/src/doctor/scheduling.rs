@@ -16,7 +16,9 @@ const REAL_TIME: [&str; 2] = ["1", "2"];
 
 pub(super) fn check(config: &Config) -> Option<Finding> {
     let greedy = Vec::from_iter(Process::all().filter(can_take_all_cores));
-    let is_greedy = |unit: &&Unit| greedy.iter().any(|it| belongs(it, unit)) || is_started_so(unit);
+    let is_greedy = |unit: &&Unit| {
+        greedy.iter().any(|process| belongs_to_unit(process, unit)) || starts_at_real_time_priority(unit)
+    };
     let names = Vec::from_iter(config.own_units().iter().filter(is_greedy).map(|unit| &*unit.name));
     (!names.is_empty()).then(|| {
         Check("scheduling").warning(
@@ -46,7 +48,7 @@ fn can_take_all_cores(process: &Process) -> bool {
         let stat = thread.text("stat");
         // The scheduling policy is field 41 of `stat`. The fields after the program's name begin with field 3.
         let policy = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(38));
-        policy.is_some_and(|it| REAL_TIME.contains(&it))
+        policy.is_some_and(|policy| REAL_TIME.contains(&policy))
     });
     let ids = real_time.filter_map(|thread| Pid::from_raw(thread.id().parse().ok()?));
     let taken = BTreeSet::from_iter(ids.flat_map(|id| cores(Some(id))));
@@ -54,20 +56,20 @@ fn can_take_all_cores(process: &Process) -> bool {
 }
 
 /// Returns true if the process is a part of the unit. For a Compose unit, any process in a container counts.
-fn belongs(process: &Process, unit: &Unit) -> bool {
+fn belongs_to_unit(process: &Process, unit: &Unit) -> bool {
     match &unit.control {
         UnitControl::Systemd { unit } => process.cgroups().contains(unit),
         UnitControl::Compose(_) => process.cgroups().container().is_some(),
         _ => process
             .text("environ")
             .split('\0')
-            .any(|it| it.strip_prefix("HOLDFAST_UNIT=") == Some(&unit.name)),
+            .any(|variable| variable.strip_prefix("HOLDFAST_UNIT=") == Some(&unit.name)),
     }
 }
 
 /// Returns true if systemd would start the unit's service at real-time priority on all cores. On a standby, the service
 /// does not run, so only its settings can tell.
-fn is_started_so(unit: &Unit) -> bool {
+fn starts_at_real_time_priority(unit: &Unit) -> bool {
     let UnitControl::Systemd { unit } = &unit.control else {
         return false;
     };

@@ -22,8 +22,8 @@ pub(super) fn check_ca_key(node: &Node) -> Vec<Finding> {
     let places = std::collections::BTreeSet::from_iter([directory.join("ca"), directory].into_iter().chain(others));
     for key in places
         .iter()
-        .flat_map(|it| entries(it))
-        .filter(|it| it.ends_with("ca.key"))
+        .flat_map(|place| entries(place))
+        .filter(|path| path.ends_with("ca.key"))
     {
         findings.push(SECURITY.warning(
             format!(

@@ -28,13 +28,13 @@ pub(super) async fn check(node: &Node) -> Vec<Finding> {
         )
     };
     vec![
-        hold(&config.timers),
-        history.map_or_else(unread, |events| pauses(&config.timers, &events)),
+        judge_hold(&config.timers),
+        history.map_or_else(unread, |events| judge_pauses(&config.timers, &events)),
     ]
 }
 
 /// Reports `timers.hold_ms`, the time for which the PBX is frozen instead of killed while there is no quorum.
-fn hold(timers: &Timers) -> Finding {
+fn judge_hold(timers: &Timers) -> Finding {
     if timers.hold.is_zero() {
         let advice = format!(
             "Once all nodes run this release, set timers.hold_ms = {}. The PBX is then frozen and continues.",
@@ -54,7 +54,7 @@ fn hold(timers: &Timers) -> Finding {
 
 /// Advises a longer election timeout if a recorded pause was long enough to cause a failover, but shorter than that
 /// failover with the start of the PBX. `events` are in the form of `holdfast events --json`, oldest first.
-fn pauses(timers: &Timers, events: &[Value]) -> Finding {
+fn judge_pauses(timers: &Timers, events: &[Value]) -> Finding {
     let start_time = |event: &Value| {
         event["failover"]["units_ms"]
             .as_u64()?
@@ -102,7 +102,7 @@ mod tests {
     fn a_longer_timeout_is_advised_only_if_the_pause_is_the_shorter_outage() {
         let finding = |pause_ms: u64, start_ms: u64| {
             let start = json!({"kind": "election", "failover": {"mounted_ms": 1000, "units_ms": 1000 + start_ms}});
-            pauses(
+            judge_pauses(
                 &Timers::default(),
                 &[start, json!({"kind": "pause", "duration_ms": pause_ms})],
             )
@@ -110,6 +110,11 @@ mod tests {
         assert!(finding(4000, 30_000).advice.unwrap().contains("election_ticks = 100"));
         assert_eq!(finding(4000, 500).status, Status::Ok);
         assert_eq!(finding(950, 30_000).status, Status::Ok);
-        assert!(hold(&Timers::default()).advice.unwrap().contains("hold_ms = 300000"));
+        assert!(
+            judge_hold(&Timers::default())
+                .advice
+                .unwrap()
+                .contains("hold_ms = 300000")
+        );
     }
 }

@@ -10,7 +10,7 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     let (Some(config), mut findings) = (node.config().filter(|_| node.runs_unit_checks()), Vec::new()) else {
         return Vec::new();
     };
-    for unit in config.units.iter().filter(|it| !it.check_command.is_empty()) {
+    for unit in config.units.iter().filter(|unit| !unit.check_command.is_empty()) {
         let name = &unit.name;
         match unit_check::run(config, unit, &[]) {
             Ok(found) if found.is_empty() => {

@@ -47,7 +47,7 @@ impl Data {
         for directory in BTreeSet::from_iter(more) {
             if !all
                 .iter()
-                .any(|it| it.starts_with(&directory) || directory.starts_with(it))
+                .any(|known| known.starts_with(&directory) || directory.starts_with(known))
             {
                 all.push(directory);
             }
@@ -75,7 +75,9 @@ impl Data {
     /// Lists the directories for the operator, each changed by `rename`.
     pub fn names(&self, rename: fn(&Path) -> PathBuf) -> String {
         words::list(&Vec::from_iter(
-            self.directories().iter().map(|it| escape::path(rename(it))),
+            self.directories()
+                .iter()
+                .map(|directory| escape::path(rename(directory))),
         ))
     }
 
@@ -86,9 +88,9 @@ impl Data {
         let (has_old_data, is_mount) = match self {
             Self::Mounted(_) => (is_occupied(first), config.mount.path == *first),
             Self::Linked(all) => {
-                let is_mount = all
-                    .iter()
-                    .all(|it| links(&config.units).contains(it) || binds(&config.units).contains(it));
+                let is_mount = all.iter().all(|directory| {
+                    links(&config.units).contains(directory) || binds(&config.units).contains(directory)
+                });
                 // At the path of a bound or set-aside directory there is a new local one, which is not the old data.
                 let is_replaced = binds(&config.units).contains(first) || (is_begun && aside(first).exists());
                 (
@@ -117,8 +119,8 @@ impl Data {
 
     /// Tells the operator how to go back by hand after the point of no return.
     pub(crate) fn way_back(&self) -> String {
-        let moved = self.directories().iter().filter(|it| aside(it).exists());
-        let restore = Vec::from_iter(moved.map(|it| self.restore_command(it))).join("; ");
+        let moved = self.directories().iter().filter(|directory| aside(directory).exists());
+        let restore = Vec::from_iter(moved.map(|directory| self.restore_command(directory))).join("; ");
         format!(
             "To go back to the data as it was when the PBX stopped:\n  \
              1. On each node, this one first: systemctl disable --now vip-agent holdfast\n  \

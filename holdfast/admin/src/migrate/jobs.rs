@@ -35,11 +35,12 @@ const SCRIPT_BYTES_MAX: u64 = 256 << 10;
 
 /// Returns the lines that tell the operator about these jobs, if there are any.
 pub fn warning(directories: &[PathBuf]) -> Vec<String> {
-    let timers = entries(SYSTEMD.as_ref()).filter(|file| file.extension().is_some_and(|it| it == "timer"));
+    let timers =
+        entries(SYSTEMD.as_ref()).filter(|file| file.extension().is_some_and(|extension| extension == "timer"));
     let files = CRON
         .iter()
         .flat_map(|path| entries(path.as_ref()).chain([path.into()]))
-        .chain(timers.map(|it| it.with_extension("service")));
+        .chain(timers.map(|timer| timer.with_extension("service")));
     let mut lines = Vec::new();
     for file in files.filter(|file| !is_guarded_by_profile(file, directories)) {
         let numbers = lines_naming(&text_of(&file), directories);
@@ -76,7 +77,7 @@ fn text_of(file: &Path) -> String {
     let mut bytes = Vec::new();
     let read = file.is_file()
         && fs::File::open(file)
-            .and_then(|it| it.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes))
+            .and_then(|opened| opened.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes))
             .is_ok();
     if read && !bytes.contains(&0) {
         String::from_utf8_lossy(&bytes).into_owned()
@@ -122,13 +123,13 @@ fn lines_naming(text: &str, directories: &[PathBuf]) -> Vec<usize> {
     let is_guarded = text
         .lines()
         .any(|line| line.starts_with("ExecCondition=") && line.contains("if-active"));
-    let names = |line: &str| {
+    let is_reported = |line: &str| {
         let has_path = uses_data(line) || paths_in(line).any(is_script);
         !is_guarded && !line.contains("if-active") && (has_path || (is_named(CERTBOT.as_ref()) && runs_certbot(line)))
     };
     (1..)
         .zip(text.lines())
-        .filter(|(_, line)| names(line))
+        .filter(|(_, line)| is_reported(line))
         .map(|(number, _)| number)
         .collect()
 }

@@ -18,26 +18,30 @@ use crate::escape;
 pub(crate) fn warning(old: &OldPbx, future: &Config, directories: &[PathBuf]) -> Vec<String> {
     let is_optional = |user: &User| {
         let mut optional = future.units.iter().filter(|unit| !unit.critical);
-        optional.any(|it| matches!(&it.control, UnitControl::Systemd { unit } if user.is_in_service(unit)))
+        optional
+            .any(|candidate| matches!(&candidate.control, UnitControl::Systemd { unit } if user.is_in_service(unit)))
     };
     // If the operator has given `--stop`, the PBX's services are unknown, so any process that uses the data counts as a
     // part of the PBX.
-    let of_data = directories.iter().flat_map(|it| users::of(it).unwrap_or_default());
+    let users_of_data = directories
+        .iter()
+        .flat_map(|directory| users::of(directory).unwrap_or_default());
     let all = Process::all()
         .map(User::new)
-        .filter(|it| old.includes(it))
-        .chain(of_data);
-    let (host, taken) = (
+        .filter(|user| old.includes(user))
+        .chain(users_of_data);
+    let (host, replicated) = (
         mounts::own().unwrap_or_default(),
-        Vec::from_iter(directories.iter().flat_map(|it| it.canonicalize())),
+        Vec::from_iter(directories.iter().flat_map(|directory| directory.canonicalize())),
     );
-    let is_left = |file: &Path| {
-        !taken.iter().any(|it| file.starts_with(it)) && !future.units.iter().any(|it| it.accepts_local(file))
+    let is_left_behind = |file: &Path| {
+        !replicated.iter().any(|directory| file.starts_with(directory))
+            && !future.units.iter().any(|unit| unit.accepts_local(file))
     };
     let mut lines = BTreeSet::new();
-    for user in all.filter(|it| !is_optional(it)) {
+    for user in all.filter(|user| !is_optional(user)) {
         let mut files = user.process.written_local_files(&host);
-        files.retain(|file| is_left(file));
+        files.retain(|file| is_left_behind(file));
         let place = user.container().map_or("", |_| ", inside its container");
         let line = |file| escape::printable(&format!("  {} ({}{place})", escape::path(file), user.program));
         lines.extend(examples(&files).into_iter().map(line));
@@ -47,7 +51,7 @@ pub(crate) fn warning(old: &OldPbx, future: &Config, directories: &[PathBuf]) ->
         lines.extend(
             volumes
                 .iter()
-                .map(|it| format!("  {} (a volume of unit {})", escape::printable(it), unit.name)),
+                .map(|volume| format!("  {} (a volume of unit {})", escape::printable(volume), unit.name)),
         );
     }
     let heading = "WARNING: the PBX also writes to files such as these, which a failover would leave behind. Name their \

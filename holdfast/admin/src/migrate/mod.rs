@@ -97,14 +97,14 @@ mod tests {
             change(&mut facts);
             facts.stage().ok()
         };
-        assert_eq!(after(|it| it.has_old_data = true), Some(Stage::Import));
-        assert_eq!(after(|it| it.is_begun = true), Some(Stage::Import));
+        assert_eq!(after(|facts| facts.has_old_data = true), Some(Stage::Import));
+        assert_eq!(after(|facts| facts.is_begun = true), Some(Stage::Import));
         // The volume is not mounted after a reboot.
-        assert_eq!(after(|it| it.has_old_data = false), None);
-        assert_eq!(after(|it| it.is_set_aside = true), Some(Stage::Configure));
-        assert_eq!(after(|it| it.is_mount = true), Some(Stage::Configure));
-        assert_eq!(after(|it| it.has_units = true), Some(Stage::Start));
-        assert_eq!(after(|it| it.is_begun = false), Some(Stage::Finished));
-        assert_eq!(after(|it| it.has_old_data = true), None);
+        assert_eq!(after(|facts| facts.has_old_data = false), None);
+        assert_eq!(after(|facts| facts.is_set_aside = true), Some(Stage::Configure));
+        assert_eq!(after(|facts| facts.is_mount = true), Some(Stage::Configure));
+        assert_eq!(after(|facts| facts.has_units = true), Some(Stage::Start));
+        assert_eq!(after(|facts| facts.is_begun = false), Some(Stage::Finished));
+        assert_eq!(after(|facts| facts.has_old_data = true), None);
     }
 }

@@ -105,8 +105,8 @@ impl Common<'_> {
         if !target.exists() || IGNORED.iter().any(|tree| target.starts_with(tree)) {
             return None;
         }
-        let need = self.need_on_way(&steps)?;
-        if self.has(target) || !is_as_packaged(target) {
+        let need = self.need_along_links(&steps)?;
+        if self.is_replicated_or_local(target) || !is_as_packaged(target) {
             return Some(need);
         }
         let path = need.compared.into_iter().find(|path| !self.requires(path))?;
@@ -119,7 +119,7 @@ impl Common<'_> {
     /// Returns the paths that must exist on each server, and that no unit's `requires` has yet.
     pub fn required(&self, named: &Directories) -> BTreeSet<PathBuf> {
         let mut paths: BTreeSet<PathBuf> = named.required.iter().cloned().collect();
-        paths.retain(|path| path.exists() && !self.has(path) && !self.requires(path));
+        paths.retain(|path| path.exists() && !self.is_replicated_or_local(path) && !self.requires(path));
         paths.extend(named.files.iter().filter_map(|file| self.need_of(file)?.required));
         paths
     }
@@ -131,10 +131,10 @@ impl Common<'_> {
     }
 
     /// Applies rules 1, 3 and 4. `steps` has each symbolic link that leads to the file, followed by the file itself.
-    fn need_on_way(&self, steps: &[links::Step]) -> Option<Need> {
+    fn need_along_links(&self, steps: &[links::Step]) -> Option<Need> {
         let target = &steps.last()?.entry;
-        let mut outside = steps.iter().filter(|step| !self.has(&step.entry));
-        if self.has(target) {
+        let mut outside = steps.iter().filter(|step| !self.is_replicated_or_local(&step.entry));
+        if self.is_replicated_or_local(target) {
             let links = outside.map(|step| step.entry.clone());
             let compared: Vec<PathBuf> = links.filter(|link| !self.compares(link)).collect();
             return (!compared.is_empty()).then_some(Need {
@@ -157,7 +157,7 @@ impl Common<'_> {
     }
 
     /// Returns true if the path is replicated, or if the operator has accepted that it is local.
-    fn has(&self, path: &Path) -> bool {
+    fn is_replicated_or_local(&self, path: &Path) -> bool {
         self.replicated.iter().any(|directory| path.starts_with(directory))
             || self.units.iter().any(|unit| unit.accepts_local(path))
     }
@@ -227,7 +227,7 @@ mod tests {
                 replicated: &replicated,
                 units: &[unit],
             };
-            common.need_on_way(&links::trace(&path("pbx/keys/pbx.key"), &[]))
+            common.need_along_links(&links::trace(&path("pbx/keys/pbx.key"), &[]))
         };
         let expected = |directory: Option<&str>| Need {
             directory: directory.map(path),

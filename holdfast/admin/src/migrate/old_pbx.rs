@@ -75,7 +75,7 @@ pub fn stop_commands(units: &[Unit]) -> Result<Vec<Vec<String>>> {
 /// Returns the beginning of a Compose command for this project.
 pub(crate) fn compose_words(compose: &Compose) -> Command {
     // If Compose is not installed, the usual command is assumed, and running it reports the error.
-    let program = docker::Compose::find().map_or(&["docker", "compose"][..], |it| it.words);
+    let program = docker::Compose::find().map_or(&["docker", "compose"][..], |installed| installed.words);
     let mut words = with_engine(compose, program);
     words.extend(compose.files().iter().map(|file| format!("--file={}", file.display())));
     words.extend(compose.project.iter().map(|name| format!("--project-name={name}")));
@@ -107,15 +107,15 @@ fn boot_id() -> Result<String> {
 /// Runs the command of `--start`. It may leave the PBX running as its child, which must outlive the terminal and must
 /// not be waited for. Error output therefore goes to a file, not to a pipe that the child would keep open.
 pub(crate) fn run_detached(words: &[String], within: Duration) -> Result<()> {
-    let mut complaint = tempfile::tempfile().context("creating a temporary file")?;
+    let mut error_file = tempfile::tempfile().context("creating a temporary file")?;
     let mut program = Program::from_words(words, Limit::Total(within));
-    program.output_to(Output::Discarded).errors_to(complaint.try_clone()?);
+    program.output_to(Output::Discarded).errors_to(error_file.try_clone()?);
     let status = program.capture().context("running the command of --start")?.status;
     let mut text = Vec::new();
     if !status.success() {
-        complaint
+        error_file
             .rewind()
-            .and_then(|()| complaint.take(4096).read_to_end(&mut text))?;
+            .and_then(|()| error_file.take(4096).read_to_end(&mut text))?;
         bail!(
             "the command of --start failed ({status}): {}",
             String::from_utf8_lossy(&text).trim()
@@ -199,13 +199,13 @@ impl OldPbx {
             has_been_stopped,
             ..Self::default()
         };
-        this.look(units, directories)?;
+        this.examine(units, directories)?;
         Ok(this)
     }
 
     /// Examines what the PBX consists of at this moment, and which parts run. It replaces the results of an earlier
     /// call.
-    pub(crate) fn look(&mut self, units: &[Unit], directories: &[PathBuf]) -> Result<()> {
+    pub(crate) fn examine(&mut self, units: &[Unit], directories: &[PathBuf]) -> Result<()> {
         *self = Self {
             stop: self.stop.clone(),
             start: self.start.clone(),
@@ -234,7 +234,7 @@ impl OldPbx {
             return Ok(());
         }
         // With `--stop`, whatever uses the data is taken to be a part of the PBX.
-        for directory in directories.iter().filter(|it| it.is_dir()) {
+        for directory in directories.iter().filter(|directory| directory.is_dir()) {
             for user in users::of(directory)? {
                 match (user.container(), user.service()) {
                     _ if self.includes(&user) => {}
@@ -304,7 +304,7 @@ impl OldPbx {
                 continue;
             }
             let state = properties(&name, "ActiveState,UnitFileState")?;
-            let has = |wanted: &[&str]| state.iter().any(|it| wanted.contains(&it.as_str()));
+            let has = |wanted: &[&str]| state.iter().any(|value| wanted.contains(&value.as_str()));
             if has(&["active", "reloading", "refreshing"])
                 || (name == unit && (has_been_stopped || has(&["activating"])))
             {
@@ -338,7 +338,8 @@ impl OldPbx {
                 let image = describe_image(&unit.name, compose, name)?;
                 ensure!(
                     !unit.critical
-                        || describe_image(&unit.name, compose, id).is_ok_and(|it| it.content == image.content),
+                        || describe_image(&unit.name, compose, id)
+                            .is_ok_and(|running| running.content == image.content),
                     "the tag {name} has moved since the PBX was started, so the cluster would start another version. Run \
                      `docker tag {id} {name}`, or upgrade the PBX first"
                 );
@@ -356,7 +357,7 @@ impl OldPbx {
             Some(id) => self.containers.iter().any(|own| id.starts_with(own)),
             None => self.services.iter().any(|service| {
                 user.is_in_service(service)
-                    || (service == FREEPBX && STARTED_BY_FWCONSOLE.iter().any(|it| user.program.starts_with(it)))
+                    || (service == FREEPBX && STARTED_BY_FWCONSOLE.iter().any(|name| user.program.starts_with(name)))
             }),
         }
     }
@@ -367,7 +368,8 @@ impl OldPbx {
     }
 
     fn has_running_parts(&self) -> bool {
-        let has_containers = !self.containers.is_empty() || self.projects.iter().any(|it| !it.services.is_empty());
+        let has_containers =
+            !self.containers.is_empty() || self.projects.iter().any(|project| !project.services.is_empty());
         // A socket or a timer alone is no running PBX.
         has_containers || self.active.iter().any(|name| name.ends_with(".service"))
     }
@@ -442,7 +444,7 @@ impl OldPbx {
             names.extend(
                 with_triggers(service)?
                     .into_iter()
-                    .filter(|it| self.enabled.contains(it)),
+                    .filter(|name| self.enabled.contains(name)),
             );
         }
         if !names.is_empty() {
@@ -474,15 +476,15 @@ impl OldPbx {
             // started. An error is ignored, because only the start has to succeed.
             let _ = self.stop();
         }
-        let is_by_hand = self.start.is_some() || (self.is_custom && !self.can_be_started());
-        let gone = if is_by_hand {
+        let needs_operators_command = self.start.is_some() || (self.is_custom && !self.can_be_started());
+        let gone = if needs_operators_command {
             self.gone(directories)?
         } else {
             BTreeSet::new()
         };
         // The operator's command runs only if the PBX is not back already. The command may not be repeatable, and a
         // reboot may have started the PBX.
-        let needs_start = is_by_hand && !self.is_back(&gone);
+        let needs_start = needs_operators_command && !self.is_back(&gone);
         if needs_start {
             self.awaited = gone;
             ensure!(
@@ -502,7 +504,7 @@ impl OldPbx {
             all.extend(
                 self.projects
                     .iter()
-                    .map(|it| with(command(&it.compose, ["start"]), &it.services)),
+                    .map(|project| with(command(&project.compose, ["start"]), &project.services)),
             );
             all.push(with(command(&self.docker, ["start"]), &self.single_containers));
         }

@@ -19,12 +19,12 @@ pub fn users(units: &[Unit], named: &[&str]) -> BTreeSet<u32> {
     let mut users = BTreeSet::new();
     for service in services::of(units) {
         let mut names = properties(service, "User").unwrap_or_default();
-        names.extend(named.iter().map(|it| (*it).to_owned()));
+        names.extend(named.iter().map(|name| (*name).to_owned()));
         if named.is_empty() {
             users.extend(
                 Process::all()
-                    .filter(|it| it.cgroups().contains(service))
-                    .filter_map(|it| it.user()),
+                    .filter(|process| process.cgroups().contains(service))
+                    .filter_map(|process| process.user()),
             );
         }
         users.extend(names.iter().filter_map(|name| Account::User.id(name).ok()?));
@@ -42,9 +42,11 @@ pub fn is_of_pbx(directory: &Path, places: &[&str], users: &BTreeSet<u32>) -> bo
     };
     let is_owned = existing_ancestor(&real)
         .metadata()
-        .is_ok_and(|it| users.contains(&it.uid()));
-    directory.components().all(|it| it != Component::ParentDir)
-        && (is_owned || places.iter().any(|it| real.starts_with(it)))
+        .is_ok_and(|metadata| users.contains(&metadata.uid()));
+    directory
+        .components()
+        .all(|component| component != Component::ParentDir)
+        && (is_owned || places.iter().any(|place| real.starts_with(place)))
 }
 
 #[cfg(test)]

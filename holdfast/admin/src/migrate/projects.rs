@@ -16,7 +16,7 @@ use super::users;
 /// The migration's guards report any other process that uses them.
 pub fn others(units: &[Unit], directories: &[PathBuf]) -> Result<BTreeMap<PathBuf, String>> {
     let (mut containers, mut found) = (BTreeSet::new(), BTreeMap::new());
-    for directory in directories.iter().filter(|it| it.is_dir()) {
+    for directory in directories.iter().filter(|directory| directory.is_dir()) {
         containers.extend(
             users::of(directory)?
                 .iter()
@@ -55,5 +55,5 @@ fn unit(labels: &BTreeMap<String, String>, socket: Option<&Path>) -> Option<(Pat
             .and_then(Path::to_str)
             .map(|socket| format!("docker_socket = {}\n", Value::from(socket))),
     );
-    (file.is_file() && files.all(|it| it.contains("compose.override."))).then_some((file, table))
+    (file.is_file() && files.all(|other| other.contains("compose.override."))).then_some((file, table))
 }

@@ -95,7 +95,7 @@ impl<'a> Tree<'a> {
             parents: directory
                 .ancestors()
                 .skip(1)
-                .filter_map(|it| Location::of(it, host))
+                .filter_map(|parent| Location::of(parent, host))
                 .collect(),
         }
     }
@@ -108,11 +108,15 @@ impl<'a> Tree<'a> {
 
     /// Returns true if this mount table has a part of the tree mounted, other than below a mount of one of its parents.
     fn is_mounted_in(&self, table: &[Mount]) -> bool {
-        let views = Vec::from_iter(table.iter().filter(|it| self.parents.contains(&Location::shown_by(it))));
+        let views = Vec::from_iter(
+            table
+                .iter()
+                .filter(|mount| self.parents.contains(&Location::shown_by(mount))),
+        );
         let is_only_seen = |mount: &Mount| views.iter().any(|view| mount.point.starts_with(&view.point));
         table
             .iter()
-            .any(|it| self.contains(&Location::shown_by(it)) && !is_only_seen(it))
+            .any(|mount| self.contains(&Location::shown_by(mount)) && !is_only_seen(mount))
     }
 }
 
@@ -132,14 +136,15 @@ fn examine(process: &Path, tree: &Tree<'_>, host: &[Mount]) -> io::Result<Option
         let writes = |link: PathBuf| -> io::Result<bool> {
             let location = Location::of(&fs::read_link(&link)?, if shares_mounts { host } else { &table });
             // The link's own mode tells how the file was opened.
-            Ok(location.is_some_and(|it| tree.contains(&it)) && link.symlink_metadata()?.mode() & 0o200 != 0)
+            Ok(location.is_some_and(|location| tree.contains(&location))
+                && link.symlink_metadata()?.mode() & 0o200 != 0)
         };
         is_user |= writes(descriptor?.path()).or_else(|error| if has_gone(&error) { Ok(false) } else { Err(error) })?;
     }
     // A process that has just ended has no name.
     Ok(is_user
         .then(|| User::new(Process(process.to_owned())))
-        .filter(|it| !it.program.is_empty()))
+        .filter(|user| !user.program.is_empty()))
 }
 
 /// Returns all processes that use the directory.

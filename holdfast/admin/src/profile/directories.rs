@@ -47,7 +47,8 @@ impl Directories {
     /// Adds the path in one line of the command's output.
     fn add(&mut self, line: &str) -> Result<()> {
         let is_path = |text: &str| {
-            text.starts_with('/') && !text.contains(|it: char| it.is_control() || it == char::REPLACEMENT_CHARACTER)
+            text.starts_with('/')
+                && !text.contains(|character: char| character.is_control() || character == char::REPLACEMENT_CHARACTER)
         };
         let Some((kind, path)) = line.split_once(' ').filter(|(_, path)| is_path(path)) else {
             bail!("expected a class and an absolute UTF-8 path without control characters; got {line:?}");

@@ -31,7 +31,7 @@ impl Profile {
     /// Fails if the profile's units are invalid in any configuration. A built-in profile always passes, because tests
     /// check those.
     pub fn check_units(&self) -> Result<()> {
-        let Some(directory) = &self.own().directory else {
+        let Some(directory) = &self.own_layer().directory else {
             return Ok(());
         };
         let template = EXAMPLE.to_owned() + &self.units_with(&units::assume_installed)?;
@@ -41,20 +41,22 @@ impl Profile {
             .replace("{mnt}", &self.mount().to_string_lossy());
         let (line, what) = match holdfast_config::parse_without_keys(Path::new(defaults::CONFIG_FILE), &text) {
             Ok(_) => return Ok(()),
-            Err(ConfigError::Syntax { line, key, message, .. }) => (line, format!("{}: {message}", own_key(&key))),
+            Err(ConfigError::Syntax { line, key, message, .. }) => {
+                (line, format!("{}: {message}", without_unit_index(&key)))
+            }
             Err(ConfigError::Value {
                 line,
                 key,
                 problem,
                 right,
                 ..
-            }) => (line, format!("{}: {problem}; {right}", own_key(&key))),
+            }) => (line, format!("{}: {problem}; {right}", without_unit_index(&key))),
             Err(error) => return Err(anyhow!(error)),
         };
         // The parser's line number counts the merged text, so the line in the profile's own file is found by its
         // contents.
         let wrong = template.lines().nth(line.saturating_sub(1)).unwrap_or_default().trim();
-        let position = self.own().units.lines().position(|line| line.trim() == wrong);
+        let position = self.own_layer().units.lines().position(|line| line.trim() == wrong);
         let file = escape::path(directory.join("units.toml"));
         match position {
             Some(index) if wrong != "[[unit]]" => bail!("{file}:{}: {what}", index + 1),
@@ -64,6 +66,6 @@ impl Profile {
 }
 
 /// Removes the unit's number from a key such as `unit[1].start`, because it counts the units of both profiles.
-fn own_key(key: &str) -> &str {
+fn without_unit_index(key: &str) -> &str {
     key.split_once("].").map_or(key, |(_, name)| name)
 }

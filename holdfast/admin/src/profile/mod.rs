@@ -75,8 +75,10 @@ pub struct Profile {
 }
 
 fn is_file_name(name: &str) -> bool {
-    name.starts_with(|it: char| it.is_ascii_alphanumeric())
-        && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
+    name.starts_with(|character: char| character.is_ascii_alphanumeric())
+        && name
+            .chars()
+            .all(|character| character.is_ascii_alphanumeric() || "._-".contains(character))
 }
 
 impl Layer {
@@ -101,7 +103,7 @@ impl Layer {
             .files
             .iter()
             .map(String::as_str)
-            .chain(scripts.filter(|it| is_file_name(it)));
+            .chain(scripts.filter(|script| is_file_name(script)));
         Ok(Self {
             files: names
                 .map(|name| Ok((name.to_owned(), file(name)?)))
@@ -177,7 +179,11 @@ impl Profile {
             .transpose()
             .context("profile.toml: extends")?;
         let this = Self {
-            layers: base.into_iter().flat_map(|it| it.layers).chain([layer]).collect(),
+            layers: base
+                .into_iter()
+                .flat_map(|profile| profile.layers)
+                .chain([layer])
+                .collect(),
             found: OnceLock::new(),
         };
         this.units_with(&units::assume_installed).context("units.toml")?;
@@ -208,12 +214,15 @@ impl Profile {
         } else {
             this.layers.pop()
         };
-        let base = this.layers.last().map(|it| it.description.name.clone());
-        let is_variant =
-            |it: &Self| base.is_some() && it.own().description.extends == base && it.own().is_recognised(exists);
+        let base = this.layers.last().map(|layer| layer.description.name.clone());
+        let is_variant = |profile: &Self| {
+            base.is_some()
+                && profile.own_layer().description.extends == base
+                && profile.own_layer().is_recognised(exists)
+        };
         let mut this = Self::all().find(is_variant).unwrap_or(this);
         this.layers.extend(own);
-        if let Some(path) = this.value(|it| &it.recognised_by) {
+        if let Some(path) = this.value(|description| &description.recognised_by) {
             ensure!(
                 exists(path),
                 "{} does not exist, so this server lacks the PBX of the profile {}. For another layout, see docs/profiles.md",
@@ -226,25 +235,30 @@ impl Profile {
 
     /// Returns the built-in profile whose main unit runs the same service, Compose file or program as one of these.
     pub fn of_units(units: &[Unit]) -> Option<Self> {
-        let fits = |it: &Self| {
-            let main = it
+        let matches_units = |profile: &Self| {
+            let main = profile
                 .units_with(&units::assume_installed)
                 .ok()
                 .and_then(|text| units::main_program(&text));
-            (it.layers.len() == 1 || it.own().is_recognised(Path::exists))
+            (profile.layers.len() == 1 || profile.own_layer().is_recognised(Path::exists))
                 && units
                     .iter()
                     .any(|unit| main.is_some() && units::program_of(unit) == main)
         };
-        Self::all().find(fits)
+        Self::all().find(matches_units)
     }
 
     /// Returns the lines that tell the operator how to admit the nodes in the PBX's own firewall. There are none unless
     /// a built-in profile recognizes this server and has such advice.
     pub(crate) fn firewall_advice(config: &Config) -> Vec<String> {
         let Some((profile, advice)) = Self::all()
-            .filter(|it| it.own().is_recognised(Path::exists))
-            .find_map(|it| Some((it.name().to_owned(), it.value(|it| &it.firewall_advice)?.clone())))
+            .filter(|profile| profile.own_layer().is_recognised(Path::exists))
+            .find_map(|profile| {
+                Some((
+                    profile.name().to_owned(),
+                    profile.value(|description| &description.firewall_advice)?.clone(),
+                ))
+            })
         else {
             return Vec::new();
         };
@@ -271,7 +285,7 @@ impl Profile {
     }
 
     /// Returns the profile's own layer, as opposed to those that it extends.
-    fn own(&self) -> &Layer {
+    fn own_layer(&self) -> &Layer {
         self.layers.last().expect("`with_base` adds one")
     }
 
@@ -281,43 +295,48 @@ impl Profile {
 
     /// Returns the value of the last layer that has one.
     fn value<T>(&self, key: impl Fn(&Description) -> &Option<T>) -> Option<&T> {
-        self.descriptions().rev().find_map(|it| key(it).as_ref())
+        self.descriptions()
+            .rev()
+            .find_map(|description| key(description).as_ref())
     }
 
     pub fn name(&self) -> &str {
-        &self.own().description.name
+        &self.own_layer().description.name
     }
 
     pub fn mount(&self) -> PathBuf {
-        self.value(|it| &it.mount).cloned().unwrap_or("/srv/holdfast".into())
+        self.value(|description| &description.mount)
+            .cloned()
+            .unwrap_or("/srv/holdfast".into())
     }
 
     /// Returns true if the PBX cannot start with empty data, so that only `holdfast migrate` adds its units.
     pub fn needs_migration(&self) -> bool {
-        self.value(|it| &it.needs_migration) != Some(&false)
+        self.value(|description| &description.needs_migration) != Some(&false)
     }
 
     pub fn repairs_recordings(&self) -> bool {
-        self.value(|it| &it.repair_after_failover) == Some(&true)
+        self.value(|description| &description.repair_after_failover) == Some(&true)
     }
 
     /// Returns true if calls survive a failover, also where no unit needs to be killed for that.
     pub(crate) fn restores_calls(&self) -> bool {
-        self.value(|it| &it.restores_calls) == Some(&true)
+        self.value(|description| &description.restores_calls) == Some(&true)
     }
 
     /// Returns the first of the steps that `holdfast init` prints.
     pub fn first_step(&self) -> Option<&str> {
-        self.value(|it| &it.first_step).map(|it| it.trim())
+        self.value(|description| &description.first_step)
+            .map(|text| text.trim())
     }
 
     /// Returns the note about this PBX that `holdfast migrate` prints.
     pub fn note(&self) -> Option<&str> {
-        self.value(|it| &it.note).map(|it| it.trim())
+        self.value(|description| &description.note).map(|text| text.trim())
     }
 
     pub fn classes(&self) -> Vec<ClassRule> {
-        let all = BTreeMap::from_iter(self.descriptions().flat_map(|it| it.classes.clone()));
+        let all = BTreeMap::from_iter(self.descriptions().flat_map(|description| description.classes.clone()));
         all.into_iter()
             .map(|(path, class)| ClassRule {
                 path: path.into(),
@@ -329,7 +348,7 @@ impl Profile {
     /// Returns the directories below which a migration replicates what it finds without a question, whoever owns it.
     pub fn places(&self) -> Vec<&str> {
         self.descriptions()
-            .flat_map(|it| &it.places)
+            .flat_map(|description| &description.places)
             .map(String::as_str)
             .collect()
     }
@@ -337,7 +356,7 @@ impl Profile {
     /// Returns the users as which the PBX runs.
     pub fn users(&self) -> Vec<&str> {
         self.descriptions()
-            .flat_map(|it| &it.users)
+            .flat_map(|description| &description.users)
             .map(String::as_str)
             .collect()
     }
@@ -345,7 +364,7 @@ impl Profile {
     pub fn has_placeholder(&self, placeholder: &str) -> bool {
         self.layers
             .iter()
-            .flat_map(|it| it.files.values().chain([&it.units]))
+            .flat_map(|layer| layer.files.values().chain([&layer.units]))
             .any(|text| text.contains(placeholder))
     }
 
@@ -373,7 +392,7 @@ impl Profile {
         let files = self.files(fill).into_iter();
         Record {
             version: profiles::RECORD_VERSION,
-            source: match &self.own().directory {
+            source: match &self.own_layer().directory {
                 Some(directory) => directory.to_string_lossy().into_owned(),
                 None => self.name().to_owned(),
             },
@@ -397,7 +416,7 @@ impl Profile {
 
     /// Merges the units of all layers. `find` chooses the service of each optional unit.
     fn units_with(&self, find: units::FindService<'_>) -> Result<String> {
-        units::merge(self.layers.iter().map(|it| it.units.as_str()), find)
+        units::merge(self.layers.iter().map(|layer| layer.units.as_str()), find)
     }
 
     /// Returns what the layers' `directories_command`s find. They run only on the first successful call, and may ask
@@ -410,7 +429,7 @@ impl Profile {
         for layer in self
             .layers
             .iter()
-            .filter(|it| !it.description.directories_command.is_empty())
+            .filter(|layer| !layer.description.directories_command.is_empty())
         {
             let Description {
                 name,

@@ -20,7 +20,7 @@ fn every_file_of_deploy_is_built_in_and_used() {
     for directory in directories {
         let profile = Profile::built_in(directory.file_name().to_str().unwrap()).unwrap();
         assert_eq!(
-            profile.own().files.len() + 2,
+            profile.own_layer().files.len() + 2,
             fs::read_dir(directory.path()).unwrap().count(),
             "{directory:?}"
         );
@@ -43,7 +43,7 @@ fn a_profile_changes_and_surrounds_the_units_that_it_extends() {
         .unwrap();
     let units = text.parse::<toml::Table>().unwrap()["unit"].as_array().unwrap().clone();
     assert_eq!(
-        Vec::from_iter(units.iter().map(|it| it["systemd"].as_str().unwrap())),
+        Vec::from_iter(units.iter().map(|unit| unit["systemd"].as_str().unwrap())),
         ["mariadb.service", "present", "asterisk.service", "web"]
     );
     assert_eq!(
@@ -67,7 +67,9 @@ fn a_mistake_is_named_with_its_file() {
     ] {
         let error = format!(
             "{:#}",
-            own(description, units).and_then(|it| it.directories()).unwrap_err()
+            own(description, units)
+                .and_then(|profile| profile.directories())
+                .unwrap_err()
         );
         assert!(error.contains(expected), "{error}");
     }

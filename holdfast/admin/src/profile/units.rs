@@ -23,7 +23,7 @@ pub(crate) type FindService<'a> = &'a dyn Fn(&[&str]) -> Result<Option<String>>;
 
 /// A `FindService` that does not look at the server, and takes the first pattern as the service.
 pub(super) fn assume_installed(patterns: &[&str]) -> Result<Option<String>> {
-    Ok(patterns.first().map(|it| (*it).to_owned()))
+    Ok(patterns.first().map(|pattern| (*pattern).to_owned()))
 }
 
 /// Returns the first matching service that runs, or else the first that would start at boot. Fails if one pattern
@@ -32,7 +32,7 @@ pub(crate) fn find_service(patterns: &[&str]) -> Result<Option<String>> {
     let runs = |name: &str| {
         Ok(services::properties(name, "ActiveState")?
             .iter()
-            .any(|it| ["active", "activating", "reloading", "refreshing"].contains(&it.as_str())))
+            .any(|state| ["active", "activating", "reloading", "refreshing"].contains(&state.as_str())))
     };
     let is_enabled = |name: &str| Ok(services::exists(name) && !services::properties(name, "WantedBy")?.is_empty());
     for is_used in [&runs as &dyn Fn(&str) -> Result<bool>, &is_enabled] {
@@ -66,16 +66,18 @@ fn text_of<'a>(table: &'a Table, key: &str) -> Option<&'a str> {
 fn resolve(table: &mut Table, find: FindService<'_>) -> Result<bool> {
     let optional = table
         .remove("optional")
-        .map(|it| it.as_bool().context("optional: expected true or false"));
+        .map(|item| item.as_bool().context("optional: expected true or false"));
     if optional.transpose()? != Some(true) {
         return Ok(true);
     }
     let patterns = match table.get("systemd").and_then(Item::as_array) {
-        Some(list) => list.iter().map(|it| it.as_str()).collect(),
-        None => text_of(table, "systemd").map(|it| vec![it]),
+        Some(list) => list.iter().map(|value| value.as_str()).collect(),
+        None => text_of(table, "systemd").map(|pattern| vec![pattern]),
     };
     let service = find(&patterns.context("an optional unit needs a service or a list of services in `systemd`")?)?;
-    Ok(service.map(|it| table["systemd"] = toml_edit::value(it)).is_some())
+    Ok(service
+        .map(|service| table["systemd"] = toml_edit::value(service))
+        .is_some())
 }
 
 /// Applies rule 2: merges the keys of `changes` into a known unit.
@@ -108,7 +110,7 @@ pub(crate) fn merge<'a>(files: impl IntoIterator<Item = &'a str>, find: FindServ
                 }
                 match units
                     .iter()
-                    .position(|it| text_of(it, "name") == text_of(&table, "name"))
+                    .position(|unit| text_of(unit, "name") == text_of(&table, "name"))
                 {
                     Some(known) => {
                         change(&mut units[known], &table);
@@ -144,7 +146,7 @@ pub(super) fn main_program(units: &str) -> Option<String> {
     let document = units.parse::<DocumentMut>().ok()?;
     let all = document.get("unit")?.as_array_of_tables()?.iter();
     let main = all
-        .filter(|it| it.get("critical").and_then(Item::as_bool) != Some(false))
+        .filter(|unit| unit.get("critical").and_then(Item::as_bool) != Some(false))
         .last()?;
     let program = || main.get("start")?.as_array()?.get(0)?.as_str();
     let found = text_of(main, "systemd").or(text_of(main, "compose")).or_else(program);
@@ -168,7 +170,7 @@ pub(super) fn without_unused_database(units: &str) -> Result<String> {
                 .is_some_and(|used| used != Path::new(MYSQL_DATA))
         };
         if let Some(binds) = unit.get_mut("binds").and_then(Item::as_array_mut) {
-            binds.retain(|it| it.as_str() != Some(MYSQL_DATA) || !is_moved());
+            binds.retain(|bind| bind.as_str() != Some(MYSQL_DATA) || !is_moved());
         }
     }
     Ok(document.to_string())

@@ -19,16 +19,16 @@ impl Listener {
     /// Listens on the node's replication and control ports. A port that is in use is left out, because the
     /// configuration's findings report it.
     pub(super) async fn open(own: &Node) -> Self {
-        let (note, arrivals) = watch::channel(HashSet::new());
+        let (sender, arrivals) = watch::channel(HashSet::new());
         let mut tasks = JoinSet::new();
         for address in [own.replication(), own.control()] {
             let Ok(listener) = TcpListener::bind(address).await else {
                 continue;
             };
-            let note = note.clone();
+            let sender = sender.clone();
             tasks.spawn(async move {
                 while let Ok((_, from)) = listener.accept().await {
-                    note.send_if_modified(|arrivals| arrivals.insert((from.ip().to_canonical(), address.port())));
+                    sender.send_if_modified(|arrivals| arrivals.insert((from.ip().to_canonical(), address.port())));
                 }
             });
         }
@@ -38,7 +38,7 @@ impl Listener {
         }
     }
 
-    pub(super) fn has_heard(&self, from: IpAddr, port: u16) -> bool {
+    pub(super) fn has_connection_from(&self, from: IpAddr, port: u16) -> bool {
         self.arrivals.borrow().contains(&(from, port))
     }
 }

@@ -43,7 +43,7 @@ pub(super) async fn check(node: &Node, wait: Duration) -> Vec<Finding> {
     let views = node.status.iter().flat_map(|status| &status.nodes);
     let is_alone = views
         .clone()
-        .any(|view| view.reachable && view.status.as_ref().is_some_and(|it| it.alone));
+        .any(|view| view.reachable && view.status.as_ref().is_some_and(|status| status.alone));
     let probe = |index: usize| {
         let peer = &config.cluster.nodes[(config.this + index) % 3];
         let probe = Probe {
@@ -104,7 +104,7 @@ fn vip(config: &Config, node: &Node) -> Option<Finding> {
     };
     let interfaces = interfaces().ok().filter(|_| node.is_valid("vip"))?;
     let chosen = find_vip_interface(vip).ok()?;
-    let interface = interfaces.iter().find(|it| it.name == chosen)?;
+    let interface = interfaces.iter().find(|interface| interface.name == chosen)?;
     let (name, address) = (&interface.name, vip.address);
     let holder = interfaces
         .iter()

@@ -85,7 +85,7 @@ impl Probe<'_> {
         let mut findings = Vec::new();
         let answers = match control.is_ok() && self.has_certificates {
             true => self
-                .ask()
+                .query_daemon()
                 .await
                 .map_err(|why| findings.push(self.no_answer(&why, wait)))
                 .ok(),
@@ -129,12 +129,12 @@ impl Probe<'_> {
                 attempt(control, self.peer.control())
             )
             .into();
-            let is_heard = |port| {
+            let has_arrived = |port| {
                 self.listener
-                    .is_none_or(|listener| listener.has_heard(self.peer.address, port))
+                    .is_none_or(|listener| listener.has_connection_from(self.peer.address, port))
             };
             let is_complete =
-                results.iter().all(Result::is_ok) && is_heard(own.replication_port) && is_heard(own.control_port);
+                results.iter().all(Result::is_ok) && has_arrived(own.replication_port) && has_arrived(own.control_port);
             if is_complete || started.elapsed() >= wait {
                 return results;
             }
@@ -147,7 +147,7 @@ impl Probe<'_> {
     }
 
     /// Asks the peer's daemon for its time, and then, with a padded request, to connect back to this node.
-    async fn ask(&self) -> Result<Answers, NoAnswer> {
+    async fn query_daemon(&self) -> Result<Answers, NoAnswer> {
         let status = async {
             let channel = self.channel().await.map_err(|error| NoAnswer::connecting(&error))?;
             let before_ms = unix_ms();
@@ -250,7 +250,7 @@ impl Probe<'_> {
             ),
             None if self
                 .listener
-                .is_some_and(|listener| listener.has_heard(peer.address, port)) =>
+                .is_some_and(|listener| listener.has_connection_from(peer.address, port)) =>
             {
                 PORTS.ok(format!("{route}: open."))
             }
