@@ -1,7 +1,11 @@
-//! The agent's loop: events in, duties out.
+//! The agent's main loop. It passes each event to the core, the state machine that makes all decisions, and carries out
+//! the *duties* that the core returns, such as renewing the VIP or starting a unit.
 //!
-//! It runs on a thread of its own with real-time priority, together with the netlink socket and the connection to the
-//! daemon. That thread opens no file and starts no program, so neither a disk nor a unit can delay a renewal.
+//! The loop runs on a thread of its own with real-time priority, together with the netlink socket and the connection to
+//! the daemon. That thread opens no file and starts no program, so neither a disk nor a unit can delay a renewal. All
+//! other work runs on the *ordinary runtime*, which is the tokio runtime of the caller of `run`.
+//!
+//! The *gate* is the packet filter with which the kernel silences the VIP when the lease ends. See `address::gate`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -40,15 +44,16 @@ use crate::watchdog::Watchdog;
 
 /// The gate is checked before each renewal and after each change of the network. A standby checks it this often too.
 const CHECK_GATE_EVERY: Duration = Duration::from_secs(2);
-/// A shutdown that can't be completed ends this long after every unit had its time to stop.
+/// If a shutdown cannot be completed, the agent exits this long after the stop timeouts of all units have passed.
 const SHUTDOWN_SLACK: Duration = Duration::from_secs(15);
 
 /// Resolves when the operator wants the agent to end.
 pub type Shutdown = oneshot::Receiver<()>;
 
-/// Runs until `shutdown`, and returns once nothing is held any more. SIGHUP reloads the units, and SIGUSR2 returns
-/// at once and leaves them to the next agent. Must be called inside a runtime,
-/// on which the units' commands and probes run.
+/// Runs the agent until `shutdown` resolves, and returns once the VIP is released and the units have stopped. SIGHUP
+/// reloads the units. After SIGUSR2, it returns at once and leaves the units to the next agent.
+///
+/// Must be called inside a runtime, on which the units' commands and probes run.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     let config = Arc::new(config);
     let helpers = Helpers::start(&config)?;
@@ -56,7 +61,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     let checker = helpers.checker.clone();
     let (done, ended) = oneshot::channel();
     let thread = thread::Builder::new().name("vip".to_owned()).spawn(move || {
-        // The receiver is there as long as this function's caller waits.
+        // Sending fails only if the caller of `run` has stopped waiting.
         let _ = done.send(run_thread(&config, shutdown, helpers));
     });
     thread.map_err(|source| Error::Io {
@@ -70,13 +75,15 @@ pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
         std::process::abort()
     })?;
     if is_finished {
-        // The VIPs have only just been removed, and no agent may follow.
+        // Linux deletes an interface's routes with its last address. The VIPs have only just been removed, and no other
+        // agent may follow, so the routes are restored here.
         checker.keep_routes().await;
         handoff::remove(&socket);
     }
     Ok(())
 }
 
+/// Runs the loop on the calling thread. Returns true if no unit is left for the next agent.
 fn run_thread(config: &Config, shutdown: Shutdown, helpers: Helpers) -> Result<bool> {
     realtime::ask_for_priority();
     let runtime = Builder::new_current_thread().enable_all().build();
@@ -108,6 +115,7 @@ struct Helpers {
 }
 
 impl Helpers {
+    /// Starts the tasks on the current runtime, which must be the ordinary one.
     fn start(config: &Arc<Config>) -> Result<Self> {
         let hangups = signal(SignalKind::hangup()).map_err(|source| Error::Io {
             doing: "listening for SIGHUP".to_owned(),
@@ -118,13 +126,14 @@ impl Helpers {
             let events = event_sender.clone();
             netlink::monitor(vip_addresses(config), move |change| {
                 let routing = change == Change::Routing;
-                // Nobody listens any more only when the agent ends.
+                // Sending fails only when the agent is exiting.
                 let _ = events.send(Event::Address(AddressEvent::Changed { routing }));
             })?;
         }
         crate::restart::listen(event_sender.clone())?;
         units::reap_orphans();
-        // The previous agent's units are adopted first. A reload then turns them into those of the file.
+        // The file may have been edited since the previous agent started its units. This agent therefore first adopts
+        // those units, and then reloads to get the units that the file names.
         let previous = handoff::load(&config.file, &config.socket);
         let has_predecessor = previous.is_some();
         let adopted = Config {
@@ -191,10 +200,11 @@ struct Agent {
     vips: Option<Vips>,
     vip_addresses: Vec<IpAddr>,
     checker: Arc<Checker>,
-    /// These wait for the next event instead of waking the loop.
+    /// The inputs for the core's reachability checks. They do not wake the loop, which reads them with its next event.
     reach_inputs: mpsc::UnboundedReceiver<Input>,
     vip_commands: CommandRunner,
     served_vips: watch::Sender<Vec<IpAddr>>,
+    /// True once the VIPs have gone to another node. `connections` then destroys the sockets that still use them.
     is_succeeded: watch::Sender<bool>,
     pbx_is_up: watch::Sender<bool>,
     cluster: Arc<ClusterView>,
@@ -209,11 +219,14 @@ struct Agent {
     notify: Notify,
     exits: ExitReporter,
     watchdog: Option<Watchdog>,
-    /// The watchdog is no longer fed, so this machine is going to be reset.
+    /// True while the agent withholds the watchdog's feed, so that the machine will be reset.
     doomed: bool,
+    /// When the agent last sent systemd a keep-alive notification.
     told_alive: BootMs,
     shutdown_deadline: Option<BootMs>,
+    /// The phase that was logged last. Only changes are logged.
     phase: String,
+    /// The notices of the last report. Only new ones are logged.
     notices: BTreeSet<String>,
 }
 
@@ -274,16 +287,17 @@ impl Agent {
         Ok(agent)
     }
 
-    /// Returns true if no unit is left for the next agent.
+    /// Runs the loop until the agent must exit. Returns true if no unit is left for the next agent.
     async fn run(mut self, mut shutdown: Shutdown) -> Result<bool> {
         let mut tick = std::pin::pin!(sleep(Duration::ZERO));
         self.notify.ready();
         while !self.ended() {
             let event = tokio::select! {
                 biased;
-                // A sender that was dropped means the same.
+                // A dropped sender counts as a request to shut down too.
                 _ = &mut shutdown, if !self.core.shutting_down() => Event::Shutdown,
-                // What the daemon says is judged before the time that has passed since it spoke last.
+                // Queued events come before the tick, so that the core has the daemon's latest facts when it checks its
+                // deadlines.
                 Some(event) = self.events.recv() => event,
                 () = &mut tick => Event::Tick,
             };
@@ -291,6 +305,7 @@ impl Agent {
                 self.cluster.hear_records(facts);
             }
             let is_tick = matches!(event, Event::Tick);
+            // A change of the network may have affected the gate or the paths to the VIP, so both are checked again.
             if let (Event::Address(AddressEvent::Changed { .. }), Some(vips)) = (&event, &mut self.vips) {
                 vips.changed();
                 self.check_gate_at = BootMs(0);
@@ -309,6 +324,7 @@ impl Agent {
             }
             self.check_gate().await;
             self.share_served_vips();
+            // Other events can only bring the tick forward, so a stream of events does not postpone it.
             let next = tokio::time::Instant::now() + self.core.next_tick_in(clock::now().boot);
             if is_tick || next < tick.deadline() {
                 tick.as_mut().reset(next);
@@ -329,8 +345,10 @@ impl Agent {
         Ok(self.core.finished())
     }
 
-    /// One event, and all that follows from it: duties on the address answer with events of their own at once, and what
-    /// follows from those goes first, since it may be that the address has to go.
+    /// Handles one event and everything that follows from it.
+    ///
+    /// A duty that concerns a VIP returns its result at once, as further events. The duties that follow from those go
+    /// to the front of the queue, because one of them may be to remove the VIP.
     async fn handle(&mut self, event: Event) {
         let mut duties = VecDeque::from(self.decide(event));
         while let Some((position, duty)) = duties.pop_front() {
@@ -358,6 +376,8 @@ impl Agent {
         first.chain(self.core.take_additional_duties()).collect()
     }
 
+    /// Carries out one duty. A job for a unit or a VIP command only begins here, and sends its outcome as an event
+    /// later.
     async fn perform(&mut self, position: usize, duty: Duty) -> Vec<Event> {
         match (duty, &mut self.vips) {
             (Duty::Unit { unit, job, verb }, _) => self.units.begin(unit, job, verb),
@@ -368,10 +388,12 @@ impl Agent {
         Vec::new()
     }
 
+    /// Checks the gate if that is due, and passes the result to the core.
     async fn check_gate(&mut self) {
         let (Some(vips), now) = (&mut self.vips, clock::now().boot) else {
             return;
         };
+        // An earlier agent's gate must stay until the core has decided about the addresses that this agent has found.
         if self.core.gate_closes_at().is_some() {
             vips.remove_leftover_gate();
         }
@@ -429,6 +451,7 @@ impl Agent {
         }
     }
 
+    /// Feeds the machine's watchdog, unless the PBX has outlived this node's role and cannot be killed.
     fn feed_watchdog(&mut self) {
         let (Some(watchdog), now) = (&mut self.watchdog, clock::now()) else {
             return;
@@ -445,7 +468,7 @@ impl Agent {
         self.core.note_watchdog(now, watchdog.trouble().as_deref());
     }
 
-    /// Reports to the daemon and to the log whatever changed, and shows systemd that the loop turns.
+    /// Reports every change to the daemon and to the log, and sends systemd a keep-alive notification when one is due.
     fn tell(&mut self) {
         let now = clock::now();
         if let Some(notice) = self.core.take_exit_notice(now.boot) {
@@ -494,6 +517,7 @@ impl Agent {
         }
     }
 
+    /// Returns true if the loop must end. The first call during a shutdown sets the shutdown's deadline.
     fn ended(&mut self) -> bool {
         if !self.core.shutting_down() {
             return self.core.leaves_pbx();

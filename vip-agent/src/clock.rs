@@ -1,4 +1,4 @@
-//! The only place that asks the machine what time it is. Everything else is told.
+//! Reads the machine's clocks. The core has no clock of its own, and gets the time as an argument.
 
 use rustix::time::{ClockId, clock_gettime};
 pub use vip_agent_core::{BootMs, Now, UnixMs};
@@ -10,6 +10,7 @@ pub(crate) fn now() -> Now {
     }
 }
 
+/// Returns the clock's time in milliseconds.
 fn read(clock: ClockId) -> u64 {
     let time = clock_gettime(clock);
     u64::try_from(time.tv_sec).unwrap_or(0) * 1000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000_000

@@ -61,9 +61,10 @@ pub enum Error {
     #[error("`{command}` failed with {status}{said}")]
     CommandFailed {
         command: String,
-        /// None: it was ended by a signal.
+        /// The exit code, or `None` if a signal has ended the command.
         code: Option<i32>,
         status: String,
+        /// The end of the message, which quotes the last line of the output. It is empty if there was no output.
         said: String,
     },
     #[error("`{command}` did not finish within {after:?}")]
@@ -98,7 +99,8 @@ pub enum Error {
     },
 }
 
-/// Names a command in a message. Messages reach alerts and the status page, and the arguments may hold a password.
+/// Returns the program of a command line, for use in a message. The arguments are left out, because messages reach
+/// alerts and the status page, and an argument may be a password.
 pub(crate) fn program_of(words: &[String]) -> String {
     words.first().cloned().unwrap_or_default()
 }
@@ -131,7 +133,8 @@ impl Error {
         }
     }
 
-    /// Returns true if the kernel lacked the time or the resources for a request, which says nothing about its subject.
+    /// Returns true if the kernel lacked the time or the resources for a request. Such an error does not show that
+    /// anything is wrong with the interface, route or service that the request was about.
     pub(crate) fn is_shortage(&self) -> bool {
         matches!(self, Self::NetlinkSlow { .. } | Self::RouteListing(_))
             || matches!(
@@ -140,12 +143,12 @@ impl Error {
             )
     }
 
-    /// As scripts of /etc/init.d have it: status unknown.
+    /// Returns true if a command has exited with 4, which means "status unknown" in the scripts of /etc/init.d.
     pub(crate) fn says_nothing(&self) -> bool {
         matches!(self, Self::CommandFailed { code: Some(4), .. })
     }
 
-    /// The whole chain in one line, for a status sentence.
+    /// Returns this error and all its sources as one line, for the status or the log.
     pub fn sentence(&self) -> String {
         let mut text = self.to_string();
         let mut source = std::error::Error::source(self);

@@ -1,20 +1,21 @@
-//! Frames that anybody on the network can send, for `tests/fuzz/`. Not there in any other build.
+//! The fuzz targets for `tests/fuzz/`. They parse frames that anybody on the network can send. This module exists only
+//! in test and fuzzing builds.
 
 use crate::address::frames::{self, Mac};
 use crate::address::neighbours::claimant;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// What one input is given to.
+/// A function that processes one input of the fuzzer.
 pub type Target = fn(&[u8]);
 
-/// With the names that they have in `tests/fuzz/`.
+/// Every target, with the name that it has in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 1] = [("neighbour", neighbour)];
 
 const VIP: [u8; 4] = [10, 0, 0, 9];
 const VIP6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 9);
 const OTHER: Mac = [2, 0, 0, 0, 0, 8];
 
-/// Whoever claims the address says so with it in the frame.
+/// Checks that a frame counts as a claim to the VIP only if it contains the VIP, and that the claimant is its sender.
 pub fn neighbour(frame: &[u8]) {
     for address in [IpAddr::from(VIP), VIP6.into()] {
         let Some(mac) = claimant(address, frame) else { continue };
@@ -27,7 +28,7 @@ pub fn neighbour(frame: &[u8]) {
     }
 }
 
-/// Real encodings to begin with, each with the target that it is for.
+/// Returns valid frames from which the fuzzer starts, each with the name of its target.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let answer = frames::arp(OTHER, 2, (OTHER, VIP), (OTHER, VIP));
     let mut message = vec![frames::ADVERTISEMENT, 0, 0, 0, 0x20, 0, 0, 0];

@@ -1,5 +1,5 @@
-//! Keeps a copy of the configuration in effect for the next agent, so that it can adopt the running units even if the file
-//! has been edited meanwhile. The copy is next to the socket and does not outlive a graceful stop or a reboot.
+//! Keeps a copy of the configuration in effect for the next agent, so that it can adopt the running units even if the
+//! file has been edited meanwhile. The copy is next to the socket and does not outlive a graceful stop or a reboot.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -13,6 +13,7 @@ fn path(socket: &Path) -> PathBuf {
     socket.with_extension("units").join("in-effect.toml")
 }
 
+/// Writes the copy, with `units` in place of the configuration's own. After a failure, it removes the outdated copy.
 pub(crate) fn save(config: &Config, units: Vec<Unit>) {
     let path = path(&config.socket);
     let text = holdfast_config::render(&Config {
@@ -47,6 +48,7 @@ pub(crate) fn remove(socket: &Path) {
     let _ = fs::remove_file(path(socket));
 }
 
+/// Returns the configuration that the previous agent has left, or `None` if there is no valid one.
 pub(crate) fn load(file: &Path, socket: &Path) -> Option<Config> {
     let text = fs::read_to_string(path(socket)).ok()?;
     let parsed = holdfast_config::parse_without_keys(file, &text);
@@ -58,6 +60,7 @@ pub(crate) fn load(file: &Path, socket: &Path) -> Option<Config> {
 /// Reads the file. If it is invalid, returns the configuration that the previous agent has left, if any.
 pub fn load_config(file: &Path) -> Result<Config, ConfigError> {
     holdfast_config::load_without_keys(file).or_else(|error| {
+        // The copy is next to the socket, whose path may still be readable from the invalid file.
         let named = Review::of_file(file)
             .ok()
             .and_then(|review| Some(review.draft()?.socket.clone()));

@@ -1,15 +1,17 @@
-//! Holds the virtual address and runs the PBX where, and only while, the replicator's lease says so.
+//! Holds the virtual IP address (VIP) and runs the PBX on the active node, for as long as that node has the lease.
 //!
-//! The agent has three concerns: the `address`, the `pbx` and the link to the `daemon`. The pure `core` decides about all
-//! three, and `agent` is the one loop between it and them. Where the PBX runs is the daemon's decision.
+//! The agent has three concerns: the `address`, the `pbx` and the link to the `daemon`. The pure `core` makes the
+//! decisions about all three, and the loop in `agent` carries them out. The daemon decides on which node the PBX runs.
+//! `docs/glossary.md` defines the terms.
 //!
-//! # Beginning and end
-//! * An agent that starts adopts what it finds if the daemon says that this node is active: address and healthy units
-//!   go on untouched. Otherwise everything found is removed or killed, and reported.
-//! * An agent that is stopped (SIGTERM) on the active node stops the PBX in order, then drops the address, then ends. That is
-//!   what `systemctl stop vip-agent` should do; the daemon sees an ineligible node meanwhile. Where there is no
-//!   file system to stop the PBX on, it is killed.
-//! * An agent that dies leaves the PBX running and the address to its gate and its lifetime: about a second.
+//! # Start and exit
+//! * If the daemon reports that this node is active, a starting agent adopts what it finds: the VIP and the healthy
+//!   units stay untouched. Otherwise the agent removes or kills everything that it finds, and reports that.
+//! * An agent that gets SIGTERM on the active node, as from `systemctl stop vip-agent`, stops the PBX gracefully, then
+//!   removes the VIP, and then exits. Meanwhile the daemon sees a node that is not ready. If the file system is not
+//!   available for a graceful stop, the agent kills the PBX.
+//! * An agent that dies leaves the PBX running. Within about a second, the kernel silences the VIP through the gate, or
+//!   removes it because its lifetime has expired.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests create their files by path"))]
 

@@ -20,7 +20,8 @@ fn main() -> anyhow::Result<()> {
     }
     // A reload reads the file again, after the change of directory below.
     let file = std::path::absolute(&arguments.config).context("resolving the path of the configuration file")?;
-    // This agent only talks to its own machine: a certificate that has expired must not take the address down.
+    // The keys are not loaded, because the agent holds the VIP by talking only to its own machine. An expired
+    // certificate must not take the VIP down.
     let config = vip_agent::load_config(&file).inspect_err(|_| delay_restart())?;
     if arguments.probe {
         return probe(config, arguments.unit.as_deref());
@@ -46,8 +47,10 @@ fn probe(mut config: holdfast_config::Config, only: Option<&str>) -> anyhow::Res
     probed.map_err(|error| anyhow::anyhow!("{:#}", anyhow::Error::from(error)))
 }
 
-/// systemd starts the agent again at once and without end, so that it is never missing for long. With a file that can't be read that would fill the
-/// journal with the same lines.
+/// Waits before the agent exits with an invalid configuration, if systemd has started it.
+///
+/// systemd restarts the agent at once and without a limit, so that it is never missing for long. Without this delay, an
+/// invalid file would fill the journal with the same lines.
 #[expect(clippy::disallowed_methods, reason = "nothing happens here that could be waited for")]
 fn delay_restart() {
     if std::env::var_os("NOTIFY_SOCKET").is_some() {
@@ -64,7 +67,7 @@ async fn serve(config: holdfast_config::Config) -> anyhow::Result<()> {
             _ = terminate.recv() => info!("SIGTERM: shutting down gracefully"),
             _ = interrupt.recv() => info!("SIGINT: shutting down gracefully"),
         }
-        // The agent may have ended by itself already.
+        // Sending fails if the agent has already exited.
         let _ = stop.send(());
     });
     vip_agent::run(config, stopped).await.context("running the agent")

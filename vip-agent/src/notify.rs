@@ -12,11 +12,13 @@ use crate::realtime;
 
 pub(crate) struct Notify {
     queue: SyncSender<NotifyState<'static>>,
+    /// How often `alive` must be called, or `None` if the service has no `WatchdogSec=`.
     pub watchdog_every: Option<Duration>,
 }
 
 impl Notify {
-    /// A separate thread sends, because `sd_notify` blocks while systemd does not read, and the VIP would expire.
+    /// Starts the thread that sends the notifications. `sd_notify` blocks while systemd does not read, so the VIP would
+    /// expire if the agent's loop called it.
     pub(crate) fn start() -> Result<Self> {
         let (queue, states) = sync_channel(16);
         let thread = thread::Builder::new().name("notify".to_owned()).spawn(move || {

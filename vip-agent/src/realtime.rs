@@ -1,5 +1,7 @@
-//! What keeps the renewing thread on time on a machine that is busy or short of memory. All of it is asked for; an agent that
-//! doesn't get it still works, since the kernel drops an address that isn't renewed.
+//! Keeps the thread that renews the VIP on time when the machine is busy or short of memory.
+//!
+//! The kernel may refuse both requests. The agent still works then, and is still safe, because the kernel removes an
+//! address that is not renewed.
 
 use rustix::mm::{MlockAllFlags, mlockall};
 use tracing::warn;
@@ -13,7 +15,7 @@ pub fn lock_memory() {
     }
 }
 
-/// Real-time priority for the calling thread; what it starts begins at normal priority.
+/// Requests real-time priority for the calling thread. The threads and processes that it starts get normal priority.
 pub(crate) fn ask_for_priority() {
     // SAFETY: sched_param is plain data and outlives the call; 0 names the calling thread.
     let done = unsafe {

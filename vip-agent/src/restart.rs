@@ -9,10 +9,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::info;
 
-/// `systemctl` has queued the jobs for all its arguments by then. The agent keeps working meanwhile.
+/// The time within which `systemctl restart` queues the jobs for all its arguments. The agent keeps working meanwhile.
 const JOBS_QUEUED_WITHIN: Duration = Duration::from_millis(300);
 
-/// Must be called inside a runtime.
+/// Sends the core `Event::Restart` or `Event::Shutdown` when the signal arrives. Must be called inside a runtime.
 pub(crate) fn listen(events: mpsc::UnboundedSender<Event>) -> Result<()> {
     let mut restarts = signal(SignalKind::user_defined2()).map_err(|source| Error::Io {
         doing: "listening for SIGUSR2".to_owned(),
@@ -28,7 +28,7 @@ pub(crate) fn listen(events: mpsc::UnboundedSender<Event>) -> Result<()> {
             info!("SIGUSR2: exiting for a restart");
             Event::Restart
         };
-        // Nobody listens any more only when the agent ends.
+        // Sending fails only when the agent is exiting.
         let _ = events.send(event);
     });
     Ok(())

@@ -1,8 +1,9 @@
-//! The machine's watchdog timer: fed every second, it does nothing; unfed for its timeout it resets the machine. That is the
-//! last resort against a PBX that outlives its role and can't be killed, and against an agent that is gone for good.
+//! Feeds the machine's watchdog timer every second. The timer resets the machine if it is not fed within its timeout.
+//! That is the last resort against a PBX that outlives its role and cannot be killed, and against an agent that never
+//! comes back.
 //!
-//! The device has a thread of its own, for some drivers wait in every call for a slow controller. The agent only says up to
-//! when it may be fed.
+//! A separate thread uses the device, because some drivers wait for a slow controller in every call. The agent's loop
+//! only sets the time until which that thread may feed the timer.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -19,29 +20,29 @@ use tracing::{info, warn};
 use crate::clock::{self, BootMs};
 
 const FEED_EVERY: Duration = Duration::from_secs(1);
-/// An agent that says nothing for so long hangs: it isn't fed in its name.
+/// How long the thread keeps feeding after a call of `Watchdog::feed`. A loop that is silent for longer counts as hung.
 const GOOD_FOR: Duration = Duration::from_secs(3);
-/// For a driver that is slow to say good-bye to.
+/// How long the agent waits at its exit for a slow driver to stop the timer.
 const END_WITHIN: Duration = Duration::from_secs(2);
-/// Says that the agent ends in order; the timer stops. Drivers that never stop don't care.
+/// Writing this character before closing the device stops the timer. A driver that cannot be stopped ignores it.
 const GOOD_BYE: &[u8] = b"V";
-/// `_IOWR('W', 6, int)`; on every architecture that we build for.
+/// `WDIOC_SETTIMEOUT`, which is `_IOWR('W', 6, int)` on every architecture that Holdfast is built for.
 const SET_TIMEOUT: libc::Ioctl = 0xc004_5706_u32 as libc::Ioctl;
 
-/// The agent's end of it.
+/// The agent's handle to the thread that feeds the timer.
 pub(crate) struct Watchdog {
     shared: Arc<Shared>,
-    /// Dropped without a word, nobody feeds any more.
+    /// A message makes the thread stop the timer. If this is dropped instead, the thread exits and the timer runs on.
     end: Sender<()>,
-    /// Hangs up when the thread has ended.
+    /// This channel disconnects when the thread has exited.
     gone: Receiver<()>,
 }
 
 #[derive(Default)]
 struct Shared {
-    /// CLOCK_BOOTTIME in ms.
+    /// The time until which the thread may feed the timer, in milliseconds of `CLOCK_BOOTTIME`.
     good_until: AtomicU64,
-    /// Why the machine has no protection now.
+    /// Why the watchdog does not protect the machine at present, if it does not.
     trouble: Mutex<Option<String>>,
 }
 
@@ -75,12 +76,12 @@ impl Watchdog {
         self.shared.trouble().clone()
     }
 
-    /// All is well here: the timer may be fed for a while.
+    /// Lets the thread feed the timer for the next `GOOD_FOR`.
     pub(crate) fn feed(&self, now: BootMs) {
         self.shared.good_until.store(now.plus(GOOD_FOR).0, Ordering::Relaxed);
     }
 
-    /// Nothing that must be reset is left here: the timer may stop.
+    /// Stops the timer. Call this only if nothing is left on the machine that would need a reset.
     pub(crate) fn end(self) {
         if self.end.send(()).is_ok() {
             let _ = self.gone.recv_timeout(END_WITHIN);
@@ -88,10 +89,12 @@ impl Watchdog {
     }
 }
 
+/// The state of the thread that feeds the timer.
 struct Feeder {
     settings: Settings,
     shared: Arc<Shared>,
     ended: Receiver<()>,
+    /// Nothing is sent on this channel. Dropping it tells `Watchdog::end` that the thread has exited.
     _going: Sender<()>,
     device: Option<File>,
 }
@@ -115,6 +118,7 @@ impl Feeder {
         }
     }
 
+    /// Feeds the timer once. The first call opens the device, which arms the timer.
     #[expect(clippy::disallowed_methods, reason = "it is a device")]
     fn feed(&mut self) -> Result<(), String> {
         let path = self.settings.device.display();

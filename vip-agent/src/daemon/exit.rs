@@ -1,7 +1,9 @@
 //! Proves that the daemon's process has exited, and tells the peers so on their control ports.
 //!
-//! A closed socket proves nothing, because a daemon that lives closes it too. Without a proof, or if the peers cannot be
-//! told, they wait for the lease to expire.
+//! A closed socket proves nothing, because a daemon that lives closes it too. Without a proof, or if the peers cannot
+//! be told, they wait for the lease to expire.
+//!
+//! `docs/adr/0033-a-crashed-daemon.md` has the design.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -42,7 +44,8 @@ impl PeerProcess {
         Some(Self { pid, pidfd })
     }
 
-    /// Returns the daemon if it is this process. It is not if a proxy forwards the socket. An older daemon does not say.
+    /// Returns the daemon if `facts` name this process as their sender. They do not if a proxy forwards the socket, or
+    /// if the daemon is of an older release, which reports no pid.
     pub(crate) fn into_daemon(self, facts: &LeaseFacts) -> Option<Daemon> {
         (i64::from(self.pid) == i64::from(facts.pid)).then_some(Daemon {
             pidfd: self.pidfd,
@@ -51,14 +54,14 @@ impl PeerProcess {
     }
 }
 
-/// The daemon whose facts were heard last.
+/// The daemon process from which the latest facts came.
 pub(crate) struct Daemon {
     pidfd: AsyncFd<OwnedFd>,
     boot: u64,
 }
 
-/// Waits until all threads of the daemon have ended, and returns the number of its start. It never completes if there is
-/// no daemon to watch.
+/// Waits until all threads of the daemon have ended, and returns the number of its start. It never completes if there
+/// is no daemon to watch.
 pub(crate) async fn exited(daemon: Option<&Daemon>) -> u64 {
     while let Some(daemon) = daemon
         && let Ok(mut ready) = daemon.pidfd.readable().await
@@ -112,6 +115,7 @@ fn route(config: &Config, peer: &Node) -> anyhow::Result<Route> {
     })
 }
 
+/// Sends the notice to one peer, and logs the outcome.
 async fn tell(peer: String, route: anyhow::Result<Route>, ExitNotice { boot, term }: ExitNotice) {
     let call = async {
         let mut client = ExitsClient::new(route?.connect().await?);

@@ -1,4 +1,7 @@
-//! The conversation with the daemon: its facts come in, our reports go out. Connects again for ever.
+//! Keeps the connection to the daemon, and reconnects for as long as the agent runs.
+//!
+//! The daemon streams its *facts*, such as this node's role, the lease and the operator's orders. They become events
+//! for the core. The agent streams its reports back.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,6 +22,7 @@ use crate::clock;
 use crate::core::{AddressEvent, Event};
 use crate::daemon::exit::{Daemon, PeerProcess, exited};
 
+/// The pause before a new attempt to connect. It doubles after each failure, up to `LONGEST_WAIT`.
 const FIRST_WAIT: Duration = Duration::from_millis(50);
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 const REPORT_AT_LEAST_EVERY: Duration = Duration::from_secs(1);
@@ -29,6 +33,7 @@ pub(crate) struct Follower {
     pub socket: PathBuf,
     pub reports: watch::Receiver<AgentReport>,
     pub events: mpsc::UnboundedSender<Event>,
+    /// Receives the peers' results of the reachability checks.
     pub reach: mpsc::UnboundedSender<Input>,
     /// Receives each new `config_revision`.
     pub reload_requests: watch::Sender<u64>,
@@ -47,6 +52,7 @@ impl Follower {
             if self.events.send(Event::Disconnected).is_err() {
                 return;
             }
+            // Without the daemon, nothing is known about the peers.
             self.tell_peers((false, false));
             if why != logged {
                 warn!(
@@ -55,7 +61,7 @@ impl Follower {
                 );
                 logged = why;
             }
-            // The socket closes a moment before the process has ended.
+            // The socket closes a moment before the process has ended, so the pause is used to watch for that end.
             if let Ok(boot) = tokio::time::timeout(wait, exited(daemon.as_ref())).await {
                 daemon = None;
                 let _ = self.events.send(Event::DaemonExited { boot });
@@ -64,7 +70,8 @@ impl Follower {
         }
     }
 
-    /// Returns when the connection ends. `daemon` becomes the process from which the last facts came.
+    /// Connects, and passes on the daemon's facts until the connection ends. It resets `wait` once it is connected, and
+    /// sets `daemon` to the process that sends the facts.
     async fn converse(&self, wait: &mut Duration, daemon: &mut Option<Daemon>) -> Result<(), AnyError> {
         let stream = UnixStream::connect(&self.socket).await?;
         let mut process = Some(PeerProcess::of(&stream));
@@ -107,8 +114,9 @@ impl Follower {
         Ok(())
     }
 
+    /// Tells the core whether a peer serves the VIP, and whether the peers' probes of the VIP go unanswered.
     fn tell_peers(&self, (serve_vip, get_no_answer): (bool, bool)) {
-        // Nobody listens any more only when the agent ends.
+        // Sending fails only when the agent is exiting.
         let _ = self.events.send(Event::Address(AddressEvent::Peers {
             serve_vip,
             get_no_answer,
@@ -116,7 +124,7 @@ impl Follower {
     }
 }
 
-/// The name is only there because a URI needs one.
+/// Returns the gRPC endpoint for the daemon's Unix socket. The host name is a placeholder, because a URI needs one.
 pub(crate) fn endpoint() -> Endpoint {
     Endpoint::from_static("http://daemon.local")
 }
@@ -130,7 +138,7 @@ pub(crate) fn connector(
     })
 }
 
-/// The newest report at once, then whenever it changed and at least once a second.
+/// Returns a stream that yields the newest report at once, then after each change, and at least once a second.
 fn outgoing(reports: watch::Receiver<AgentReport>) -> impl futures::Stream<Item = AgentReport> {
     stream::unfold((reports, true), |(mut reports, first)| async move {
         if !first {
@@ -145,7 +153,7 @@ fn outgoing(reports: watch::Receiver<AgentReport>) -> impl futures::Stream<Item 
     })
 }
 
-/// The innermost cause: what is around it says what the transport was doing.
+/// Returns the text of the innermost cause. The errors around it only describe what the transport was doing.
 fn sentence(error: &(dyn std::error::Error + 'static)) -> String {
     match (error.source(), error.downcast_ref::<Status>()) {
         (Some(cause), _) => sentence(cause),

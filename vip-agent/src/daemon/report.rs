@@ -1,4 +1,4 @@
-//! What the core knows, as the daemon hears it.
+//! Builds the agent's report to the daemon from the core's state, the configuration and the inventory of this node.
 
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ pub(crate) struct Reporter {
     pid: u64,
     inventory: watch::Receiver<Inventory>,
     units: UnitsConfig,
+    /// The units and services that have a SIP probe.
     sip_probes: Vec<Part>,
 }
 

@@ -1,8 +1,11 @@
-//! The virtual address itself.
+//! Adds, renews and removes the VIP.
 //!
-//! It is added with the prefix of a single host and without a route: in the network's own prefix it would become
-//! the primary address whenever the node's static one is taken off and set again, and the kernel would then delete the
-//! static address together with it. The node's connected route is never touched either way.
+//! The VIP gets the prefix length of a single host, and no route. With the network's own prefix length, it would become
+//! the primary address whenever the node's static address is removed and added again. The kernel would then delete the
+//! static address together with the VIP. The node's route to its own network is never touched.
+//!
+//! An *instance* is one entry for the VIP in the kernel's list of addresses. Besides the main one, there is an instance
+//! for each of `Netlink::peers`, which rule 3 in `source.rs` explains.
 
 use std::net::IpAddr;
 
@@ -30,8 +33,10 @@ impl Netlink {
         Ok(())
     }
 
-    /// The kernel puts an instance with a narrower scope before the node's own addresses. A route of that scope takes it
-    /// as its source if the peer is its gateway, or if it has none.
+    /// Adds or renews the main instance, or the one for `peer`.
+    ///
+    /// An instance for a peer has a narrower scope, so the kernel puts it before the node's own addresses. A route of
+    /// that scope takes the instance as its source if the peer is the route's gateway, or if the route has no gateway.
     async fn put_instance(&self, index: u32, peer: Option<IpAddr>) -> Result<()> {
         let mut request = self
             .handle
@@ -44,13 +49,14 @@ impl Netlink {
             message.attributes = vec![AddressAttribute::Local(self.vip), AddressAttribute::Address(peer)];
         }
         let attributes = &mut request.message_mut().attributes;
-        // No duplicate-address detection: it would hold an IPv6 address back for a second or more.
+        // Duplicate address detection is turned off, because it would hold an IPv6 address back for a second or more.
         attributes.push(AddressAttribute::Flags(
             AddressFlags::Noprefixroute | AddressFlags::Nodad,
         ));
         let mut lifetime = CacheInfo::default();
         lifetime.ifa_valid = self.valid_s;
-        // Deprecated from the start, an IPv6 address is never chosen as source unless a route says so: ours does.
+        // An IPv6 VIP is deprecated from the start. The kernel then chooses it as the source only if a route names it,
+        // as this agent's routes do.
         lifetime.ifa_preferred = if self.vip.is_ipv6() { 0 } else { self.valid_s };
         attributes.push(AddressAttribute::CacheInfo(lifetime));
         ask("adding or renewing the VIP", request.execute()).await
@@ -85,21 +91,22 @@ impl Netlink {
         Ok(())
     }
 
-    /// Removes the address from every interface that has it, whatever its prefix, then reads back.
+    /// Removes the VIP from every interface that has it, whatever its prefix length. Then it lists the addresses again,
+    /// and returns true if the VIP is still there.
     pub async fn drop_address(&mut self) -> Result<bool> {
         self.is_held = false;
         self.peers.send_modify(std::collections::BTreeSet::clear);
         for message in self.addresses().await? {
             if address_of(&message) == Some(self.vip) {
                 self.spare_dependents(&message).await;
-                // It may have run out since it was listed: what counts is what is read back.
+                // The address may have expired since it was listed, so only the check below counts.
                 let _ = ask("removing the VIP", self.handle.address().del(message).execute()).await;
             }
         }
         self.read_address().await
     }
 
-    /// Whether any interface has the address.
+    /// Returns true if any interface has the VIP.
     pub async fn read_address(&self) -> Result<bool> {
         Ok(self
             .addresses()
@@ -112,7 +119,8 @@ impl Netlink {
         list("listing the addresses", self.handle.address().get().execute()).await
     }
 
-    /// The node's own addresses and routes may depend on an instance of the VIP that somebody else has added.
+    /// Prepares the removal of an instance that somebody else has added. The node's own addresses and routes may depend
+    /// on such an instance, and the kernel would delete them with it.
     async fn spare_dependents(&self, doomed: &AddressMessage) {
         let header = &doomed.header;
         let is_foreign =
@@ -132,14 +140,16 @@ impl Netlink {
     }
 }
 
-/// Deleting the first IPv4 address of a network also deletes the others, unless the kernel is told to promote one. A VIP
-/// that the network files have added can be that first address.
-/// Netlink also works where /proc/sys is read-only.
+/// Turns on the setting `promote_secondaries` of an interface.
+///
+/// Without it, deleting the first IPv4 address of a network also deletes the others. A VIP that the server's network
+/// configuration has added can be that first address. This uses netlink, which also works where /proc/sys is read-only.
 fn promote_secondaries(index: u32) -> std::io::Result<()> {
     const IFLA_INET_CONF: u16 = 1;
     const IPV4_DEVCONF_PROMOTE_SECONDARIES: u16 = 20;
     let nest =
         |inner: Vec<u8>, kind: u16| [&(4 + inner.len() as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), &inner].concat();
+    // The value 1 is wrapped in these nested attributes, the innermost first.
     let path = [
         IPV4_DEVCONF_PROMOTE_SECONDARIES,
         IFLA_INET_CONF,
@@ -147,6 +157,7 @@ fn promote_secondaries(index: u32) -> std::io::Result<()> {
         libc::IFLA_AF_SPEC,
     ];
     let setting = path.into_iter().fold(1_u32.to_ne_bytes().into(), nest);
+    // This is a `struct ifinfomsg` with only the interface's index set.
     let link = [0, index, 0, 0].map(u32::to_ne_bytes).concat();
     command(libc::NETLINK_ROUTE, libc::RTM_SETLINK, &[link, setting].concat())
 }

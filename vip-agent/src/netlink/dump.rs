@@ -6,6 +6,7 @@ use std::time::Duration;
 use socket2::{Domain, Socket, Type};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The size of `struct nlmsghdr`.
 const HEADER_BYTES: usize = 16;
 
 /// Sends a netlink dump request, and passes the body of each answer to `each`.
@@ -18,6 +19,7 @@ pub(crate) fn command(protocol: i32, kind: u16, body: &[u8]) -> io::Result<()> {
     request(protocol, kind, libc::NLM_F_ACK, body, |_| {})
 }
 
+/// Sends one request on a new socket, and passes the body of each answer to `each`. This blocks.
 fn request(protocol: i32, kind: u16, flag: i32, body: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
     let mut socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW, Some(protocol.into()))?;
     socket.set_read_timeout(Some(ANSWER_WITHIN))?;
@@ -32,6 +34,8 @@ fn request(protocol: i32, kind: u16, flag: i32, body: &[u8], mut each: impl FnMu
         ]
         .concat(),
     )?;
+    // One datagram may hold several messages. The answer ends with NLMSG_DONE or NLMSG_ERROR, whose body begins with
+    // zero or a negative errno.
     let mut buffer = vec![0; 32 << 10];
     loop {
         let received = socket.read(&mut buffer)?;
@@ -50,6 +54,7 @@ fn request(protocol: i32, kind: u16, flag: i32, body: &[u8], mut each: impl FnMu
     }
 }
 
+/// Returns the `N` bytes at this offset, or `None` if the slice is too short.
 pub(crate) fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }

@@ -23,16 +23,16 @@ pub struct Interface {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Attachment {
     pub interface: Interface,
-    /// The ports through which it was found.
+    /// The ports of a bridge or bond through which the interface was found.
     pub ports: Vec<u32>,
-    /// The VIP's network is reached through this interface and the main table. That is not so for an interface that is
-    /// down or in a VRF, nor for a loopback, dummy or tunnel interface, whose addresses are reached by routing.
+    /// True if the VIP's network is reached through this interface and the main table. That is not so for an interface
+    /// that is down or in a VRF, nor for a loopback, dummy or tunnel interface, whose addresses are reached by routing.
     pub manages_routes: bool,
     /// The MAC addresses of all interfaces. Linux answers for the VIP on any of them, which is no conflict.
     pub own_macs: Vec<[u8; 6]>,
 }
 
-/// The indexes of all interfaces, by the part that they play for the gate.
+/// The indexes of all interfaces, in the two groups that the VIP's packet filter needs (see `address::gate`).
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     /// The interfaces through which this node's own packets can leave it.
@@ -88,6 +88,9 @@ impl Netlink {
         list("listing the interfaces", self.handle.link().get().execute()).await
     }
 
+    /// Chooses the VIP's interface among `links`. Unless the configuration names one, it is the interface with an
+    /// address in the VIP's network. A routed VIP has no network of its own, and uses the interface of the default
+    /// route.
     pub(super) async fn configured_attachment(&self, links: &[LinkMessage]) -> Result<Attachment> {
         if self.wanted_interface.is_none() && holdfast_config::is_routed(self.vip, self.prefix) {
             let index = ask(
@@ -115,6 +118,7 @@ impl Netlink {
         chosen.and_then(|it| attachment(links, it)).ok_or_else(missing)
     }
 
+    /// Returns true for another address in the VIP's network.
     pub(super) fn is_neighbour(&self, address: IpAddr) -> bool {
         address != self.vip && same_network(address, self.vip, self.prefix)
     }

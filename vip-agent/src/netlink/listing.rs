@@ -1,7 +1,7 @@
 //! Lists the routes in bounded memory. A blocklist can have 100,000 of them, so only those that matter are parsed.
 //!
-//! Always kept are this agent's own routes, those that cover the VIP, such as the default route, and the one that outranks
-//! a kept route to the same destination. Of the rest, the first ones up to a limit are kept.
+//! A listing always has this agent's own routes, and those that cover the VIP, such as the default route. It also has
+//! the best route to the destination of each route that it keeps. Of the rest, it has the first ones up to a limit.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,11 +26,12 @@ pub(super) struct Listing {
     pub routes: Vec<RouteMessage>,
     /// The tables in which a route that may leave by a VIP's interface was beyond the limit.
     pub truncated: BTreeSet<u32>,
-    /// The routes of both kinds so far. The main table has limits of its own, because the kernel may list it last.
+    /// How many routes have counted against `COPIED_MAX` and `OTHERS_MAX`, first for all other tables and then for the
+    /// main table. That has limits of its own, because the kernel may list it last.
     counts: [(usize, usize); 2],
 }
 
-/// What can be told of a route without allocating.
+/// The fields of a route that can be read without allocating.
 #[derive(Clone, Copy, Default)]
 struct Summary {
     table: u32,
@@ -38,10 +39,11 @@ struct Summary {
     prefix: u8,
     is_ours: bool,
     is_unicast: bool,
-    /// An operator or the network's settings have added it, and not the kernel, DHCP or a routing daemon.
+    /// True if an operator or the network configuration has added the route, and not the kernel, DHCP or a routing
+    /// daemon.
     is_static: bool,
     has_gateway: bool,
-    /// A route with several hops has none.
+    /// The output interface. A route with several next hops has none.
     interface: Option<u32>,
 }
 
@@ -57,6 +59,7 @@ impl Summary {
             is_static: [libc::RTPROT_BOOT, libc::RTPROT_STATIC].contains(&protocol),
             ..Self::default()
         };
+        // Each attribute has two bytes for its length, two for its type, and then its value.
         let mut rest = &message[HEADER_BYTES..];
         while let [a, b, c, d, ..] = *rest {
             let length = usize::from(u16::from_ne_bytes([a, b]));
@@ -102,10 +105,12 @@ pub(crate) fn static_gateway_routes() -> io::Result<Vec<GatewayRoute>> {
 }
 
 impl Listing {
+    /// Lists the routes of one address family. This blocks.
     fn read(family: u8, vip: IpAddr, interfaces: &[u32]) -> io::Result<Self> {
         let (mut listing, mut question, mut failure) = (Self::default(), [0; HEADER_BYTES], None);
         question[0] = family;
-        // The kernel lists the routes to one destination together, and the best one first.
+        // The kernel lists the routes to one destination together, and the best one first. `omitted` holds the best
+        // route that was left out, in case a later route to that destination is kept.
         let (mut last_key, mut omitted) = (None, Vec::new());
         dump(libc::NETLINK_ROUTE, libc::RTM_GETROUTE, &question, |message| {
             let Some(route) = Summary::of(message) else { return };
@@ -131,6 +136,7 @@ impl Listing {
         Ok(listing)
     }
 
+    /// Returns true if the route belongs in the listing, and counts it against its limit.
     fn admits(&mut self, route: Summary, vip: IpAddr, interfaces: &[u32]) -> bool {
         let (on_interfaces, others) = &mut self.counts[usize::from(route.table == MAIN)];
         if route.is_ours || route.destination.is_none_or(|it| same_network(it, vip, route.prefix)) {
@@ -148,7 +154,7 @@ impl Listing {
 }
 
 impl Netlink {
-    /// `interfaces` are those whose routes matter most.
+    /// Lists the routes of the VIP's address family. Those that may leave by one of `interfaces` have the higher limit.
     pub(super) async fn routes(&self, interfaces: &[u32]) -> Result<Listing> {
         let (family, vip, interfaces) = (self.family().into(), self.vip, interfaces.to_vec());
         let listed = tokio::task::spawn_blocking(move || Listing::read(family, vip, &interfaces)).await;

@@ -11,7 +11,8 @@ use super::{Netlink, list};
 use crate::error::{Error, Result};
 
 impl Netlink {
-    /// Returns why the VIP cannot exchange traffic with its own network. It must be on this node.
+    /// Returns why the VIP cannot exchange traffic with its own network, or `None` if it can. The VIP must be on this
+    /// node.
     pub(crate) async fn route_problem(&mut self) -> Result<Option<String>> {
         let (vip, link) = (self.vip, self.attachment().await?);
         if !link.manages_routes {
@@ -45,7 +46,7 @@ impl Netlink {
         Ok(problem)
     }
 
-    /// The inner error is the kernel's answer that it has no usable route.
+    /// Asks the kernel which route it would use. The inner error is its answer that it has no usable route.
     async fn look_up(&self, to: IpAddr, from: Option<IpAddr>) -> Result<std::io::Result<RouteMessage>> {
         self.look_up_with(to, from, RouteFlags::empty()).await
     }

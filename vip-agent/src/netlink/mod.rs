@@ -1,4 +1,5 @@
-//! Verbs on the kernel's addresses, routes and rules, by netlink. No conditions on roles or leases in here.
+//! Reads and changes the kernel's addresses, routes and rules through netlink. Nothing here depends on roles or leases:
+//! the core decides when each operation is due.
 
 mod address;
 mod dump;
@@ -34,14 +35,17 @@ pub(crate) use survey::{Survey, survey};
 
 use crate::error::{Error, Result};
 
-/// The kernel answers in microseconds, unless somebody holds its big networking lock.
+/// The kernel answers in microseconds, unless somebody holds its global lock for the network configuration (RTNL).
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
+/// A netlink connection for one VIP, with what is known about that VIP's interface and routes.
 pub struct Netlink {
     handle: rtnetlink::Handle,
     vip: IpAddr,
     prefix: u8,
+    /// The interface that the configuration names, if any.
     wanted_interface: Option<String>,
+    /// The VIP's lifetime in seconds. The kernel removes the VIP unless it is renewed within this time.
     valid_s: u32,
     /// Where the VIP belongs. `refresh_attachment` updates it after each change that the kernel reports.
     pub(crate) attachment: Option<Attachment>,
@@ -51,7 +55,7 @@ pub struct Netlink {
     pub(crate) peers: watch::Sender<BTreeSet<IpAddr>>,
     /// The main table had a default route at the last `set_source`.
     pub(crate) has_default_route: bool,
-    /// Why some routes have no copy.
+    /// Why some routes have no copy with the VIP as its source. `source.rs` explains these copies.
     pub(crate) table_error: Option<String>,
     /// All VIPs of this node in the order of the configuration, or none if this is the only one.
     pub(crate) siblings: Vec<Sibling>,
@@ -85,6 +89,7 @@ impl Netlink {
         self.attachment.as_ref()
     }
 
+    /// Returns the VIP's interface, and looks it up first if it is not known.
     async fn attachment(&mut self) -> Result<Attachment> {
         loop {
             match &self.attachment {
@@ -95,7 +100,7 @@ impl Netlink {
     }
 }
 
-/// Runs one request with a deadline, and says what it was for if it fails.
+/// Runs one request with a deadline. `doing` describes the request in an error.
 async fn ask<T>(
     doing: &'static str,
     request: impl Future<Output = std::result::Result<T, rtnetlink::Error>>,
@@ -112,7 +117,7 @@ async fn ask<T>(
     }
 }
 
-/// A dump, collected.
+/// Runs a dump request like `ask`, and collects all its answers.
 async fn list<T>(
     doing: &'static str,
     stream: impl futures::Stream<Item = std::result::Result<T, rtnetlink::Error>>,

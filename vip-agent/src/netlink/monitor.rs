@@ -1,4 +1,4 @@
-//! The kernel's notifications about interfaces, addresses, routes and rules.
+//! Follows the kernel's notifications about interfaces, addresses, routes and rules.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,10 +16,11 @@ use crate::error::{Error, Result};
 /// One command causes a burst of notifications. They are reported together, which also bounds the rate of reports.
 const BURST: Duration = Duration::from_millis(50);
 
+/// What has changed. A burst of notifications is reported as the greatest of its changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
     Other,
-    /// A route or rule that belongs neither to this agent nor to the local table.
+    /// A rule has changed, or a route that belongs neither to this agent nor to the local table.
     Routing,
 }
 

@@ -47,7 +47,7 @@ impl Netlink {
         self.put_in_front(bypass).await
     }
 
-    /// Removes that route again, if there is one.
+    /// Removes the route that `bypass_redirect` has added, if there is one.
     pub(crate) async fn end_bypass(&self) -> Result<()> {
         let is_bypass =
             |route: &RouteMessage| is_ours(route) && route.header.destination_prefix_length == host_prefix(self.vip);

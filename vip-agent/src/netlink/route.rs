@@ -8,6 +8,7 @@ use rtnetlink::packet_route::route::{
 
 use super::Attachment;
 
+/// The numbers of the kernel's main and local routing tables.
 pub(super) const MAIN: u32 = 254;
 pub(super) const LOCAL: u32 = 255;
 pub(super) const LINK_LOCAL: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 0);
@@ -24,6 +25,7 @@ pub(super) fn table(route: &RouteMessage) -> u32 {
     attribute.unwrap_or(route.header.table.into())
 }
 
+/// Returns the route's preferred source address, which `ip route` shows as `src`.
 pub(super) fn source(route: &RouteMessage) -> Option<IpAddr> {
     route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::PrefSource(address) => ip_of(address),
@@ -40,7 +42,8 @@ pub(super) fn gateways(attributes: &[RouteAttribute]) -> Vec<IpAddr> {
     attributes.iter().flat_map(of).collect()
 }
 
-/// Of the routes with the same key, the kernel uses the first.
+/// Returns the route's table, prefix length, destination and type of service. Of the routes with the same key, the
+/// kernel uses the first.
 pub(super) fn key(route: &RouteMessage) -> (u32, u8, Option<IpAddr>, u8) {
     let (prefix, destination, tos, _) = selector(route);
     (table(route), prefix, destination.and_then(ip_of), tos)
@@ -58,8 +61,9 @@ pub(super) fn is_ours(route: &RouteMessage) -> bool {
     route.header.protocol == RouteProtocol::Other(PROTOCOL)
 }
 
-/// Whether the route leads straight to a network through the VIP's interface, or through another working interface with
-/// an address in it. The latter may carry replication, which must not be drawn to the VIP's interface.
+/// Returns true if the route leads straight to a network through the VIP's interface, or through another working
+/// interface with an address in that network. Such an interface may carry the replication traffic, which must not be
+/// drawn to the VIP's interface.
 pub(super) fn is_direct(route: &RouteMessage, link: &Attachment) -> bool {
     let is_usable = |index: u32| {
         let is_connected = route.header.protocol == RouteProtocol::Kernel;
@@ -111,6 +115,7 @@ pub(super) fn metric(route: &RouteMessage) -> u32 {
     attribute.unwrap_or(0)
 }
 
+/// Returns true for the attributes that a copy of a route takes over from the original.
 pub(super) fn is_kept(attribute: &RouteAttribute) -> bool {
     matches!(
         attribute,
@@ -124,7 +129,8 @@ pub(super) fn is_kept(attribute: &RouteAttribute) -> bool {
     )
 }
 
-/// The kernel takes no route with a hop whose interface is down, nor one that says of a hop that it has no link.
+/// Returns the attribute in a form that can be added again. The kernel refuses a route with a next hop whose interface
+/// is down, or whose flags say that it has no link. The realm of each hop is left out too.
 pub(super) fn usable(attribute: &RouteAttribute) -> RouteAttribute {
     let mut attribute = attribute.clone();
     if let RouteAttribute::MultiPath(hops) = &mut attribute {
@@ -137,7 +143,8 @@ pub(super) fn usable(attribute: &RouteAttribute) -> RouteAttribute {
     attribute
 }
 
-/// A list of one hop is none to the kernel.
+/// Turns a list of one next hop into the attributes of a plain route, because the kernel makes no difference between
+/// the two.
 fn single(attribute: RouteAttribute) -> Vec<RouteAttribute> {
     match attribute {
         RouteAttribute::MultiPath(hops) if hops.len() == 1 => hops
@@ -148,6 +155,7 @@ fn single(attribute: RouteAttribute) -> Vec<RouteAttribute> {
     }
 }
 
+/// Returns true if the route, or one of its live next hops, uses this interface.
 pub(super) fn leaves_by(route: &RouteMessage, interface: u32) -> bool {
     route.attributes.iter().any(|attribute| match usable(attribute) {
         RouteAttribute::Oif(index) => index == interface,
@@ -156,7 +164,7 @@ pub(super) fn leaves_by(route: &RouteMessage, interface: u32) -> bool {
     })
 }
 
-/// Link-local destinations are spoken to from link-local sources.
+/// Returns true for a route to link-local addresses. Traffic to them uses a link-local source, and not the VIP.
 pub(super) fn is_link_local(route: &RouteMessage) -> bool {
     route.attributes.iter().any(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet6(address)) => address.is_unicast_link_local(),
@@ -167,13 +175,13 @@ pub(super) fn is_link_local(route: &RouteMessage) -> bool {
     })
 }
 
-/// Without its encapsulation a copy would lead its traffic elsewhere.
+/// Returns true for a route with an encapsulation. A copy would lack that, and would lead the traffic elsewhere.
 pub(super) fn is_tunnelled(route: &RouteMessage) -> bool {
     let tunnelled = |attribute| matches!(attribute, &RouteAttribute::Encap(_) | &RouteAttribute::EncapType(_));
     route.attributes.iter().any(tunnelled)
 }
 
-/// The kernel adds attributes of its own.
+/// Returns true if a route in the kernel matches a planned copy. The attributes that the kernel adds do not count.
 pub(super) fn is_same(there: &RouteMessage, copy: &RouteMessage) -> bool {
     let comparable = |route: &RouteMessage| {
         let counts =

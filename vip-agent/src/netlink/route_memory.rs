@@ -1,8 +1,8 @@
 //! Gives an interface whose only IPv4 addresses are VIPs its routes back. Linux deletes them with the last address.
 //!
 //! 1. While the interface has VIPs, its static routes are noted together with the times at which those VIPs were added.
-//! 2. When none of those VIPs is left, the kernel has deleted the routes, whether or not a VIP has been added again since.
-//!    They are then added again at once. So a standby has them too, and the operator can change them as usual.
+//! 2. When none of those VIPs is left, the kernel has deleted the routes, whether or not a VIP has been added again
+//!    since. They are then added again at once. So a standby has them too, and the operator can change them as usual.
 //! 3. The notes are in a file that outlasts the agent but no boot, because a VIP may expire while no agent runs.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,10 +23,10 @@ use super::{Interface, Netlink, ask};
 use crate::error::Result;
 use crate::handoff;
 
-/// An address, and the kernel's time of its creation. A renewal keeps that time.
+/// A set of addresses, each with the kernel's time of its creation. A renewal keeps that time.
 type Instances = BTreeSet<(IpAddr, u32)>;
 
-/// What one interface had at the last look.
+/// The VIPs and routes that one interface had at the last update.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Note {
     vips: Instances,
@@ -35,10 +35,10 @@ struct Note {
 }
 
 pub(crate) struct RouteMemory {
-    /// One for each VIP, and at least one.
+    /// One connection for each VIP. There is at least one.
     vips: Vec<Netlink>,
     file: PathBuf,
-    /// By the index of the interface.
+    /// The notes, by the index of their interface.
     notes: BTreeMap<u32, Note>,
 }
 
@@ -79,15 +79,17 @@ impl RouteMemory {
     async fn update_interface(&self, netlink: &Netlink, interface: &Interface) -> Result<Option<Note>> {
         let earlier = self.notes.get(&interface.index);
         let before = netlink.instances(interface).await?;
+        // If none of the noted VIPs is left, the kernel has deleted the routes.
         if let Some(note) = earlier.filter(|note| note.vips.is_disjoint(&before)) {
             netlink.restore(interface, &note.routes).await?;
         }
+        // An interface with an address of its own keeps its routes, so it needs no note.
         let is_vip = |address: &IpAddr| self.vips.iter().any(|vip| vip.vip == *address);
         if before.is_empty() || !before.iter().all(|(address, _)| is_vip(address)) {
             return Ok(None);
         }
         let listed = netlink.routes(&[interface.index]).await?.routes;
-        // The VIP may have gone during the listing. Its going causes another update, which needs the earlier note.
+        // The VIP may have been removed during the listing. That causes another update, which needs the earlier note.
         if netlink.instances(interface).await? != before {
             return Ok(earlier.cloned());
         }
@@ -113,8 +115,8 @@ impl Netlink {
         Ok(own.filter_map(instance).collect())
     }
 
-    /// A route that the operator has added meanwhile takes precedence. The kernel takes none while the interface is down,
-    /// and whoever brings it up adds them then.
+    /// Adds the noted routes again. A route that the operator has added meanwhile takes precedence. The kernel accepts
+    /// no route while the interface is down, and whoever brings it up adds the routes then.
     async fn restore(&self, interface: &Interface, routes: &[Vec<u8>]) -> Result<()> {
         for mut route in routes.iter().filter_map(|bytes| RouteMessage::parse(&bytes[..]).ok()) {
             // The gateway's network is known only while the interface has an address in it.
@@ -138,13 +140,15 @@ impl Netlink {
     }
 }
 
-/// A routing daemon adds its routes again itself, and the kernel revives a route that has further next hops.
+/// Returns true for a static route whose only next hop is on this interface. No other route needs restoring: a routing
+/// daemon adds its routes again itself, and the kernel revives a route that has further next hops.
 fn is_static_on(route: &RouteMessage, interface: &Interface) -> bool {
     let protocols = [RouteProtocol::Boot, RouteProtocol::Static, RouteProtocol::Unspec];
     protocols.contains(&route.header.protocol) && output_interface(route) == Some(interface.index)
 }
 
-/// The source address is left out, because it could only be a VIP. The agent's copy of the route names that.
+/// Returns the route as a netlink message. The source address is left out, because it could only be a VIP. The agent's
+/// copy of the route names that VIP (see `source.rs`).
 fn encode(route: &RouteMessage) -> Vec<u8> {
     let mut route = route.clone();
     route

@@ -1,12 +1,16 @@
-//! Makes the VIP the source address of what this node sends, without changing the node's own routes (ADR 6).
+//! Makes the VIP the source address of what this node sends, without changing the node's own routes. To do so, the
+//! agent adds *copies* of those routes, which take precedence. `docs/adr/0006-lease-and-address.md` has the reasons.
+//!
+//! Comments in this file refer to these rules by number:
 //!
 //! 1. The best route to each destination gets a copy if it leaves by the VIP's interface. So does the VIP's network if
 //!    the node has no route to it.
 //! 2. A copy consists of the two halves of the prefix. They are more specific than the route, and no command that names
 //!    the route can hit them. A route that cannot be halved gets its copy in front of it.
-//! 3. A copy names the VIP as its source, so the kernel ends its effect together with the address. IPv4 does that only in
-//!    the main table. In another table, a copy has the VIP's `scope` instead, for which the kernel chooses one of the
-//!    VIP's `peers` for as long as they exist. A route there keeps a source that belongs to a tunnel.
+//! 3. A copy names the VIP as its source, so the kernel ends its effect together with the address. IPv4 does that only
+//!    in the main table. In another table, a copy names no source and has a scope that is unique to the VIP (`scope`).
+//!    The VIP is added once more with that scope for each next hop (`Netlink::peers`), and the kernel chooses these
+//!    addresses as the source for as long as they exist. A route there keeps a source that belongs to a tunnel.
 //! 4. Several VIPs of one family may share an interface. A route then gets the first VIP whose network contains its
 //!    gateway or its destination, and otherwise the first VIP.
 //! 5. Link-local destinations keep the node's own source, because a cloud's metadata service answers only that. A route
@@ -37,9 +41,10 @@ use super::route::{
 use super::{Attachment, Netlink, ask, list};
 use crate::error::{Error, Result};
 
-/// A route of the node's own with the prefix of a half comes first.
+/// The metric of the halves. It is so high that a route of the node's own with the same prefix takes precedence.
 const HALF_METRIC: u32 = 2_000_000_000;
-/// strongSwan's routes name the source that its tunnels select. With another one, packets would leave unencrypted.
+/// strongSwan's routing table, whose routes get no copies. They name the source that its tunnels select. With another
+/// source, packets would leave unencrypted.
 const IPSEC_TABLE: u32 = 220;
 
 /// The realm that marks the IPv4 routes of the VIP at this position, so that a firewall rule can match them.
@@ -68,10 +73,13 @@ impl Netlink {
                 && route.header.destination_prefix_length == 0
                 && route.header.kind == RouteType::Unicast
         });
+        // Every planned copy counts as missing until it is found among the routes.
         let mut missing = BTreeMap::<_, Vec<_>>::new();
         for copy in self.plan(&routes, &tables, &link) {
             missing.entry(key(&copy)).or_default().push(copy);
         }
+        // Remove each existing copy that is not planned, or that has no effect. The kernel lists the best route first,
+        // so a copy that is not a half has no effect if one of the node's own routes with its key came before it.
         let mut passed = BTreeSet::new();
         for route in &routes {
             if !is_ours(route) {
@@ -92,6 +100,7 @@ impl Netlink {
             .iter()
             .find(|it| tables.contains_key(it))
             .map(|table| format!("table {table}: over {COPIED_MAX} routes leave by its interface"));
+        // A failure in the main table is an error. One in another table is only reported.
         for copy in missing {
             match (table(&copy), self.put_in_front(self.with_realm(copy)).await) {
                 (MAIN, added) | (_, added @ Ok(())) => added?,
@@ -101,7 +110,7 @@ impl Netlink {
         Ok(())
     }
 
-    /// Also removes what a crash has left behind.
+    /// Removes all copies of this VIP, including those that a crashed agent has left behind.
     pub async fn clear_source(&mut self) -> Result<()> {
         self.peers.send_modify(BTreeSet::clear);
         for route in self.routes(&[]).await?.routes.iter().filter(|route| self.owns(route)) {
@@ -132,6 +141,8 @@ impl Netlink {
         self.routes(&[interface]).await
     }
 
+    /// Replaces a route that has the VIP as its source. A route that the kernel has created gets the node's own address
+    /// in the VIP's network instead, and any other route gets no source.
     async fn spare_route(&self, route: &RouteMessage) -> Result<()> {
         let mut spared = route.clone();
         spared.header.flags &= RouteFlags::Onlink;
@@ -149,6 +160,7 @@ impl Netlink {
             };
             spared.attributes.push(RouteAttribute::PrefSource(own.into()));
         }
+        // Add the replacement first, so that the destination always has a route.
         unless(libc::EEXIST, self.put_in_front(spared).await)?;
         self.remove(route).await
     }
@@ -160,6 +172,7 @@ impl Netlink {
             !is_ours(it) && !it.header.flags.contains(RouteFlags::Dead) && it.header.source_prefix_length == 0
         });
         let (mut copies, mut peers) = (self.link_local_copies(own.clone(), tables, link), BTreeSet::new());
+        // Only the first route with each key gets a copy, because that is the best one (rule 1).
         for route in network.iter().chain(own).filter(|it| seen.insert(key(it))) {
             let Some((mut copy, suppressed)) = self.copy(route, link).zip(tables.get(&table(route))) else {
                 continue;
@@ -214,7 +227,7 @@ impl Netlink {
         copies.map(narrowed).filter(|copy| self.owns(copy)).collect()
     }
 
-    /// Applies rule 3. Returns `None` where the VIP has nothing to do with the traffic.
+    /// Returns the route's copy by rule 3, before it is halved. Returns `None` if the route must have no copy.
     fn copy(&self, route: &RouteMessage, link: &Attachment) -> Option<RouteMessage> {
         if route.header.kind != RouteType::Unicast
             || !leaves_by(route, link.interface.index)
@@ -247,13 +260,15 @@ impl Netlink {
                 .any(|it| same_network(address, it.address, it.prefix))
     }
 
-    /// A route takes the address with the narrowest scope that is not narrower than its own, so each VIP has another.
+    /// Returns the scope for this VIP's copies outside the main table (rule 3). A route takes the address with the
+    /// narrowest scope that is not narrower than its own, so each VIP has a different scope.
     pub(super) fn scope(&self, vip: IpAddr) -> u8 {
         let position = self.siblings.iter().position(|it| it.address == vip);
         libc::RT_SCOPE_SITE.saturating_sub(position.unwrap_or(0) as u8)
     }
 
-    /// Applies rule 2. Halves would escape a rule that suppresses the route by its prefix length.
+    /// Returns the routes with which a copy takes precedence over the original (rule 2). The copy is not halved if a
+    /// policy rule suppresses routes by its prefix length, because the halves would escape that rule.
     fn outranking(&self, mut copy: RouteMessage, suppressed: &[u32]) -> Vec<RouteMessage> {
         let (_, prefix, destination, _) = key(&copy);
         if prefix < host_prefix(self.vip) && !suppressed.contains(&prefix.into()) {
@@ -278,7 +293,8 @@ impl Netlink {
         vec![copy]
     }
 
-    /// Only a route that the kernel deletes with the VIP gets the realm.
+    /// Marks the copy with the VIP's realm. Only an IPv4 copy that names its source gets one, because the kernel
+    /// deletes such a route together with the VIP.
     fn with_realm(&self, mut copy: RouteMessage) -> RouteMessage {
         let position = self.siblings.iter().position(|vip| vip.address == self.vip);
         let destination = realm(position.unwrap_or(0));
@@ -308,6 +324,7 @@ impl Netlink {
                 .is_none_or(|vip| vip.address == self.vip)
     }
 
+    /// Returns the VIP that is the source for this next hop (rule 4).
     fn source_towards(&self, next_hop: Option<IpAddr>, link: &Attachment) -> IpAddr {
         let competes =
             |vip: &&Sibling| vip.interface == Some(link.interface.index) && vip.address.is_ipv4() == self.vip.is_ipv4();
@@ -317,7 +334,7 @@ impl Netlink {
         source.map_or(self.vip, |source| source.address)
     }
 
-    /// The route to the VIP's network that has to be added, unless the node's own routes lead there directly.
+    /// Returns the route to the VIP's network that has to be added, unless the node's own routes lead there directly.
     fn network_route(&self, routes: &[RouteMessage], link: &Attachment) -> Option<RouteMessage> {
         if !link.manages_routes
             || self.prefix == host_prefix(self.vip)
@@ -357,7 +374,8 @@ impl Netlink {
         Some(route)
     }
 
-    /// A rule for certain sources or for forwarded packets applies only once the source has been chosen.
+    /// Returns the tables that can choose a source address. A policy rule for certain sources or for forwarded packets
+    /// does not count, because it applies only once the source has been chosen.
     async fn tables(&self) -> Result<Tables> {
         let version = if self.vip.is_ipv4() {
             IpVersion::V4
@@ -387,13 +405,14 @@ impl Netlink {
         Ok(tables)
     }
 
-    /// The kernel may have removed the route together with the VIP.
+    /// Removes a route. It is no error if the kernel has already removed it together with the VIP.
     pub(super) async fn remove(&self, route: &RouteMessage) -> Result<()> {
         let request = self.handle.route().del(route.clone()).execute();
         unless(libc::ESRCH, ask("removing a route of the VIP", request).await)
     }
 
-    /// Neither exclusive nor as a replacement nor appended, which to the kernel means: before those that are there.
+    /// Adds a route before the existing ones with the same key. The kernel does that for a request that has none of the
+    /// flags `NLM_F_EXCL`, `NLM_F_REPLACE` and `NLM_F_APPEND`.
     pub(super) async fn put_in_front(&self, copy: RouteMessage) -> Result<()> {
         let mut handle = self.handle.clone();
         let request = async move {
@@ -419,7 +438,7 @@ impl Netlink {
     }
 }
 
-/// Accepts the kernel's refusal with this error number.
+/// Turns the kernel's refusal with this error number into a success.
 pub(super) fn unless(errno: i32, outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(Error::Netlink {

@@ -24,7 +24,7 @@ pub(crate) struct Survey {
     pub container_interfaces: Vec<Interface>,
 }
 
-/// `vips` has one entry for each VIP, and at least one.
+/// Reads the main routing table and the interfaces. `vips` has one connection for each VIP, and at least one.
 pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
     let (links, addresses) = (vips[0].links().await?, vips[0].addresses().await?);
     let mut survey = Survey::default();
@@ -36,6 +36,7 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
             Err(error) => return Err(error),
         }
     }
+    // List the routes once for each address family, and keep the best route to each destination.
     let (mut families, mut destinations) = (BTreeSet::new(), BTreeSet::new());
     for vip in vips.iter().filter(|it| families.insert(it.vip.is_ipv4())) {
         let mut messages = vip.routes(&survey.vip_interfaces).await?.routes;
@@ -67,6 +68,7 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
     Ok(survey)
 }
 
+/// Converts a route to the form that the core uses. `vip` only supplies the address family.
 fn route_of(route: &RouteMessage, vip: IpAddr, vip_interfaces: &[u32]) -> Route {
     let gateway = |attributes: &[RouteAttribute], interface| {
         attributes.iter().find_map(|attribute| match attribute {

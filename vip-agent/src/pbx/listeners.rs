@@ -15,17 +15,20 @@ use crate::pbx::units::Runner;
 const EVERY: Duration = Duration::from_secs(8);
 /// By default the kernel gives the ports from here on to clients.
 const FIRST_EPHEMERAL: u32 = 32768;
-/// A media server has thousands of ports. Those of services are lower, and TCP comes first.
+/// A media server has thousands of ports. The list is sorted with TCP and the lower ports first, so the ports of
+/// services stay within this limit.
 const REPORTED_MAX: usize = 128;
 
 /// Each listening socket, by its inode.
 type Sockets = BTreeMap<u64, Listener>;
 
-/// Calls `report` after each look. A socket counts from its second look on, so that short-lived ones do not.
+/// Scans the sockets every few seconds, and calls `report` each time. A socket is reported only if the previous scan
+/// has found it too, so that short-lived ones are left out. The PBX consists of the `critical` units.
 pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listener>)) {
     let mut known = Sockets::new();
     while let Ok(mut found) = spawn_blocking(read_sockets).await {
         let (mut processes, mut listeners) = (Vec::new(), Vec::new());
+        // The owner of a known socket is remembered, so the processes are examined only if there is a new one.
         let has_new = found.keys().any(|inode| !known.contains_key(inode));
         for runner in &critical {
             if has_new {
@@ -61,7 +64,8 @@ pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listen
     }
 }
 
-/// `/proc/net/tcp` is not used, because reading it takes milliseconds. A kernel without IPv6 has no `udp6`.
+/// Lists the listening sockets below the ephemeral ports. `/proc/net/tcp` is not used, because reading it takes
+/// milliseconds. A kernel without IPv6 has no `udp6`.
 fn read_sockets() -> Sockets {
     let tables =
         ["udp", "udp6"].map(|table| fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default());
@@ -107,7 +111,8 @@ fn parse_udp(line: &str) -> Option<(u64, SocketAddr)> {
     ))
 }
 
-/// Reading these links does not touch the files, so a mount that hangs does no harm.
+/// Returns the inodes of the sockets that these processes have open. Reading the links in `/proc/PID/fd` does not touch
+/// the files, so a mount that hangs does no harm.
 pub(super) fn socket_inodes(processes: &[Process]) -> BTreeSet<u64> {
     let descriptors = processes
         .iter()

@@ -18,7 +18,8 @@ use crate::pbx::units::{ClusterView, Runner};
 const EVERY: Duration = Duration::from_secs(5);
 const NAMED_MAX: usize = 5;
 
-/// Calls `report` after each look. A file counts from its second look on, so that one that is only being saved does not.
+/// Scans the units' open files every few seconds while this node is active, and calls `report` in each round. A file is
+/// reported only if the previous scan has found it too, so that one that is only being saved is left out.
 pub(crate) async fn watch(critical: Vec<(Unit, Arc<Runner>)>, cluster: Arc<ClusterView>, report: impl Fn(Vec<Fault>)) {
     let mut seen = vec![BTreeSet::<PathBuf>::new(); critical.len()];
     loop {

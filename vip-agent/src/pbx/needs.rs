@@ -7,9 +7,10 @@ use holdfast_placement::Finding;
 use holdfast_status::Kind;
 use holdfast_status::internal::Fault;
 
-/// Calls are served without these commands.
+/// The keys of the commands without which the PBX can still serve calls.
 const OPTIONAL: [&str; 5] = ["calls_command", "check", "check_command", "reach", "release"];
 
+/// The parts of the configuration whose programs and files this node must have.
 pub(crate) struct Needs {
     pub units: Vec<Unit>,
     pub vip: Option<Vip>,
@@ -19,12 +20,12 @@ pub(crate) struct Needs {
 #[derive(Default)]
 pub(crate) struct Found {
     pub faults: Vec<Fault>,
-    /// This changes with the programs, and with the machine.
+    /// A text that changes with the programs and with the machine. It is part of the software's fingerprint.
     pub stamp: String,
 }
 
 impl Needs {
-    /// This reads files and may block.
+    /// Returns at most one fault for each unit and for the VIP. This reads files and may block.
     pub(crate) fn check(&self) -> Found {
         let mut found = Found {
             stamp: std::fs::read_to_string("/etc/machine-id").unwrap_or_default(),
@@ -44,6 +45,7 @@ impl Needs {
             .map(|vip| ("the VIP".to_owned(), "", true, preflight::vip(vip, &self.mount)));
         for (owner, subject, is_critical, checked) in units.chain(vip) {
             found.stamp += &checked.stamp(&self.mount);
+            // A fault of a required command takes precedence over that of an optional one.
             let Some(fault) = checked.faults.iter().min_by_key(|fault| OPTIONAL.contains(&fault.key)) else {
                 continue;
             };

@@ -16,7 +16,8 @@ use crate::pbx::units::Runner;
 use crate::sockets::scan::tcp_listeners;
 
 const EVERY: Duration = Duration::from_secs(1);
-/// The processes are examined when this machine's listeners change. Those in a container's own network give no such sign.
+/// The processes are examined whenever this machine's listening sockets change, and at least this often. A change in a
+/// container's own network namespace does not show in those sockets.
 const EXAMINE_EVERY: Duration = Duration::from_secs(8);
 /// Some sites let the range of ephemeral ports begin at 1024. The ports of SIP and of the web must count there too.
 const FIRST_EPHEMERAL_MIN: u16 = 10_000;
@@ -25,7 +26,7 @@ const FIRST_EPHEMERAL_MAX: u16 = 32_768;
 /// The port of each listening socket, by its inode.
 type Sockets = BTreeMap<u64, u16>;
 
-/// Calls `report` with the ports, or with `None` while they say nothing because a unit is down or failing.
+/// Calls `report` with the ports, or with `None` while a unit is down or failing, because its ports mean nothing then.
 pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Option<TcpPorts>)) {
     let are_healthy = || critical.iter().all(|runner| runner.is_healthy());
     let mut examined: Option<(Sockets, Instant)> = None;
@@ -62,8 +63,9 @@ async fn examine(critical: &[Arc<Runner>], sockets: Sockets) -> Option<TcpPorts>
     })
 }
 
-/// `sockets` has those of this agent's network. For a container with its own, the ports inside it count, because Docker
-/// listens on a published port whether or not the container does.
+/// Returns the fixed ports on which these processes listen. `sockets` has the sockets of this agent's network
+/// namespace. For a container with its own namespace, the ports inside it count, because Docker listens on a published
+/// port whether or not the container does.
 fn ports_of(processes: &[Process], mut sockets: Sockets) -> BTreeSet<u16> {
     let network_of = |process: &Process| fs::read_link(process.0.join("ns/net")).ok();
     let mut networks: BTreeSet<PathBuf> = network_of(&Process::with_id("thread-self")).into_iter().collect();
@@ -81,6 +83,7 @@ fn ports_of(processes: &[Process], mut sockets: Sockets) -> BTreeSet<u16> {
     sockets.into_values().collect()
 }
 
+/// Returns the first port that counts as ephemeral. `range` is the text of the setting `ip_local_port_range`.
 fn first_ephemeral(range: &str) -> u16 {
     let first = range.split_whitespace().next().and_then(|text| text.parse().ok());
     first

@@ -18,7 +18,7 @@ use crate::pbx::units::{UnitBuilder, UnitSet};
 
 /// The result of reading the file.
 pub(crate) struct Reload {
-    /// The daemon's latest request at the time.
+    /// The revision of the daemon's latest request at the time of reading.
     pub revision: u64,
     pub units: Result<UnitSet, String>,
 }
@@ -44,10 +44,11 @@ impl Reloader {
             return;
         }
         let units = read.map(|units| self.apply(units));
-        // The channel is still empty.
+        // This cannot fail, because the channel is still empty.
         let _ = self.results.try_send(Reload { revision: 0, units });
     }
 
+    /// Saves the units for the next agent, builds their runners and begins to survey them.
     fn apply(&mut self, units: Vec<Unit>) -> UnitSet {
         handoff::save(&self.config, units.clone());
         let units = self.builder.rebuild(units, self.config.never_serves());
@@ -61,6 +62,7 @@ impl Reloader {
                 _ = self.hangups.recv() => {}
                 Ok(()) = self.requests.changed() => {}
             }
+            // Wait until the agent's loop has taken the previous result, and only then read the file.
             let Ok(slot) = self.results.clone().reserve_owned().await else {
                 return;
             };
@@ -74,6 +76,7 @@ impl Reloader {
     }
 }
 
+/// Reads the units from the file, or returns why the reload is refused. This blocks.
 fn read_units(started_with: &Config, in_use: &[Unit]) -> Result<Vec<Unit>, String> {
     let found =
         holdfast_config::load_without_keys(&started_with.file).map_err(|error| error.without_secrets().to_string())?;
@@ -86,7 +89,7 @@ fn read_units(started_with: &Config, in_use: &[Unit]) -> Result<Vec<Unit>, Strin
     if started_with.vip.is_none() && started_with.units.is_empty() && !found.units.is_empty() {
         return Err("the first unit of a node without a VIP needs `systemctl restart holdfast vip-agent`".to_owned());
     }
-    // A mistyped path would otherwise stop a working unit and cause a failover.
+    // Check each new local program, because a mistyped path would otherwise stop a working unit and cause a failover.
     for unit in found.units.iter().filter(|_| !started_with.never_serves()) {
         let is_new = |program: &&Path| !in_use.iter().flat_map(programs).any(|known| known == *program);
         let replicated = || {

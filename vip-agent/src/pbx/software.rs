@@ -1,7 +1,9 @@
 //! Finds out which software this node would start, so that the daemon can compare it between the nodes.
 //!
-//! The same round keeps each compose unit's view of its file current, prepares its containers, and collects the problems
-//! that would make a start fail. It runs on the ordinary runtime and reads nothing from the mount for `compare`.
+//! The `Surveyor` runs the periodic checks of this node on the ordinary runtime, and collects their results in an
+//! `Inventory`. Each *survey* of the units also keeps every Compose unit's view of its file current, prepares its
+//! containers, and collects the problems that would make a start fail. It hashes the paths in a unit's `compare`
+//! setting, but reads nothing from the mount for that.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -30,8 +32,10 @@ use crate::pbx::{local_data, ports, stale_users};
 const EVERY: Duration = Duration::from_secs(5);
 const HOST_EVERY: Duration = Duration::from_secs(1);
 
+/// The digest that is reported for a path or an image that this node lacks.
 pub(crate) const MISSING: &str = "missing";
 
+/// The latest results of all checks. They are part of each report to the daemon.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Inventory {
     pub software: Vec<Software>,
@@ -44,6 +48,7 @@ pub(crate) struct Inventory {
     pub fingerprint: String,
     pub images: Vec<RecordedImage>,
     pub versions: Vec<DataVersion>,
+    /// The directories in the units' `binds` over which the replicated data is not mounted.
     pub unbound: Vec<String>,
     /// When the last survey of the units began.
     pub surveyed_unix_ms: u64,
@@ -68,9 +73,9 @@ pub(crate) struct Surveyed {
     pub problems: Vec<Fault>,
     pub images: Vec<RecordedImage>,
     pub versions: Vec<DataVersion>,
-    /// A critical unit's software has another version than its data.
+    /// True if the unit is critical, and its software has another version than its data.
     pub has_other_version: bool,
-    /// By `UNIT` or `UNIT/SERVICE`. A container that inherits its limit has `None`.
+    /// The limits on open files, by `UNIT` or `UNIT/SERVICE`. A container that inherits its limit has `None`.
     pub open_files: BTreeMap<String, Option<OpenFiles>>,
 }
 
@@ -109,7 +114,7 @@ impl Surveyor {
         (surveyor, receiver)
     }
 
-    /// Surveys these units from now on. Must be called inside a runtime.
+    /// Replaces the running checks with checks of these units. Must be called inside a runtime.
     pub(crate) fn follow(&mut self, units: &UnitSet) {
         let surveys = units.members.iter().map(|member| Survey {
             unit: member.config.clone(),
@@ -192,12 +197,14 @@ impl Surveyor {
         }
     }
 
+    /// Returns a function that replaces this check's faults in the inventory.
     fn reporter(&self, check: Check) -> impl Fn(Vec<Fault>) + use<> {
         let inventory = self.inventory.clone();
         move |faults| inventory.send_modify(|it| it.set_faults(check, faults))
     }
 }
 
+/// Keeps the systemd drop-ins of the units' services up to date, and reports a failure as a fault.
 async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report: impl Fn(Vec<Fault>)) {
     loop {
         let (drop_ins, binds) = (drop_ins.clone(), binds.clone());
@@ -233,6 +240,8 @@ async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch:
     }
 }
 
+/// Surveys the units and reads the server's settings, every few seconds and whenever the data's recorded versions
+/// change.
 async fn take_inventory(
     mut surveys: Vec<Survey>,
     needs: Arc<Needs>,
@@ -278,7 +287,7 @@ async fn take_inventory(
     }
 }
 
-/// Returns an empty text while a digest is unknown.
+/// Returns a short hash of the stamp and of all digests, or an empty text while a digest is unknown.
 fn fingerprint(stamp: &str, software: &[Software]) -> String {
     let digests = Vec::from_iter(software.iter().map(|item| item.digest.as_str()));
     if digests.contains(&"") {
@@ -308,7 +317,7 @@ struct Survey {
     runner: Arc<Runner>,
     binds: Arc<Binds>,
     mount: PathBuf,
-    /// Each compared path, with its key.
+    /// The paths that must be equal on all nodes.
     paths: Vec<(String, PathBuf, Option<Digest>)>,
 }
 
@@ -325,6 +334,7 @@ impl Survey {
         })
     }
 
+    /// Surveys the unit once.
     async fn round(&mut self) -> Surveyed {
         let runner = self.runner.clone();
         let mut found = runner.survey_version().await;
@@ -340,6 +350,7 @@ impl Survey {
         }
         for (key, path, known) in &mut self.paths {
             let (root, mount, earlier) = (path.clone(), self.mount.clone(), known.take());
+            // `Digest::of` refuses a path below `mount`, so this makes it refuse a replicated path too.
             let mount = if self.binds.contains(path) { path.clone() } else { mount };
             let replicated = [self.binds.replicated(), vec![self.mount.clone()]].concat();
             let digest = spawn_blocking(move || match links::leads_into(&root, &replicated) {
@@ -364,6 +375,7 @@ impl Survey {
     }
 }
 
+/// The hashes of one file or directory tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Digest {
     /// A hash of sizes and times. The contents are read again only when it changes.
@@ -385,7 +397,8 @@ impl Digest {
         })
     }
 
-    /// Returns `None` if the path does not exist.
+    /// Hashes the tree at `root` without the mount. `earlier` is returned if no size or time has changed since. Returns
+    /// `None` if the path does not exist.
     fn of(root: &Path, mount: &Path, earlier: Option<Self>) -> io::Result<Option<Self>> {
         if root.starts_with(mount) {
             return Err(io::Error::other("only the active node can read the mount"));

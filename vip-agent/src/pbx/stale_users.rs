@@ -1,7 +1,9 @@
-//! Names the processes on the active node that still use a local directory under a bind, or a mount that has ended.
+//! Reports the processes on the active node that still use a local directory under a bind, or a mount that has ended. A
+//! *bind* mounts a replicated directory over the local one, but a process that was there before keeps the local one.
 //!
-//! A process uses either if it has a file or its working directory there, or a mount of its own that leads there. A copy
-//! of the server's whole mount table, as a sandbox or a monitoring container has, is no use.
+//! A process uses a directory or a mount if it has a file or its working directory there, or a mount of its own that
+//! leads there. A copy of the server's whole mount table, as a sandbox or a monitoring container has, does not count as
+//! a use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,13 +22,15 @@ use tokio::task::spawn_blocking;
 use crate::pbx::units::{Binds, ClusterView};
 
 const EVERY: Duration = Duration::from_secs(2);
-/// All processes are examined when the mounts have changed, and once in this many rounds. Otherwise only the suspects are.
+/// All processes are examined when the mounts have changed, and once in this many rounds. Otherwise only the suspects
+/// are.
 const ALL_EVERY_ROUNDS: u32 = 60;
 const NAMED_MAX: usize = 20;
 
 /// A device, and a path from the root of its file system.
 type Location = (u32, PathBuf);
 
+/// Returns the location of a path in this mount, or `None` if the path is not below the mount point.
 fn locate(mount: &Mount, path: &Path) -> Option<Location> {
     Some((mount.device(), mount.root.join(path.strip_prefix(&mount.point).ok()?)))
 }
@@ -42,20 +46,24 @@ fn covered_by(mount: &Mount, table: &[Mount]) -> Option<Location> {
 
 #[derive(Default)]
 struct Scanner {
+    /// The server's whole mount table.
     host: Vec<Mount>,
     /// This node's mount and its binds.
     own: Vec<Mount>,
-    /// The directories that those cover, each with its usual path.
+    /// The local directories that the mounts in `own` cover, each with its usual path.
     covered: Vec<(Location, PathBuf)>,
     /// The local directories that are mounted inside a bind on purpose.
     kept: Vec<Location>,
     /// The devices of this node's mounts since the agent began.
     devices: BTreeSet<(u32, u32)>,
+    /// The rounds since all processes were examined.
     rounds: u32,
+    /// The processes that the last round has found, each with what it uses.
     suspects: BTreeMap<Process, String>,
 }
 
 impl Scanner {
+    /// Takes in the server's current mount table. `points` are the mount points of this node's mount and binds.
     fn follow(&mut self, host: Vec<Mount>, points: &[PathBuf]) {
         let own = Vec::from_iter(
             host.iter()
@@ -97,6 +105,7 @@ impl Scanner {
             .collect()
     }
 
+    /// Describes the covered directory or the ended mount that the process uses, if there is one.
     fn examine(&self, process: &Process) -> Option<String> {
         let table = match process.shares_mounts().ok()? {
             true => Vec::new(),
@@ -134,6 +143,7 @@ impl Scanner {
         of_files.or_else(of_mounts).filter(|_| process.program() != "holdfast")
     }
 
+    /// Describes the covered directory that contains this location, unless that part is kept local on purpose.
     fn local_use(&self, (device, path): &Location) -> Option<String> {
         let contains = |top: &Location| top.0 == *device && path.starts_with(&top.1);
         let (_, name) = self
@@ -143,7 +153,8 @@ impl Scanner {
         Some(format!("the local {}", escape::path(name)))
     }
 
-    /// Returns false for a mere copy of one of the server's mounts, and for a mount that the replicated data covers.
+    /// Returns true if a process was given this mount on purpose. That is not so for a mere copy of one of the server's
+    /// mounts, nor for a mount that the replicated data covers. `table` is the mount table of the process.
     fn is_deliberate(&self, mount: &Mount, table: &[Mount]) -> bool {
         let is_copy = |place: Location| self.covered.iter().any(|(top, _)| *top == place);
         let is_below = |other: &Mount| {
@@ -169,7 +180,7 @@ fn describe(process: &Process) -> String {
     escape::printable(&format!("{} (process {}{owner})", process.program(), process.id()))
 }
 
-/// Calls `report` after each look.
+/// Scans the processes every few seconds while the mount is writable, and calls `report` in each round.
 pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: impl Fn(Vec<Fault>)) {
     let mut scanner = Scanner::default();
     loop {

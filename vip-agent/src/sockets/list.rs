@@ -1,4 +1,5 @@
-//! A set of TCP connections, and its compact form for the daemons.
+//! Encodes and decodes a set of TCP connections to the VIPs. The daemons share this compact form, so that the next
+//! holder of a VIP can tell the clients that their connections are gone (`docs/adr/0031-tcp-connections.md`).
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +9,7 @@ use holdfast_proto::connections::{ConnectionList, Endpoint};
 /// At most this many connections are shared. The lists of two peers then fit one gRPC message of 4 MiB.
 pub(crate) const CONNECTIONS_MAX: usize = 32_768;
 
-/// Both ends are of the same address family.
+/// A TCP connection between a VIP and a client. Both ends are of the same address family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Connection {
     pub(crate) vip: SocketAddr,
@@ -17,6 +18,7 @@ pub(crate) struct Connection {
     pub(crate) client: SocketAddr,
 }
 
+/// Groups the connections by their VIP and port. Each client takes the bytes of its address, and two for its port.
 pub(crate) fn encode(connections: &BTreeSet<Connection>) -> ConnectionList {
     let (mut endpoints, mut current) = (Vec::<Endpoint>::new(), None);
     for Connection {
@@ -41,7 +43,7 @@ pub(crate) fn encode(connections: &BTreeSet<Connection>) -> ConnectionList {
     ConnectionList { endpoints }
 }
 
-/// Skips whatever is malformed.
+/// Reverses `encode`, and skips whatever is malformed.
 pub(crate) fn decode(list: &ConnectionList) -> BTreeSet<Connection> {
     let mut connections = BTreeSet::new();
     for endpoint in &list.endpoints {

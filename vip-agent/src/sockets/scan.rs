@@ -10,12 +10,13 @@ use crate::netlink::{bytes_at, command, dump};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const SOCK_DESTROY: u16 = 21;
-/// ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING. In these, the client may not have seen a FIN.
+/// The TCP states in which the client may not have seen a FIN, as a bit mask: ESTABLISHED, SYN_RECV, FIN_WAIT1,
+/// CLOSE_WAIT, LAST_ACK and CLOSING.
 const SOCKET_STATES: u32 = 1 << 1 | 1 << 3 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << 11;
 
 const ESTABLISHED: u32 = 1 << 1;
 const LISTEN: u32 = 1 << 10;
-/// These also include SYN_SENT and FIN_WAIT2. A connected UDP socket counts as established.
+/// `SOCKET_STATES` together with SYN_SENT and FIN_WAIT2. A connected UDP socket counts as established.
 const CONNECTED: u32 = SOCKET_STATES | 1 << 2 | 1 << 5;
 
 // The numbers of linux/netfilter/nfnetlink_conntrack.h.
@@ -35,7 +36,7 @@ const CTA_PROTO_DST_PORT: u16 = 3;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 const IPS_DST_NAT: u32 = 1 << 5;
-/// SYN_RECV, ESTABLISHED, FIN_WAIT and CLOSE_WAIT.
+/// The conntrack states of an open connection: SYN_RECV, ESTABLISHED, FIN_WAIT and CLOSE_WAIT.
 const CONNTRACK_STATES: std::ops::RangeInclusive<u8> = 2..=5;
 
 #[derive(Default)]
@@ -45,9 +46,10 @@ pub(crate) struct Scan {
     pub(crate) problem: Option<String>,
 }
 
+/// Lists the connections between these VIPs and other hosts.
 pub(crate) fn scan(vips: &[IpAddr]) -> Scan {
     let (mut connections, mut is_full) = (BTreeSet::new(), false);
-    // A connection from a VIP ends with this machine.
+    // A connection whose client is a VIP too is left out, because both of its ends are on this machine.
     let mut add = |found: Option<Connection>| match found {
         Some(found) if vips.contains(&found.vip.ip()) && !vips.contains(&found.client.ip()) => {
             if connections.len() < CONNECTIONS_MAX {
@@ -68,6 +70,7 @@ pub(crate) fn scan(vips: &[IpAddr]) -> Scan {
     });
     let mut problem = listed.err().map(|error| format!("listing the sockets failed: {error}"));
     if tracks_connections() {
+        // Ask only for the entries with destination NAT.
         let mut request = vec![libc::AF_UNSPEC as u8, 0, 0, 0];
         for kind in [CTA_STATUS, CTA_STATUS_MASK] {
             request.extend([8_u16.to_ne_bytes(), kind.to_ne_bytes()].concat());
@@ -97,6 +100,7 @@ impl Listeners {
         Ok(Self(all))
     }
 
+    /// Returns true if a socket listens on this address. The IPv6 wildcard address covers IPv4 too.
     pub(crate) fn accept(&self, address: SocketAddr) -> bool {
         let covers =
             |own: IpAddr| own == address.ip() || (own.is_unspecified() && (own.is_ipv6() || address.is_ipv4()));
@@ -129,9 +133,11 @@ pub(crate) fn has_connection_on(port: u16) -> io::Result<bool> {
     Ok(is_found)
 }
 
-/// Aborts the connected sockets whose own address is a VIP, as `ss --kill` does, for as long as that `is_wanted`.
+/// Aborts the connected sockets whose own address is a VIP, as `ss --kill` does. It stops as soon as `is_wanted`
+/// returns false.
 pub(crate) fn destroy(vips: &[IpAddr], is_wanted: impl Fn() -> bool) -> io::Result<()> {
-    // It includes the socket's cookie, so a later socket with the same ports is not hit.
+    // The socket's id in a `struct inet_diag_msg`. It includes the socket's cookie, so a later socket with the same
+    // ports is not hit.
     const SOCKET_ID: std::ops::Range<usize> = 4..52;
     for protocol in [libc::IPPROTO_TCP, libc::IPPROTO_UDP] {
         let mut requests = Vec::new();
@@ -152,6 +158,7 @@ pub(crate) fn destroy(vips: &[IpAddr], is_wanted: impl Fn() -> bool) -> io::Resu
     Ok(())
 }
 
+/// Calls `each` for every TCP socket in one of these states. `Connection::vip` is the socket's own address.
 fn sockets(states: u32, mut each: impl FnMut(Connection)) -> io::Result<()> {
     dump_sockets(libc::IPPROTO_TCP, states, |it| {
         socket_of(it).into_iter().for_each(&mut each);
@@ -163,13 +170,15 @@ fn dump_sockets(protocol: i32, states: u32, mut each: impl FnMut(&[u8])) -> io::
     for family in [libc::AF_INET, libc::AF_INET6] {
         let mut request = vec![family as u8, protocol as u8, 0, 0];
         request.extend(states.to_ne_bytes());
+        // This is the size of `struct inet_diag_req_v2`.
         request.resize(56, 0);
         dump(libc::NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, &request, &mut each)?;
     }
     Ok(())
 }
 
-/// The request would load the conntrack module on a machine that does not use it.
+/// Returns true if the conntrack table has entries. A request for them would load the conntrack module on a machine
+/// that does not use it.
 fn tracks_connections() -> bool {
     std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count").is_ok_and(|count| count.trim() != "0")
 }
@@ -216,6 +225,7 @@ fn forwarded_of(message: &[u8]) -> Option<Connection> {
     })
 }
 
+/// Returns the value of the first netlink attribute of this type.
 fn attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(bytes_at(attributes, 0)?));

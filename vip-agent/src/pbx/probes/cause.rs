@@ -1,11 +1,11 @@
-//! Tells a probe that has failed from one that this machine could not make.
+//! Distinguishes a probe that the PBX has failed from one that this machine could not carry out.
 
 use vip_agent_core::internal::ProbeCause;
 
 use crate::error::Error;
 
-/// Returns why this machine could not make a check. A full conntrack table drops a new TCP connection without an error, so
-/// it explains a timeout too. A refused connection, a status code and an exit code are answers.
+/// Returns why this machine could not make a check. A full conntrack table drops a new TCP connection without an error,
+/// so it explains a timeout too. A refused connection, a status code and an exit code are answers.
 pub(crate) fn shortage(error: &Error) -> Option<String> {
     shortage_with(error, full_conntrack_table())
 }
@@ -30,7 +30,8 @@ pub(crate) fn cause_of(error: &Error) -> ProbeCause {
     }
 }
 
-/// Returns the table's limit. A full table hovers just below it, because entries keep expiring.
+/// Returns the limit of the conntrack table if that is at least 98% full. A full table hovers just below its limit,
+/// because entries keep expiring.
 fn full_conntrack_table() -> Option<u64> {
     let read = |name| {
         let text = std::fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));

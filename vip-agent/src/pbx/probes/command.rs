@@ -1,4 +1,4 @@
-//! A command that answers by its exit code.
+//! Runs a short command, such as a probe, whose exit code is its answer.
 
 use std::time::Duration;
 

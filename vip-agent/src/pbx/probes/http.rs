@@ -1,4 +1,4 @@
-//! A GET that is answered with a status of 200 to 299.
+//! The HTTP probe. It passes if a GET request is answered with a status of 200 to 299.
 
 use http_body_util::Empty;
 use hyper::client::conn::http1;
@@ -8,7 +8,8 @@ use tokio::net::TcpStream;
 
 use crate::error::{Error, Result};
 
-/// Names only the server, because any other part of the URL may hold a password or a token.
+/// Describes the probe for a message. It names only the server, because any other part of the URL may hold a password
+/// or a token.
 pub(super) fn describe(url: &str) -> String {
     let uri = url.parse::<Uri>().unwrap_or_default();
     format!(
@@ -39,12 +40,12 @@ pub(super) async fn get(url: &str) -> Result<()> {
         .header("connection", "close")
         .body(Empty::<&[u8]>::new())
         .map_err(|error| unhealthy(error.to_string()))?;
-    // The connection is driven only as long as the answer's head is awaited: the body is of no interest.
+    // The connection is driven only until the response's headers arrive, because the body is not needed.
     let mut asked = std::pin::pin!(sender.send_request(request));
     let answer = tokio::select! {
         biased;
         answer = &mut asked => answer,
-        // It may have ended right after it had handed over the answer.
+        // The connection may have ended right after it had delivered the response.
         _ = connection => asked.await,
     };
     let status = answer.map_err(|error| unhealthy(error.to_string()))?.status();

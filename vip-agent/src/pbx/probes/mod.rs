@@ -50,6 +50,7 @@ pub(crate) async fn probe(health: &Health, environment: &Environment, within: Du
     }
 }
 
+/// Runs a probe with a timeout. `doing` describes the probe in the error.
 pub(crate) async fn limited(within: Duration, doing: &str, probe: impl Future<Output = Result<()>>) -> Result<()> {
     let slow = || Error::NoAnswer {
         doing: doing.to_owned(),

@@ -1,8 +1,9 @@
-//! A SIP OPTIONS request (RFC 3261, section 11), or a CANCEL for an unknown transaction (section 9.2). A server cannot
-//! challenge a CANCEL, so it takes none for a failed login.
+//! The SIP probe. It sends an OPTIONS request (RFC 3261, section 11), or a CANCEL for an unknown transaction (section
+//! 9.2). A server cannot challenge a CANCEL, so it never counts one as a failed login.
 //!
-//! Any final response except 503 shows that the server works: a PBX may well answer a stranger with 403 or 404. The
-//! certificate of a TLS server is not verified, because the probe sends no secret and asks only whether it is alive.
+//! Any final response except 503 shows that the server works: a PBX may well answer an unknown sender with 403 or 404.
+//! The certificate of a TLS server is not verified, because the probe sends no secret and asks only whether the server
+//! is alive.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -37,7 +38,7 @@ pub(super) fn describe(target: &SipTarget) -> String {
     )
 }
 
-/// The caller sets the deadline.
+/// Sends the request and waits for its final response. The caller must set a deadline.
 pub(super) async fn options(target: &SipTarget) -> Result<()> {
     let answer = match target.transport {
         SipTransport::Udp => over_udp(target).await,
@@ -63,6 +64,7 @@ async fn over_udp(target: &SipTarget) -> io::Result<u16> {
     answer
 }
 
+/// Repeats the request until a final response arrives, and returns its status code.
 async fn exchange_datagrams(target: &SipTarget, address: SocketAddr) -> io::Result<u16> {
     let socket = match address {
         SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
@@ -139,7 +141,7 @@ fn take_message(received: &mut Vec<u8>) -> Option<String> {
     })
 }
 
-/// The value of a header, which has a long name and a compact one.
+/// Returns the value of a header. `names` are its long name and its compact one.
 fn header<'a>(message: &'a str, names: [&str; 2]) -> Option<&'a str> {
     let mut headers = message.lines().filter_map(|line| line.split_once(':'));
     let found = headers.find(|(name, _)| names.iter().any(|wanted| name.trim().eq_ignore_ascii_case(wanted)));
@@ -200,6 +202,7 @@ fn transport(target: &SipTarget) -> &'static str {
     }
 }
 
+/// A verifier that accepts every certificate. The module's documentation explains why that is safe.
 #[derive(Debug)]
 struct AnyCertificate;
 

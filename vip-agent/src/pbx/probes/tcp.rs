@@ -1,4 +1,4 @@
-//! A connection that succeeds.
+//! The TCP probe. It passes if a connection can be opened.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,5 @@
-//! Reads the server's own settings that change what callers get. The daemon compares them between the nodes.
+//! Reads the server's own settings that affect callers, such as its time zone, networks, routes and limits on open
+//! files. The daemon compares them between the nodes.
 
 mod networks;
 mod routes;
@@ -24,8 +25,9 @@ pub(crate) struct Server {
     own_address: IpAddr,
     node_addresses: Vec<IpAddr>,
     vips: Vec<VipAddress>,
+    /// The paths in the units' `requires`.
     required: Vec<PathBuf>,
-    /// A setting that cannot be read at the moment keeps its last value.
+    /// The result of the last reading. A setting that cannot be read at the moment keeps its value from here.
     last: Settings,
 }
 
@@ -45,7 +47,8 @@ impl Server {
         self.required = paths.collect();
     }
 
-    /// `open_files` has the limits of the units, and `None` for each container that inherits its limit.
+    /// Reads all settings. `open_files` has the limits of the units, and `None` for each container that inherits its
+    /// limit.
     pub(crate) async fn read(
         &mut self,
         binds: &Arc<Binds>,

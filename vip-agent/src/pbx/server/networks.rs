@@ -10,7 +10,7 @@ use crate::netlink::bounds;
 
 /// Returns the interfaces that should be alike on all servers.
 pub(super) fn compared_links<'a>(links: &'a [Link], own_address: IpAddr, vips: &[VipAddress]) -> Vec<&'a Link> {
-    // Under a routed VIP, each node may be in networks of its own.
+    // A routed VIP has no network of its own, so each node may be in different networks.
     let has_routed_vip = vips.iter().any(|vip| is_routed(vip.address, vip.prefix));
     let is_vip = |address: &IpAddr| vips.iter().any(|vip| vip.address == *address);
     let has_static_address = |link: &Link| {
@@ -25,6 +25,7 @@ pub(super) fn compared_links<'a>(links: &'a [Link], own_address: IpAddr, vips: &
         .collect()
 }
 
+/// Returns true for an interface with this node's cluster address or with a default route.
 fn is_own(link: &Link, own_address: IpAddr) -> bool {
     link.addresses.contains(&own_address) || link.has_default_route.contains(&true)
 }

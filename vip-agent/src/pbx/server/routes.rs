@@ -1,4 +1,4 @@
-//! Lists the IPv4 networks to which this server has a route of their own, such as that of a trunk behind a router.
+//! Lists the IPv4 networks for which this server has a static route, such as the network of a trunk behind a router.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,7 +14,7 @@ const TABLE: &str = "/proc/thread-self/net/route";
 /// A table of over 250 routes comes from a routing daemon or a blocklist, and is too costly to list every few seconds.
 const TABLE_BYTES_MAX: u64 = 32_000;
 
-/// Returns `None` if the table cannot be read or is too large.
+/// Returns the static routes through a gateway, or `None` if the table cannot be read or is too large.
 pub(super) fn list() -> Option<Vec<GatewayRoute>> {
     let mut beginning = File::open(TABLE).ok()?.take(TABLE_BYTES_MAX);
     if io::copy(&mut beginning, &mut io::sink()).ok()? == TABLE_BYTES_MAX {

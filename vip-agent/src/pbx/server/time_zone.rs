@@ -55,7 +55,7 @@ fn aliases(index: &str, names: &[String]) -> BTreeSet<String> {
         .collect()
 }
 
-/// A zone's file ends with a line that has its present rule (RFC 8536, section 3.3).
+/// Returns the zone's present rule, which is the last line of its file (RFC 8536, section 3.3).
 fn rule_of(contents: &[u8]) -> String {
     let last_line = contents.rsplit(|byte| *byte == b'\n').nth(1).unwrap_or_default();
     String::from_utf8_lossy(last_line).into_owned()

@@ -1,9 +1,11 @@
-//! Finds the ends of Asterisk that systemd never sees.
+//! Detects the crashes and restarts of Asterisk that systemd never sees, by comparing scans of the processes.
 //!
-//! 1. The script `safe_asterisk` exits when Asterisk does so with 0. After any other end it runs `sleep`, and then Asterisk
-//!    again. So one script with a new child shows a crash, whereas `fwconsole restart` replaces the script too.
-//! 2. A second script may be left over, whose Asterisk exits each time because another one runs. The oldest Asterisk counts.
-//! 3. `core restart` executes the program again in the same process. That is an orderly end, which a start follows.
+//! 1. The script `safe_asterisk` exits when Asterisk exits with 0. After any other end, it runs `sleep`, which this
+//!    file calls a *pause*, and then Asterisk again. So the same script with a new child shows a crash, whereas
+//!    `fwconsole restart` replaces the script too.
+//! 2. A second script may be left over, whose Asterisk exits each time because another one runs. Only the oldest
+//!    Asterisk is followed.
+//! 3. `core restart` executes the program again in the same process. That counts as a graceful exit and a new start.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +19,7 @@ use vip_agent_core::internal::Ends;
 
 use super::cgroup;
 
-/// Reading /proc may hang. The check then goes on, and a later one finds the end.
+/// Reading /proc may hang. After this time the unit's check goes on without the scan, and a later check finds the end.
 const SEARCH_WITHIN: Duration = Duration::from_millis(500);
 
 /// Where a unit's Asterisk may run.
@@ -33,25 +35,30 @@ struct Found {
     process: Process,
     /// Its parent, if that is a `safe_asterisk`.
     script: Option<Process>,
+    /// True for a `sleep`.
     is_pause: bool,
-    /// In clock ticks since the boot.
+    /// The start time of the process, in clock ticks since the boot.
     started_at: u64,
     /// The address of its stack, which the kernel chooses at random for each program that the process executes.
     stack: u64,
 }
 
+/// What the earlier scans have found.
 #[derive(Default)]
 struct Watch {
     /// The child of the script that is followed.
     child: Option<Found>,
+    /// The stack address of each Asterisk in the last scan.
     stacks: BTreeMap<Process, u64>,
-    /// These two hold until they are reported.
+    /// This flag and the next stay set until they are reported.
     has_crashed: bool,
     has_restarted: bool,
 }
 
 impl Watch {
+    /// Compares a scan with the previous one, and notes a crash or a restart.
     fn hear(&mut self, found: &[Found]) {
+        // The same process with another stack has executed its program again.
         let mut stacks = BTreeMap::new();
         for asterisk in found.iter().filter(|found| !found.is_pause) {
             let before = self.stacks.get(&asterisk.process);
@@ -60,6 +67,7 @@ impl Watch {
         }
         self.stacks = stacks;
 
+        // The same script with another child shows a crash.
         let script = self.child.as_ref().and_then(|child| child.script.clone());
         let children = found.iter().filter(|found| found.script.is_some());
         if let Some(before) = &self.child
@@ -69,7 +77,7 @@ impl Watch {
             // The start after a pause belongs to the crash that was reported for that pause.
             self.has_crashed |= child.is_pause || !before.is_pause;
         }
-        // The oldest Asterisk is followed from here on. While all scripts pause, the same one is.
+        // Follow the oldest Asterisk from here on. While all scripts pause, keep following the same script.
         let next = children.min_by_key(|child| {
             let is_other_pause = child.is_pause && child.script != script;
             (child.is_pause, is_other_pause, child.started_at)
@@ -84,7 +92,7 @@ impl Watch {
 pub(super) struct AsteriskWatch(Arc<Mutex<Watch>>);
 
 impl AsteriskWatch {
-    /// Records an end since the last call.
+    /// Scans the processes, and adds a crash or a restart since the last call to `ends`.
     pub(super) async fn record_ends(&self, scope: Scope, ends: &mut Ends) {
         let watch = self.0.clone();
         let search = spawn_blocking(move || {
@@ -128,6 +136,7 @@ fn search(scope: &Scope) -> Vec<Found> {
     }
 }
 
+/// Returns `None` unless the process is a main process of Asterisk, or the `sleep` of a `safe_asterisk`.
 fn examine(process: Process) -> Option<Found> {
     let is_pause = match process.program().as_str() {
         "asterisk" => false,

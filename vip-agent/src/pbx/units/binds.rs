@@ -1,4 +1,8 @@
 //! Binds the replicated directories over the local ones while this node is active.
+//!
+//! A *bind* is a directory in a unit's `binds`. Each node has it as a real local directory, and the active node mounts
+//! the same path below Holdfast's mount over it. A path in a unit's `links` is a symbolic link into the mount instead.
+//! See `docs/migrate.md`.
 
 use std::fs;
 use std::io;
@@ -19,10 +23,12 @@ use super::systemd::Conditions;
 use super::{ClusterView, lock, misconfigured};
 use crate::error::{Error, Result};
 
+/// The binds of all units of this node.
 #[derive(Default)]
 pub(crate) struct Binds {
     mount: PathBuf,
-    /// This file exists while the critical units' directories are bound. A local directory may be a mount point too.
+    /// This file exists while the critical units' directories are bound. The services' drop-ins require it, because
+    /// being a mount point is no proof: a local directory may be one too.
     marker: PathBuf,
     cluster: Arc<ClusterView>,
     units: Mutex<Vec<Unit>>,
@@ -42,6 +48,7 @@ impl Binds {
         }
     }
 
+    /// Uses the binds of these units from here on.
     pub(super) fn follow(&self, units: &[Unit]) {
         *lock(&self.units) = units.to_vec();
         lock(&self.absent).clear();
@@ -79,6 +86,7 @@ impl Binds {
             .collect()
     }
 
+    /// Returns the binds of the chosen units that are not mounted, each with its unit's name.
     fn missing(&self, is_chosen: impl Fn(&Unit) -> bool) -> Vec<(String, PathBuf)> {
         let mut all = self.of(is_chosen);
         if let Some(Ok(mounts)) = all.first().map(|_| Mounts::read()) {
@@ -87,6 +95,7 @@ impl Binds {
         all
     }
 
+    /// Returns the paths of all binds that are not mounted.
     pub(crate) fn unbound(&self) -> Vec<String> {
         Vec::from_iter(
             self.missing(|_| true)
@@ -117,6 +126,7 @@ impl Binds {
         off_runtime(move || Ok(this.keep_blocking())).await.unwrap_or_default()
     }
 
+    /// Detaches the dead binds once the node is fenced, or mounts the missing ones while the mount is writable.
     fn keep_blocking(&self) -> Vec<(String, Fault)> {
         let mut problems = Vec::new();
         if self.cluster.mandate().is_fenced && !self.of(|_| true).is_empty() {
@@ -132,11 +142,13 @@ impl Binds {
         problems
     }
 
+    /// Mounts the missing binds of the chosen units. Returns the unit's name and a message for each failure.
     fn bind_missing(&self, is_chosen: impl Fn(&Unit) -> bool) -> Vec<(String, String)> {
         let _changing = lock(&self.changing);
         let mut failures = Vec::new();
         let missing = self.missing(is_chosen);
         for (position, (unit, path)) in missing.iter().enumerate() {
+            // Several units may list the same directory, which is mounted only once.
             if missing[..position].iter().all(|(_, earlier)| earlier != path)
                 && let Err(error) = self.bind(path)
             {
@@ -153,7 +165,8 @@ impl Binds {
         failures
     }
 
-    /// Both directories are opened first, because the PBX's user could put a link in the place of either.
+    /// Mounts the replicated directory over the local one at `path`. Both directories are opened first and mounted by
+    /// their descriptors, because the PBX's user could put a symbolic link in the place of either.
     fn bind(&self, path: &Path) -> io::Result<()> {
         let source = RootedPath::open_root(&self.mount)?
             .join(link_target(Path::new(""), path))
@@ -188,7 +201,10 @@ impl Binds {
         Ok(())
     }
 
-    /// The local directory is reached through a second mount of the bind's parent, which has none of the mounts inside it.
+    /// Mounts the local directory `bind/inner` over its replicated copy.
+    ///
+    /// The bind hides that directory. It is reached through a temporary second mount of the bind's parent, which has
+    /// none of the mounts inside it.
     fn bind_local(&self, bind: &Path, inner: &Path) -> io::Result<()> {
         let (view, bound) = (
             RootedPath::entry(&self.marker.with_file_name("local"))?,
@@ -218,6 +234,7 @@ impl Binds {
         mounted
     }
 
+    /// Creates the marker file if all binds of the critical units are mounted, and removes it otherwise.
     #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
     fn mark(&self) -> io::Result<()> {
         match (self.missing(|unit| unit.critical).is_empty(), self.marker.exists()) {
@@ -249,6 +266,7 @@ impl Binds {
     }
 }
 
+/// Returns a path that leads to this open directory, whatever has happened to its name.
 fn name_of(directory: &fs::File) -> String {
     format!("/proc/self/fd/{}", directory.as_raw_fd())
 }

@@ -1,4 +1,4 @@
-//! Runs the units' `calls_command` in the background. No decision of the agent depends on the result.
+//! Counts the calls in progress by running the units' `calls_command` in the background.
 
 use super::Runner;
 use crate::clock::BootMs;

@@ -1,12 +1,12 @@
-//! What a unit has started, so that all of it can be killed at once, also by an agent that was restarted since.
+//! Tracks the processes that a unit has started, so that all of them can be killed at once, even by a later agent.
 //!
-//! Every start command is put into a cgroup (v2) of its unit, below the cgroup that this agent runs in; what it starts stays
-//! in there, whatever sessions it makes. Where no cgroup v2 can be written, the sessions of the start commands are
-//! remembered instead. That finds less: a process that made a session of its own escapes, and so does all that an
-//! earlier agent has started; the unit's `status`, `stop` and `kill` commands are then the only way.
+//! Every start command runs in its unit's cgroup (v2), below the cgroup of this agent. Its descendants stay there,
+//! whatever sessions they create. Where no cgroup v2 can be written, the agent remembers the sessions of the start
+//! commands instead. That misses a process that has created its own session, and everything that an earlier agent has
+//! started. Only the unit's `status`, `stop` and `kill` commands can reach those.
 //!
-//! Nothing is read from the /proc folders of processes: the kernel lets that wait, without end, for a process that is stuck
-//! on a mount that doesn't answer, which is when this module is needed most.
+//! This module reads nothing from the /proc directories of other processes. Such a read can block for ever if the
+//! process is stuck on a mount that does not answer, which is when this module is needed most.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -22,13 +22,14 @@ use tracing::warn;
 use crate::error::{Error, Result};
 
 pub(super) struct Cgroup {
-    /// Absent: no cgroup v2 can be written here.
+    /// The cgroup's directory, or `None` if no cgroup v2 can be written here.
     folder: Option<PathBuf>,
-    /// Sessions of start commands, as far as anything runs in them.
+    /// The sessions of the start commands that may still have processes.
     sessions: Mutex<Vec<Pid>>,
 }
 
 impl Cgroup {
+    /// Creates the cgroup `agent/unit` below this process's own, or takes over the existing one.
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn of_unit(agent: &str, unit: &str) -> Self {
         let folder = own_cgroup().map(|own| own.join(agent).join(unit));
@@ -45,11 +46,11 @@ impl Cgroup {
         }
     }
 
-    /// The command will run inside, from its first instruction on.
+    /// Makes the command run inside the cgroup from its first instruction on.
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn attach(&self, command: &mut Command) -> Result<()> {
         let Some(folder) = &self.folder else { return Ok(()) };
-        // The processes of a hold may have ended while no agent was running.
+        // An empty cgroup may still be frozen, if its processes ended during a hold while no agent was running.
         if !self.populated() {
             super::freezer::thaw(folder)?;
         }
@@ -66,7 +67,7 @@ impl Cgroup {
         Ok(())
     }
 
-    /// The start command has begun, in a session of its own: its process id is the session's.
+    /// Remembers the session of a start command. The command leads its own session, so its process id is the session's.
     pub(super) fn begun(&self, process: Option<u32>) {
         let session = process.and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         self.sessions
@@ -91,7 +92,7 @@ impl Cgroup {
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn kill(&self) -> Result<()> {
         if let Some(folder) = &self.folder {
-            // Kernels before 5.14 have no such file; those are killed one by one below.
+            // Kernels before 5.14 have no such file. The signals below kill the processes one by one there.
             let _ = fs::write(folder.join("cgroup.kill"), "1");
         }
         self.signal(Signal::KILL)
@@ -124,7 +125,8 @@ impl Cgroup {
         }
     }
 
-    /// Forgets the sessions that have ended, for their numbers will be used again.
+    /// Returns the processes in the remembered sessions. It forgets the sessions that have ended, because their ids
+    /// will be used again.
     fn members_by_session(&self) -> Vec<Pid> {
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -135,7 +137,7 @@ impl Cgroup {
     }
 }
 
-/// An agent that ends leaves no empty cgroups behind; one with processes in it stays, for the next agent to find.
+/// Removes the cgroup if it is empty. One that has processes stays, so that the next agent finds them.
 impl Drop for Cgroup {
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     fn drop(&mut self) {
@@ -146,7 +148,8 @@ impl Drop for Cgroup {
     }
 }
 
-/// Called between fork and exec: "0" is whoever writes it.
+/// Moves the calling process into the cgroup whose `cgroup.procs` this is: "0" stands for the writer. It is called
+/// between fork and exec.
 fn enter(members: &File) -> io::Result<()> {
     // SAFETY: the buffer is a constant of the length given.
     let written = unsafe { libc::write(members.as_raw_fd(), c"0".as_ptr().cast(), 1) };
@@ -157,7 +160,7 @@ fn enter(members: &File) -> io::Result<()> {
     }
 }
 
-/// Kills every process in a cgroup that systemd or Docker has made. The caller looks whether that has worked.
+/// Kills every process in a cgroup that systemd or Docker has made. The caller must check whether that has worked.
 #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
 pub(super) fn kill_all(directory: &Path) {
     if fs::write(directory.join("cgroup.kill"), "1").is_err() {
@@ -169,7 +172,7 @@ pub(super) fn kill_all(directory: &Path) {
     let _ = super::freezer::thaw(directory);
 }
 
-/// Units may make cgroups of their own below ours.
+/// Returns the processes in a cgroup and in all cgroups below it, because a unit may create cgroups of its own.
 pub(super) fn members_below(folder: &Path) -> Vec<Pid> {
     let listed = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
     let mut members: Vec<Pid> = listed
@@ -183,7 +186,7 @@ pub(super) fn members_below(folder: &Path) -> Vec<Pid> {
     members
 }
 
-/// Folder of this process's own cgroup v2.
+/// Returns the directory of this process's own cgroup v2.
 pub(super) fn own_cgroup() -> Option<PathBuf> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     directory(groups.lines().find_map(|line| line.strip_prefix("0::"))?)
@@ -194,7 +197,7 @@ pub(super) fn directory(name: &str) -> Option<PathBuf> {
     Some(holdfast_system::mounts::cgroups()?.join(name.strip_prefix('/')?))
 }
 
-/// The process of that number, if it is one and still there, and its session.
+/// Returns the process with this name in /proc, and its session. Returns `None` if there is no such process.
 fn with_session(number: &OsStr) -> Option<(Pid, Pid)> {
     let process = Pid::from_raw(number.to_str()?.parse().ok()?)?;
     // SAFETY: getsid touches no memory. (rustix's would make a Pid of 0, the session of the kernel's threads.)
@@ -208,7 +211,7 @@ mod tests {
 
     use super::*;
 
-    /// A shell in a session of its own that leaves this behind, and ends.
+    /// Runs a shell in a session of its own, which starts the command `behind` in the background and exits.
     async fn leave(cgroup: &Cgroup, behind: &str) {
         let mut command = Command::new("/usr/bin/setsid");
         command.args(["/bin/sh", "-c", &format!("{behind} & sleep 0.1")]);

@@ -1,4 +1,9 @@
-//! Passes the core's mandate and the cluster's records to the runners, and their changed records back.
+//! Shares the state of the cluster between the agent's loop and the units' runners.
+//!
+//! * The *mandate* is the core's summary of what this node's role and the operator's orders allow.
+//! * The *records* are values in the register, which the nodes share outside the log (`docs/adr/0039-the-register.md`).
+//!   An example is the version of a unit's data. The daemon sends them with its facts. A runner's change goes to the
+//!   daemon with every report until the facts confirm it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -16,20 +21,22 @@ use crate::clock::{self, UnixMs};
 pub(crate) struct ClusterView {
     mandate: watch::Sender<Arc<Mandate>>,
     state: Mutex<State>,
-    /// Changes with the records of the data's versions.
+    /// Signals each change of a record about the data's images, version or upgrade.
     version_changes: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct State {
+    /// The records in the daemon's latest facts.
     confirmed: HashMap<String, String>,
     /// The records that the daemon has yet to confirm.
     changed: HashMap<String, String>,
-    /// Both of those together.
+    /// `confirmed` with `changed` applied to it.
     merged: Records,
 }
 
 impl ClusterView {
+    /// Takes over the records in the daemon's latest facts.
     pub(crate) fn hear_records(&self, facts: &Facts) {
         let state = &mut *lock(&self.state);
         if state.confirmed == facts.records && state.changed.is_empty() {
@@ -44,6 +51,7 @@ impl ClusterView {
         if (facts.records.iter()).any(|(key, value)| is_version(key) && state.confirmed.get(key) != Some(value)) {
             self.version_changes.send_replace(());
         }
+        // A change is dropped once the daemon has confirmed it, or when this node is no longer active.
         let has_role = !matches!(facts.role, Role::Standby | Role::Lost);
         state
             .changed
@@ -79,7 +87,8 @@ impl ClusterView {
         lock(&self.state).merged.clone()
     }
 
-    /// One report to the daemon has all of these or none. An empty value removes a record.
+    /// Changes these records together, so that a report to the daemon has all of the changes or none. An empty value
+    /// removes a record.
     pub(super) fn record_all(&self, changes: impl IntoIterator<Item = (String, String)>) {
         let state = &mut *lock(&self.state);
         state
@@ -87,7 +96,8 @@ impl ClusterView {
             .extend(changes.into_iter().filter(|(key, value)| state.merged.set(key, value)));
     }
 
-    /// Every file that was changed in this role has a later time, even if the clock has been set since.
+    /// Returns when this node became active, if this agent has seen that. Every file that was changed since then has a
+    /// later time, even if the clock has been set back.
     pub(super) fn role_began(&self) -> Option<UnixMs> {
         let (began, now) = (self.mandate().role_began?, clock::now());
         Some(UnixMs(

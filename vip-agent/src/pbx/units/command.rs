@@ -1,6 +1,7 @@
 //! A unit that is a set of commands, each a program with its arguments. Only `start` is required.
 //!
-//! * `start` either exits with 0 or stays in the foreground. It runs in a cgroup of its own (`cgroup`) and outlives this agent.
+//! * `start` either exits with 0 or stays in the foreground. It runs in a cgroup of its own (`cgroup`) and outlives
+//!   this agent.
 //! * `stop` asks the unit to stop. Without it, every process in the cgroup gets SIGTERM.
 //! * `status` exits with 0 while the unit runs, with 4 if it cannot tell, and with any other code if the unit does not
 //!   run. Without it, the unit runs while its cgroup has a process.
@@ -27,7 +28,8 @@ use crate::pbx::probes::run;
 
 pub(super) const KILL_WITHIN: Duration = Duration::from_secs(5);
 const STATUS_WITHIN: Duration = Duration::from_secs(5);
-/// As scripts of /etc/init.d have it; and the shell's words for a program that it can't run, or doesn't find.
+/// The exit codes with which `status` tells nothing about the unit. 4 means "status unknown" in the scripts of
+/// /etc/init.d. A shell exits with 126 or 127 if it cannot run or find a program.
 const SAYS_NOTHING: [i32; 3] = [4, 126, 127];
 
 /// A reload can change all of these except `start` while the unit runs.
@@ -84,7 +86,8 @@ impl Command {
         self.unit.ownership.has_started_nothing() && !self.has_kill_command()
     }
 
-    /// Runs `stop` where it can signal no other process. A start may have failed over a pid file that names one.
+    /// Runs `stop` in a new PID namespace, where it can signal no other process. The start may have failed because of a
+    /// stale pid file that names an unrelated process.
     async fn clean_up(&self, within: Duration) -> Result<()> {
         let stop = &self.commands.get().stop;
         if stop.is_empty() {
@@ -104,6 +107,7 @@ impl Command {
         }
     }
 
+    /// Runs the `status` command. Returns whether it reports the unit as running, or an error if it cannot tell.
     async fn says_up(&self, status: &[String]) -> Result<bool> {
         match run(status, &self.unit.environment, STATUS_WITHIN).await {
             Ok(()) => Ok(true),
@@ -181,8 +185,9 @@ impl UnitKind for Command {
             return Ok(is_populated);
         }
         match self.says_up(&commands.status).await {
-            // `pg_ctl status` and its like cannot tell on a standby, where the mount shows no files. The empty cgroup then
-            // decides, unless a `kill` command shows that the unit runs elsewhere and `status` does not need the mount.
+            // `pg_ctl status` and its like cannot tell on a standby, where the mount shows no files. The empty cgroup
+            // then decides, unless a `kill` command shows that the unit runs elsewhere and `status` does not need the
+            // mount.
             Err(_) if commands.kill.is_empty() || self.unit.environment.mount_is_named_in(&commands.status) => {
                 Ok(false)
             }
@@ -201,7 +206,7 @@ impl UnitKind for Command {
         let why = "its `status` command reports that it is not running".to_owned();
         match self.says_up(status).await {
             Ok(true) => Seen::Healthy.into(),
-            // `runs` looks at the cgroup and asks again, so that one wrong answer is not taken for the unit's death.
+            // `runs` checks the cgroup and asks again, so that one wrong answer is not taken for the unit's death.
             Ok(false) if matches!(self.runs().await, Ok(false)) => Reported::StoppedByStatus(why).into(),
             Ok(false) => Seen::Unhealthy(why).into(),
             Err(error) => self.without_answer(&error),
@@ -212,7 +217,7 @@ impl UnitKind for Command {
         self.sandbox.cgroup.directory().map(Scope::Cgroup)
     }
 
-    /// A `kill` command shows that a part of the unit runs outside its cgroup.
+    /// Returns `None` if there is a `kill` command, because that shows that a part of the unit runs outside its cgroup.
     async fn cgroups(&self) -> Result<Option<Vec<PathBuf>>> {
         if self.has_kill_command() {
             return Ok(None);

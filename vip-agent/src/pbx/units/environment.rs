@@ -63,9 +63,9 @@ impl Environment {
         Ok(program)
     }
 
-    /// Prepares a unit's own command, whose timeout is the caller's concern. It runs in `/`, with nothing to read and in
-    /// a session of its own. It therefore holds nothing open on the mount, has no terminal, and receives no signal that
-    /// is meant for this agent.
+    /// Prepares a unit's own command, whose timeout is the caller's concern. It runs in `/`, with nothing to read and
+    /// in a session of its own. It therefore holds nothing open on the mount, has no terminal, and receives no signal
+    /// that is meant for this agent.
     pub(crate) fn command(&self, words: &[String]) -> Result<Command> {
         let (program, arguments) = words.split_first().ok_or(Error::EmptyCommand)?;
         let mut command = Command::from(program::unlimited(program));

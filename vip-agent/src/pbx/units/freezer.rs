@@ -2,6 +2,8 @@
 //!
 //! `systemctl freeze` and `docker pause` use the same file, but wait until every task reports that it is frozen. A task
 //! that waits for the mount never does, although it cannot run either, so they would time out.
+//!
+//! The PBX is frozen during a *hold*, while the node waits for its quorum or its disks (`docs/adr/0038-hold.md`).
 
 use crate::error::{Error, Result};
 use std::fs;
@@ -15,7 +17,8 @@ pub(super) struct Freezer {
     frozen: Mutex<Vec<PathBuf>>,
 }
 
-/// A cgroup that is gone has nothing left to freeze, thaw or kill.
+/// Writes a control file of a cgroup. A cgroup that is gone is no error, because nothing is left to freeze, thaw or
+/// kill.
 #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
 fn write(cgroup: &Path, file: &str, value: &str) -> Result<()> {
     let is_gone = |error: &io::Error| error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(libc::ENODEV);
@@ -32,7 +35,7 @@ pub(super) fn thaw(cgroup: &Path) -> Result<()> {
     write(cgroup, "cgroup.freeze", "0")
 }
 
-/// Returns `None` for a cgroup that is gone.
+/// Returns whether the cgroup is set to be frozen, or `None` if it is gone.
 fn is_set(cgroup: &Path) -> Option<bool> {
     Some(fs::read(cgroup.join("cgroup.freeze")).ok()?.starts_with(b"1"))
 }
@@ -60,7 +63,7 @@ impl Freezer {
         !self.frozen().is_empty()
     }
 
-    /// Returns true if one of the frozen cgroups, or of these, is not frozen now.
+    /// Returns true if the unit should be frozen, but one of the remembered cgroups or of those in `more` is not.
     pub(super) fn is_defeated(&self, more: &[PathBuf]) -> bool {
         let frozen = self.frozen();
         !frozen.is_empty() && frozen.iter().chain(more).any(|cgroup| is_set(cgroup) == Some(false))
@@ -73,7 +76,8 @@ impl Freezer {
         Ok(())
     }
 
-    /// A task with SIGKILL pending never returns to its program. The thaw only makes the cgroups usable again.
+    /// Kills the frozen cgroups, and then thaws them. A task with SIGKILL pending never returns to its program, so the
+    /// thaw only makes the cgroups usable again.
     pub(super) fn kill(&self) -> Result<()> {
         self.frozen()
             .iter()

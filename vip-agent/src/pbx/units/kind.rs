@@ -60,12 +60,13 @@ pub(super) trait UnitKind: Send + Sync {
     /// Returns the unit's state, without the probes.
     async fn observe(&self) -> Observation;
 
-    /// Returns what is still known when `runs` has failed with this error.
+    /// Returns what is still known about the unit when a query of its state has failed with this error.
     fn without_answer(&self, error: &Error) -> Observation {
         Seen::Unclear(error.sentence()).into()
     }
 
-    /// Adds what has happened to the unit. This is called last, so that it explains whatever else was observed.
+    /// Adds the crashes, and the stops and starts that others have requested. This is called last, so that these
+    /// explain whatever else was observed.
     async fn add_history(&self, _observation: &mut Observation) {}
 
     /// Returns true if the unit is known to be down or starting at this moment. This asks neither systemd nor Docker.
@@ -89,14 +90,15 @@ pub(super) trait UnitKind: Send + Sync {
         self.cgroups().await
     }
 
-    /// Returns the limit that the unit gets at its next start. What this agent starts itself inherits the agent's.
+    /// Returns the limit on open files that the unit gets at its next start. What this agent starts itself inherits the
+    /// agent's limit.
     async fn open_files(&self) -> Option<OpenFiles> {
         let limit = getrlimit(Resource::Nofile);
         let [soft, hard] = [limit.current, limit.maximum].map(|number| number.unwrap_or(u64::MAX));
         Some(OpenFiles::new(soft, hard))
     }
 
-    /// Reports what others ask of the unit, for as long as the unit exists.
+    /// Reports the stops and starts that others request, for as long as the unit exists.
     async fn watch(&self, _reporter: Reporter) {}
 
     /// Returns why the unit cannot start on this node.
@@ -134,7 +136,8 @@ pub(super) struct Shared {
     pub(super) binds: Arc<Binds>,
     pub(super) cluster: Arc<ClusterView>,
     pub(super) version: Version,
-    /// Whoever looks for new ends holds the lock meanwhile, so that a check never misses one that another has found.
+    /// The unit's crashes and unrequested exits so far. Whoever searches for new ones holds the lock meanwhile, so that
+    /// a check never misses one that another has found.
     pub(super) ends: tokio::sync::Mutex<Ends>,
 }
 
@@ -154,7 +157,7 @@ impl Shared {
     }
 }
 
-/// Sends the core the events of one unit that answer no verb.
+/// Sends the core those events of one unit that are not the outcome of a job.
 pub(super) struct Reporter {
     pub(super) unit: usize,
     pub(super) events: tokio::sync::mpsc::UnboundedSender<Event>,
@@ -191,6 +194,7 @@ pub(super) fn freeze_all(freezer: &Freezer, cgroups: Option<Vec<PathBuf>>) -> Re
     }
 }
 
+/// Returns the error for a unit that cannot restart a part of itself.
 pub(super) fn only_as_a_whole() -> Error {
     Error::Unhealthy {
         what: "this kind of unit can only be restarted as a whole".to_owned(),

@@ -1,6 +1,8 @@
-//! Carries out the verbs on the units: start, stop, kill, look and check. The core decides which one is due.
+//! Starts, stops, kills, freezes and checks the units, which are the parts of the PBX (`docs/units.md`).
 //!
-//! Everything here runs on the ordinary runtime, apart from the thread that renews the address.
+//! The core decides which of these operations is due, and calls each a `Verb`. `Units` runs a verb as a *job* on the
+//! unit's `Runner`, which uses the unit's kind: commands, a systemd service, a Compose project or an OCF resource. All
+//! jobs run on the ordinary runtime, and never on the thread that renews the VIP.
 
 mod asterisk;
 mod binds;
@@ -53,7 +55,7 @@ use crate::core::{Event, Verb};
 use kind::Reporter;
 use sandbox::Sandbox;
 
-/// No holder of a lock in this module can leave the value half changed.
+/// Locks a mutex even if it is poisoned. No holder of a lock in this module can leave the value half changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -64,9 +66,9 @@ pub(crate) fn misconfigured(what: String, advice: impl Into<String>) -> Fault {
 
 /// What this node's units share outside the mount.
 pub(crate) struct UnitContext {
-    /// For the pipes that carry the units' output.
+    /// The runtime directory, which has the pipes for the units' output and the files for the next agent.
     pub run: PathBuf,
-    /// Names this node's cgroup; no other agent on this machine has the same.
+    /// The name of the cgroup that contains the units' cgroups. No other agent on this machine uses the same.
     pub cgroup: String,
     cluster: Arc<ClusterView>,
     binds: Arc<Binds>,
@@ -74,7 +76,7 @@ pub(crate) struct UnitContext {
 }
 
 impl UnitContext {
-    /// Both follow from the daemon's socket, which is this node's own.
+    /// Derives the runtime directory and the cgroup's name from the daemon's socket, which is unique to this node.
     pub(crate) fn beside(socket: &Path) -> Self {
         let escaped = socket.to_string_lossy().replace('-', "--").replace('/', "-");
         Self {
@@ -100,15 +102,17 @@ impl UnitContext {
     }
 }
 
-/// The cgroup (v2) that all processes started by the units of this node's agent are in, for an agent that shares the
-/// caller's own cgroup: what has to be killed with a node, and removed with it. The agent removes it when it is stopped.
+/// Returns the cgroup (v2) that contains all processes which the units of this node's agent have started. The agent
+/// must run in the caller's own cgroup.
+///
+/// Whoever kills or removes a node must do the same with this cgroup. An agent that is stopped removes it itself.
 pub fn units_cgroup(socket: &Path) -> Option<PathBuf> {
     Some(cgroup::own_cgroup()?.join(UnitContext::beside(socket).cgroup))
 }
 
 /// Runs the verbs and sends their outcomes back as events.
 pub(crate) struct Units {
-    /// By the unit's id.
+    /// The state of each unit, by its id.
     slots: BTreeMap<usize, Slot>,
     calls: calls::CallCounter,
     runtime: Handle,
@@ -168,7 +172,7 @@ impl Units {
         }
     }
 
-    /// Returns `None` if no unit has a `calls_command`.
+    /// Returns the latest count of the calls, or `None` if no unit has a `calls_command`.
     pub(crate) fn count_calls(&mut self, now: BootMs, is_running: bool) -> Option<Calls> {
         let runners = self.slots.values().map(|slot| &slot.runner);
         let counting: Vec<_> = runners.filter(|runner| runner.counts_calls()).cloned().collect();
@@ -179,6 +183,7 @@ impl Units {
         Some(self.calls.poll(now, counting, &self.runtime))
     }
 
+    /// Starts a job in the background. Its outcome reaches the core as `Event::Unit`.
     pub(crate) fn begin(&mut self, unit: usize, job: u64, verb: Verb) {
         let slot = self
             .slots
@@ -187,9 +192,10 @@ impl Units {
         let (runner, events) = (slot.runner.clone(), self.events.clone());
         let task = self.runtime.spawn(async move {
             let outcome = runner.perform(verb).await;
-            // Nobody listens any more only when the agent ends.
+            // Sending fails only when the agent is exiting.
             let _ = events.send(Event::Unit { unit, job, outcome });
         });
+        // These verbs overrule a restart of a service, a freeze or a thaw that is still under way.
         if matches!(verb, Verb::Stop | Verb::Kill | Verb::Abort | Verb::Freeze) {
             slot.side_jobs.drain(..).for_each(|job| job.abort());
         }

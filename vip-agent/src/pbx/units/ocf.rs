@@ -31,9 +31,9 @@ pub(crate) struct Ocf {
     sandbox: Arc<Sandbox>,
     /// Held during `start`. Resource agents do not expect a `monitor` at the same time.
     starting: Mutex<()>,
-    /// The resource was started or seen running, and no `stop` action has run to its end since.
+    /// True if the resource was started or seen running, and no `stop` action has run to its end since.
     may_run: AtomicBool,
-    /// The complaint of the last `monitor`, if it exited with OCF_ERR_INSTALLED.
+    /// The error of the last `monitor`, if it exited with OCF_ERR_INSTALLED (5).
     not_installed: Setting<Option<String>>,
 }
 
@@ -113,6 +113,7 @@ impl Ocf {
         }
     }
 
+    /// Returns the command line and the environment for one action of the resource agent.
     fn action(&self, action: &str, timeout: Duration, interval: Duration) -> (Vec<String>, Environment) {
         let words = vec![self.program.to_string_lossy().into_owned(), action.to_owned()];
         let environment = (self.environment.clone())
@@ -147,7 +148,8 @@ impl UnitKind for Ocf {
         stopped.and_then(|()| self.sandbox.cgroup.kill())
     }
 
-    /// Kills the cgroup, which needs no file system. The `stop` action then ends what runs elsewhere, such as containers.
+    /// Kills the cgroup, which needs no file system. The `stop` action then ends what runs elsewhere, such as
+    /// containers.
     async fn kill(&self) -> Result<()> {
         let killed = self.sandbox.cgroup.kill();
         self.stop(KILL_WITHIN).await.and(killed)
@@ -175,7 +177,7 @@ impl UnitKind for Ocf {
 
     async fn observe(&self) -> Observation {
         match self.check().await {
-            // A `start` action returns only when the resource runs, so this is no start that lags.
+            // A `start` action returns only when the resource runs, so the resource is dead and not still starting.
             Seen::NotRunning => Reported::Dead("it is not running".to_owned()).into(),
             seen => seen.into(),
         }

@@ -1,7 +1,7 @@
-//! What a unit's commands write, line by line into this agent's log.
+//! Copies the output of a unit's commands into this agent's log, line by line.
 //!
-//! It goes through a named pipe, opened by the commands for reading too: a service that writes to it doesn't die of SIGPIPE
-//! when this agent ends, and the agent that is started next reads on.
+//! The output goes through a named pipe, which the commands have open for reading too. A service that writes to it
+//! therefore does not die of SIGPIPE when this agent exits, and the next agent continues to read.
 
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -22,6 +22,7 @@ const LINE_MAX: usize = 4096;
 
 pub(super) struct Output {
     pipe: PathBuf,
+    /// The last line that was not blank.
     last: Arc<Mutex<String>>,
     reader: Option<JoinHandle<()>>,
 }
@@ -33,7 +34,7 @@ impl Drop for Output {
 }
 
 impl Output {
-    /// Must be called inside a runtime: it hosts the reading task.
+    /// Opens the unit's pipe in the directory `run`. Must be called inside a runtime, which hosts the reading task.
     pub(super) fn of_unit(run: &Path, unit: &str) -> Self {
         let mut output = Self {
             pipe: run.join(format!("{unit}.out")),
@@ -66,7 +67,8 @@ impl Output {
             .map_err(failed)
     }
 
-    /// Without a pipe the output goes nowhere, which is better than not starting.
+    /// Sends the command's output and errors to the pipe. Without a pipe they go to /dev/null, which is better than not
+    /// starting.
     #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
     pub(super) fn attach(&self, command: &mut Command) -> Result<()> {
         let failed = |source| Error::Io {

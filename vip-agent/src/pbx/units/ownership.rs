@@ -1,4 +1,8 @@
-//! Checks that the processes which a unit's own commands report are the unit's, with `reclaim` and `pid_files`.
+//! Checks that the processes which a unit's own commands report really belong to the unit.
+//!
+//! A unit may report that it runs although its cgroup is empty. If somebody has restarted it by hand, `reclaim` moves
+//! its processes back into the cgroup. If a pid file from another node names an unrelated process, `pid_files` sets
+//! that file aside.
 
 use holdfast_status::internal::Fault;
 use std::path::{Path, PathBuf};
@@ -23,9 +27,9 @@ pub(super) struct Ownership {
     /// Absent for the kinds of unit whose cgroups belong to systemd or Docker.
     sandbox: Option<Arc<Sandbox>>,
     reclaimer: Arc<Mutex<Reclaimer>>,
-    /// The unit has reported in this role that it runs, although its cgroup is empty.
+    /// True if the unit has reported on the active node that it runs, although its cgroup is empty.
     runs_outside: AtomicBool,
-    /// The last start has failed, and the unit has not passed a check since.
+    /// True if the last start has failed, and the unit has not passed a check since.
     has_start_failed: AtomicBool,
 }
 
@@ -60,14 +64,18 @@ impl Ownership {
         self.runs_outside.load(Ordering::Relaxed)
     }
 
-    /// Asks the unit for its state, and again if the answer may have been about the wrong processes. `runs` reads an answer.
+    /// Calls `question` to get the unit's state, and again if the answer may have been about the wrong processes.
+    /// `runs` tells whether an answer means that the unit runs.
     pub(super) async fn ask<T, F: Future<Output = T>>(&self, question: impl Fn() -> F, runs: impl Fn(&T) -> bool) -> T {
         let is_active = self.sandbox.is_some() && self.cluster.mandate().is_active;
         let in_maintenance = self.cluster.mandate().is_in_maintenance;
+        // During maintenance, an operator may have restarted the unit by hand.
         if is_active && in_maintenance {
             self.with_reclaimer(|it, cgroup| it.reclaim(cgroup)).await;
         }
         let mut answer = question().await;
+        // The unit claims to run without a process in its cgroup. Search for processes that were started by hand first,
+        // and only then suspect a stale pid file.
         if is_active && runs(&answer) && self.is_cgroup_empty() {
             self.with_reclaimer(|it, cgroup| it.reclaim(cgroup)).await;
             if self.is_cgroup_empty() && !self.runs_outside() {
@@ -75,6 +83,7 @@ impl Ownership {
                 answer = question().await;
             }
         }
+        // Remember the main processes of a running unit, so that they are recognised after a restart by hand.
         if !runs(&answer) {
             self.runs_outside.store(false, Ordering::Relaxed);
         } else if is_active {
@@ -85,6 +94,7 @@ impl Ownership {
         answer
     }
 
+    /// Runs `work` with the unit's cgroup on a blocking thread, and waits for at most `PROCESSES_WITHIN`.
     async fn with_reclaimer(&self, work: impl FnOnce(&mut Reclaimer, &Path) + Send + 'static) {
         let Some(cgroup) = self.sandbox.as_ref().and_then(|it| it.cgroup.directory()) else {
             return;

@@ -10,15 +10,17 @@ use tokio::time::timeout;
 
 /// apt holds the first for a whole update, and dpkg the second for each of its runs.
 const LOCKS: [&str; 2] = ["/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock"];
-/// The kernel keeps only this much of the program's name.
+/// `dpkg-reconfigure`, cut to the 15 characters that the kernel keeps of a program's name.
 const RECONFIGURE: &str = "dpkg-reconfigur";
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
+/// Runs a blocking query, and returns the default value if it does not end in time.
 async fn ask<T: Default + Send + 'static>(question: impl FnOnce() -> T + Send + 'static) -> T {
     let answer = timeout(ANSWER_WITHIN, spawn_blocking(question)).await;
     answer.ok().and_then(Result::ok).unwrap_or_default()
 }
 
+/// Returns true if apt or dpkg holds one of its locks.
 pub(crate) async fn is_updating() -> bool {
     ask(|| {
         let is_held = |file: File| matches!(fcntl_getlk(file, &Flock::from(FlockType::WriteLock)), Ok(Some(_)));
@@ -43,9 +45,9 @@ fn running(program: &str) -> impl Iterator<Item = Process> {
 pub(super) struct Systemctl {
     /// The words of its command line, each followed by a zero.
     pub(super) arguments: String,
-    /// A package's script has started it.
+    /// True if a package's script has started the command.
     pub(super) is_of_package: bool,
-    /// It belongs to a system service, and not to somebody's session.
+    /// True if the command belongs to a system service, and not to somebody's session.
     pub(super) is_of_service: bool,
 }
 
@@ -72,8 +74,10 @@ pub(super) async fn systemctl_commands() -> Vec<Systemctl> {
     ask(move || running("systemctl").map(describe).collect()).await
 }
 
-/// Returns true if an operator's `systemctl stop` is stopping this unit. The commands that name the unit decide. Any other
-/// may reach it through an alias or a dependency.
+/// Returns true if an operator's `systemctl stop` is stopping this unit, and not only a package's.
+///
+/// If some commands name the unit, one of them must be an operator's. Otherwise any command may reach the unit through
+/// an alias or a dependency, so all of them must be an operator's.
 pub(super) fn is_operator_stopping(unit: &str, commands: &[Systemctl]) -> bool {
     let stops = || commands.iter().filter(|it| it.has_any(&["stop", "--now"]));
     let naming = stops().filter(|it| it.names(unit)).map(|it| !it.is_of_package).max();

@@ -1,7 +1,7 @@
 //! Sets aside the pid files that an earlier active node has left on the mount.
 //!
-//! Such a file may name an unrelated process of this machine. A control script would take that process for the PBX, refuse
-//! to start, and then kill it. A file is renamed to `NAME.pid.stale` if both of these hold:
+//! Such a file may name an unrelated process of this machine. A control script would take that process for the PBX,
+//! refuse to start, and then kill it. A file is renamed to `NAME.pid.stale` if both of these hold:
 //!
 //! 1. It has not changed since this node became active, so nothing that runs now has written it.
 //! 2. Its first line is the id of a process that exists.
@@ -19,7 +19,7 @@ use tracing::warn;
 
 use crate::clock::UnixMs;
 
-/// These bound the search on a mount with many recordings. It goes level by level.
+/// These limits bound the search on a mount with many recordings. The search is breadth-first.
 const DEPTH_MAX: usize = 4;
 const ENTRIES_PER_DIRECTORY_MAX: usize = 500;
 const DIRECTORIES_PER_LEVEL_MAX: usize = 100;
@@ -36,7 +36,8 @@ pub(super) fn renamed() -> u64 {
     RENAMED.load(Ordering::SeqCst)
 }
 
-/// Blocks. Returns true if it has renamed a file.
+/// Renames the stale pid files on the mount, and returns true if there was one. `role_began` is the time at which this
+/// node became active. This blocks.
 pub(super) fn set_aside_stale(mount: &Path, role_began: UnixMs) -> bool {
     let _turn = SEARCH.lock();
     let (mut directories, mut has_renamed) = (Vec::from_iter(RootedPath::open_root(mount)), false);

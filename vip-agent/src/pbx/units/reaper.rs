@@ -1,9 +1,11 @@
-//! Takes leave of processes that units left behind.
+//! Reaps the orphaned processes of the units.
 //!
-//! A PBX process whose parent ended is handed to this agent instead of to process 1, and is reaped here: where process 1 is
-//! slow or absent (in containers), a dead process would stay in the process table for seconds, and a `status` command that asks for
-//! its process id would go on saying that it runs. The agent's own commands are reaped by those who wait for them, at once;
-//! what is still dead on a second look is nobody's.
+//! The agent is a subreaper, so it inherits a PBX process whose parent has exited. Process 1 may be slow or absent, as
+//! in a container. A dead process would then stay in the process table for seconds, and a `status` command that checks
+//! its process id would keep reporting that it runs.
+//!
+//! The tasks that wait for the agent's own commands reap those at once. So a child that is dead in two scans in a row
+//! has nobody waiting for it, and is reaped here.
 
 use std::fs;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use tracing::warn;
 
 const EVERY: Duration = Duration::from_millis(100);
 
-/// Must be called inside a runtime: it hosts the task.
+/// Starts the task that reaps the orphans. Must be called inside a runtime.
 pub(crate) fn reap_orphans() {
     if let Err(error) = set_child_subreaper(Some(getpid())) {
         warn!(%error, "cannot become a subreaper, so process 1 reaps the orphaned processes of units");
@@ -31,7 +33,7 @@ pub(crate) fn reap_orphans() {
             tokio::time::sleep(EVERY).await;
             let dead: Vec<Pid> = children().into_iter().filter(|child| is_dead(*child)).collect();
             for child in dead.iter().filter(|child| dead_before.contains(*child)) {
-                // Somebody may have been faster after all.
+                // This fails if another task has reaped the child meanwhile.
                 let _ = waitpid(Some(*child), WaitOptions::NOHANG);
             }
             dead_before = dead;
@@ -49,7 +51,8 @@ fn children() -> Vec<Pid> {
         .collect()
 }
 
-/// Asked of the kernel as the parent: reading /proc could wait for a process that is stuck on the mount.
+/// Returns true if the child has exited, without reaping it. This uses `waitid`, because reading /proc could wait for a
+/// process that is stuck on the mount.
 fn is_dead(child: Pid) -> bool {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     waitid(WaitId::Pid(child), options).is_ok_and(|ended| ended.is_some())

@@ -1,7 +1,7 @@
 //! Moves a unit that somebody has restarted by hand back into its cgroup, so that it can be frozen and fenced.
 //!
-//! The agent remembers the unit's main processes, which are those whose parent is outside the cgroup. A process takes the
-//! place of one of them, together with its descendants, if all of these hold:
+//! The agent remembers the unit's main processes, which are those whose parent is outside the cgroup. A process takes
+//! the place of one of them, together with its descendants, if all of these hold:
 //!
 //! 1. It has the same command line, user and namespaces.
 //! 2. It was started later, and the cgroup has no such process any more.
@@ -26,6 +26,7 @@ type Signatures = BTreeMap<String, u64>;
 struct Process {
     pid: i32,
     parent: i32,
+    /// The start time, in clock ticks since the boot.
     started: u64,
 }
 
@@ -40,6 +41,7 @@ impl Process {
         })
     }
 
+    /// Returns a hash of the process's user, namespaces and command line.
     fn signature(&self) -> Option<String> {
         let directory = PathBuf::from(format!("/proc/{}", self.pid));
         let status = fs::read_to_string(directory.join("status")).ok()?;
@@ -92,7 +94,7 @@ fn replacements(
     chosen
 }
 
-/// All its methods block.
+/// Remembers one unit's main processes, and finds their replacements. All its methods block.
 pub(super) struct Reclaimer {
     /// Holds `known` for the next agent.
     file: PathBuf,
@@ -114,7 +116,8 @@ impl Reclaimer {
         !self.known.is_empty()
     }
 
-    /// With `keeps_missing`, processes that have ended are expected back.
+    /// Notes the main processes that are in the cgroup. With `keeps_missing`, those that have ended stay noted too,
+    /// because they are expected back.
     pub(super) fn remember(&mut self, cgroup: &Path, keeps_missing: bool) {
         let mut known = if keeps_missing {
             self.known.clone()
@@ -130,6 +133,7 @@ impl Reclaimer {
         }
     }
 
+    /// Moves the processes that replace a missing main process into the cgroup.
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn reclaim(&self, cgroup: &Path) {
         let (present, mut missing) = (main_processes(cgroup), self.known.clone());

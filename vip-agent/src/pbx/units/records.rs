@@ -1,4 +1,5 @@
-//! The cluster's records, as one agent knows them at one moment. A copy is cheap.
+//! A snapshot of the cluster's records, which is cheap to clone. The records are the values that the nodes share
+//! through the register (`docs/adr/0039-the-register.md`). `Record` lists their keys.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ impl Records {
         self.0.get(key).map_or("", String::as_str)
     }
 
-    /// Returns true if that changes the record.
+    /// Sets a record, and returns true if its value has changed.
     pub(super) fn set(&mut self, key: &str, value: &str) -> bool {
         let is_change = self.get(key) != value;
         if is_change {
@@ -33,11 +34,13 @@ impl Records {
         is_change
     }
 
+    /// Returns true if an upgrade of the unit is unfinished, so that the version of its data is not known.
     pub(super) fn is_upgrading(&self, unit: &str) -> bool {
         !self.get(&Record::Upgrade(unit).to_string()).is_empty()
     }
 
-    /// Returns the changes that end an unfinished upgrade, together with the stops that its script has left.
+    /// Returns the changes that end an unfinished upgrade. They also remove the stops that the upgrade's script has
+    /// left.
     pub(super) fn end_of_upgrade(&self, unit: &str) -> HashMap<String, String> {
         let is_of_unit = |path: &str| path.split('/').next() == Some(unit);
         let ends = |key: &&String| matches!(Record::parse(key), Some(Record::Stopped(path) | Record::Upgrade(path)) if is_of_unit(path));

@@ -1,4 +1,5 @@
-//! Carries out one verb on one unit through the unit's kind, and adds what all kinds share: probes, binds and the freezer.
+//! Carries out one of the core's operations (a `Verb`) on one unit. The unit's kind does what is specific to commands,
+//! systemd, Compose or OCF. This module adds what all kinds share: probes, binds and the freezer.
 
 mod check_command;
 
@@ -38,7 +39,7 @@ pub(crate) struct Runner {
     last_call_count: Mutex<Option<u32>>,
     /// When the program was started or has restarted, if it has not answered its probes since.
     booting_since: Mutex<Option<Instant>>,
-    /// The last verb was a check, and the unit has passed it.
+    /// True if the last verb was a check, and the unit has passed it.
     is_healthy: AtomicBool,
 }
 
@@ -89,6 +90,7 @@ impl Runner {
         self.kind.why_unavailable().await
     }
 
+    /// Returns the processes in the unit's cgroups, or none if those are not known.
     pub(crate) async fn processes(&self) -> Vec<rustix::process::Pid> {
         let cgroups = self.kind.cgroups().await.ok().flatten().unwrap_or_default();
         cgroups.iter().flat_map(|path| cgroup::members_below(path)).collect()
@@ -118,7 +120,9 @@ impl Runner {
         self.kind.watch(reporter).await;
     }
 
+    /// Carries out the verb, and returns its outcome for the core.
     pub(super) async fn perform(&self, verb: Verb) -> Outcome {
+        // Any verb other than a check clears the flag.
         self.is_healthy.fetch_and(verb == Verb::Check, Ordering::Relaxed);
         match verb {
             Verb::Start => self.started("starting", self.start().await),
@@ -154,8 +158,10 @@ impl Runner {
         result
     }
 
+    /// Starts the unit, and once more if a stale pid file may have made the first attempt fail.
     async fn prepare_and_start(&self) -> Result<()> {
         let unit = &self.unit;
+        // The unit must start on the replicated data, and with software of that data's version.
         unit.binds.prepare(&unit.name).await?;
         unit.version
             .check_start(&unit.settings.get(), &unit.environment)
@@ -179,6 +185,7 @@ impl Runner {
         self.kind.stop(self.unit.settings.get().stop_timeout).await
     }
 
+    /// Kills the unit, including the processes that have left its cgroup.
     async fn fence(&self) -> Result<()> {
         self.kill().await?;
         self.kind.stop_escaped_processes().await
@@ -190,7 +197,8 @@ impl Runner {
         self.kind.kill().await.and(frozen)
     }
 
-    /// The stop action removes what a dead unit leaves behind, and ends what the kill could not reach.
+    /// Kills the unit and then runs its stop action, which removes what a dead unit leaves behind and ends what the
+    /// kill could not reach. Errors do not count if nothing runs afterwards.
     async fn abort(&self) -> Result<()> {
         let killed = self.kill().await;
         let stopped = self.stop().await;
@@ -200,6 +208,7 @@ impl Runner {
         }
     }
 
+    /// Completes an observation with the unit's crashes, exits and requested stops.
     async fn observed(&self, mut observation: Observation) -> Outcome {
         self.kind.add_history(&mut observation).await;
         observation.ends = self.unit.ends.lock().await.clone();
@@ -208,6 +217,7 @@ impl Runner {
 
     /// Finds out whether anything of the unit runs.
     async fn look(&self) -> Observation {
+        // A unit that somebody has thawed runs, so neither systemd nor Docker needs to be asked.
         if self.freezer.is_defeated(&[]) {
             return Seen::Running.into();
         }
@@ -253,6 +263,7 @@ impl Runner {
         if !observation.passes() {
             self.watch_asterisk().await;
         }
+        // A passed check with the newer version completes an unfinished upgrade (see `version`).
         if observation.is_up() && observation.passes() {
             unit.ownership.set_start_failed(false);
             self.kind.note_healthy();
@@ -265,6 +276,7 @@ impl Runner {
         observation
     }
 
+    /// Records the crashes and restarts of an Asterisk in this unit. After either, the unit counts as booting.
     async fn watch_asterisk(&self) {
         let Some(scope) = self.kind.asterisk_scope() else {
             return;
@@ -288,7 +300,8 @@ impl Runner {
             Err(_) => tokio::join!(probing, self.observe_calls()),
         };
         observation.calls = calls;
-        // A program that is busy has come up, and nothing can be learned about one whose probes the kernel refuses.
+        // The unit stops counting as booting unless a probe has failed through its fault. A program that is busy has
+        // come up, and nothing can be learned about one whose probes the kernel refuses.
         let mut causes = results
             .iter()
             .filter_map(|result| result.as_ref().err())
@@ -318,7 +331,8 @@ impl Runner {
         }
     }
 
-    /// This ends with the start timeout, because a unit may serve although a wrong probe never passes.
+    /// Returns true between a start and the unit's first answer to its probes. That period also ends with the start
+    /// timeout, because a unit may serve although a misconfigured probe never passes.
     fn is_booting(&self) -> bool {
         let timeout = self.unit.settings.get().start_timeout;
         lock(&self.booting_since).is_some_and(|since| since.elapsed() < timeout)
@@ -362,6 +376,7 @@ impl Runner {
             .map_or_else(Outcome::StartFailed, |()| Outcome::Started)
     }
 
+    /// Logs a failure, and turns it into the text that the core gets.
     fn logged(&self, doing: &str, result: Result<()>) -> std::result::Result<(), String> {
         result.map_err(|error| {
             let why = error.sentence();

@@ -10,7 +10,7 @@ use super::output::Output;
 use super::{Environment, spawn};
 use crate::error::{Error, Result, program_of};
 
-/// Both are named after the unit, so a unit and the one that replaces it share them.
+/// The cgroup and the pipe are both named after the unit, so a unit and the one that replaces it share them.
 pub(super) struct Sandbox {
     pub(super) cgroup: Cgroup,
     pub(super) output: Output,
@@ -25,7 +25,8 @@ impl Sandbox {
             sandbox.cgroup.attach(&mut command)?;
             spawn::child(&mut command, &text)
         });
-        // A start that was cancelled by a kill must not come up after that kill.
+        // If a kill cancels this call while it waits here, `group` is dropped and kills the new process. The unit
+        // therefore cannot come up after that kill.
         let (child, group) = child.await?;
         self.cgroup.begun(child.id());
         group.disarm();

@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use super::{Binds, ClusterView, Environment, Runner, UnitContext};
 
+/// One unit of the configuration, with its runner.
 #[derive(Clone)]
 pub(crate) struct Member {
     /// See `core::ReloadedUnit::id`.
@@ -43,7 +44,8 @@ impl UnitSet {
     }
 }
 
-/// It creates files and cgroups, so it must not run on the thread that renews the VIP.
+/// Builds the `UnitSet` at the start and for each reload. It creates files and cgroups, so it must not run on the
+/// thread that renews the VIP.
 pub(crate) struct UnitBuilder {
     context: UnitContext,
     environment: Environment,
@@ -90,7 +92,8 @@ impl UnitBuilder {
         &self.current
     }
 
-    /// A unit that keeps running keeps its id and its runner, which uses the new settings from now on.
+    /// Returns the set for a reloaded configuration. A unit that needs no restart keeps its id and its runner, which
+    /// takes over the new settings.
     pub(crate) fn rebuild(&mut self, mut units: Vec<Unit>, never_serves: bool) -> UnitSet {
         let old = std::mem::take(&mut self.current.members);
         self.current.probed_only = if never_serves {

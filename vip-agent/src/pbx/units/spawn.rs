@@ -17,7 +17,8 @@ pub(crate) async fn off_runtime<T: Send + 'static>(start: impl FnOnce() -> Resul
     })?
 }
 
-/// Blocks, so call it inside `off_runtime`. `text` names the command in an error.
+/// Starts the command, and returns it with a guard that kills its process group. `text` names the command in an error.
+/// This blocks, so call it inside `off_runtime`.
 pub(crate) fn child(command: &mut Command, text: &str) -> Result<(Child, KillOnDrop)> {
     let child = command.spawn().map_err(|source| Error::Spawn {
         command: text.to_owned(),

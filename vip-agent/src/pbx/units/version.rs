@@ -1,15 +1,19 @@
 //! Keeps a unit from opening data of another major version than its software's. These rules apply on the active node:
 //!
 //! 1. The version that runs first is recorded as that of the data.
-//! 2. If the software changes here and the unit goes down, or somebody starts a newer version, the data may be converted.
-//!    The upgrade is unfinished until the newer version has passed a check, or an operator accepts a version.
+//! 2. If the software changes here and the unit goes down, or somebody starts a newer version, the data may be
+//!    converted. The upgrade is unfinished until the newer version has passed a check, or an operator accepts a
+//!    version.
 //! 3. A start with software that may be older than the data is skipped, or stopped if it has not asked for a permit. A
 //!    newer version starts only if somebody names the service, and never because a package was installed.
 //!
-//! A `version_command` may report the data's version too, for a database that never converts it automatically. That version
-//! is then recorded instead of following these rules, and nobody can accept another.
+//! A `version_command` may report the data's version too, for a database that never converts it automatically. That
+//! version is then recorded instead of following these rules, and nobody can accept another.
 //!
 //! No node starts the unit with another version than the recorded one.
+//!
+//! The *recorded* version and the mark of an unfinished upgrade are in the cluster's records (see `cluster_view`). A
+//! *permit* is what a systemd service needs in order to start (see `systemd/permit.rs`).
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -28,6 +32,7 @@ use crate::pbx::software::Surveyed;
 const MYSQL_SERVICES: [&str; 3] = ["mariadb.service", "mysql.service", "mysqld.service"];
 const MYSQL_SERVERS: [&str; 2] = ["/usr/sbin/mariadbd", "/usr/sbin/mysqld"];
 
+/// The versions that a unit's `version_command` has reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Reading {
     installed: String,
@@ -36,6 +41,7 @@ struct Reading {
 }
 
 impl Reading {
+    /// Parses `VERSION`, which may be followed by `data=VERSION`.
     fn parse(output: &str) -> Option<Self> {
         let shorten = |word: &str| String::from_iter(word.chars().take(64));
         let mut words = output.split_whitespace();
@@ -45,13 +51,14 @@ impl Reading {
         })
     }
 
-    /// The data may have changed since it was read.
+    /// Forgets the data's version, because it may have changed since it was read.
     fn outdated(mut self) -> Self {
         self.data.iter_mut().for_each(String::clear);
         self
     }
 }
 
+/// What the rules demand after a reading.
 #[derive(Debug, PartialEq, Eq)]
 enum Change {
     /// The installed version becomes that of the data.
@@ -60,6 +67,7 @@ enum Change {
     RefuseStart,
 }
 
+/// The state of the unit at the time of a reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Down,
@@ -68,7 +76,8 @@ pub(super) enum Phase {
     Healthy,
 }
 
-/// `before` is the version with which this node last matched the data in this role.
+/// Applies rules 1 to 3 of the module's documentation. `recorded` is empty if no version is recorded. `before` is the
+/// installed version that last matched the data since this node became active, or empty.
 fn decide(recorded: &str, installed: &str, before: &str, is_upgrading: bool, phase: Phase) -> Option<Change> {
     let is_newer = installed != recorded && numbers(installed) >= numbers(recorded);
     match phase {
@@ -82,8 +91,10 @@ fn decide(recorded: &str, installed: &str, before: &str, is_upgrading: bool, pha
     }
 }
 
+/// Compares one unit's installed version with that of its data.
 pub(super) struct Version {
     cluster: Arc<ClusterView>,
+    /// The installed version that last matched the recorded one since this node became active, or empty.
     matched: Mutex<String>,
     last_read: Mutex<Option<Reading>>,
 }
@@ -97,7 +108,8 @@ impl Version {
         }
     }
 
-    /// The last version stands in for one that cannot be read in time, as under load or during a hold.
+    /// Reads the installed version, or returns `None` if the unit has none. The last reading stands in for one that
+    /// takes too long, as under load or during a hold.
     async fn read(&self, unit: &Unit, environment: &Environment) -> Result<Option<Reading>> {
         let environment = environment
             .clone()
@@ -113,7 +125,7 @@ impl Version {
         self.cluster.records().is_upgrading(unit)
     }
 
-    /// Takes in a phase that may be over before the next survey. Returns false if the unit must be stopped.
+    /// Applies the rules to a phase that may be over before the next survey. Returns false if the unit must be stopped.
     pub(super) async fn hear(&self, unit: &Unit, environment: &Environment, phase: Phase) -> bool {
         let reading = self.read(unit, environment).await.ok().flatten();
         reading.and_then(|it| self.follow(&unit.name, &it, phase)) != Some(Change::RefuseStart)
@@ -126,6 +138,7 @@ impl Version {
             .to_owned()
     }
 
+    /// Records the version of the data, which also ends an unfinished upgrade.
     fn record(&self, unit: &str, version: &str) {
         self.cluster.record_all([
             (Record::Version(unit).to_string(), version.to_owned()),
@@ -133,7 +146,7 @@ impl Version {
         ]);
     }
 
-    /// Applies the rules.
+    /// Applies the rules to a reading, and updates the records. Only the active node changes anything.
     fn follow(&self, unit: &str, Reading { installed, data }: &Reading, phase: Phase) -> Option<Change> {
         let (mut matched, recorded) = (lock(&self.matched), self.recorded(unit));
         if !self.cluster.mandate().is_active {
@@ -162,7 +175,8 @@ impl Version {
         change
     }
 
-    /// A version that cannot be read is reported by the survey, and keeps no PBX down.
+    /// Fails if the installed version differs from the recorded one. A version that cannot be read does not prevent the
+    /// start, and the survey reports it.
     pub(super) async fn check_start(&self, unit: &Unit, environment: &Environment) -> Result<()> {
         let Ok(Some(reading)) = self.read(unit, environment).await else {
             return Ok(());
@@ -180,7 +194,8 @@ impl Version {
         }
     }
 
-    /// Like `check_start`, for a start that somebody else has asked for.
+    /// Works like `check_start`, for a start that somebody else has requested. With `may_upgrade`, a newer version may
+    /// start.
     pub(super) async fn check_request(&self, unit: &Unit, environment: &Environment, may_upgrade: bool) -> Result<()> {
         let Ok(Some(reading)) = self.read(unit, environment).await else {
             return Ok(());
@@ -206,6 +221,8 @@ impl Version {
         }
     }
 
+    /// Applies the rules to the unit's present state. Returns the problems with its version, and the versions that an
+    /// operator can choose with `holdfast pbx accept`.
     pub(super) async fn survey(
         &self,
         unit: &Unit,
@@ -274,6 +291,7 @@ impl Version {
     }
 }
 
+/// Runs the unit's `version_command`. For MariaDB or MySQL without one, it asks the server program.
 async fn installed(unit: &Unit, environment: &Environment) -> Result<Option<Reading>> {
     let is_mysql = matches!(&unit.control, UnitControl::Systemd { unit } if MYSQL_SERVICES.contains(&unit.as_str()));
     if !unit.version_command.is_empty() {
@@ -293,7 +311,7 @@ async fn installed(unit: &Unit, environment: &Environment) -> Result<Option<Read
     }
 }
 
-/// MariaDB and MySQL change their files with the first two numbers of the version.
+/// Returns the first two numbers of the version, because MariaDB and MySQL change their files with those.
 fn mysql_series(output: &str) -> Option<String> {
     let version = output.split_whitespace().skip_while(|word| *word != "Ver").nth(1)?;
     match numbers(version).as_slice() {

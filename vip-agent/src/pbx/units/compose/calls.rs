@@ -1,4 +1,5 @@
-//! What the owner asks of Docker, the Compose program and the kernel, and what they answer. Nothing here does I/O.
+//! The calls that a Compose unit makes to Docker, the Compose program and the kernel, and their answers. The state
+//! machine in `owner` asks for these calls, and `driver` makes them. Nothing here does I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -11,8 +12,9 @@ use holdfast_status::internal::OpenFiles;
 use super::container::Container;
 use super::project::Project;
 
-/// Docker counts as slow until a request has taken this long, and as hung after that. Even a list of containers can take
-/// many seconds on a busy machine, because with the containerd store Docker reads the image of each container for it.
+/// Docker counts as slow until a request has taken this long, and as hung after that. Even a list of containers can
+/// take many seconds on a busy machine, because with the containerd store Docker reads the image of each container for
+/// it.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 /// Docker may have to unpack or delete a whole image.
 const IMAGE_WORK_WITHIN: Duration = Duration::from_secs(300);
@@ -27,9 +29,9 @@ pub(super) enum Call {
     /// Asks whether a local path exists.
     Exists(String),
     ReadFiles,
-    /// Runs `config`. The field is the digest of the files.
+    /// Runs `docker compose config`. The field is the digest of the files.
     Resolve(String),
-    /// Reviews the output of `config`.
+    /// Searches the output of `config` for local data, and for settings that Holdfast treats differently from Compose.
     Review(Arc<str>),
     Up(Up),
 }
@@ -43,7 +45,8 @@ pub(super) enum Request {
     Replay(u64, u64),
     /// Passes on the events from this time. It is answered when they end.
     Follow(u64),
-    /// Makes a new connection, and tells whether the engine's runtime answers.
+    /// Makes a new connection, and tells whether containerd answers. The answer is `None` for an engine other than
+    /// Docker.
     Version,
     Inspect(String),
     RemoveRestartPolicy(String),
@@ -51,13 +54,13 @@ pub(super) enum Request {
     /// Sends the container's stop signal, and SIGKILL after this time.
     Stop(String, Duration),
     Kill(String),
-    /// The container's volumes stay.
+    /// Removes the container, but not its volumes.
     Remove(String),
     /// Begins a command in a container, and returns the command's id.
     Exec(String, Vec<String>),
-    /// Takes that id, and tells whether the command has succeeded, once it has ended.
+    /// Takes the id from `Exec`, and tells whether the command has succeeded. The answer is `None` while it runs.
     ExecResult(String),
-    /// Takes an image's name or id.
+    /// Inspects the image with this name or id.
     Image(String),
     Images,
     /// Gives the image with this id that name.
@@ -66,13 +69,15 @@ pub(super) enum Request {
     RemoveImage(String, Vec<String>),
     /// Creates a container from the image with this id, and removes it.
     TryImage(String),
+    /// Asks whether a network with this name exists.
     HasNetwork(String),
     Volumes,
-    /// Takes a volume's name. A volume that is in use stays.
+    /// Removes the volume with this name, unless it is in use.
     RemoveVolume(String),
 }
 
 impl Request {
+    /// Describes the request for an error message.
     pub(super) fn doing(&self) -> &'static str {
         match self {
             Self::List => "listing containers",
@@ -114,17 +119,18 @@ impl From<Request> for Call {
     }
 }
 
-/// Runs `up` for exactly these services.
+/// A run of `docker compose up` for exactly these services.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Up {
     pub project: String,
     pub services: Vec<String>,
     /// The text of a file that overrides the site's.
     pub overrides: String,
-    /// It starts the existing containers. Otherwise it replaces them, and starts none.
+    /// If true, the run starts the existing containers. Otherwise it replaces them, and starts none.
     pub starts: bool,
 }
 
+/// Why a call has failed.
 #[derive(Debug, Clone)]
 pub(super) struct Failure {
     pub cause: Cause,
@@ -149,6 +155,7 @@ impl From<String> for Failure {
     }
 }
 
+// Defines the enum `Answer`, and implements `FromAnswer` for the type in each of its variants.
 macro_rules! answers {
     ($($(#[$about:meta])* $name:ident($value:ty),)*) => {
         #[derive(Debug, Clone)]
@@ -185,7 +192,7 @@ answers! {
     Images(Arc<[(String, Vec<String>)]>),
     /// Each volume's `device`, by its name.
     Volumes(BTreeMap<String, Option<String>>),
-    /// By container id. A container whose cgroup was never found is left out.
+    /// The state of each container's processes, by its id. A container whose cgroup was never found is left out.
     Processes(BTreeMap<String, Processes>),
     Files(Files),
     /// The project, and the text that Compose has printed for it.
@@ -193,7 +200,7 @@ answers! {
     Remarks(Remarks),
 }
 
-/// What has happened to a container.
+/// One of Docker's events about a container.
 #[derive(Debug, Clone)]
 pub(super) struct Event {
     pub action: String,
@@ -202,9 +209,10 @@ pub(super) struct Event {
     pub attributes: HashMap<String, String>,
 }
 
-/// What Docker tells only about a single container.
+/// What only the inspection of a container shows, and the list of containers does not.
 #[derive(Debug)]
 pub(super) struct Details {
+    /// The id of its main process, if it runs.
     pub process: Option<i32>,
     pub has_restart_policy: bool,
     pub image_name: String,
@@ -241,9 +249,9 @@ pub(super) enum Processes {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Files {
     pub paths: Vec<PathBuf>,
-    /// A hash of their contents. The register stores it, so its calculation must not change.
+    /// A hash of their contents. The cluster's records store it, so its calculation must not change.
     pub digest: String,
-    /// They make Compose read further files, which are not watched.
+    /// True if the files may make Compose read further files, which are not watched.
     pub has_references: bool,
     pub edited_unix_ms: u64,
 }

@@ -20,6 +20,7 @@ const CGROUP_V1: &str = "/sys/fs/cgroup/pids";
 pub(super) struct Cgroups(Mutex<BTreeMap<String, PathBuf>>);
 
 impl Cgroups {
+    /// Returns the state of each container whose cgroup is known. Each is given by its id and its main process.
     pub(super) fn look(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes> {
         let cgroups = self.find(containers.iter().map(|(id, _)| id).collect());
         let state = |(id, main): &(String, Option<i32>)| {
@@ -38,6 +39,7 @@ impl Cgroups {
         self.populated(containers).iter().for_each(|it| cgroup::kill_all(it));
     }
 
+    /// Returns the cgroups that have processes, or `None` if there is none or one of them cannot be frozen.
     pub(super) fn freezable(&self, containers: &[String]) -> Option<Vec<PathBuf>> {
         Some(self.populated(containers))
             .filter(|all| !all.is_empty() && all.iter().all(|it| it.join("cgroup.freeze").exists()))
@@ -52,7 +54,8 @@ impl Cgroups {
         all.filter(|it| !cgroup::members_below(it).is_empty()).collect()
     }
 
-    /// Docker names a container's cgroup after its id, with either cgroup driver.
+    /// Returns the cgroups of these containers, by id. The hierarchy is searched only for those that are not at their
+    /// last known path. Docker names a container's cgroup after its id, with either cgroup driver.
     fn find(&self, mut wanted: Vec<&String>) -> BTreeMap<String, PathBuf> {
         let mut found = lock(&self.0).clone();
         found.retain(|id, _| wanted.contains(&id));

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::project::Project;
 
 pub(super) const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// The label that holds `Container::definition`.
 pub(super) const DEFINITION_LABEL: &str = "holdfast.definition";
-/// The image as the compose file names it, because the container may have been created from an id.
+/// The label that holds the image's name from the compose file, because the container may have been created from an id.
 pub(super) const IMAGE_LABEL: &str = "holdfast.image";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,13 +17,14 @@ pub(super) struct Container {
     pub id: String,
     pub name: String,
     pub project: String,
-    /// `None` for a container of `docker compose run` or of another file, or one that is left from another project name.
+    /// `None` for a container of `docker compose run` or of another file, or one that is left from another project
+    /// name.
     pub service: Option<String>,
     /// The compose files and `--env-file`s from which the container was created.
     pub files: Vec<String>,
     pub state: State,
     pub image_id: String,
-    /// The `Service::definition` from which the agent has created it.
+    /// The `Service::definition` from which the agent has created the container, or `None` if somebody else has.
     pub definition: Option<String>,
     /// The ports of the host that it publishes.
     #[serde(skip)]
@@ -33,8 +35,9 @@ impl Container {
     /// Returns what the labels of a container tell about it, or `None` if Compose has not created it.
     pub(super) fn labelled(id: String, mut labels: HashMap<String, String>) -> Option<Self> {
         let is_one_off = labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True");
-        // An image that Compose has built passes the labels of its project and service on to any `docker run`.
-        // The label of the project alone was given on purpose.
+        // An image that Compose has built passes the labels of its project and service on to any `docker run`. Such a
+        // container lacks `config-hash`, and is ignored. A container with only the project's label was given that on
+        // purpose, and counts.
         let has = |key| labels.contains_key(&format!("com.docker.compose.{key}"));
         if !is_one_off && has("service") && !has("config-hash") {
             return None;
@@ -104,6 +107,7 @@ impl State {
         matches!(self, Self::Paused | Self::Suspended)
     }
 
+    /// Returns why a container in this state needs a restart. The container of a `one_shot` service may exit with 0.
     pub(super) fn fault(self, one_shot: bool) -> Option<String> {
         let why = match self {
             Self::Running | Self::Starting => return None,
@@ -123,7 +127,7 @@ pub(super) fn of_service<'a>(containers: &'a [Container], name: &'a str) -> impl
     containers.iter().filter(move |it| it.service.as_deref() == Some(name))
 }
 
-/// Why a service needs a restart.
+/// Returns why a service needs a restart, or `None` if it does not.
 pub(super) fn fault(project: &Project, containers: &[Container], name: &str) -> Option<String> {
     if of_service(containers, name).next().is_none() {
         return Some("it has no container".to_owned());

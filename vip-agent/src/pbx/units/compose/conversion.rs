@@ -1,14 +1,19 @@
 //! Judges from Docker's events whether a vendor's conversion of the data has succeeded. It does no I/O.
 //!
-//! A *converter* is a container of the project that is none of its services and has another version of a recorded image.
+//! A *converter* is a container of the project that is none of its services and has another version of a recorded
+//! image.
 //!
 //! 1. Its work is the commands that are run in it, and its main process unless somebody stops that. The commands of a
 //!    container with a health check do not count, because the check is one of them.
 //! 2. A conversion has succeeded if there was work, and all of it has exited with 0.
-//! 3. This agent must have watched it from its beginning. A conversion that has failed or was lost never succeeds later.
+//! 3. This agent must have watched it from its beginning. A conversion that has failed or was lost never succeeds
+//!    later.
+//!
+//! A *recorded* image is one that belongs to the data. `pins` explains that record, and uses this verdict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+/// An event of a container. A *command* is a run of `docker exec`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Event {
     Created,
@@ -20,12 +25,14 @@ pub(super) enum Event {
     Removed,
 }
 
+/// What one container has done since its creation.
 #[derive(Debug, Default)]
 struct Work {
     commands: u64,
     successes: u64,
     has_health_check: bool,
     is_signalled: bool,
+    /// Whether the main process has succeeded each time, or `None` if it has never ended without a signal.
     main_process: Option<bool>,
 }
 
@@ -39,10 +46,11 @@ impl Work {
 
 #[derive(Debug, Default)]
 pub(super) struct Conversion {
-    /// By container id.
+    /// The work of each container whose creation was seen, by its id.
     work: BTreeMap<String, Work>,
     converters: BTreeSet<String>,
-    /// The `Mandate::epoch` in which this agent saw the conversion begin.
+    /// The `Mandate::epoch` in which this agent saw the conversion begin. The epoch changes whenever another node or a
+    /// restore may have changed the data.
     began_in: Option<u64>,
 }
 
@@ -62,12 +70,12 @@ impl Conversion {
         }
     }
 
-    /// Events may have been missed. Only those that Docker repeats count from now on.
+    /// Forgets all work, because events may have been missed. Only the events that Docker replays count afterwards.
     pub(super) fn interrupt(&mut self) {
         self.work.clear();
     }
 
-    /// The version of the data was known until now.
+    /// Begins to watch for a new conversion. Call this while the version of the data is known.
     pub(super) fn begin(&mut self, epoch: u64) {
         self.converters.clear();
         self.began_in = Some(epoch);
@@ -77,7 +85,9 @@ impl Conversion {
         self.converters.insert(id.to_owned());
     }
 
+    /// Applies rules 2 and 3 of the module's documentation.
     pub(super) fn has_succeeded(&self, epoch: u64) -> bool {
+        // This is `None` if the creation of any converter was missed.
         let watched = Option::<Vec<_>>::from_iter(self.converters.iter().map(|id| self.work.get(id)));
         self.began_in == Some(epoch) && watched.into_iter().flatten().flat_map(Work::outcomes).min() == Some(true)
     }

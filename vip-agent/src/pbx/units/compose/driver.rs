@@ -1,4 +1,5 @@
-//! The one task of a compose unit. It feeds the owner and carries out its effects, and decides nothing.
+//! The one task of a Compose unit. It passes commands, events and answers to the state machine in `owner`, and carries
+//! out the effects that this returns. It decides nothing itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,11 +29,12 @@ pub(super) enum Message {
     Subscribe(Subscriber),
 }
 
-/// What the handle can read without the task.
+/// What the handle `Compose` can read without waiting for the task.
 #[derive(Default)]
 pub(super) struct Published {
     /// The ids of the containers that fencing must reach.
     pub containers: Vec<String>,
+    /// Why Docker is down, if it is.
     pub outage: Option<String>,
 }
 
@@ -46,12 +48,16 @@ pub(super) struct Driver {
     messages: mpsc::UnboundedReceiver<Message>,
     published: watch::Sender<Published>,
     events: (mpsc::UnboundedSender<Event>, mpsc::UnboundedReceiver<Event>),
+    /// The calls that are under way.
     calls: FuturesUnordered<Abortable<Answering>>,
+    /// The handle that cancels each of those calls, by the call's number.
     cancels: BTreeMap<u64, AbortHandle>,
+    /// The number of the latest command.
     commands: u64,
+    /// Where the reply to each command goes, by the command's number.
     repliers: BTreeMap<u64, Replier>,
     subscriber: Option<Subscriber>,
-    /// The interventions that wait for the subscriber.
+    /// The stops and starts by others that were seen before there was a subscriber, each with its service.
     news: Vec<(String, Intervention)>,
 }
 
@@ -103,6 +109,7 @@ impl Driver {
         )
     }
 
+    /// Runs until the handle is dropped.
     pub(super) async fn run(mut self) {
         let (mut mandates, mut input) = (self.cluster.mandates(), Input::Tick);
         loop {
@@ -121,7 +128,7 @@ impl Driver {
                 Ok(()) = mandates.changed() => Input::Tick,
                 Some(()) = timer => Input::Tick,
             };
-            // The events of a stream must be heard before its end.
+            // An answer may be the end of the stream of events, so the owner gets the queued events first.
             while matches!(input, Input::Answer(..))
                 && let Ok(event) = self.events.1.try_recv()
             {
@@ -130,6 +137,7 @@ impl Driver {
         }
     }
 
+    /// Handles a message from the handle, and returns the owner's next input.
     fn hear(&mut self, message: Message) -> Input {
         match message {
             Message::Command(command, replier) => {
@@ -157,7 +165,8 @@ impl Driver {
         Input::Tick
     }
 
-    /// Returns when the next step is due.
+    /// Steps the owner with this input, and with each answer that is available at once. Returns the time at which the
+    /// next step is due.
     fn feed(&mut self, input: Input) -> Option<BootMs> {
         let (mut inputs, mut wake) = (VecDeque::from([input]), None);
         while let Some(input) = inputs.pop_front() {
@@ -193,7 +202,7 @@ impl Driver {
         });
     }
 
-    /// Returns the answer to a call that needs no waiting.
+    /// Carries out one effect. If that is a call that needs no waiting, it returns the answer.
     fn carry_out(&mut self, effect: Effect) -> Option<Input> {
         match effect {
             Effect::Call(number, Call::Look(containers)) => {
@@ -213,12 +222,13 @@ impl Driver {
             }
             Effect::Cancel(number) => self.cancels.remove(&number)?.abort(),
             Effect::Kill(containers) => self.host.kill(&containers),
-            // The core abandons a command when it gives the next one.
+            // Nobody may be waiting for the reply, because the core abandons a command when it gives the next one.
             Effect::Reply(number, reply) => drop(self.repliers.remove(&number)?.send(reply)),
             Effect::Intervened(service, intervention) => match &self.subscriber {
                 Some(subscriber) => subscriber(service, intervention),
                 None => self.news.push((service, intervention)),
             },
+            // `feed` has already passed the records on.
             Effect::Record(..) => {}
         }
         None

@@ -1,4 +1,4 @@
-//! Makes the requests to the Docker Engine API. The owner sets their deadlines.
+//! Makes a Compose unit's requests to the Docker Engine API. The state machine in `owner` sets their deadlines.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ const CONFLICT: u16 = 409;
 type Api<T> = Result<T, ApiError>;
 
 pub(super) struct Engine {
-    /// It is absent if `DOCKER_HOST` names no Unix socket.
+    /// Docker's socket, or `None` if `DOCKER_HOST` names no Unix socket.
     socket: Option<PathBuf>,
     /// The service that a connection would start.
     service: Option<Systemd>,
@@ -60,7 +60,7 @@ impl Engine {
         }
     }
 
-    /// `events` gets those of `Request::Follow`.
+    /// Makes one request. For `Request::Follow`, it sends each of Docker's events to `events`.
     pub(super) async fn request(
         self: Arc<Self>,
         request: Request,
@@ -73,12 +73,14 @@ impl Engine {
             .sentence()
         };
         let (socket, doing) = (self.socket.as_ref().ok_or_else(host)?, request.doing());
+        // A connection would make systemd start Docker again.
         if let Some(service) = &self.service
             && service.is_stopped_on_purpose().await
         {
             return Err("somebody has stopped docker.service".to_owned().into());
         }
-        // Docker may have come back as another version.
+        // A replay follows each gap in the events. Docker may have come back as another version, so the API version is
+        // negotiated again.
         let known = Option::clone(&self.client.get()).filter(|_| !matches!(request, Request::Replay(..)));
         let answer = async {
             let docker = match known {
@@ -171,7 +173,8 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
         }
         Request::Image(name) => match docker.inspect_image(&name).await {
             Err(error) if status_of(&error) == Some(NOT_FOUND) => Answer::Image(None),
-            // Docker before 29.1.2 describes an image whose pull has skipped a layer as empty. Nothing can be told about it.
+            // Docker before 29.1.2 describes an image whose pull has skipped a layer as empty. Nothing can be told
+            // about it.
             Err(ApiError::JsonDataError { .. }) => Answer::Image(None),
             found => Answer::Image(Some(image(found?))),
         },
@@ -292,7 +295,8 @@ async fn remove(docker: &Docker, container: &str, with_volumes: bool) -> Api<Ans
     )
 }
 
-/// Docker itself would remove all but the last name of an image that is in use.
+/// Removes an image by its names, unless a container uses it. That is checked first, because Docker itself would remove
+/// all but the last name of an image that is in use.
 async fn remove_image(docker: &Docker, id: &str, names: &[String]) -> Api<()> {
     if list(docker, "ancestor", id).await?.is_empty() {
         for name in names {
@@ -306,6 +310,7 @@ async fn remove_image(docker: &Docker, id: &str, names: &[String]) -> Api<()> {
     Ok(())
 }
 
+/// Checks that an image is usable, by creating a container from it and removing that again.
 async fn try_image(docker: &Docker, id: String) -> Api<Answer> {
     let name = format!("holdfast-trial-{:.12}", id.trim_start_matches("sha256:"));
     remove(docker, &name, true).await?;
@@ -389,7 +394,8 @@ fn details(found: ContainerInspectResponse) -> Details {
     }
 }
 
-/// The hash is stored and compared between releases, so its input must not change.
+/// Converts the inspection of an image. The hash of its content is stored and compared between releases, so its input
+/// must not change.
 fn image(found: ImageInspect) -> Image {
     let config = found.config.unwrap_or_default();
     let content = ImageContent {

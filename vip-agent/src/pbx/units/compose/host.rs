@@ -30,16 +30,20 @@ const RESOLVE_WITHIN: Duration = Duration::from_secs(30);
 /// The keys that make Compose read further files.
 const REFERENCES: [&str; 4] = ["env_file", "label_file", "extends", "include"];
 
-/// The simulation has a host of its own. No method but `call` may wait for a disk or a program.
+/// The machine on which the containers run. `Server` is the real one, and the simulation has its own. No method but
+/// `call` may wait for a disk or a program.
 pub(super) trait Host: Send + Sync {
     fn now(&self) -> Now;
     fn sleep_until(&self, at: BootMs) -> BoxFuture<'static, ()>;
     /// Answers `Call::Look`.
     fn look(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes>;
+    /// Kills the processes of these containers without Docker.
     fn kill(&self, containers: &[String]);
     /// See `Compose::cgroups`.
     fn cgroups(&self, containers: &[String]) -> Option<Vec<PathBuf>>;
+    /// Returns the state that the previous agent has left.
     fn inherited(&self) -> Handover;
+    /// Saves the state for the next agent.
     fn hand_over(&self, handover: &Handover);
     /// Answers any call that is neither for Docker nor for the kernel.
     fn call(
@@ -49,6 +53,7 @@ pub(super) trait Host: Send + Sync {
     ) -> BoxFuture<'static, std::result::Result<Answer, Failure>>;
 }
 
+/// The real machine. Each `Saved` field holds the part of the `Handover` that has its name.
 pub(super) struct Server {
     environment: Environment,
     /// The Compose command, once it has been found.
@@ -176,10 +181,12 @@ impl Server {
         }
     }
 
+    /// Runs `docker compose config`, and parses its output.
     async fn resolve(&self, settings: Arc<Settings>) -> Result<Answer> {
         let config = &settings.compose;
         let words = self.command(config, config.project.as_deref(), &["config"]).await?;
-        // The program may have been replaced by the other one.
+        // Search for the program again after a failure, because `docker compose` may have replaced `docker-compose`, or
+        // the other way round.
         let text = output_of(&words, &self.environment, RESOLVE_WITHIN)
             .await
             .inspect_err(|_| self.program.set(None))?;
@@ -196,6 +203,7 @@ impl Server {
         .await
     }
 
+    /// Writes the override file, and runs `docker compose up` with it.
     async fn up(&self, settings: &Settings, up: Up) -> Result<()> {
         let file = settings
             .run
@@ -215,6 +223,7 @@ impl Server {
         run(&words, &self.environment, settings.unit.start_timeout).await
     }
 
+    /// Returns the command line that runs Compose with the unit's files and these arguments.
     async fn command(&self, config: &Compose, project: Option<&str>, arguments: &[&str]) -> Result<Vec<String>> {
         let (config, known) = (config.clone(), *self.program.get());
         let (program, files) = off_runtime(move || {
@@ -238,7 +247,8 @@ impl Server {
     }
 }
 
-/// Compose reports a file that cannot be read.
+/// Reads and hashes the compose files and `.env`. A file that cannot be read counts as empty, because Compose reports
+/// it.
 fn read_files(config: &Compose) -> Files {
     let paths = [config.files(), vec![config.file.with_file_name(".env")]].concat();
     let contents = Vec::from_iter(paths.iter().map(|file| fs::read(file).unwrap_or_default()));

@@ -1,8 +1,8 @@
 //! A unit that is a Docker Compose project.
 //!
-//! The pure `owner` decides, and one task, the `driver`, makes its calls to Docker's `engine` and to the `host`. This
-//! module is the handle through which the unit's runner commands that task. Fencing does not wait for it: the handle
-//! itself kills or freezes the containers through their cgroups.
+//! The state machine in `owner` makes all decisions, without I/O. One task, the `driver`, makes its calls to Docker's
+//! `engine` and to the `host`. This module has the handle through which the unit's runner commands that task. Fencing
+//! does not wait for the task: the handle itself kills or freezes the containers through their cgroups.
 
 mod calls;
 mod cgroups;
@@ -39,7 +39,7 @@ use crate::core::{Check, Goal, Intervention, ServiceSeen};
 use crate::error::{Error, Result};
 use crate::pbx::software::Surveyed;
 
-/// The task ends when this is dropped.
+/// The handle of a Compose unit. The unit's task ends when this is dropped.
 pub(crate) struct Compose {
     host: Arc<dyn Host>,
     messages: mpsc::UnboundedSender<Message>,
@@ -63,10 +63,11 @@ impl Compose {
     }
 
     fn send(&self, message: Message) {
-        // A command reports that the task has ended.
+        // Sending fails if the task has ended, which `ask` reports for the next command.
         let _ = self.messages.send(message);
     }
 
+    /// Sends a command to the task, and waits for its reply.
     async fn ask(&self, command: Command) -> Result<Reply> {
         let (reply, replied) = oneshot::channel();
         self.send(Message::Command(command, reply));
@@ -137,6 +138,7 @@ impl Compose {
         }
     }
 
+    /// Adds to each service the stop or start that somebody else has requested.
     pub(crate) async fn add_interventions(&self, services: &mut [ServiceSeen]) {
         if !services.is_empty()
             && let Ok(Reply::Interventions(mut found)) = self.ask(Command::Interventions).await
@@ -154,7 +156,7 @@ impl Compose {
             && matches!(self.ask(Command::IsScriptAtWork).await, Ok(Reply::IsScriptAtWork(true)))
     }
 
-    /// Returns none while Docker is down.
+    /// Returns the ports of the host that the containers publish. The list is empty while Docker is down.
     pub(crate) async fn published_ports(&self) -> Vec<Listener> {
         let containers = self.list().await.unwrap_or_default();
         containers

@@ -1,9 +1,13 @@
 //! The record of the images that belong to the data. Every node starts those, whatever its tags and files say.
 //!
+//! A *pin* is the recorded image of one service. An image is identified by its *content*, which is a hash of its layers
+//! and settings. The nodes share the record through the register (`docs/adr/0039-the-register.md`). These rules apply:
+//!
 //! 1. The active node records the image that each service runs. Only a start by hand can therefore change it.
 //! 2. A service that does not run follows the running services with the same `image:`, if they all agree.
-//! 3. Another container of the project with another version of a recorded image may convert the data. The upgrade is
-//!    unfinished from then on. The record stays as it is, and a service that somebody starts with either version is killed.
+//! 3. Another container of the project with another version of a recorded image is a *converter*: it may convert the
+//!    data. The upgrade is unfinished from then on. The record stays as it is, and a service that somebody starts with
+//!    either version is killed.
 //! 4. After a successful `conversion`, the first service with the new image ends the upgrade. It also ends if the old
 //!    services have all kept running. Otherwise only an operator's `holdfast pbx accept` ends it.
 //! 5. Without a record, the image is the one that has the name on this node. The agent never pulls.
@@ -22,9 +26,10 @@ use super::project::Project;
 
 /// The record has the digests of at most this many current files, and of as many superseded ones.
 const DIGESTS_MAX: usize = 8;
-/// It has at most this many outdated images.
+/// The record has at most this many outdated images.
 const OUTDATED_MAX: usize = 8;
 
+/// The recorded image of one service. `content` and `version` are those of `Image`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Pin {
     /// The `image:` of the service.
@@ -57,13 +62,15 @@ fn repository(name: &str) -> &str {
 pub(super) struct FileHistory {
     /// The files with which the images last changed, and their later edits.
     current: Vec<String>,
+    /// The files from before that change.
     superseded: Vec<String>,
     /// The node that had the newest files first.
     pub node: String,
 }
 
 impl FileHistory {
-    /// `was_current` tells whether these files are an edit of current ones. All are current until an upgrade changes them.
+    /// Returns true if the files with this digest belong to the data. `was_current` tells whether they are an edit of
+    /// current ones. All files are current until an upgrade changes them.
     pub(super) fn is_current(&self, digest: &String, was_current: bool) -> bool {
         self.superseded.is_empty()
             || self.current.contains(digest)
@@ -74,6 +81,7 @@ impl FileHistory {
         self.superseded.contains(digest)
     }
 
+    /// Records files as current, together with the node that has them.
     pub(super) fn add(&mut self, digest: &String, node: &str) {
         if !self.current.contains(digest) {
             self.current.insert(0, digest.clone());
@@ -82,12 +90,14 @@ impl FileHistory {
         }
     }
 
+    /// Makes these files the only current ones, and all others superseded.
     pub(super) fn upgrade(&mut self, digest: &String, node: &str) {
         let earlier = self.current.drain(..).chain(self.superseded.drain(..));
         self.superseded = earlier.filter(|it| it != digest).take(DIGESTS_MAX).collect();
         self.add(digest, node);
     }
 
+    /// Returns the history after an upgrade with the newest of the current files.
     pub(super) fn upgraded_with_latest(&self) -> Self {
         let mut upgraded = self.clone();
         self.current
@@ -98,18 +108,20 @@ impl FileHistory {
     }
 }
 
+/// The record of one unit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Pins {
-    /// Finds the record again after the unit has been renamed.
+    /// The unit's compose file, by which the record is found again after the unit has been renamed.
     pub file: PathBuf,
     pub services: BTreeMap<String, Pin>,
-    /// The other version of each image, by its content: that of an unfinished upgrade, or else the previous one.
+    /// The other version of each recorded image, by the recorded image's content. It is the new version during an
+    /// unfinished upgrade, and otherwise the previous one.
     #[serde(default)]
     pub other: BTreeMap<String, Pin>,
     /// When an image last changed.
     #[serde(default)]
     pub changed_unix_ms: u64,
-    /// A service of the old image was down during the unfinished upgrade.
+    /// True if a service of the old image was down during the unfinished upgrade.
     #[serde(default)]
     was_stopped: bool,
     /// The content of the image that each service had before its present one.
@@ -127,16 +139,20 @@ fn agreed<'a>(mut pins: impl Iterator<Item = &'a Pin>) -> Option<&'a Pin> {
     pins.next().filter(|first| pins.all(|pin| pin.content == first.content))
 }
 
+/// What is known about the version of the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Data {
+    /// The data belongs to the recorded images.
     Known,
+    /// An upgrade is unfinished, so the data may have either version.
     InDoubt,
     /// A conversion has succeeded, and its script has yet to start the services.
     Converted,
 }
 
 impl Pins {
-    /// Applies the rules. `images` has the `image:` of each service.
+    /// Updates the record by rules 1 to 4, and returns what is known about the data afterwards. `images` has the
+    /// `image:` of each service, and `running` the image of each service that runs.
     pub(super) fn learn(
         &mut self,
         data: Data,
@@ -145,6 +161,7 @@ impl Pins {
         converters: &[&Pin],
         unix_ms: u64,
     ) -> Data {
+        // Rule 3: a converter begins an upgrade, and its image is the other version of those from the same repository.
         if data == Data::Known && !converters.is_empty() {
             self.other.clear();
         }
@@ -162,6 +179,7 @@ impl Pins {
             .filter(|(_, pin)| self.other.contains_key(&pin.content));
         let is_stopped = !converters.is_empty() && concerned.any(|(name, _)| !running.contains_key(name));
         self.was_stopped = is_stopped || (self.was_stopped && data != Data::Known);
+        // Rule 4: decide whether the upgrade has ended, and with which images. The record stays while it has not.
         let is_new = |pin: &Pin| self.other.values().any(|new| new.content == pin.content);
         let recorded = match data {
             Data::Known if converters.is_empty() => self.services.clone(),
@@ -173,6 +191,7 @@ impl Pins {
             Data::Converted if converters.is_empty() && !self.was_stopped => self.services.clone(),
             Data::Converted => return data,
         };
+        // Rules 1 and 2: a service gets the image that it runs, or that its siblings run, or else keeps its record.
         let pin = |(service, name): (&String, &String)| {
             let siblings = running.iter().filter(|(other, _)| images.get(*other) == Some(name));
             let pin = running.get(service).or_else(|| agreed(siblings.map(|(_, pin)| pin)));
@@ -212,6 +231,7 @@ impl Pins {
         pinned.chain(self.previous.values()).any(|it| it == content)
     }
 
+    /// Returns true for an image that is not recorded, but has the repository of a recorded one.
     pub(super) fn is_other_version(&self, image: &Pin) -> bool {
         self.services.values().all(|pin| pin.content != image.content)
             && self.services.values().any(|pin| pin.repository() == image.repository())
@@ -237,6 +257,7 @@ impl Pins {
             .collect()
     }
 
+    /// Replaces the services' pins. If an image changes, the old one becomes the other version of the new one.
     pub(super) fn change_to(&mut self, services: BTreeMap<String, Pin>, unix_ms: u64) {
         let before = std::mem::replace(&mut self.services, services);
         let replaced = before.into_iter().filter_map(|(service, old)| {
@@ -253,7 +274,7 @@ impl Pins {
         }
     }
 
-    /// A service that has never run follows the others with its `image:`.
+    /// Returns the pin of a service. A service that has never run follows the others with its `image:`.
     pub(super) fn of(&self, project: &Project, service: &str) -> Option<&Pin> {
         let name = project.services[service].image.as_ref()?;
         let is_sibling = |(other, pin): &(&String, &Pin)| {

@@ -31,11 +31,11 @@ pub(super) struct Service {
     #[serde(default)]
     pub external_networks: Vec<String>,
     pub critical: bool,
-    /// The service has completed when it exits with 0. Any other service is dead when it exits.
+    /// If true, the service has completed when it exits with 0. Any other service is dead when it exits.
     pub one_shot: bool,
-    /// The service has hooks, secrets or configs, which Compose applies when it starts a container.
+    /// True if the service has hooks, secrets or configs, which Compose applies when it starts a container.
     pub started_by_compose: bool,
-    /// Every name is a service of the project.
+    /// The services that this one depends on. Every name is a service of the project.
     pub depends_on: BTreeMap<String, Dependency>,
 }
 
@@ -61,8 +61,8 @@ pub(super) enum Condition {
 }
 
 impl Project {
-    /// Compose 1 does not print the project's name, so `default_name` is used for its output. All services are critical until
-    /// `set_critical` is called.
+    /// Parses the output of `docker compose config`. Compose 1 does not print the project's name, so `default_name` is
+    /// used for its output. All services are critical until `set_critical` is called.
     pub(super) fn parse(text: &str, default_name: &str) -> Result<Self, String> {
         let documents = YamlLoader::load_from_str(text).map_err(|error| error.to_string())?;
         let root = documents.first().unwrap_or(&Yaml::Null);
@@ -79,6 +79,8 @@ impl Project {
         if enabled.is_empty() {
             return Err("it has no services".to_owned());
         }
+        // A service is one-shot if another waits for its completion, or if it restarts only on failure. It also is if
+        // it does not always restart although another service does.
         let awaited: BTreeSet<String> = enabled
             .values()
             .flat_map(|yaml| dependencies(yaml))
@@ -136,8 +138,8 @@ impl Project {
         }
     }
 
-    /// Returns a faulty service and the others that restart with it. A critical service takes along those of its dependents
-    /// that are critical or wait for its health.
+    /// Returns a faulty service and the others that restart with it. A critical service takes along those of its
+    /// dependents that are critical or wait for its health.
     pub(super) fn restarted_with(&self, name: &str) -> BTreeSet<String> {
         self.with_dependents([name.to_owned()].into(), |dependent, other| {
             self.services[other].critical
@@ -161,6 +163,7 @@ impl Project {
         conditions.find(|it| *it != Condition::Started)
     }
 
+    /// Returns the names of the critical services, or those of the others.
     pub(super) fn names(&self, critical: bool) -> Vec<&str> {
         self.services
             .iter()
@@ -194,8 +197,8 @@ impl Project {
         service.depends_on.iter().filter(is_awaited)
     }
 
-    /// Splits services into groups that Compose can create one after the other. Compose 1 waits for a one-shot service to
-    /// complete even when it only creates containers, so the services that wait for one go into a later group.
+    /// Splits services into groups that Compose can create one after the other. Compose 1 waits for a one-shot service
+    /// to complete even when it only creates containers, so the services that wait for one go into a later group.
     pub(super) fn creation_groups<'a>(&self, mut names: Vec<&'a str>) -> Vec<Vec<&'a str>> {
         let mut groups = Vec::new();
         while !names.is_empty() {
@@ -237,6 +240,7 @@ fn entries(map: &Yaml) -> impl Iterator<Item = (String, &Yaml)> {
     pairs.filter_map(|(key, value)| Some((key.as_str()?.to_owned(), value)))
 }
 
+/// Returns the service's named volumes that have a `device`, except those for which it sets volume options.
 fn device_volumes(root: &Yaml, service: &Yaml) -> Vec<Volume> {
     let volume = |yaml: &Yaml| {
         let source = yaml["source"]
@@ -276,8 +280,10 @@ fn shared_with(service: &Yaml) -> impl Iterator<Item = &str> {
     namespaces.chain(volumes.filter_map(|it| it.as_str()?.trim_start_matches("service:").split(':').next()))
 }
 
-/// Docker checks the source of a bind that it may not create. It also mounts a volume to fill it from the image, which a
-/// standby can prevent only for `device_volumes`.
+/// Returns the paths on the host that Docker opens when it creates the service's container.
+///
+/// Docker checks the source of a bind that it may not create. It also mounts a volume to fill it from the image, which
+/// a standby can prevent only for `device_volumes`.
 fn opened_at_creation(root: &Yaml, service: &Yaml) -> Vec<String> {
     let spared = device_volumes(root, service);
     let path = |yaml: &Yaml| {

@@ -1,7 +1,9 @@
-//! Tells a requested stop or restart of a service from a crash, by the order of Docker's events. It does no I/O.
+//! Distinguishes a requested stop or restart of a service from a crash, by the order of Docker's events. It does no
+//! I/O.
 //!
-//! `docker stop` causes `kill` with the container's stop signal, `die` and `stop`. A crash causes only `die`, and
-//! `docker kill` no `stop`. An engine that shuts down causes all three, so a stop counts only once it is confirmed.
+//! `docker stop` causes the events `kill` with the container's stop signal, `die` and `stop`. A crash causes only
+//! `die`, and `docker kill` causes no `stop`. An engine that shuts down causes all three, so a stop counts only once it
+//! is confirmed: the engine must still answer afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,13 +11,15 @@ use std::time::Duration;
 use crate::clock::BootMs;
 use crate::core::Intervention;
 
-/// A stop that is not complete after this long never will be: the container has ignored its signal, or the engine hangs.
+/// A stop that is not complete after this long never will be: the container has ignored its signal, or the engine
+/// hangs.
 const STOPS_WITHIN: Duration = Duration::from_secs(600);
 /// After `die`, the event `stop` comes within this time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(5);
-/// Compose starts a container that it has created once its dependencies are ready.
+/// Compose starts a container that it has created once its dependencies are ready. This is how long that may take.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 
+/// One of Docker's events, or the outcome of the attempt to confirm a `stop`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Create,
@@ -26,10 +30,11 @@ pub(super) enum Action {
     Destroy,
     /// The engine has reported `stop`, and has answered a new connection since.
     ConfirmedStop,
-    /// It has reported `stop` because it or the machine shuts down.
+    /// The engine has reported `stop` because it or the machine shuts down.
     EngineEnds,
 }
 
+/// The progress of what somebody else has requested for a service. A state with `until` expires at that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Request {
     Starting {
@@ -43,17 +48,19 @@ enum Request {
     Unconfirmed {
         until: BootMs,
     },
+    /// The stop is confirmed. Its number distinguishes it from earlier stops.
     Stopped(u64),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     by_service: BTreeMap<String, Request>,
+    /// The number of the latest confirmed stop.
     stops: u64,
     /// The containers that this agent has asked Docker to start or to stop.
     own_starts: BTreeSet<String>,
     own_stops: BTreeSet<String>,
-    /// The containers that were seen running, and whose `die` has not been heard.
+    /// The containers that were seen running, and whose `die` has not arrived.
     pub(super) running: BTreeSet<String>,
 }
 
@@ -67,7 +74,7 @@ impl Requests {
         self.own_stops.insert(id.to_owned());
     }
 
-    /// Returns true if somebody else has caused the event.
+    /// Applies one event of a container. Returns true if somebody else has caused it.
     pub(super) fn hear(&mut self, service: &str, id: &str, action: Action, now: BootMs) -> bool {
         let is_stopping = matches!(
             self.by_service.get(service),
@@ -87,7 +94,7 @@ impl Requests {
             }),
             Action::Die => {
                 self.running.remove(id);
-                // It may come after `stop`.
+                // `die` may come after `stop`, and must not undo that state.
                 matches!(self.by_service.get(service), Some(Request::Stopping { .. })).then_some(Request::Stopping {
                     until: now.plus(REPORTED_WITHIN),
                 })
@@ -115,12 +122,12 @@ impl Requests {
         request.is_some()
     }
 
-    /// The agent has refused the start of this service. Returns true the first time.
+    /// Forgets the request for a service whose start the agent has refused. Returns true the first time.
     pub(super) fn refuse(&mut self, service: &str) -> bool {
         self.by_service.remove(service).is_some()
     }
 
-    /// The events have ended, so only the confirmed stops still hold.
+    /// Forgets everything but the confirmed stops. Call this when the stream of events has ended.
     pub(super) fn interrupt(&mut self) {
         self.by_service
             .retain(|_, request| matches!(request, Request::Stopped(_)));
@@ -129,12 +136,14 @@ impl Requests {
         self.own_stops.clear();
     }
 
-    /// The agent starts the whole project, which overrules all earlier requests.
+    /// Forgets all requests. Call this when the agent starts the whole project, which overrules them.
     pub(super) fn clear(&mut self) {
         self.by_service.clear();
     }
 
-    /// A start is reported once. An engine that hangs counts as alive, because it completes its requests if it recovers.
+    /// Returns what somebody else has requested for the service. A start or a stop that is under way counts as a
+    /// restart, and a completed start is reported once. An engine that hangs counts as alive, because it completes its
+    /// requests if it recovers.
     pub(super) fn report(&mut self, service: &str, is_engine_alive: bool, now: BootMs) -> Option<Intervention> {
         match *self.by_service.get(service)? {
             Request::Stopped(number) => Some(Intervention::Stop(number)),

@@ -12,7 +12,8 @@ use crate::handoff;
 pub(super) struct Saved<T>(watch::Sender<Option<T>>);
 
 impl<T: Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync + 'static> Saved<T> {
-    /// Reads the value of the previous agent, if any. Changes are written in the background. Must be called inside a runtime.
+    /// Reads the value of the previous agent, if any. Changes are written in the background. Must be called inside a
+    /// runtime.
     pub(super) fn open(file: PathBuf) -> Self {
         let stored = std::fs::read(&file)
             .ok()

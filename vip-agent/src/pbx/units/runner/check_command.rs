@@ -1,4 +1,5 @@
-//! Runs a unit's `check_command` while the unit is healthy. Each line that it prints is an alarm, and nothing more.
+//! Runs a unit's `check_command` while the unit is healthy. Whatever it prints raises an alarm, but never causes a
+//! restart or a failover.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +12,9 @@ use super::Runner;
 use crate::pbx::probes;
 
 const TICK: Duration = Duration::from_secs(1);
+/// The pause after a run that has printed nothing.
 const TICKS_WHILE_GOOD: u32 = 30;
+/// The pause after a run that has printed something or has failed.
 const TICKS_WHILE_BAD: u32 = 5;
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// The alarm travels with every status. `holdfast doctor` shows the whole output.
@@ -46,7 +49,7 @@ impl Runner {
                     (true, Err(error)) => report(vec![
                         self.check_alarm(&format!("its `check_command` fails: {}", error.sentence())),
                     ]),
-                    // The unit may have been stopped meanwhile.
+                    // A first failure is not reported, because the unit may have been stopped meanwhile.
                     (false, Err(_)) => {}
                 }
             }

@@ -29,7 +29,8 @@ pub(super) fn services() -> [String; 3] {
     NAMES.map(|name| format!("{name}.service"))
 }
 
-/// The mount in the heading tells this node's drop-ins from those of another agent on the same machine.
+/// Returns the text of the drop-in. The mount in its heading distinguishes this node's drop-ins from those of another
+/// agent on the same machine.
 pub(super) fn drop_in(mount: &Path) -> String {
     format!(
         "# Written by Holdfast. Only the certificates in {mount:?} are renewed.\n\

@@ -1,6 +1,9 @@
-//! Keeps the units' services enabled behind their conditions, so that packages and targets treat them as on one server.
+//! Writes a systemd drop-in for each unit's service, and keeps the service enabled. Packages and targets then treat the
+//! service as on a single server.
 //!
-//! A service is enabled only after its drop-in is on disk and loaded, and it is disabled before that is removed.
+//! The drop-in's conditions make systemd skip a start unless the replicated directories are mounted and the agent has
+//! granted a *permit* (see `permit`). A service is therefore enabled only after its drop-in is on disk and loaded, and
+//! it is disabled before the drop-in is removed.
 
 #![expect(
     clippy::disallowed_methods,
@@ -25,11 +28,13 @@ const SYSTEMD: &str = "/etc/systemd/system";
 const DROP_IN: &str = "holdfast-binds.conf";
 /// The package's `postrm` creates this file when it disables the services for a release that cannot grant permits.
 const DOWNGRADED: &str = "/run/holdfast-downgraded";
+/// The template service that asks the agent for a permit before each start.
 const HELPER: &str = "holdfast-permit@";
+/// The template service that `SHUTDOWN_DELAY_TEXT` defines.
 const SHUTDOWN_DELAY: &str = "holdfast-shutdown@";
 /// At a shutdown, systemd stops all services at once, which would hang up the calls. This unit stops before them, and
-/// waits while the agent looks for a successor and kills the service. It tells the agent to stop, because systemd does so
-/// only after every service that follows `multi-user.target`. Those may be slow, or include the PBX.
+/// waits while the agent looks for a successor and kills the service. It tells the agent to stop, because systemd does
+/// so only after every service that follows `multi-user.target`. Those may be slow, or include the PBX.
 const SHUTDOWN_DELAY_TEXT: &str = "\
 # Written by Holdfast.
 [Unit]
@@ -48,27 +53,31 @@ const ASK_EVERY: Duration = Duration::from_secs(10);
 /// What the drop-in of a systemd service says.
 pub(crate) struct Conditions {
     pub service: String,
-    /// What it needs besides its permit. Each condition is a key of systemd's and a path.
+    /// The service's conditions besides its permit. Each is a key of systemd's, such as `ConditionPathExists`, and a
+    /// path.
     pub paths: Vec<(&'static str, PathBuf)>,
     /// The longest that the agent may wait for a start.
     pub start_limit: Duration,
-    /// The unit's `drop_in`.
+    /// The further settings from the unit's key `drop_in`.
     pub settings: String,
+    /// True if the unit restores its calls after a failover. Its service then gets a shutdown delay.
     pub restores_calls: bool,
 }
 
+/// Remembers what earlier calls of `keep` have done, so that they need not ask systemd again.
 #[derive(Default)]
 pub(crate) struct DropIns {
-    /// The services for which the drop-ins of all others have been removed.
+    /// The list of services at the last removal of outdated drop-ins.
     cleaned_for: Option<Vec<String>>,
     needs_reload: bool,
     /// The services whose shutdown delay has been started.
     delayed: Vec<String>,
-    /// When each service was last enabled or found to be so, and why that has failed.
+    /// When each service was last enabled or found to be enabled, with the error if that has failed.
     asked: BTreeMap<String, (BootMs, Option<String>)>,
 }
 
 impl DropIns {
+    /// Brings the drop-ins up to date, and enables the services. With `guards_certbot`, certbot gets a drop-in too.
     /// This may wait for systemd.
     pub(crate) fn keep(&mut self, mount: &Path, wanted: &[Conditions], guards_certbot: bool) -> Result<()> {
         if !super::is_booted() || Path::new(DOWNGRADED).exists() {
@@ -80,7 +89,8 @@ impl DropIns {
         if !wanted.is_empty() {
             self.write(&Path::new(SYSTEMD).join(format!("{HELPER}.service")), &helper()?)?;
         }
-        // The services that come later stop before the one with the calls, so they must not wait for it.
+        // The services that come later stop before the one with the calls. So a service is ordered only against its own
+        // delay and those of the later services, which this loop collects in reverse.
         let mut delays = String::new();
         for conditions in wanted.iter().rev() {
             if conditions.restores_calls {
@@ -109,6 +119,7 @@ impl DropIns {
             }
             self.cleaned_for = Some(services.clone());
         }
+        // systemd must have loaded the drop-ins before a service is enabled.
         if self.needs_reload {
             systemctl::run(&["daemon-reload"])?;
             self.needs_reload = false;
@@ -124,6 +135,7 @@ impl DropIns {
         self.enable(&services)
     }
 
+    /// Writes and syncs a file unless it already has this text.
     fn write(&mut self, file: &Path, text: &str) -> Result<()> {
         if !fs::read_to_string(file).is_ok_and(|found| found == text) {
             fs::create_dir_all(file.with_file_name(""))
@@ -135,6 +147,7 @@ impl DropIns {
         Ok(())
     }
 
+    /// Writes a drop-in for certbot, or removes it if it is not wanted and this node has written it.
     fn keep_certbot(&mut self, file: &Path, mount: &Path, is_wanted: bool) -> Result<()> {
         let text = certbot::drop_in(mount);
         if is_wanted {
@@ -147,6 +160,7 @@ impl DropIns {
         Ok(())
     }
 
+    /// Disables each service that has a drop-in with this heading but is not in `services`, and removes that drop-in.
     fn remove_others(&mut self, heading: &str, services: &[String]) -> Result<()> {
         for entry in fs::read_dir(SYSTEMD)?.flatten() {
             let service = entry.file_name().to_string_lossy().trim_end_matches(".d").to_owned();
@@ -165,7 +179,7 @@ impl DropIns {
         Ok(())
     }
 
-    /// The next round reloads systemd, once for all services.
+    /// Enables the services that lack their link. The next call of `keep` reloads systemd, once for all services.
     fn enable(&mut self, services: &[String]) -> Result<()> {
         let (now, mut failure) = (clock::now().boot, None);
         self.asked.retain(|_, (at, _)| now.since(*at) < ASK_EVERY);
@@ -180,7 +194,8 @@ impl DropIns {
     }
 }
 
-/// Returns true if it has changed something. The survey of the units reports a service that is missing or masked.
+/// Enables a service, and returns true if that has changed something. A service that is missing or masked is skipped,
+/// because the survey of the units reports it.
 fn enable(service: &str) -> Result<bool> {
     let found = systemctl::properties(service, "LoadState,WantedBy,UnitFileState,DropInPaths")?;
     let has = |word: &str| found.iter().any(|it| it == word);
@@ -210,11 +225,13 @@ fn drop_in(service: &str) -> PathBuf {
     Path::new(SYSTEMD).join(format!("{service}.d/{DROP_IN}"))
 }
 
+/// Returns the path of the symbolic link that enables the service.
 fn link(service: &str) -> PathBuf {
     Path::new(SYSTEMD).join(format!("{TARGET}.wants/{service}"))
 }
 
-/// The unit's own settings come first, so that they cannot reset the conditions.
+/// Returns the text of a drop-in, without its heading. The unit's own settings come first, so that they cannot reset
+/// the conditions.
 fn text(conditions: &Conditions, delays: &str) -> String {
     let Conditions {
         service,
@@ -232,7 +249,8 @@ fn text(conditions: &Conditions, delays: &str) -> String {
         )
     };
     let conditions = String::from_iter([&permit].into_iter().chain(paths).map(line));
-    // In newer versions of systemd, `Restart=` ignores conditions. A site's drop-in can also reset them all by accident.
+    // `ExecCondition=` checks the permit again. In newer versions of systemd, `Restart=` ignores conditions, and a
+    // site's drop-in can also reset them all by accident.
     format!(
         "{settings}{separator}[Unit]\nWants={HELPER}{service}\nAfter={HELPER}{service}\n{delays}{conditions}\
          [Service]\nExecCondition=+/usr/bin/test -e {:?}\nTimeoutStartSec={}\n",
@@ -241,6 +259,7 @@ fn text(conditions: &Conditions, delays: &str) -> String {
     )
 }
 
+/// Returns the text of the service `HELPER`.
 fn helper() -> Result<String> {
     let program = holdfast_config::version::installed_path()?
         .to_string_lossy()

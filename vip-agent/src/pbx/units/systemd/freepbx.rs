@@ -1,6 +1,7 @@
-//! Fences an Asterisk that `fwconsole restart` has started outside FreePBX's service.
+//! Kills an Asterisk that `fwconsole restart` has started outside FreePBX's service.
 //!
-//! The service's `ExecStopPost=` ends it in an orderly stop. A kill cannot rely on that, because it may hit that command too.
+//! In a graceful stop, the service's `ExecStopPost=` ends that Asterisk. A kill cannot rely on this command, because
+//! the kill may hit it too.
 
 use crate::error::{Error, Result};
 use crate::pbx::probes;
@@ -11,7 +12,7 @@ pub(super) const SERVICE: &str = "freepbx.service";
 const KILL: &str = "/usr/bin/pkill -KILL --ns 1 --nslist pid --exact safe_asterisk|asterisk";
 const NOTHING_MATCHED: i32 = 1;
 
-/// Does nothing for any other service.
+/// Kills every Asterisk and `safe_asterisk` outside containers if `service` is FreePBX's, and does nothing otherwise.
 pub(super) async fn kill_asterisk(service: &str, environment: &Environment) -> Result<()> {
     if service != SERVICE {
         return Ok(());

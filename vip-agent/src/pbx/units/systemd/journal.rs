@@ -42,7 +42,7 @@ fn summarise(output: &[u8]) -> Option<String> {
     (!last.is_empty()).then(|| last.join(" | "))
 }
 
-/// Asterisk colours its output even when it goes to the journal.
+/// Removes the terminal's colour codes. Asterisk colours its output even when it goes to the journal.
 fn without_colours(mut output: &[u8]) -> Vec<u8> {
     let mut plain = Vec::new();
     while let Some((byte, rest)) = output.split_first() {

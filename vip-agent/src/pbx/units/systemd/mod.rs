@@ -1,4 +1,8 @@
-//! A unit of systemd, by D-Bus.
+//! Starts, stops, kills and queries systemd services through D-Bus.
+//!
+//! systemd runs each request as a *job*. The agent remembers the ids of its own jobs, and `signals` keeps a `History`
+//! of each service. Together they distinguish a crash from an *intervention*, which is a stop or start that somebody
+//! else has requested. `service` presents all this as a kind of unit.
 
 pub(crate) mod certbot;
 mod drop_ins;
@@ -34,10 +38,11 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const SIGNAL_AGAIN: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
 
-/// One connection for all units, made when first needed (a machine without systemd has no use for it), and anew when it has
-/// ended: the bus may be restarted under a PBX that has to be stopped later.
+/// The one connection for all units. It is opened when it is first needed, because a machine without systemd has no use
+/// for it. It is opened again after it has ended, because the bus may be restarted while the PBX runs.
 static BUS: Mutex<Option<(Connection, Listener)>> = Mutex::const_new(None);
-/// The latest jobs that this agent has caused. The lock is held during a request, whose signals precede its answer.
+/// The ids of the latest jobs that this agent has caused. The lock is held during a request, because the signals about
+/// a job arrive before the answer with its id.
 static OWN_JOBS: Mutex<VecDeque<u32>> = Mutex::const_new(VecDeque::new());
 const OWN_JOBS_MAX: usize = 1024;
 
@@ -59,6 +64,7 @@ type UnitRow = (
     OwnedObjectPath,
 );
 
+/// Returns the shared connection, and opens it if there is none.
 async fn bus() -> zbus::Result<(Connection, Listener)> {
     let mut kept = BUS.lock().await;
     if let Some(bus) = &*kept {
@@ -74,13 +80,14 @@ pub(super) fn is_booted() -> bool {
     std::path::Path::new("/run/systemd/system").exists()
 }
 
-/// Returns what `systemctl is-system-running` prints, or nothing.
+/// Returns what `systemctl is-system-running` prints, or an empty text if systemd does not answer.
 async fn system_state() -> String {
     let state = Systemd::new("the machine").get(MANAGER, "Manager", "SystemState").await;
     state.ok().and_then(|it| String::try_from(it).ok()).unwrap_or_default()
 }
 
-/// A shutdown of the machine stops every service, and so does a change to a target such as `rescue.target`.
+/// Returns true if systemd is stopping every service. A shutdown of the machine does that, and so does a change to a
+/// target such as `rescue.target`.
 pub(super) async fn is_shutting_down() -> bool {
     match system_state().await.as_str() {
         "stopping" | "maintenance" => true,
@@ -96,14 +103,15 @@ pub(super) async fn is_shutting_down() -> bool {
 pub(super) struct Requests<'a> {
     systemd: &'a Systemd,
     changes: tokio::sync::watch::Receiver<()>,
-    /// The number of starts, and the job that had stopped the service.
+    /// What the service's history showed at the last change.
     seen: (u64, Option<u32>),
 }
 
 impl Requests<'_> {
+    /// Waits for the next start of the service, or the next stop that somebody else has requested.
     pub(super) async fn next(&mut self) -> Intervention {
         loop {
-            // The sender is static.
+            // This cannot fail, because the sender is static.
             let _ = self.changes.changed().await;
             let path = lock(&self.systemd.known_path).clone();
             let now = signals::with_history(&path, |it| (it.starts, it.stopped_by())).unwrap_or_default();
@@ -111,6 +119,7 @@ impl Requests<'_> {
             if now.1.is_none() && now.0 > starts {
                 return Intervention::Restart;
             }
+            // Somebody else's job has found the service down and has left it so.
             if let Some(job) = signals::with_history(&path, |it| it.idle_job.take()).flatten()
                 && now.1 == stop
                 && !OWN_JOBS.lock().await.contains(&job)
@@ -128,11 +137,12 @@ impl Requests<'_> {
     }
 }
 
-/// The next call makes another one.
+/// Drops the shared connection, so that the next call opens a new one.
 async fn forget_bus() {
     *BUS.lock().await = None;
 }
 
+/// A handle to one unit of systemd.
 pub(crate) struct Systemd {
     unit: String,
     pub(super) permit: permit::Permit,
@@ -140,6 +150,7 @@ pub(crate) struct Systemd {
     known_cgroup: std::sync::Mutex<Option<std::path::PathBuf>>,
     /// The path of the unit's object, once its signals are followed.
     known_path: std::sync::Mutex<String>,
+    /// The last answer of `is_rejected`.
     known_rejection: std::sync::Mutex<Option<bool>>,
 }
 
@@ -156,7 +167,8 @@ impl Systemd {
 
     /// Returns when the unit is active, or has failed to become so.
     pub(crate) async fn start(&self) -> Result<()> {
-        // It may have tried by itself so often, while it lacked what it needs, that systemd refuses to start it. One that has never failed can't be reset.
+        // The service may have failed so often, while it lacked what it needs, that systemd refuses to start it. The
+        // reset fails for a service that has never failed, which does not matter.
         let _ = self.manager("ResetFailedUnit", &(&self.unit,)).await;
         self.request("start").await?;
         loop {
@@ -181,8 +193,8 @@ impl Systemd {
 
     /// Requests a stop. If the service is starting, this also signals it repeatedly until its processes have exited.
     ///
-    /// systemd signals a service only once, and a program that is starting can miss that, as Asterisk does. It would then
-    /// take calls until it is killed.
+    /// systemd signals a service only once, and a program that is starting can miss that, as Asterisk does. It would
+    /// then take calls until it is killed.
     pub(crate) async fn stop(&self) -> Result<()> {
         let is_starting = self.read().await?.is_launched();
         self.request_stop().await?;
@@ -202,7 +214,8 @@ impl Systemd {
                         let _ = self.signal_main_process().await;
                     }
                 }
-                // Another call would no longer see that the service was starting.
+                // Keep waiting through errors for a while, because a new call of `stop` would not see that the service
+                // was starting.
                 Err(_) if answered.elapsed() < 3 * ANSWER_WITHIN => {}
                 Err(error) => return Err(error),
             }
@@ -221,10 +234,11 @@ impl Systemd {
         self.manager("KillUnit", &(&self.unit, "main", signal)).await.map(drop)
     }
 
-    /// Asks for a job, and notes it together with those that it causes for other units.
+    /// Asks systemd for a job of this kind. It notes the job as this agent's own, together with the jobs that it causes
+    /// for other units.
     async fn request(&self, kind: &str) -> Result<()> {
         let (mut own, path) = (OWN_JOBS.lock().await, self.watch().await?);
-        // A stop that joins somebody else's does not make that one this agent's.
+        // systemd merges this stop with one that somebody else has requested. That job must not count as this agent's.
         let joined = signals::with_history(&path, |history| history.job())
             .flatten()
             .filter(|_| kind == "stop");
@@ -263,13 +277,16 @@ impl Systemd {
         Ok(path)
     }
 
-    /// Returns what somebody else has asked of systemd. It covers all that an earlier answer of systemd has shown.
+    /// Returns the stop or start that somebody else has requested. The signals are processed first, so the result is at
+    /// least as new as any earlier answer of systemd.
     pub(super) async fn intervention(&self) -> Option<Intervention> {
         let (path, listener) = (self.watch().await.ok()?, BUS.lock().await.clone()?.1);
         let own = OWN_JOBS.lock().await;
         listener.catch_up().await;
         let found = signals::with_history(&path, |history| history.report(|job| own.contains(&job)))??;
         drop(own);
+        // The stop of an update counts only while packages are being configured. No other stop counts if systemd has
+        // made it because a service in `BindsTo=` is down.
         let is_requested = match found {
             Intervention::Update => packages::is_configuring().await,
             _ => !self.has_lost_companion().await,
@@ -283,7 +300,7 @@ impl Systemd {
         signals::with_history(&path, |history| history.is_known() && !history.is_up()).unwrap_or(false)
     }
 
-    /// Returns the ends that nobody has requested, as far as their signals have been heard.
+    /// Returns the crashes and exits that nobody has requested, as far as their signals have been processed.
     pub(super) fn take_ends(&self) -> Vec<End> {
         signals::with_history(&lock(&self.known_path), History::take_ends).unwrap_or_default()
     }
@@ -293,7 +310,7 @@ impl Systemd {
         self.with_history(History::hear_skip).await;
     }
 
-    /// Calls `work` when all signals that have arrived have been heard.
+    /// Calls `work` with the unit's history, after all signals that have arrived have been processed.
     async fn with_history<T>(&self, work: impl FnOnce(&mut History) -> T) -> Option<T> {
         let (path, listener) = (self.watch().await.ok()?, BUS.lock().await.clone()?.1);
         listener.catch_up().await;
@@ -308,7 +325,8 @@ impl Systemd {
         }
     }
 
-    /// systemd stops a service when one that it has in `BindsTo=` has crashed.
+    /// Returns true if a unit in this service's `BindsTo=` is not up. systemd stops a service when such a unit has
+    /// crashed.
     async fn has_lost_companion(&self) -> bool {
         for name in self.list("BindsTo").await {
             if !Self::new(&name).read().await.is_ok_and(|reading| reading.is_up()) {
@@ -318,9 +336,11 @@ impl Systemd {
         false
     }
 
-    /// All processes of the unit's cgroup by SIGKILL, then the word that it is to stay down, whatever its Restart= says.
+    /// Sends SIGKILL to all processes of the unit. Then it requests a stop, so that the unit stays down whatever its
+    /// `Restart=` says.
     pub(crate) async fn kill(&self) -> Result<()> {
         signals::with_history(&lock(&self.known_path), History::expect_kill);
+        // Kill the cgroup directly first, because systemd may not answer.
         lock(&self.known_cgroup).iter().for_each(|it| cgroup::kill_all(it));
         let killed = self.manager("KillUnit", &(&self.unit, "all", libc::SIGKILL)).await;
         self.request("stop").await?;
@@ -335,7 +355,8 @@ impl Systemd {
         Ok(!self.read().await?.is_down())
     }
 
-    /// Returns true if the service has run, and was stopped instead of having failed. It asks nothing while it runs.
+    /// Returns true if the service has run, and was stopped instead of having failed. systemd is not asked while the
+    /// signals show that the service is up.
     pub(super) async fn is_stopped_on_purpose(&self) -> bool {
         if signals::with_history(&lock(&self.known_path), |it| it.is_up()) == Some(true) {
             return false;
@@ -378,7 +399,8 @@ impl Systemd {
         }
     }
 
-    /// Returns the cgroup of a service that has processes. A target, or a service that has exited, runs its work elsewhere.
+    /// Returns the cgroup of a service that has processes. A target, or a service that has exited, runs its work
+    /// elsewhere.
     pub(super) async fn cgroup(&self) -> Result<Option<std::path::PathBuf>> {
         if !self.unit.ends_with(".service") {
             return Ok(None);
@@ -388,7 +410,7 @@ impl Systemd {
         Ok(cgroup::directory(&name).filter(|directory| !cgroup::members_below(directory).is_empty()))
     }
 
-    /// Returns the limit that the service gets at its next start, or `None` if that is not known.
+    /// Returns the limit on open files that the service gets at its next start, or `None` if that is not known.
     pub(crate) async fn open_files(&self) -> Option<OpenFiles> {
         if !is_booted() || self.text("LoadState").await.ok()? != "loaded" {
             return None;
@@ -434,11 +456,12 @@ impl Systemd {
         })
     }
 
+    /// Returns a property of the unit that is a string.
     async fn text(&self, name: &str) -> Result<String> {
         String::try_from(self.property("Unit", name).await?).map_err(|source| self.error(name, source))
     }
 
-    /// Returns nothing if systemd does not answer.
+    /// Returns a property of the unit that is a list of strings. The list is empty if systemd does not answer.
     async fn list(&self, name: &str) -> Vec<String> {
         let value = self.property("Unit", name).await.ok();
         value.and_then(|it| it.try_into().ok()).unwrap_or_default()
@@ -477,6 +500,7 @@ impl Systemd {
             .await
     }
 
+    /// Calls a method of systemd with a deadline. If the connection has ended, it tries once more on a new one.
     async fn call<B>(&self, path: &str, interface: &str, method: &str, body: &B) -> Result<Message>
     where
         B: serde::Serialize + DynamicType,
@@ -520,7 +544,7 @@ impl Systemd {
     }
 }
 
-/// systemd, or the bus in its place, has said no.
+/// Returns true if systemd or the bus has answered with an error, so the connection still works.
 fn is_an_answer(error: &zbus::Error) -> bool {
     matches!(error, zbus::Error::MethodError(..) | zbus::Error::FDO(_))
 }

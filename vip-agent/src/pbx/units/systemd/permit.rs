@@ -1,7 +1,9 @@
-//! The file without which systemd skips a service, and the socket on which systemd has the agent update that file.
+//! Manages a service's *permit*: the file without which systemd skips a start of the service.
 //!
-//! Each start pulls in a helper service, and checks its conditions only when that has ended. The helper waits for the
-//! agent's decision. So the decision is never out of date, and whoever has asked for the start is still waiting.
+//! The service's drop-in makes each start pull in a helper service, which runs `vip-agent --before-start`. The helper
+//! connects to a socket of the running agent, and waits while the agent creates or removes the file. systemd checks the
+//! conditions only when the helper has ended. So the decision is never out of date, and whoever has asked for the start
+//! is still waiting.
 
 #![expect(clippy::disallowed_methods, reason = "these files are in root's runtime directory")]
 
@@ -18,7 +20,8 @@ use tokio::net::UnixListener;
 
 use crate::pbx::units::lock;
 
-/// Like the services' names, this is the same for all agents on a machine. It is empty after a boot.
+/// The directory of the permits and sockets. Like the services' names, it is the same for all agents on a machine. It
+/// is empty after a boot.
 pub(super) const DIRECTORY: &str = "/run/holdfast/services";
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 /// An agent that is being restarted is back after these attempts.
@@ -45,8 +48,8 @@ impl Permit {
         &self.file
     }
 
-    /// Grants or withdraws the permit. `is_granted` is called under a lock, so that an earlier decision never overwrites a
-    /// later one.
+    /// Grants or withdraws the permit. `is_granted` is called under a lock, so that an earlier decision never
+    /// overwrites a later one.
     pub(crate) fn set(&self, is_granted: impl FnOnce() -> bool) -> io::Result<()> {
         let _changing = lock(&self.changing);
         match (is_granted(), self.file.exists()) {
@@ -62,6 +65,7 @@ impl Permit {
         UnixListener::bind(&self.socket)
     }
 
+    /// Connects to the agent, and waits for the text that describes its decision.
     fn ask(&self) -> io::Result<String> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(ANSWER_WITHIN))?;
@@ -108,7 +112,8 @@ pub fn before_start(service: &str) -> io::Result<String> {
     Ok(format!("{service} is skipped, because vip-agent does not answer"))
 }
 
-/// systemd counts a restart when it queues it, and keeps the result of the last run until the next one begins.
+/// Returns true if the waiting start comes from the service's `Restart=` after a failure. systemd counts a restart when
+/// it queues it, and keeps the result of the last run until the next one begins.
 fn is_restart_after_crash(service: &str) -> bool {
     let has_restarted = systemctl::properties(service, "NRestarts").is_ok_and(|count| count != ["0"]);
     has_restarted && systemctl::properties(service, "Result").is_ok_and(|result| result != ["success"])

@@ -1,10 +1,12 @@
-//! Finds out who has asked for the start that waits for its permit. systemd itself does not tell.
+//! Finds out who has requested the start of a service that is waiting for its permit (see `permit`). systemd does not
+//! report that, so it is inferred from the running `systemctl` commands and the state of the machine.
 
 use vip_agent_core::internal::Requester;
 
 use super::{OWN_JOBS, Systemd, signals, system_state};
 use crate::pbx::units::packages::{self, Systemctl};
 
+/// The arguments with which `systemctl` can start a service.
 const VERBS: [&str; 8] = [
     "start",
     "restart",
@@ -16,12 +18,13 @@ const VERBS: [&str; 8] = [
     "--now",
 ];
 
+/// What is known about the circumstances of a start.
 #[derive(Default)]
 struct Evidence {
     /// The `systemctl` commands that are starting or restarting this service.
     commands: Vec<Systemctl>,
     is_booting: bool,
-    /// A target has just been started, packages are being changed, or the service has crashed.
+    /// True if a target has just been started, packages are being changed, or the service has crashed.
     has_other_cause: bool,
     has_waiting_dependent: bool,
 }
@@ -43,7 +46,8 @@ impl Evidence {
 }
 
 impl Systemd {
-    /// Returns `None` if no start waits, because the service runs already or the job was cancelled.
+    /// Returns who has requested the waiting start. Returns `None` if no start waits, because the service runs already
+    /// or the job was cancelled.
     pub(crate) async fn requester(&self) -> Option<Requester> {
         let Ok(reading) = self.read().await else {
             return Some(Requester::Automatic);
@@ -66,6 +70,7 @@ impl Systemd {
         Some(evidence.requester())
     }
 
+    /// Returns true if another unit may have pulled this service in.
     async fn has_waiting_dependent(&self) -> bool {
         for relation in ["WantedBy", "RequiredBy", "BoundBy"] {
             for name in self.list(relation).await {

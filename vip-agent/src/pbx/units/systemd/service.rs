@@ -30,7 +30,8 @@ impl Service {
         }
     }
 
-    /// Adds the ends that systemd has signalled to the unit's totals. The caller has just caught up with the signals.
+    /// Adds the crashes and exits that systemd has signalled to the unit's totals. The caller must just have caught up
+    /// with the signals.
     async fn record_ends(&self) {
         let service = &self.systemd.unit;
         let mut totals = self.unit.ends.lock().await;
@@ -155,7 +156,8 @@ impl UnitKind for Service {
         lock(&self.systemd.known_cgroup).clone().map(Scope::Cgroup)
     }
 
-    /// A restart that ignores dependencies asks for no permit, so a service that runs must have one.
+    /// Grants the permit (see `permit`). A restart that ignores dependencies does not ask for one, so a service that
+    /// runs must already have it.
     fn note_healthy(&self) {
         if let Err(error) = self.grant_permit() {
             warn!(

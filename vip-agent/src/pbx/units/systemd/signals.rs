@@ -1,4 +1,5 @@
-//! Follows systemd's signals. A job may be over before anybody could ask about it.
+//! Follows systemd's D-Bus signals, and keeps a `History` of each watched service. Polling would not do, because a job
+//! may be over before anybody could ask about it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroUsize;
@@ -15,28 +16,31 @@ use super::{MANAGER, SYSTEMD};
 use crate::clock::{self, BootMs};
 use crate::pbx::units::{lock, packages};
 
-/// A reload makes systemd announce every unit.
+/// The queue for signals is long, because a reload makes systemd announce every unit.
 const QUEUED_MAX: Option<NonZeroUsize> = NonZeroUsize::new(4096);
 
-/// By the path of the unit's object.
+/// The history of each watched unit, by the path of its D-Bus object.
 static HISTORIES: Mutex<BTreeMap<String, History>> = Mutex::new(BTreeMap::new());
 
-/// Changes whenever a history has.
+/// Notifies its receivers whenever a history may have changed.
 pub(super) static CHANGES: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::default);
 
+/// When systemd last queued a job for a target.
 static LAST_TARGET_JOB: Mutex<Option<BootMs>> = Mutex::new(None);
-/// The services that a target wants have asked for their permits by then. The target's own job may end much sooner.
+/// Within this time, the services that a target wants have asked for their permits. The target's own job may end much
+/// sooner.
 const TARGET_STARTS_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) fn is_target_changing() -> bool {
     lock(&LAST_TARGET_JOB).is_some_and(|at| clock::now().boot.since(at) < TARGET_STARTS_WITHIN)
 }
 
-/// Returns true if the unit's state has yet to be read.
+/// Begins to keep a history for this unit, unless there is one. Returns true if the unit's state has yet to be read.
 pub(super) fn begin_history(path: &str) -> bool {
     !lock(&HISTORIES).entry(path.to_owned()).or_default().is_known()
 }
 
+/// Calls `work` with the unit's history, or returns `None` if the unit is not watched.
 pub(super) fn with_history<T>(path: &str, work: impl FnOnce(&mut History) -> T) -> Option<T> {
     lock(&HISTORIES).get_mut(path).map(work)
 }
@@ -54,7 +58,9 @@ impl Listener {
             .build()?;
         let mut signals = MessageStream::for_match_rule(rule, bus, QUEUED_MAX).await?;
         let (listener, mut waiting) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
+        // Signals may have been missed since the previous connection ended.
         lock(&HISTORIES).values_mut().for_each(History::interrupt);
+        // Signals come first, so a caller of `catch_up` is answered only when no signal is left.
         tokio::spawn(async move {
             loop {
                 tokio::select! {
@@ -78,7 +84,7 @@ impl Listener {
         Ok(Self(listener))
     }
 
-    /// Returns when every signal that has arrived has been heard.
+    /// Returns when every signal that has arrived has been processed.
     pub(super) async fn catch_up(&self) {
         let (waiter, caught_up) = oneshot::channel();
         if self.0.send(waiter).is_ok() {
@@ -87,9 +93,10 @@ impl Listener {
     }
 }
 
+/// Applies one signal to its unit's history. Returns `None` if it concerns no watched unit.
 async fn hear(signal: &Message) -> Option<()> {
     let (header, body) = (signal.header(), signal.body());
-    // The bus applies the rule about the sender only to broadcasts.
+    // Only broadcasts count, because the bus applies the match rule about the sender only to those.
     match header.member().filter(|_| header.destination().is_none())?.as_str() {
         "PropertiesChanged" => {
             let path = header.path()?.as_str();

@@ -1,4 +1,7 @@
-//! Answers the request for a permit that precedes each start of a service, whoever has asked for that start.
+//! Decides whether a service may start, whoever has requested that start.
+//!
+//! Before each start, a *helper* service connects to the agent. The agent grants or withdraws the *permit*, which is
+//! the file without which systemd skips the start (see `permit`).
 
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use super::Service;
 use crate::error::{Error, Result};
 use crate::pbx::units::kind::Reporter;
 
-/// A new agent has learned its role by then.
+/// How long a request waits for a new agent to learn its role.
 const ROLE_KNOWN_WITHIN: Duration = Duration::from_secs(5);
 const LISTEN_AGAIN: Duration = Duration::from_secs(5);
 
@@ -22,6 +25,7 @@ impl Service {
         }
     }
 
+    /// Withdraws the permit whenever the role or an order forbids starts. It never grants one.
     async fn withdraw_permits(&self) {
         let permit = &self.systemd.permit;
         let mut mandates = self.unit.cluster.mandates();
@@ -40,6 +44,7 @@ impl Service {
         }
     }
 
+    /// Answers one helper after the other, and returns only after an error.
     async fn answer_helpers(&self, reporter: &Reporter) -> std::io::Result<()> {
         let listener = self.systemd.permit.listen()?;
         loop {
@@ -64,6 +69,7 @@ impl Service {
     /// Grants the permit, or returns why the start must be skipped.
     async fn prepare_start(&self, requester: Requester) -> Result<()> {
         let unit = &self.unit;
+        // For its own start, the agent has made the checks below before it granted the permit.
         if requester == Requester::Agent && self.systemd.permit.file().exists() {
             return Ok(());
         }

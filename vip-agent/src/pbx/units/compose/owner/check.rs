@@ -1,4 +1,6 @@
-//! Tells the core the state of the unit and of its services. The unit's probes are not considered.
+//! Reports the state of a Compose unit and of its services to the core. The unit's probes are not considered.
+//!
+//! The methods that return `Poll` are called again at each step until they have a result. See the parent module.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,9 +16,10 @@ use crate::pbx::units::compose::project::Project;
 /// The kernel shows the end of a container a moment before Docker reports it.
 const EXIT_HEARD_WITHIN: Duration = Duration::from_millis(500);
 
+/// The state of one check.
 pub(super) struct Checking {
     since: Since,
-    /// When it found that a container has ended without an event.
+    /// When the check found that a container has ended without an event.
     exit_found: Option<Since>,
     /// When Docker answered a request that was made after that.
     engine_answered: Option<BootMs>,
@@ -33,6 +36,8 @@ impl Checking {
 }
 
 impl Owner {
+    /// Returns whether a container of the project runs. While the PBX must be dead, a container that somebody has
+    /// started and the agent has already killed counts once too, so that the core learns of it.
     pub(super) fn poll_runs(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
         let containers = self.containers_urgently(step, since)?;
         let runs = containers.iter().any(|container| container.state.runs());
@@ -42,21 +47,23 @@ impl Owner {
         Ok((std::mem::take(&mut self.events.has_killed_stray) && step.mandate.goal == Goal::Kill) || runs)
     }
 
-    /// Returns true if a stop would interrupt a vendor's script. That is so while no service runs, because whatever runs
-    /// is then a container of another file, such as a converter. It is also so while Compose starts the services that it
-    /// has just created, for at most the start timeout.
+    /// Returns true if a stop would interrupt a vendor's script. That is so while no service runs, because whatever
+    /// runs is then a container of another file, such as a converter. It is also so while Compose starts the services
+    /// that it has just created, for at most the start timeout.
     pub(super) fn is_script_at_work(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
         // The goal may have changed since the question.
         if step.mandate.goal != Goal::Stop {
             return Ok(false);
         }
         let containers = self.containers_urgently(step, since)?;
-        // No check runs meanwhile that would repeat a look at the images that has failed.
+        // Have the images recorded. No check runs during a stop, so nothing else would repeat an attempt that has
+        // failed.
         self.images.due.get_or_insert(since);
         let mut services = containers.iter().filter(|container| container.service.is_some());
         if !services.clone().any(|container| container.state.runs()) {
             return Ok(true);
         }
+        // A container without a definition was created by somebody else.
         let awaits_start =
             services.any(|container| container.state == State::Created && container.definition.is_none());
         // The image of a container that has just started must be recorded before it is stopped.
@@ -67,10 +74,12 @@ impl Owner {
         Ok((awaits_start || awaits_record || is_list_late) && self.images.last_arrival.is_some_and(is_recent))
     }
 
+    /// Returns the state of the unit and of each service.
     pub(super) fn poll_check(&mut self, step: &mut Step<'_>, checking: &mut Checking) -> Poll<Check> {
         if self.is_preparing_start() {
             return Ok(Seen::Unhealthy("its containers are being created".into()).into());
         }
+        // Wait for the list and for the events that explain it, so that a requested stop is not reported as a crash.
         let containers = self.containers(step, checking.since)?;
         self.await_missed_events(step, checking.since)?;
         self.await_exits(step, &containers, checking)?;
@@ -120,6 +129,7 @@ impl Owner {
         })
     }
 
+    /// Returns the state of one service for the core.
     fn judge(&mut self, project: &Project, containers: &[Container], name: &String, is_starting: bool) -> ServiceSeen {
         let service = &project.services[name];
         let has_completed = service.one_shot && self.has_completed(name, containers);
@@ -166,6 +176,8 @@ impl Owner {
         Ok(())
     }
 
+    /// Returns true if all containers of a one-shot service have exited with 0. The answer is remembered, because the
+    /// containers may be removed afterwards.
     fn has_completed(&mut self, name: &str, containers: &[Container]) -> bool {
         let states = of_service(containers, name)
             .map(|it| it.state)
@@ -178,6 +190,7 @@ impl Owner {
         self.handover.completed.contains(name)
     }
 
+    /// Returns the number by which the core knows a service, and assigns one to a new service.
     fn service_id(&mut self, name: &String) -> u16 {
         let position = self
             .service_ids

@@ -1,4 +1,7 @@
 //! Creates containers with the Compose program, one run at a time. A container that runs is never replaced.
+//!
+//! The methods that return `Poll` are called again at each step until they have a result. See the parent module. A
+//! *pin* is the recorded image that belongs to the data (see `pins`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +13,7 @@ use crate::pbx::units::compose::calls::{Call, Image, Request, Up};
 use crate::pbx::units::compose::container::{Container, DEFINITION_LABEL, IMAGE_LABEL, of_service};
 use crate::pbx::units::compose::project::Project;
 
+/// The state of a job that creates containers.
 pub(super) struct Creation {
     project: Arc<Project>,
     /// The services for which Compose has not been run yet.
@@ -17,6 +21,7 @@ pub(super) struct Creation {
     /// Decides which containers are outdated. Without it, all are.
     mode: Option<Mode>,
     pub since: Since,
+    /// The run of Compose that is under way.
     running: Option<Call>,
 }
 
@@ -37,6 +42,7 @@ impl Creation {
         }
     }
 
+    /// Creates the container of this service again, even if it is up to date.
     pub(super) fn forced(project: &Arc<Project>, name: &str, since: Since) -> Self {
         Self {
             mode: None,
@@ -46,6 +52,7 @@ impl Creation {
 }
 
 impl Owner {
+    /// Runs Compose for one group of outdated services after the other, until none is left.
     pub(super) fn poll_creation(&mut self, step: &mut Step<'_>, creation: &mut Creation) -> Poll {
         loop {
             if let Some(call) = &creation.running {
@@ -60,7 +67,8 @@ impl Owner {
             else {
                 return Ok(());
             };
-            // The vendor's script may be using the same names.
+            // Create nothing during an unfinished upgrade, because the vendor's script may be using the same container
+            // names.
             if step.mandate.is_active && self.is_data_in_doubt(step, since)? {
                 return Ok(());
             }
@@ -83,6 +91,7 @@ impl Owner {
         }
     }
 
+    /// Returns the services that do not run, and that have no container or one that is not up to date.
     pub(super) fn outdated(&mut self, step: &mut Step<'_>, creation: &Creation) -> Poll<Vec<String>> {
         let (containers, mut outdated) = (self.listed(step, creation.since)?, Vec::new());
         for name in &creation.names {
@@ -99,6 +108,7 @@ impl Owner {
         Ok(outdated)
     }
 
+    /// Returns true if the container has the right image. With `Mode::Start`, it must also match the compose file.
     fn is_current(
         &mut self,
         step: &mut Step<'_>,
@@ -125,7 +135,8 @@ impl Owner {
                 == wanted)
     }
 
-    /// A service or project that was renamed leaves a stopped container whose name is needed now.
+    /// Removes each stopped container whose name one of these services needs. Renaming a service or the project leaves
+    /// such a container behind.
     fn free_names(&mut self, step: &mut Step<'_>, project: &Project, names: &[&str], since: Since) -> Poll {
         for old in self.view.all.clone().iter().filter(|it| !it.state.runs()) {
             let is_own =
@@ -160,7 +171,8 @@ impl Owner {
         Ok(outdated.collect())
     }
 
-    /// Only a volume with a device is removed, because it has no data of its own.
+    /// Removes the outdated volumes together with their stopped containers, so that Compose creates them again. Only a
+    /// volume with a device is removed, because it has no data of its own.
     fn remove_outdated_volumes(&mut self, step: &mut Step<'_>, project: &Project, since: Since) -> Poll {
         let containers = self.listed(step, since)?;
         for (key, name, has_device) in self.outdated_volumes(step, project, since)? {
@@ -198,6 +210,7 @@ impl Owner {
         }))
     }
 
+    /// Returns the service's entry in the override file. It turns the restart policy off, and selects the data's image.
     fn overrides(&mut self, step: &mut Step<'_>, project: &Project, name: &str, since: Since) -> Poll<Value> {
         let (service, pins) = (&project.services[name], self.pins(step));
         let pin = pins.of(project, name);

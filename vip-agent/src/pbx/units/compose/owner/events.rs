@@ -1,6 +1,8 @@
-//! Follows Docker's events. They keep the list of containers current, and show what others ask of Docker.
+//! Follows Docker's events. They show when the list of containers is outdated, and which stops and starts others have
+//! requested.
 //!
-//! After a gap, such as a restart of this agent, Docker repeats the events since the agent last acted itself.
+//! After a gap, such as a restart of this agent, Docker replays the events since the agent last started or stopped a
+//! container itself. The parent module explains `Poll` and the numbers of calls.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -15,13 +17,16 @@ use crate::pbx::units::compose::requests::{Action, Requests};
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(500);
 
+/// The state of the stream of events.
 #[derive(Default)]
 enum Connection {
     #[default]
     New,
+    /// The stream or a replay ended at this time.
     Lost(BootMs),
-    /// The fields are those of the request, and its least number.
+    /// Docker replays the events between two Unix times. The third field is the lowest call number whose answer counts.
     Replaying(u64, u64, u64),
+    /// Docker streams the events from a Unix time on. The second field is the lowest call number whose answer counts.
     Following(u64, u64),
 }
 
@@ -31,7 +36,8 @@ pub(super) struct Listener {
     pub requests: Requests,
     /// The stops that wait for their confirmation, by container id, each with its service.
     unconfirmed: BTreeMap<String, (String, Since)>,
-    /// Somebody has started a container without the role, and the core has yet to learn of that.
+    /// True if the agent has killed a container that somebody started while the PBX must be dead, and the core has yet
+    /// to learn of that.
     pub has_killed_stray: bool,
 }
 
@@ -41,6 +47,7 @@ impl Listener {
     }
 }
 
+/// Translates one of Docker's events for `conversion`.
 fn work_event(action: &str, attributes: &HashMap<String, String>) -> Option<conversion::Event> {
     use conversion::Event::*;
     let is_success = attributes.get("exitCode").is_some_and(|code| code == "0");
@@ -57,6 +64,7 @@ fn work_event(action: &str, attributes: &HashMap<String, String>) -> Option<conv
 }
 
 impl Owner {
+    /// Keeps the stream of events open, and reports each stop by somebody else once it is confirmed.
     pub(super) fn poll_events(&mut self, step: &mut Step<'_>) {
         while let Ok(next) = self.poll_connection(step) {
             self.events.connection = next;
@@ -97,11 +105,12 @@ impl Owner {
                 else {
                     return Ok(Connection::Lost(now.boot));
                 };
-                // What the agent has done meanwhile overrules them.
+                // If the agent has started or stopped containers since it asked, that overrules the replayed events.
                 let are_current = self.handover.passive_since == Some(from);
                 for event in missed.into_iter().filter(|_| are_current) {
                     self.note_event(step, event);
                 }
+                // Anything may have changed during the gap, so the list and all inspections must be repeated.
                 self.view.changed = next;
                 self.view.inspected.values_mut().for_each(|least| *least = next);
                 Connection::Following(until, next)
@@ -116,8 +125,11 @@ impl Owner {
         })
     }
 
-    /// Neither the end of the engine nor that of the machine is a request to keep a container stopped. An engine that shuts
-    /// down closes its socket before it stops its containers. One that is merely slow is asked again.
+    /// Returns true if somebody has requested a stop that Docker has reported.
+    ///
+    /// A shutdown of the engine or of the machine is no request to keep a container stopped. An engine that shuts down
+    /// closes its socket before it stops its containers, so it fails the request for its version. One that is merely
+    /// slow is asked again.
     fn is_requested(&mut self, step: &mut Step<'_>, since: &mut Since) -> Poll<bool> {
         match ended(self.ledger.ask::<Option<bool>>(step, Request::Version, since.number))?.map_err(|it| it.cause) {
             Err(Cause::Slow) => {
@@ -134,6 +146,7 @@ impl Owner {
         }
     }
 
+    /// Handles a live event. A container that starts while the PBX must be dead is killed at once.
     pub(super) fn hear_event(&mut self, step: &mut Step<'_>, event: Event) {
         let Some((container, action, is_foreign)) = self.note_event(step, event) else {
             return;
@@ -142,7 +155,8 @@ impl Owner {
             self.events.has_killed_stray |= is_foreign;
             step.effects.push(Effect::Kill(vec![container.id]));
         } else if is_foreign && matches!(action, Action::Create | Action::Start) {
-            // The peers must hear of another image before it has changed the data.
+            // Have the container's image examined, because the peers must learn of another image before it has changed
+            // the data.
             self.images.arrivals.insert(container.id, self.ledger.next);
             self.images.last_arrival = Some(step.now.boot);
             let started = container.service.filter(|_| action == Action::Start);
@@ -151,7 +165,8 @@ impl Owner {
         }
     }
 
-    /// Returns what has happened to a container of the project, and whether somebody else has caused that.
+    /// Updates the state with a live or replayed event. Returns what has happened to a container of the project, and
+    /// whether somebody else has caused that.
     fn note_event(
         &mut self,
         step: &Step<'_>,
@@ -210,13 +225,15 @@ impl Owner {
         Some((container, action, is_foreign))
     }
 
-    /// Waits until the events that were missed have been heard, because only they tell a stop from a crash.
+    /// Waits until the missed events have been replayed and the stops confirmed, because only they distinguish a stop
+    /// from a crash. It does not wait while Docker is down, or for longer than `ANSWER_WITHIN`.
     pub(super) fn await_missed_events(&self, step: &mut Step<'_>, since: Since) -> Poll {
         let are_heard = self.events.is_following() && self.events.unconfirmed.is_empty();
         let matter = self.handover.passive_since.is_some() && matches!(step.mandate.goal, Goal::Run | Goal::Leave);
         wait_until(are_heard || !matter || self.outage().is_some() || step.has_passed(since.at, ANSWER_WITHIN))
     }
 
+    /// Returns the stop or start that somebody else has requested for each service.
     pub(super) fn interventions(&mut self, step: &Step<'_>) -> BTreeMap<String, Intervention> {
         let is_engine_alive = !self.view.is_engine_dead();
         let requests = &mut self.events.requests;
@@ -224,7 +241,8 @@ impl Owner {
         self.service_ids.iter().filter_map(report).collect()
     }
 
-    /// Keeps the time from which missed events count. None count that this agent may have caused or overruled.
+    /// Updates `Handover::passive_since`, the time from which missed events are replayed. No event may count that this
+    /// agent may have caused or overruled.
     pub(super) fn note_passivity(&mut self, step: &Step<'_>) {
         let is_acting = self
             .jobs

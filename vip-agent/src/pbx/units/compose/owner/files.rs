@@ -1,4 +1,5 @@
-//! Keeps the resolved compose file current. Resolving runs the Compose program, so a start avoids it if it can.
+//! Keeps the parsed compose file current. To *resolve* the file is to run `docker compose config` and parse its output.
+//! That takes a run of the Compose program, so a start avoids it if it can.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ pub(super) struct Resolved {
     /// The latest version that could be resolved, and the text that Compose has printed for it.
     pub project: Option<Arc<Project>>,
     pub text: Arc<str>,
-    /// The call from which those come, and its time. It is absent after a failure.
+    /// The call that has returned `project` and `text`, and the time of its answer. It is `None` after a failure.
     source: Option<(Call, BootMs)>,
     /// Why the latest attempt failed.
     pub error: Option<String>,
@@ -72,7 +73,11 @@ impl Owner {
         Ok(project)
     }
 
-    /// Follows the file once the containers do, as after an upgrade with the vendor's script.
+    /// Supervises the latest version of the file once the containers match it, as after an upgrade with the vendor's
+    /// script.
+    ///
+    /// They match if a renamed project has a running container, each added service has a container, and no removed
+    /// service runs.
     pub(super) fn follow_file(&mut self, containers: &[Container]) {
         let Some(latest) = &self.file.project else { return };
         let runs = |name: &str| of_service(containers, name).any(|it| it.state.runs());

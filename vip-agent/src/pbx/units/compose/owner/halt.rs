@@ -1,4 +1,7 @@
 //! Stops and kills containers. Neither needs the compose file or the mount, and a kill needs no Docker.
+//!
+//! `Kill`, `Release` and `Stop` hold the state of these jobs. Their `poll_` methods are called again at each step until
+//! they have a result. See the parent module.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +11,7 @@ use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Call, Request};
 use crate::pbx::units::compose::container::{Container, State};
 
-/// Shorter than the time after which the core repeats a kill.
+/// How long a kill may take. It is shorter than the time after which the core repeats a kill.
 const KILL_WITHIN: Duration = Duration::from_secs(5);
 /// A stop, a kill or a hold waits this long for a container that Docker is starting.
 const START_AWAITED_FOR: Duration = Duration::from_secs(5);
@@ -18,6 +21,7 @@ const NON_CRITICAL_HEAD_START: Duration = Duration::from_secs(1);
 /// Docker's default for a service without `stop_grace_period`.
 const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 
+/// The containers that a job concerns.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Scope {
     /// Every container of the project, orphans included.
@@ -39,6 +43,7 @@ pub(super) struct Kill {
     began: BootMs,
     /// The present attempt, and whether Docker was still starting a container when it began.
     round: Option<(Since, bool)>,
+    /// Docker's last error, which is reported if the kill does not succeed in time.
     refusal: Option<String>,
 }
 
@@ -77,9 +82,11 @@ pub(super) struct Stop {
 }
 
 enum StopPhase {
+    /// The stop waits for the starts that Docker has begun.
     Settling,
     Listing(Since),
-    /// These requests are awaited, for at most this long. The remaining levels follow, the last one first.
+    /// The stop waits for these requests, for at most the duration if there is one. The last field has the containers
+    /// that remain, by their level of dependencies. The last level stops first.
     Stopping(Vec<Request>, Since, Option<Duration>, Vec<Vec<Container>>),
     Killing(Kill),
 }
@@ -94,7 +101,9 @@ impl Stop {
 }
 
 impl Owner {
-    /// Docker completes a start even if nobody waits for it. One that is overdue is killed as a stray.
+    /// Returns true while a request to start a container is under way, for at most `START_AWAITED_FOR`. Docker
+    /// completes a start even if nobody waits for it. A container that starts later than that is killed when its event
+    /// arrives.
     pub(super) fn is_starting(&self, step: &mut Step<'_>) -> bool {
         let mut starts = self
             .ledger
@@ -104,7 +113,8 @@ impl Owner {
         starts.any(|(_, (_, made))| !step.has_passed(*made, START_AWAITED_FOR))
     }
 
-    /// Ends when none of the containers runs any more.
+    /// Kills the containers in rounds, each through their cgroups and then through Docker. It succeeds when none of
+    /// them runs any more, and fails after `KILL_WITHIN`.
     pub(super) fn poll_kill(&mut self, step: &mut Step<'_>, kill: &mut Kill) -> Poll {
         while !step.has_passed(kill.began, KILL_WITHIN) {
             let (since, was_starting) = *kill.round.get_or_insert_with(|| {
@@ -143,6 +153,7 @@ impl Owner {
             .into())
     }
 
+    /// Advances a `Release`.
     pub(super) fn poll_release(&mut self, step: &mut Step<'_>, release: &mut Release) -> Poll {
         loop {
             let containers = self.listed(step, release.round)?;
@@ -215,7 +226,8 @@ impl Owner {
         }
     }
 
-    /// Returns the containers that are not critical, and the others by their level of dependencies.
+    /// Returns the containers that are not critical, and the others grouped by `Project::level`, the lowest level
+    /// first.
     fn order_of_stop(&self, step: &Step<'_>, running: Vec<Container>) -> (Vec<Container>, Vec<Vec<Container>>) {
         let Some(project) = self.supervised(step).ok().filter(|it| !it.names(true).is_empty()) else {
             return (Vec::new(), vec![running]);

@@ -1,7 +1,7 @@
 //! Runs the containers' health checks where Docker's own verdict is late or too strict.
 //!
-//! Docker first runs a check after its `interval`, which would add that time to every failover. It also calls a container
-//! unhealthy whose check is merely slow, or could not run during a hold.
+//! Docker first runs a check after its `interval`, which would add that time to every failover. It also calls a
+//! container unhealthy whose check is merely slow, or could not run during a hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,13 +28,15 @@ enum Verdict {
     Slow,
 }
 
+/// The state of the agent's own runs of one container's health check.
 pub(super) struct OwnCheck {
     began: Since,
-    /// Docker calls the container unhealthy, so the check is repeated even when it has passed.
+    /// True if Docker calls the container unhealthy. The check is then repeated even when it has passed.
     is_unhealthy: bool,
     verdict: Verdict,
-    /// The present run, and the last question about it.
+    /// When the present run began.
     run: Since,
+    /// When Docker was last asked for the result of this run.
     asked: Since,
     /// When the last run ended, until the next begins.
     paused: Option<BootMs>,
@@ -59,6 +61,7 @@ impl OwnCheck {
         self.verdict == Verdict::Passes
     }
 
+    /// Notes the result of a command in the container, from Docker's event `exec_die`.
     pub(super) fn hear_end(&mut self, command: &str, has_succeeded: bool) {
         if self.paused.is_none() {
             self.results.insert(command.to_owned(), has_succeeded);
@@ -77,6 +80,7 @@ impl Owner {
     ) -> BTreeSet<String> {
         let (now, listed, mut slow) = (self.fresh(step), self.view.list_number(), BTreeSet::new());
         let is_subject = |it: &Container| matches!(it.state, State::Starting | State::Unhealthy);
+        // Forget the checks that are not needed any more, except those that began after the list was requested.
         self.health.retain(|id, check| {
             check.began.number > listed || containers.iter().any(|it| it.id == *id && is_subject(it))
         });
@@ -90,6 +94,7 @@ impl Owner {
             if check.is_unhealthy != is_unhealthy {
                 *check = OwnCheck::new(now, is_unhealthy);
             }
+            // Docker's verdict "unhealthy" stands only once the agent's own run has failed too.
             if check.has_passed() || (is_unhealthy && check.verdict != Verdict::Fails) {
                 container.state = State::Running;
             }
@@ -98,6 +103,7 @@ impl Owner {
         slow
     }
 
+    /// Advances all checks. A starting container's check is repeated until it passes.
     pub(super) fn poll_health(&mut self, step: &mut Step<'_>) {
         let mut checks = std::mem::take(&mut self.health);
         for (id, check) in &mut checks {
@@ -106,7 +112,8 @@ impl Owner {
         self.health = checks;
     }
 
-    /// A run that is slow is awaited, because another would only add to the load.
+    /// Runs the check once after its pause, and sets the verdict. A slow run is awaited, because another would only add
+    /// to the load.
     fn poll_run(&mut self, step: &mut Step<'_>, id: &str, check: &mut OwnCheck) -> Poll {
         if let Some(at) = check.paused {
             let pause = if check.is_unhealthy {
@@ -133,6 +140,7 @@ impl Owner {
         Ok(())
     }
 
+    /// Runs the health check's command in the container, and returns whether it has succeeded.
     fn poll_command(&mut self, step: &mut Step<'_>, id: &str, check: &mut OwnCheck) -> Poll<bool> {
         // A container keeps its check through restarts, and a standby has inspected it already.
         let details = self

@@ -1,4 +1,9 @@
 //! Finds images, and applies the rules of `pins` to the containers on the active node.
+//!
+//! A *pin* is the recorded image of a service, which belongs to the data. A *converter* is a container that is no
+//! service and has another version of such an image, so it may upgrade the data. An *arrival* is a container that was
+//! created or started, and whose image has yet to be compared with the record. The parent module explains `Poll` and
+//! `Since`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,25 +20,28 @@ use crate::pbx::units::compose::conversion::Conversion;
 use crate::pbx::units::compose::pins::{Data, Pin, Pins};
 use crate::pbx::units::records::Records;
 
+/// The state of the comparison between the containers' images and the record.
 #[derive(Default)]
 pub(super) struct Learner {
-    /// The records as they were last parsed.
+    /// The cluster's records as they were last parsed, and this unit's pins in them.
     parsed: (Records, Arc<Pins>),
     pub conversion: Conversion,
-    /// The containers that were created or started and have not been judged, each with the least list that shows it.
+    /// The arrivals, by container id. Each has the lowest call number of a list of containers that shows it.
     pub arrivals: BTreeMap<String, u64>,
     /// When somebody else has last created or started a container.
     pub last_arrival: Option<BootMs>,
     /// The outdated image that somebody has tried to start, until the recorded version of it runs.
     pub refused: Option<Pin>,
+    /// The moment at which a comparison was requested, until it is complete.
     pub due: Option<Since>,
-    /// After a failure, the arrivals wait for the next check.
+    /// True if the last comparison has failed. The arrivals then wait for the next check.
     has_failed: bool,
-    /// The last look has found no container that runs another version of a recorded image.
+    /// True if the last comparison has found no container that runs another version of a recorded image.
     pub runs_only_recorded: bool,
     /// When the images were last listed to find old ones.
     pub swept: Option<Since>,
-    /// This node's files were current when they were last read, for the images that changed at this time.
+    /// Set if this node's compose files were current when they were last read. It holds `Pins::changed_unix_ms` as of
+    /// then.
     pub had_current_files: Option<u64>,
 }
 
@@ -54,6 +62,7 @@ pub(super) fn are_files_compared(step: &Step<'_>) -> bool {
 }
 
 impl Owner {
+    /// Returns this unit's record. After a rename of the unit, that is the record with the same compose file.
     pub(super) fn pins(&mut self, step: &Step<'_>) -> Arc<Pins> {
         if self.images.parsed.0 != step.records {
             let (mut all, file) = (all_pins(&step.records), &step.settings.compose.file);
@@ -64,7 +73,8 @@ impl Owner {
         self.images.parsed.1.clone()
     }
 
-    /// The records under the unit's earlier names are kept current too, because a name may be used again.
+    /// Stores this unit's record if it has changed. The records under the unit's earlier names are kept current too,
+    /// because a name may be used again.
     pub(super) fn record_pins(&mut self, step: &mut Step<'_>, mut pins: Pins) {
         let (config, key) = (&step.settings.compose, Record::Images(step.unit()).to_string());
         pins.file.clone_from(&config.file);
@@ -78,7 +88,7 @@ impl Owner {
         }
     }
 
-    /// Docker is asked only once about each id.
+    /// Returns the image with this id. Docker is not asked again about an image that it has described before.
     pub(super) fn image_by_id(&mut self, step: &mut Step<'_>, id: &str, since: Since) -> Poll<Option<Image>> {
         match self.ledger.known(step, Request::Image(id.to_owned()), 0) {
             Some(Some(image)) => Ok(Some(image)),
@@ -86,7 +96,8 @@ impl Owner {
         }
     }
 
-    /// Returns the image, and whether `name` refers to it. An image that has lost its name is found too.
+    /// Returns the pinned image, or without a pin the image with this name. The flag tells whether `name` refers to it,
+    /// because a pinned image that has lost its name is found too.
     pub(super) fn find_image(
         &mut self,
         step: &mut Step<'_>,
@@ -112,7 +123,8 @@ impl Owner {
         Ok(None)
     }
 
-    /// Returns true if nothing may be started. A container that may be a converter is judged first.
+    /// Returns true if an upgrade is unfinished, so that nothing may be started. A container that may be a converter is
+    /// examined first.
     pub(super) fn is_data_in_doubt(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
         let is_visitor = |it: &Container| it.service.is_none() && (it.state.runs() || it.state == State::Created);
         if self.listed(step, since)?.iter().any(is_visitor) {
@@ -121,7 +133,8 @@ impl Owner {
         Ok(step.is_upgrading())
     }
 
-    /// Applies rule 8. The service's container stays, because an upgrade script may read its settings.
+    /// Fails if this unit is not critical, and another unit's upgrade has replaced the service's image (rule 8 of
+    /// `pins`). The service's container stays, because an upgrade script may read its settings.
     pub(super) fn ensure_image_is_current(&mut self, step: &Step<'_>, service: &str) -> Poll {
         let pins = self.pins(step);
         let Some(pin) = pins.services.get(service).filter(|_| !step.settings.unit.critical) else {
@@ -134,6 +147,7 @@ impl Owner {
         Ok(())
     }
 
+    /// Compares the containers' images with the record, if that is due or there are arrivals.
     pub(super) fn poll_images(&mut self, step: &mut Step<'_>) {
         if step.mandate.goal == Goal::Kill {
             self.images.arrivals.clear();
@@ -152,6 +166,7 @@ impl Owner {
         }
     }
 
+    /// Returns the container's image in the form of a pin, or `None` if Docker does not know that image.
     fn pin_of(&mut self, step: &mut Step<'_>, container: &Container, since: Since) -> Poll<Option<Pin>> {
         let (image, details) = (
             self.image_by_id(step, &container.image_id, since),
@@ -165,7 +180,7 @@ impl Owner {
         Ok(image?.map(|image| Pin::new(name, image)))
     }
 
-    /// Judges the arrivals, and records the images of the containers that run.
+    /// Ends the arrivals that may not run on the data, and records the images of the containers that run.
     fn learn(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
         // A new agent does not know the records yet.
         super::wait_until(step.mandate.has_role)?;
@@ -184,6 +199,7 @@ impl Owner {
         );
         let found = all(subjects.iter().map(|it| self.pin_of(step, it, since)))?;
 
+        // Separate the running services from the other containers, among which the converters are.
         let services = started
             .services
             .iter()
@@ -210,11 +226,13 @@ impl Owner {
         if !running.is_empty() || !visitors.is_empty() {
             self.record_images(step, &images, &running, &visitors, since)?;
         }
+        // An arrival that is newer than this list stays for the next comparison.
         let listed = self.view.list_number();
         self.images.arrivals.retain(|_, least| *least > listed);
         Ok(())
     }
 
+    /// Updates the unit's record with `Pins::learn`, and marks the beginning or the end of an upgrade.
     fn record_images(
         &mut self,
         step: &mut Step<'_>,
@@ -234,6 +252,7 @@ impl Owner {
         let after = pins.learn(before, images, running, &converters, step.now.unix.0);
         let old = self.pins(step);
         let has_changed = pins.changed_unix_ms != old.changed_unix_ms;
+        // The compose files with which an image has changed belong to the data too (rule 6 of `pins`).
         if (has_changed || before == Data::Converted) && are_files_compared(step) {
             let files: Files = self.ledger.ask(step, Call::ReadFiles, since.number)?;
             // Older files become the right ones again only together with the previous images.
@@ -268,6 +287,7 @@ impl Owner {
         Ok(())
     }
 
+    /// Returns what is known about the version of the data.
     fn data(&self, step: &Step<'_>) -> Data {
         match step.is_upgrading() {
             false => Data::Known,
@@ -305,8 +325,8 @@ impl Owner {
         all(wrong.into_iter().map(|request| self.docker::<()>(step, request, since))).map(drop)
     }
 
-    /// Ends a container that may not run on the data, and returns true for such a one. One that has never run is removed,
-    /// so that its start fails.
+    /// Ends the container if it may not run on the data, and returns true in that case. A container that has never run
+    /// is removed, so that its start fails.
     fn refuse(&mut self, step: &mut Step<'_>, container: &Container, since: Since) -> Poll<bool> {
         let pins = self.pins(step);
         if !step.is_upgrading() && !pins.has_outdated() {

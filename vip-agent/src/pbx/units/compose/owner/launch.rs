@@ -1,6 +1,9 @@
 //! Starts the services of a project, each as soon as its `depends_on` conditions hold.
 //!
 //! `docker compose up` is not used for this. It gives up at the first service that fails, critical or not.
+//!
+//! A *launch* is the start or restart of one service. Each step advances it through its phases as far as it can. The
+//! parent module explains `Poll` and `Since`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,17 +49,20 @@ pub(super) enum Stage {
     NotReady,
 }
 
+/// The phases of a launch, in their order. Only a restart has the first three.
 enum Phase {
     Stopping(Since),
     Killing(Kill),
     Releasing(Release),
     AwaitingDependencies,
+    /// A non-critical service has been waiting since this time for the critical ones to start.
     AwaitingCritical(BootMs),
+    /// It then waits for `CRITICAL_HEAD_START` from this time.
     GivingHeadStart(BootMs),
     Creating(Creation),
     /// These calls start the containers with these ids.
     Starting(Vec<Call>, Vec<String>, Since),
-    /// Others wait for these containers.
+    /// The containers with these ids are watched until they meet the condition that other services wait for.
     Watching(Vec<String>, Since),
 }
 
@@ -64,15 +70,16 @@ struct Launch {
     project: Arc<Project>,
     mode: Mode,
     phase: Phase,
+    /// True if Docker has refused the start once, and the container was created again.
     is_repeated: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Launches {
     under_way: BTreeMap<String, Launch>,
-    /// A service that an earlier agent has started has none.
+    /// The stage of each service. A service that an earlier agent has started has none.
     pub stages: BTreeMap<String, Stage>,
-    /// The least number of a list that shows each service's start.
+    /// For each service, the lowest call number of a list of containers that shows its start.
     pub shown_from: BTreeMap<String, u64>,
     /// One run of Compose creates all non-critical containers. If it fails, each service is created separately.
     non_critical: Option<Creation>,
@@ -84,7 +91,8 @@ pub(super) fn is_kept_stopped(step: &Step<'_>, project: &Project, name: &str) ->
         && (step.is_stopped(name) || project.critical_dependencies(name).iter().any(|it| step.is_stopped(it)))
 }
 
-/// A service keeps waiting for a critical one that has failed, because the core restarts that.
+/// Returns true if the service's dependencies let it start. It keeps waiting for a critical dependency that has failed,
+/// because the core restarts that.
 fn may_start(project: &Project, name: &str, stages: &BTreeMap<String, Stage>) -> bool {
     project
         .awaited_by(name)
@@ -120,6 +128,7 @@ impl Owner {
             .for_each(|name| self.launch(step, project, name, Mode::Start));
     }
 
+    /// Begins to restart the service with this id. `Mode::Restart` includes the dependents that restart with it.
     pub(super) fn restart_service(&mut self, step: &Step<'_>, id: u16, mode: Mode) -> Result<(), String> {
         let project = self.supervised(step)?;
         // The service may have been removed from the file since the check.
@@ -172,6 +181,7 @@ impl Owner {
         }
     }
 
+    /// Advances one launch. It succeeds when the launch is over, even if the service could not be started.
     fn poll_launch(&mut self, step: &mut Step<'_>, name: &str, launch: &mut Launch) -> Poll {
         loop {
             if let Phase::Watching(ids, since) = &mut launch.phase {
@@ -200,6 +210,7 @@ impl Owner {
         }
     }
 
+    /// Does the work of the present phase, and returns the next one when that is complete.
     fn next_phase(&mut self, step: &mut Step<'_>, name: &str, launch: &mut Launch) -> Poll<Phase> {
         let (project, scope) = (&launch.project, || Scope::Service(name.to_owned()));
         Ok(match &mut launch.phase {
@@ -265,6 +276,7 @@ impl Owner {
         Ok(())
     }
 
+    /// Returns the phase that starts the service's containers, unless an upgrade has begun meanwhile.
     fn start_containers(&mut self, step: &mut Step<'_>, project: &Project, name: &str, since: Since) -> Poll<Phase> {
         if self.is_data_in_doubt(step, since)? {
             return Ok(Phase::AwaitingDependencies);
@@ -282,6 +294,7 @@ impl Owner {
         Ok(Phase::Starting(calls, ids, self.fresh(step)))
     }
 
+    /// Notes that Docker has started these containers, and begins their health checks if others wait for them.
     fn note_start(&mut self, step: &Step<'_>, project: &Project, name: &str, ids: Vec<String>) -> Phase {
         self.launches.stages.insert(name.to_owned(), Stage::Started);
         self.launches.shown_from.insert(name.to_owned(), self.ledger.next);
@@ -295,7 +308,8 @@ impl Owner {
         Phase::Watching(ids, self.fresh(step))
     }
 
-    /// Ends when the agent's own health checks have passed, or Docker's list shows the condition.
+    /// Waits until the service meets the condition, and then marks it as ready. That is so when the agent's own health
+    /// checks have passed, or when Docker's list shows the condition.
     fn poll_condition(
         &mut self,
         step: &mut Step<'_>,

@@ -1,7 +1,9 @@
-//! The calls that are under way, and the last answer to each.
+//! Tracks the calls that are under way, and keeps the last answer to each.
 //!
-//! A job names the moment since which it wants a call to have been made. Asking again with the same moment returns the
-//! same call's answer, so a job can be polled any number of times, and jobs share their calls.
+//! Calls are numbered in the order in which they are made. A job that asks for a call gives the lowest number that it
+//! accepts, which usually comes from the moment at which the job began (`Since`). An older answer is ignored, and the
+//! call is made again. Asking again with the same number returns the same answer, so a job can be polled any number of
+//! times, and jobs share their calls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,18 +15,20 @@ use crate::pbx::units::compose::calls::{Answer, Call, Cause, Failure, FromAnswer
 /// An answer that nobody has asked for in this time is forgotten.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// A moment. Calls are numbered, and those that are made after it have at least its `number`.
+/// A moment, before which answers are too old for a job. `Owner::fresh` and `Owner::recent` create one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Since {
+    /// The number of the first call that was made after this moment.
     pub number: u64,
     pub at: BootMs,
-    /// The least number of a list of containers that was still current then.
+    /// The lowest call number of a list of containers that was still current at this moment.
     pub list: u64,
 }
 
 struct Answered {
     number: u64,
     answer: Result<Answer, Failure>,
+    /// When the answer arrived or was last asked for.
     used: BootMs,
 }
 
@@ -32,13 +36,14 @@ struct Answered {
 pub(super) struct Ledger {
     /// The number of the next call.
     pub next: u64,
-    /// Each with its number, and the time at which it was made.
+    /// The calls without an answer, each with its number and the time at which it was made.
     pub under_way: BTreeMap<Call, (u64, BootMs)>,
     answered: BTreeMap<Call, Answered>,
 }
 
 impl Ledger {
-    /// Returns the answer to this call if its number is at least `least`, and makes the call otherwise.
+    /// Returns the last answer to this call if its number is at least `least`. Otherwise it returns `Unready::Pending`,
+    /// and makes the call unless an equal one is under way.
     pub(super) fn ask<T: FromAnswer>(&mut self, step: &mut Step<'_>, call: impl Into<Call>, least: u64) -> Poll<T> {
         let call = call.into();
         if let Some(known) = self.answered.get_mut(&call).filter(|it| it.number >= least) {
@@ -50,6 +55,7 @@ impl Ledger {
                 .map_err(|it| Unready::Failed(it.clone()));
         }
         if !self.under_way.contains_key(&call) {
+            // This only schedules a step for the call's deadline.
             overdue(step, &call, step.now.boot);
             self.under_way.insert(call.clone(), (self.next, step.now.boot));
             step.effects.push(Effect::Call(self.next, call));
@@ -88,6 +94,7 @@ fn overdue(step: &mut Step<'_>, call: &Call, made: BootMs) -> Option<Failure> {
 }
 
 impl Owner {
+    /// Stores the answer to the call with this number.
     pub(super) fn hear_answer(&mut self, step: &Step<'_>, number: u64, answer: Result<Answer, Failure>) {
         let mut under_way = self.ledger.under_way.iter();
         // A call that was cancelled may still be answered.
@@ -107,6 +114,7 @@ impl Owner {
         );
     }
 
+    /// Cancels each call whose deadline has passed, and stores a failure as its answer.
     pub(super) fn expire_calls(&mut self, step: &mut Step<'_>) {
         let under_way = self.ledger.under_way.iter();
         for (number, failure) in

@@ -1,13 +1,23 @@
-//! All decisions about a compose project. This is a pure state: it takes commands, events and answers, and returns calls,
-//! replies and records. The role and the orders come with each step, from the core.
+//! The *owner* of a Compose project makes all decisions about it. It is a state machine without I/O: each step takes a
+//! command, an event or an answer, and returns calls, replies and changed records. The core's *mandate*, which sums up
+//! this node's role and the operator's orders, comes with each step.
 //!
-//! 1. No container is started unless the core wants the PBX to run. Without the role, one that starts is killed.
-//! 2. No container is started from another image than the data's, or while the data's version is in doubt (`pins`).
-//! 3. A stop that somebody has requested is told from a crash (`requests`), and its service is not started again.
+//! The owner keeps these rules:
+//!
+//! 1. No container is started unless the core wants the PBX to run. On a node that is not active, one that starts is
+//!    killed.
+//! 2. No container is started from another image than the data's, or while an upgrade is unfinished (`pins`).
+//! 3. A stop that somebody has requested is distinguished from a crash (`requests`), and its service is not started
+//!    again.
 //! 4. A standby reports each reason for which it could not start a critical service (`standby`).
 //! 5. A stopped container that would run the wrong image is removed, so that nobody can start it by hand (`images`).
 //!
-//! Every step polls every job. A job asks for what it needs through `ledger`, and is pending until that has come.
+//! # Jobs and polling
+//!
+//! A command that cannot be answered at once becomes a *job*, and every step polls every job. A method that returns
+//! `Poll` asks the `ledger` for the calls that it needs. While an answer is missing, `?` returns `Unready::Pending`,
+//! and a later step runs the method again from its beginning. The ledger keeps the answers, so no call is made twice. A
+//! `Since` tells the ledger how new an answer must be.
 
 mod check;
 mod create;
@@ -44,10 +54,12 @@ use crate::core::{Check, Intervention};
 use crate::pbx::software::Surveyed;
 use crate::pbx::units::records::Records;
 
+/// The unit's configuration, and the paths that the owner needs.
 #[derive(Clone)]
 pub(super) struct Settings {
     pub unit: Unit,
     pub compose: holdfast_config::Compose,
+    /// The path of Docker's socket.
     pub socket: String,
     pub mount: PathBuf,
     /// The links and binds of all units.
@@ -74,16 +86,19 @@ pub(super) struct Handover {
     pub started: Option<Arc<Project>>,
     /// The one-shot services that have completed since the start. A prune removes their containers.
     pub completed: BTreeSet<String>,
-    /// Every stop since this time, in milliseconds since 1970, was somebody else's.
+    /// The time since which this agent has neither started nor stopped a container, in milliseconds since 1970. Every
+    /// later stop was somebody else's.
     pub passive_since: Option<u64>,
 }
 
+/// What the handle `Compose` asks of the owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Command {
-    /// Each of these three takes the place of the one before.
+    /// `Start`, `Stop` and `Kill` each cancel any earlier command of these three.
     Start,
     Stop,
     Kill,
+    /// Restarts the service with this id.
     Restart(u16, Mode),
     /// Ends all starts, so that a hold can freeze every container.
     Settle,
@@ -108,19 +123,22 @@ pub(super) enum Reply {
 pub(super) enum Input {
     /// Time has passed, or the mandate has changed.
     Tick,
-    /// The reply has the same number.
+    /// A command with a number, which its `Effect::Reply` repeats.
     Command(u64, Command),
+    /// The answer to the `Effect::Call` with this number.
     Answer(u64, Result<Answer, Failure>),
     Event(Event),
 }
 
+/// What the driver must do after a step.
 pub(super) enum Effect {
-    /// The answer must have the same number.
+    /// Makes a call. Its `Input::Answer` must have the same number.
     Call(u64, Call),
     Cancel(u64),
     /// Kills the processes of these containers, without Docker.
     Kill(Vec<String>),
     Reply(u64, Result<Reply, String>),
+    /// Sets the cluster's record with this key to this value.
     Record(String, String),
     /// Somebody else has stopped or started this service.
     Intervened(String, Intervention),
@@ -161,6 +179,7 @@ impl<'a> Step<'a> {
         self.records.is_upgrading(self.unit())
     }
 
+    /// Returns true if somebody has stopped this service, and that stop is still in force.
     fn is_stopped(&self, service: &str) -> bool {
         self.mandate.stops.contains(&format!("{}/{service}", self.unit()))
     }
@@ -172,6 +191,7 @@ enum Unready {
     Failed(Failure),
 }
 
+/// The result of polling a job.
 type Poll<T = ()> = Result<T, Unready>;
 
 impl From<String> for Unready {
@@ -180,11 +200,12 @@ impl From<String> for Unready {
     }
 }
 
+/// Is pending until the condition holds.
 fn wait_until(holds: bool) -> Poll {
     if holds { Ok(()) } else { Err(Unready::Pending) }
 }
 
-/// Waits for a result, and leaves a failure to the caller.
+/// Moves a failure into the inner result, so that `?` returns early only while the poll is pending.
 fn ended<T>(poll: Poll<T>) -> Poll<Result<T, Failure>> {
     match poll {
         Ok(value) => Ok(Ok(value)),
@@ -193,11 +214,13 @@ fn ended<T>(poll: Poll<T>) -> Poll<Result<T, Failure>> {
     }
 }
 
-/// Polls all of these, so that their calls run at the same time.
+/// Polls all of these before it looks at any result, so that their calls run at the same time. Returns their values, or
+/// the first result that is pending or has failed.
 fn all<T>(polls: impl IntoIterator<Item = Poll<T>>) -> Poll<Vec<T>> {
     Vec::from_iter(polls).into_iter().collect()
 }
 
+/// The state of a command that has no reply yet.
 enum Job {
     Start(start::Start),
     Stop(halt::Stop),
@@ -214,13 +237,13 @@ enum Job {
 pub(super) struct Owner {
     ledger: Ledger,
     handover: Handover,
-    /// By the number of the command.
+    /// The jobs, by the number of their command.
     jobs: BTreeMap<u64, Job>,
     view: view::View,
     file: files::Resolved,
     events: events::Listener,
     launches: launch::Launches,
-    /// By container id.
+    /// The agent's own health checks, by container id.
     health: BTreeMap<String, health::OwnCheck>,
     images: images::Learner,
     standby: standby::Readiness,
@@ -240,6 +263,7 @@ impl Owner {
         &self.handover
     }
 
+    /// Handles one input, and then polls everything that is pending. The results are in `step`.
     pub(super) fn step(&mut self, step: &mut Step<'_>, input: Input) {
         match input {
             Input::Tick => {}
@@ -267,6 +291,7 @@ impl Owner {
         self.note_passivity(step);
     }
 
+    /// Answers a command at once, or makes it a job.
     fn hear_command(&mut self, step: &mut Step<'_>, number: u64, command: Command) {
         if matches!(command, Command::Start | Command::Stop | Command::Kill) {
             let replaced: BTreeMap<_, _>;
@@ -323,6 +348,7 @@ impl Owner {
         }
     }
 
+    /// Returns true while a start of the project has yet to launch its services.
     fn is_preparing_start(&self) -> bool {
         self.jobs.values().any(|job| matches!(job, Job::Start(_)))
     }

@@ -1,4 +1,4 @@
-//! What is wrong with a compose unit's file or settings on this node.
+//! Reports what is wrong with a Compose unit's file or settings on this node.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,6 +15,8 @@ use crate::pbx::units::compose::project::Project;
 use crate::pbx::units::misconfigured;
 
 impl Owner {
+    /// Returns the faults of the file, of the service names in the settings, and of the volumes. On the active node, it
+    /// also examines the containers that run.
     pub(super) fn problems(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Vec<Fault>> {
         let (settings, unit, mut problems) = (step.settings, step.unit(), Vec::new());
         let file = settings.compose.file.display();
@@ -115,6 +117,7 @@ impl Owner {
         problems
     }
 
+    /// Reports data that is kept outside the mount, and settings that Holdfast treats differently from Compose.
     fn remarks(&mut self, step: &mut Step<'_>, running: &[(&String, &Container)], since: Since) -> Poll<Vec<Fault>> {
         let mut remarks: Remarks = self
             .ledger

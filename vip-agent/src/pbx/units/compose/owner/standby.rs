@@ -1,4 +1,5 @@
-//! Creates the containers in advance on a standby, so that a failover only starts them, and finds out whether it could.
+//! Creates the containers in advance on a standby, so that a failover only has to start them. It also finds out whether
+//! the standby could create them. The parent module explains `Poll` and `Since`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,6 +16,7 @@ use crate::pbx::units::compose::project::Project;
 
 const TRY_AGAIN: Duration = Duration::from_secs(20);
 
+/// The outcome of a standby's earlier attempts.
 #[derive(Default)]
 pub(super) struct Readiness {
     /// When and why the critical containers (true) and the others (false) could not be created.
@@ -23,9 +25,10 @@ pub(super) struct Readiness {
     tried: Option<Since>,
 }
 
+/// The phases of one attempt, which handles the critical containers first and then the others.
 pub(super) enum Preparation {
     Releasing(Release),
-    /// The flag tells whether these are the critical containers.
+    /// Chooses the services to create. Here and in `Creating`, the flag is true for the critical ones.
     Planning(bool),
     Creating(bool, Creation),
     Done,
@@ -36,14 +39,16 @@ impl Preparation {
         Self::Releasing(Release::new(Scope::All, since))
     }
 
+    /// Returns the phase that follows the critical containers, or the others.
     fn after(critical: bool) -> Self {
         if critical { Self::Planning(false) } else { Self::Done }
     }
 }
 
 impl Owner {
-    /// Returns the project if its containers may be created now. The operator may be running Compose during maintenance,
-    /// so only an attempt that has failed is repeated then. During an unfinished upgrade, no image is the right one.
+    /// Returns the project if its containers may be created now. The operator may be running Compose during
+    /// maintenance, so only an attempt that has failed is repeated then. During an unfinished upgrade, no image is the
+    /// right one.
     fn preparable(&self, step: &Step<'_>) -> Option<Arc<Project>> {
         let is_free = step.mandate.is_standby
             && (!step.mandate.is_in_maintenance || self.standby.failures.contains_key(&true))
@@ -55,6 +60,7 @@ impl Owner {
             .filter(|_| is_free && !step.settings.is_replicated(&step.settings.compose.file))
     }
 
+    /// Creates the missing and outdated containers. A failure is noted, and the attempt is repeated after `TRY_AGAIN`.
     pub(super) fn poll_preparation(
         &mut self,
         step: &mut Step<'_>,
@@ -101,7 +107,9 @@ impl Owner {
         Ok(())
     }
 
-    /// Only services that have run are prepared, because their volumes need no initial contents any more.
+    /// Returns true if a standby can create the service's container: it has the recorded image, and the creation opens
+    /// no replicated path. Only a service that has run has a recorded image, and its volumes need no initial contents
+    /// any more.
     fn can_be_prepared(&mut self, step: &mut Step<'_>, project: &Project, name: &str, since: Since) -> Poll<bool> {
         let needs_mount = project.services[name]
             .opened_at_creation
@@ -142,7 +150,8 @@ impl Owner {
         self.missing_resource(step, tried)
     }
 
-    /// Names a network or a local path that a critical service needs. It may have been removed since the container's creation.
+    /// Names a network or a local path that a critical service needs. It may have been removed since the container's
+    /// creation.
     fn missing_resource(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Option<String>> {
         let (project, settings) = (self.file.project.clone(), step.settings);
         for service in project

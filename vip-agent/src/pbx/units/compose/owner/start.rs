@@ -1,4 +1,5 @@
-//! Prepares the start of the whole project, and then leaves each service to its launch.
+//! Prepares the start of the whole project, and then leaves the start of each service to `launch`. The parent module
+//! explains `Poll` and `Since`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +11,17 @@ use super::{Mode, Owner, Poll, Since, Step};
 use crate::pbx::units::compose::container::State;
 use crate::pbx::units::compose::project::Project;
 
+/// The phases of a start, in their order.
 pub(super) enum Start {
+    /// Reads the compose file.
     Resolving(Since),
+    /// Checks for an unfinished upgrade, and for containers that still run.
     Looking(Arc<Project>, Since),
+    /// Kills those containers. This phase is skipped if there are none.
     Killing(Arc<Project>, Kill),
+    /// Waits until Docker has released the volumes of the ended containers.
     Releasing(Arc<Project>, Release),
+    /// Creates the critical containers that are missing or outdated.
     Creating(Arc<Project>, Creation),
 }
 
@@ -26,11 +33,14 @@ impl Owner {
         Start::Resolving(self.fresh(step))
     }
 
-    /// The checks show how each service fares afterwards.
+    /// Advances the start, and succeeds once the services' launches have begun. Later checks show how each service
+    /// fares. During an unfinished upgrade, it succeeds without starting anything.
     pub(super) fn poll_start(&mut self, step: &mut Step<'_>, start: &mut Start) -> Poll {
         loop {
             *start = match start {
                 Start::Resolving(since) => {
+                    // The last result stays valid while the files are unchanged, unless they refer to further files,
+                    // which are not watched.
                     let project = self.resolve(step, *since, |it| {
                         if it.has_references {
                             Duration::ZERO
@@ -44,8 +54,8 @@ impl Owner {
                     if self.is_data_in_doubt(step, *since)? {
                         return Ok(());
                     }
-                    // Docker mounts a volume once for all its users. One surviving container would hand the dead mount of
-                    // an earlier role to every container that starts after it.
+                    // Docker mounts a volume once for all its users. One surviving container would hand the dead mount
+                    // of an earlier role to every container that starts after it.
                     let has_survivor = self
                         .listed(step, *since)?
                         .iter()

@@ -1,6 +1,8 @@
-//! One round of upkeep, and the report of the software that this node would start. It never starts or stops a container.
+//! The periodic survey of a Compose unit. It reads the file again, maintains the stopped containers and the images, and
+//! reports the software that this node would start. It never starts or stops a container.
 //!
-//! A part for which Docker gives no answer is left to the next round.
+//! A part for which Docker gives no answer is left to the next survey. `let _ = ended(...)?` waits for such a part, and
+//! ignores its failure.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ const RESOLVE_EVERY: Duration = Duration::from_secs(300);
 
 pub(super) struct Survey {
     since: Since,
-    /// It is present once the file and the containers have been looked at.
+    /// The creation of a standby's containers. It is `None` until the file has been read and the containers inspected.
     preparation: Option<Preparation>,
 }
 
@@ -76,7 +78,8 @@ impl Owner {
         }
     }
 
-    /// Checks containerd, and removes the restart policy from every container of the project, running or not.
+    /// Checks that containerd answers, and inspects every container of the project, running or not. The inspection also
+    /// removes a container's restart policy.
     fn patrol(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
         let containers = self.listed(step, since)?;
         let _ = ended(self.docker::<Option<bool>>(step, Request::Version, since))?;

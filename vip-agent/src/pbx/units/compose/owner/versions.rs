@@ -1,4 +1,7 @@
 //! Keeps this node's images in step with the record, and reports the versions that an operator can accept for the data.
+//!
+//! The record names the image that belongs to the data for each service, which is called its *pin* (see `pins`). An
+//! operator changes it with `holdfast pbx accept`. The parent module explains `Poll` and `Since`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,6 +29,7 @@ fn repository(name: &str) -> &str {
     name[last..].find([':', '@']).map_or(name, |end| &name[..last + end])
 }
 
+/// Returns a version that an operator can accept. Accepting it records `pins`, and ends an unfinished upgrade.
 fn version(step: &Step<'_>, pins: &Pins, name: String, description: String) -> DataVersion {
     let mut records = step.records.end_of_upgrade(step.unit());
     records.insert(
@@ -43,6 +47,8 @@ fn version(step: &Step<'_>, pins: &Pins, name: String, description: String) -> D
 }
 
 impl Owner {
+    /// Reports which of the recorded images this node has, repairs their tags and removes old copies. The active node
+    /// also reports the versions that can be accepted.
     pub(super) fn survey_versions(&mut self, step: &mut Step<'_>, since: Since, found: &mut Surveyed) -> Poll {
         let has_current_files = self.follow_files(step);
         let (pins, is_upgrading) = (self.pins(step), step.is_upgrading());
@@ -92,7 +98,8 @@ impl Owner {
         Some(Fault::alarm(Kind::VersionDiffers, what).advise(advice))
     }
 
-    /// A start by hand would otherwise take the previous image. A tag that somebody has moved elsewhere stays.
+    /// Gives the recorded image its name if no image has that name, or on a standby if the previous image has it. A
+    /// start by hand would otherwise take the previous image. A tag that somebody has moved elsewhere stays.
     fn move_tag(&mut self, step: &mut Step<'_>, pin: &Pin, id: &str, since: Since) -> Poll {
         let named: Option<Image> = self.docker(step, Request::Image(pin.name.clone()), since)?;
         let is_previous = |named: Image| {
@@ -109,8 +116,9 @@ impl Owner {
         Ok(())
     }
 
-    /// Removes the images that Holdfast has copied here, once no unit's record has them as its present or previous ones.
-    /// One stays if a container uses it, if the file names it, or if it has a name that is not one of this unit's.
+    /// Removes the images that Holdfast has copied here, once no unit's record has them as its present or previous
+    /// ones. One stays if a container uses it, if the file names it, or if it has a name that is not one of this
+    /// unit's.
     fn remove_old_copies(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
         let (pins, project) = (self.pins(step), self.file.project.clone());
         // Before an upgrade there is nothing to remove, and listing the images is costly.
@@ -125,6 +133,7 @@ impl Owner {
                 .flat_map(|it| it.services.values())
                 .filter_map(|it| it.image.as_deref()),
         );
+        // Holdfast marks each image that it has copied with a name in its own repository.
         let is_mark = |name: &String| repository(name) == COPY_REPOSITORY;
         let is_spare = |name: &String| {
             pins.services
@@ -172,6 +181,8 @@ impl Owner {
         is_current
     }
 
+    /// Returns the other version of the recorded images for an operator to accept. During an unfinished upgrade, it
+    /// also returns the recorded version itself.
     fn recorded_versions(&self, step: &Step<'_>, pins: &Pins) -> Vec<DataVersion> {
         let Some((own, other)) = pins
             .services
@@ -229,6 +240,8 @@ impl Owner {
         let (Some(project), pins) = (self.file.project.clone(), self.pins(step)) else {
             return Ok(());
         };
+        // Find the services for which the file names another image than the record. `first` is the first such pair of
+        // names.
         let (mut services, mut first, mut lacking_image) = (pins.services.clone(), None, String::new());
         for (service, settings) in &project.services {
             let Some((name, pin)) = settings

@@ -1,7 +1,12 @@
-//! The project's containers: Docker's list, corrected by the kernel, which also stands in while Docker is down.
+//! Keeps track of the project's containers. Docker's list is corrected with what their cgroups show, and the cgroups
+//! alone decide while Docker is down.
 //!
-//! Docker is *down* when a list fails or gets no answer within `ANSWER_WITHIN`, or when containerd does not answer. Until
-//! then it is only slow. Starts and checks wait for a slow Docker, so the core sees no fault. Stops and kills do not wait.
+//! Docker is *down* when a list fails or gets no answer within `ANSWER_WITHIN`, or when containerd does not answer.
+//! Until then it is only slow. Starts and checks wait for a slow Docker, so the core sees no fault. Stops and kills do
+//! not wait.
+//!
+//! The *number* of a list or an inspection is that of the call that has fetched it, so a higher number is newer (see
+//! `ledger`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -26,24 +31,26 @@ const CONTAINERD_MISSES_MAX: u32 = 2;
 pub(super) struct View {
     /// The containers of all projects in the last list.
     pub all: Arc<[Container]>,
-    /// The number of that call, and when it was answered.
+    /// The number of the last list, and when it arrived.
     listed: Option<(u64, BootMs)>,
     /// A list with a lower number misses an event, or a change of this agent's.
     pub changed: u64,
-    /// A list with a lower number misses a run of Compose. Nothing may rely on it, or containers would be created twice.
+    /// A list with a lower number misses a run of Compose. Nothing may rely on it, or containers would be created
+    /// twice.
     created: u64,
     /// The containers as the kernel has corrected them, with the number of that call.
     corrected: Option<(u64, Arc<[Container]>)>,
-    /// Docker has listed running containers, and none of them had a cgroup that this agent can see.
+    /// True if Docker has listed running containers, and none of them had a cgroup that this agent can see.
     is_blind: bool,
     /// Why the latest attempt to list the containers failed.
     outage: Option<Failure>,
+    /// True once the engine has turned out to be Docker. Other engines need no containerd.
     has_containerd: bool,
     /// How often in a row Docker has reported that containerd is gone.
     containerd_misses: u32,
-    /// Docker still lists its containers, but has left a request unanswered that needs containerd.
+    /// True if Docker still lists its containers, but has left a request unanswered that needs containerd.
     is_containerd_hung: bool,
-    /// The containers that an event or a list has shown, each with the least number of an inspection that is current.
+    /// The containers that an event or a list has shown, each with the lowest number of an inspection that is current.
     pub inspected: BTreeMap<String, u64>,
 }
 
@@ -67,7 +74,8 @@ impl View {
         has_failed || self.is_containerd_dead()
     }
 
-    /// Docker may still list its containers without containerd, but it can no longer tell containerd's version.
+    /// Updates the state of containerd from the answer to `Request::Version`. Docker may still list its containers
+    /// without containerd, but it cannot report containerd's version then.
     fn hear_version(&mut self, answer: &Result<Answer, Failure>) {
         let is_unanswered = answer.as_ref().is_err_and(|failure| failure.cause == Cause::Slow);
         self.is_containerd_hung = is_unanswered && self.has_containerd && self.outage.is_none();
@@ -114,7 +122,8 @@ impl Owner {
         listed.map(|it| &it.id).chain(self.view.inspected.keys()).collect()
     }
 
-    /// Returns this moment for a job that must not miss a container whose event is still on its way.
+    /// Returns the present moment, for a job that needs a new list. Such a job must not miss a container whose event is
+    /// still on its way.
     pub(super) fn fresh(&self, step: &Step<'_>) -> Since {
         Since {
             number: self.ledger.next,
@@ -123,7 +132,7 @@ impl Owner {
         }
     }
 
-    /// Returns this moment for a job that needs a new list only if something may have changed.
+    /// Returns the present moment, for a job that accepts the last list unless something may have changed since.
     pub(super) fn recent(&self, step: &Step<'_>) -> Since {
         let is_young = self
             .view
@@ -157,6 +166,7 @@ impl Owner {
 
     /// Returns the containers, and fails only if neither Docker nor the kernel can tell. It waits for a slow Docker.
     pub(super) fn containers(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Arc<[Container]>> {
+        // Ask for a list that is new enough. While Docker is down, the last list is used after a short wait.
         let listed = self
             .ledger
             .ask::<Arc<[Container]>>(step, Request::List, since.list.max(self.view.created));
@@ -170,6 +180,7 @@ impl Owner {
             .clone()
             .filter(|_| !(is_down && self.view.is_blind));
         let listed = listed.ok_or_else(|| self.outage().unwrap_or_default())?;
+        // Have the kernel correct the list, unless it has done so since the job's moment.
         if let Some((_, containers)) = self.view.corrected.as_ref().filter(|it| it.0 >= since.number) {
             return Ok(containers.clone());
         }
@@ -181,8 +192,8 @@ impl Owner {
         self.ledger.ask(step, look, self.ledger.next)
     }
 
-    /// Returns the containers for a job that must end them, or must know whether they have ended. If Docker is slow, the
-    /// kernel tells which containers of the last list run. Nothing may be started or judged by that.
+    /// Returns the containers for a job that must end them, or must know whether they have ended. If Docker is slow,
+    /// the kernel tells which containers of the last list run. Nothing may be started or judged by that.
     pub(super) fn containers_urgently(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Arc<[Container]>> {
         let containers = self.containers(step, since);
         if !matches!(containers, Err(Unready::Pending)) || self.view.is_blind || !self.is_list_late(step, since) {
@@ -194,6 +205,7 @@ impl Owner {
         Ok(corrected(&listed, &found, true))
     }
 
+    /// Returns true if a list is under way, and an urgent job has waited long enough for it.
     fn is_list_late(&self, step: &mut Step<'_>, since: Since) -> bool {
         let Some((_, made)) = self.ledger.under_way.get(&Request::List.into()) else {
             return false;
@@ -214,7 +226,7 @@ impl Owner {
         Call::Look(subjects)
     }
 
-    /// Takes in the answer to the call with this number.
+    /// Updates the view with the answer to the call with this number.
     pub(super) fn update_view(&mut self, step: &Step<'_>, call: &Call, number: u64, answer: &Result<Answer, Failure>) {
         let (view, next) = (&mut self.view, self.ledger.next);
         match (call, answer) {
@@ -245,7 +257,7 @@ impl Owner {
             .retain(|id, heard| *heard > number || own.iter().any(|it| it.id == *id));
         for container in &own {
             self.view.inspected.entry(container.id.clone()).or_default();
-            // Its event may have been lost.
+            // A container that has begun to run needs its image examined, even if its `start` event was lost.
             let was_down =
                 |before: &Arc<[Container]>| !before.iter().any(|it| it.id == container.id && it.state.runs());
             if container.state.runs() && self.handover.containers.as_ref().is_some_and(was_down) {
@@ -268,6 +280,7 @@ impl Owner {
         containers.retain(|container| projects.contains(&container.project));
         // Compose 1 labels a container with the paths as they were typed.
         let is_own_file = |file: &String| Path::new(file).file_name() == config.file.file_name();
+        // A container of another file or another project name belongs to the unit, but counts as none of its services.
         for container in &mut containers {
             let is_from_file = container.files.is_empty() || container.files.iter().any(is_own_file);
             container
@@ -277,6 +290,7 @@ impl Owner {
         containers
     }
 
+    /// Stores the last list as corrected by the kernel's answer to the call with this number.
     fn correct(&mut self, number: u64, found: &BTreeMap<String, Processes>) {
         let listed = self.handover.containers.as_deref().unwrap_or_default();
         let is_down = self.view.outage.is_some();

@@ -1,4 +1,5 @@
-//! One run of vip-agent on a simulated server. The core, the owner, its task and the client for Docker are the real ones.
+//! One run of vip-agent on a simulated server. The core, the owner, its task and the client for Docker are the real
+//! ones.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -18,7 +19,7 @@ use crate::pbx::units::compose::host::Host as _;
 use crate::pbx::units::compose::{Compose, Mode};
 use crate::pbx::units::{Binds, ClusterView, UnitContext, lock};
 
-/// Dropping it is a crash.
+/// A running agent. Dropping it simulates a crash.
 pub(super) struct Agent {
     pub core: Core,
     pub cluster: Arc<ClusterView>,
@@ -133,7 +134,7 @@ impl Agent {
         }
     }
 
-    /// Returns what status would say.
+    /// Returns true if `holdfast status` would show that this node could take over.
     pub(super) fn could_take_over(&self) -> bool {
         let (surveyed, faults) = (lock(&self.surveyed), self.core.faults(self.machine.now()));
         faults.iter().chain(&surveyed.problems).all(|it| it.finding.is_none())

@@ -1,14 +1,15 @@
-//! Plays the vendor's `stop`, `restart` and `upgrade` against fake engines, with a lost lease, a failover or a restart of the
-//! agent at each step. Time is simulated. These rules must always hold:
+//! Plays the vendor's `stop`, `restart` and `upgrade` against fake engines, with a lost lease, a failover or a restart
+//! of the agent at each step. Time is simulated. These rules must always hold:
 //!
-//! 1. Without the role, containers are frozen or killed by the fencing deadline, even if Docker and the owner's task hang.
-//!    The agent starts none on data of another version.
+//! 1. Without the role, containers are frozen or killed by the fencing deadline, even if Docker and the owner's task
+//!    hang. The agent starts none on data of another version.
 //! 2. A requested stop is no fault, and is not undone once a quorum has recorded it.
 //! 3. A standby that could take over can start the PBX.
 //! 4. A slow engine causes neither a restart nor a failover (`slow`).
 //! 5. An upgrade of a stopped PBX ends, and older software does not stay on converted data (`upgrades`).
 //!
-//! `HOLDFAST_COMPOSE_SEEDS=FIRST..END` chooses other seeds. A seed also selects the step, the mishap and the engines' faults.
+//! `HOLDFAST_COMPOSE_SEEDS=FIRST..END` chooses other seeds. A seed also selects the step, the mishap and the engines'
+//! faults.
 
 mod agent;
 mod machine;
@@ -106,7 +107,7 @@ impl World {
         }
     }
 
-    /// Does what the manual says after an upgrade that may have failed, until the PBX serves.
+    /// Plays the operator: it follows the manual's steps after an upgrade that may have failed, until the PBX serves.
     async fn operate(&mut self) {
         self.finish(tokio::spawn(self.vendor("").remove_converter()))
             .await

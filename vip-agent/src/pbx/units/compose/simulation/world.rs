@@ -22,7 +22,8 @@ use crate::pbx::units::lock;
 const TICK_MS: u64 = 50;
 pub(super) const LEASE_MS: u64 = 1000;
 pub(super) const GRACE_MS: u64 = 2000;
-/// A container that starts after the deadline, or that Docker has not shown yet, is found by a patrol.
+/// How long a container may run that starts after the fencing deadline, or that Docker has not shown yet. Only a
+/// periodic check finds it.
 const STRAY_MS: u64 = 12_000;
 /// The sockets are idle when nothing has passed through them for this many turns of the runtime.
 const IDLE_TURNS: u32 = 8;
@@ -183,7 +184,7 @@ impl World {
         self.pass_until(ms, |_| false).await;
     }
 
-    /// Returns false if the time is over first.
+    /// Advances the time by at most `ms`, until `holds` returns true. Returns false if the time is over first.
     pub(super) async fn pass_until(&mut self, ms: u64, holds: impl Fn(&Self) -> bool) -> bool {
         for _ in 0..ms / TICK_MS {
             self.clock.send_modify(|now| *now += TICK_MS);
@@ -215,6 +216,7 @@ impl World {
         }
     }
 
+    /// Plays one node's daemon for one tick: it sends the agent its facts, and takes in the agent's report.
     fn run_daemon(&mut self, number: usize) {
         let (now, node) = (self.now(), &mut self.nodes[number]);
         node.machine.docker.tick();
@@ -294,6 +296,7 @@ impl World {
         }
     }
 
+    /// Asserts rules 1 and 2 of the parent module for one node.
     fn check_rules(&mut self, number: usize) {
         let (now, machine) = (self.now(), self.nodes[number].machine.clone());
         let mut state = machine.docker.state();
