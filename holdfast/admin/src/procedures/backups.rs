@@ -139,12 +139,10 @@ impl Job {
         let own = named.map_or(own, Into::into);
         // The password comes from the first of these: the option, the operator's environment, this node's password file
         // and the present settings.
-        let password = match (
-            password_file
-                .map(Path::to_owned)
-                .or(std::env::var_os("RESTIC_PASSWORD_FILE").map(Into::into)),
-            std::env::var("RESTIC_PASSWORD"),
-        ) {
+        let given_file = password_file
+            .map(Path::to_owned)
+            .or(std::env::var_os("RESTIC_PASSWORD_FILE").map(Into::into));
+        let password = match (given_file, std::env::var("RESTIC_PASSWORD")) {
             (Some(file), _) => read(&file)?,
             (None, Ok(password)) => password,
             (None, _) if own.exists() => read(&own)?,
@@ -154,8 +152,9 @@ impl Job {
         };
         ensure!(!password.trim().is_empty(), "the password is empty");
         let all = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        let mut variables =
-            Vec::from_iter(all.filter(|(name, _)| INHERITED.iter().any(|prefix| name.starts_with(prefix))));
+        let mut variables: Vec<_> = all
+            .filter(|(name, _)| INHERITED.iter().any(|prefix| name.starts_with(prefix)))
+            .collect();
         variables.push(("RESTIC_REPOSITORY".to_owned(), repository.to_owned()));
         let is_kept = |line: &&str| {
             let name = line.split('=').next().unwrap_or_default();
@@ -214,7 +213,9 @@ impl Job {
     /// wrong.
     pub fn run(self, cx: &Context<'_>) -> Result<Ended> {
         let config = cx.config()?;
-        let nodes = Vec::from_iter(members(&config).map(|node| (node, config.cluster.nodes[node].name.as_str())));
+        let nodes: Vec<_> = members(&config)
+            .map(|node| (node, config.cluster.nodes[node].name.as_str()))
+            .collect();
         Session::open(cx, NAME)?.begin(
             procedure(&nodes),
             record::Job::Backups(self),

@@ -67,7 +67,10 @@ pub(super) fn no_other_outage(cluster: &Cluster<'_>, own: u64) -> State {
         .procedures()
         .find(|(node, progress)| node.reachable && progress.is_down && progress.id != own)
     {
-        Some((node, it)) => State::Failed(format!("`holdfast {}` on {} keeps the PBX down", it.command, node.name)),
+        Some((node, progress)) => State::Failed(format!(
+            "`holdfast {}` on {} keeps the PBX down",
+            progress.command, node.name
+        )),
         None => State::once(!cluster.is_restoring(), "a restore is unfinished"),
     }
 }
@@ -265,7 +268,8 @@ pub(super) struct Observed {
 }
 
 async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
-    let (name, status) = (nodes.name(index), nodes.status(index).await.unwrap_or_default());
+    let name = nodes.name(index);
+    let status = nodes.status(index).await.unwrap_or_default();
     let cluster = Cluster::of(&status);
     let Some(node) = cluster.asked() else {
         return Observed {
@@ -279,7 +283,8 @@ async fn observe(nodes: &Nodes<'_>, index: usize) -> Observed {
             .find(|notice| kinds.iter().any(|kind| notice.id == *kind));
         found.map(|notice| format!("{name}: {}", notice.what))
     };
-    let (restart, is_active) = (node.status.restart.unwrap_or_default(), node.role == Role::Active);
+    let restart = node.status.restart.unwrap_or_default();
+    let is_active = node.role == Role::Active;
     let unreadiness = readiness(&cluster, name).obstacle().map(str::to_owned);
     let is_older = || {
         node.status
@@ -322,7 +327,7 @@ pub(super) fn nodes_up(cx: &Context<'_>, due: &[(usize, u64)]) -> Result<State> 
             .filter(|_| !due.contains(&(index, node.instance)));
         node.unavailable.clone().or(not_ready)
     };
-    let found = Vec::from_iter(all.iter().enumerate().filter_map(obstacle));
+    let found: Vec<_> = all.iter().enumerate().filter_map(obstacle).collect();
     Ok(match found.is_empty() {
         true => State::once(all.iter().any(|node| node.is_active), "no node is active"),
         false => State::Stalled(found.join("; ")),
@@ -331,7 +336,8 @@ pub(super) fn nodes_up(cx: &Context<'_>, due: &[(usize, u64)]) -> Result<State> 
 
 /// Checks that a node is ready, needs no restart, and has another instance than `before`.
 pub(super) fn restarted(cx: &Context<'_>, node: usize, before: Option<u64>) -> Result<State> {
-    let (observed, name) = (observe_one(cx, node)?, &cx.config()?.cluster.nodes[node].name);
+    let observed = observe_one(cx, node)?;
+    let name = &cx.config()?.cluster.nodes[node].name;
     let is_same = (before == Some(observed.instance)).then(|| format!("{name} has not been restarted"));
     let obstacle = observed
         .unavailable

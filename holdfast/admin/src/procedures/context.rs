@@ -99,11 +99,14 @@ impl Context<'_> {
         let began = Stopwatch::start();
         loop {
             let state = observe()?;
-            let (news, obstacle) = (waiter.news(&state), state.obstacle().map(str::to_owned));
+            let news = waiter.news(&state);
+            let obstacle = state.obstacle().map(str::to_owned);
             if waiter.step(began.elapsed(), state).is_some() {
                 return Ok(obstacle);
             }
-            news.iter().for_each(|line| self.say(line));
+            if let Some(line) = news {
+                self.say(&line);
+            }
             std::thread::park_timeout(POLL);
         }
     }

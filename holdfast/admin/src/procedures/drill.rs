@@ -122,7 +122,8 @@ pub fn once(cx: &Context<'_>) -> Result<bool> {
 
 /// Drills every node. It returns the node that was active at first, and how the tour has ended or why it has failed.
 pub fn all(cx: &Context<'_>) -> Result<(String, Result<Ended, String>)> {
-    let (session, status) = (Session::open(cx, NAME)?, cx.status()?);
+    let session = Session::open(cx, NAME)?;
+    let status = cx.status()?;
     let servers = Cluster::of(&status)
         .nodes
         .into_iter()

@@ -93,10 +93,8 @@ impl Job {
             }
             Action::StartServices => {
                 let config = cx.config()?;
-                let (cluster, into) = (
-                    &config.cluster.name,
-                    escape::path(cx.config_file.parent().unwrap_or(&into)),
-                );
+                let cluster = &config.cluster.name;
+                let into = escape::path(cx.config_file.parent().unwrap_or(&into));
                 cx.say(&format!(
                     "{} of cluster {cluster}: the configuration is in {into}",
                     self.node

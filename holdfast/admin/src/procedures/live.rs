@@ -55,7 +55,8 @@ impl<'a> Live<'a> {
         procedure: &Procedure,
         job: Job,
     ) -> Self {
-        let (name, id) = (files.name.as_str(), procedure.id);
+        let name = files.name.as_str();
+        let id = procedure.id;
         Self {
             cx,
             files,
@@ -228,7 +229,8 @@ impl System for Live<'_> {
             migrate::remove_old_marker(self.cx)?;
         }
         self.has_interrupted |= procedure.has_interrupted();
-        if procedure.is_down() && !std::mem::replace(&mut self.is_in_history, true) {
+        if procedure.is_down() && !self.is_in_history {
+            self.is_in_history = true;
             self.record_event(FinishedCommand {
                 command: procedure.command.clone(),
                 error: String::new(),
@@ -239,11 +241,14 @@ impl System for Live<'_> {
     }
 
     fn known_end(&mut self) -> KnownEnd {
-        let (cx, began, name) = (self.cx, Stopwatch::start(), &self.files.name);
+        let cx = self.cx;
+        let began = Stopwatch::start();
+        let name = &self.files.name;
         let own = self.files.end().ok().flatten();
         let has_left = holdfast_host::leaving::state(&cx.config_file).is_some();
         loop {
-            let (read, status) = (cluster::exchange_ends(cx), cx.status().unwrap_or_default());
+            let read = cluster::exchange_ends(cx);
+            let status = cx.status().unwrap_or_default();
             let recorded = |given: &Orders| End::recorded(given, &status.asked, name);
             // The status has what any reachable peer knows, even without a quorum.
             let heard = recorded(&Cluster::of(&status).orders);
@@ -265,7 +270,8 @@ impl System for Live<'_> {
 
     fn withdraw_request(&mut self) {
         // A failure is ignored, because the runner withdraws the request again before every step.
-        let _ = (self.files.withdraw(Request::Abort), self.files.withdraw(Request::Undo));
+        let _ = self.files.withdraw(Request::Abort);
+        let _ = self.files.withdraw(Request::Undo);
     }
 
     fn now(&self) -> Duration {

@@ -40,7 +40,8 @@ pub(super) struct Job {
 
 impl Restart {
     pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
-        let (config, session) = (cx.config()?, Session::open(cx, NAME)?);
+        let config = cx.config()?;
+        let session = Session::open(cx, NAME)?;
         let mut found = Vec::new();
         if self.when_idle && config.units.iter().all(|unit| unit.calls_command.is_empty()) {
             found.push("--when-idle needs a unit with a `calls_command`; see docs/units.md".to_owned());
@@ -55,18 +56,18 @@ impl Restart {
         let mut nodes = cluster::observe_all(cx)?;
         let are_up = || {
             nodes = cluster::observe_all(cx)?;
-            let reasons = Vec::from_iter(nodes.iter().filter_map(|node| node.unavailable.clone()));
+            let reasons: Vec<_> = nodes.iter().filter_map(|node| node.unavailable.clone()).collect();
             anyhow::Ok(match reasons.is_empty() {
                 true => State::once(nodes.iter().any(|node| node.is_active), "no node is active"),
                 false => State::Stalled(reasons.join("; ")),
             })
         };
         found.extend(cx.wait(waiter, are_up)?);
-        let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
+        let names: Vec<_> = config.cluster.nodes.iter().map(|node| node.name.as_str()).collect();
         let due = (0..)
             .zip(&nodes)
             .filter(|(_, node)| self.all || node.outdated.is_some());
-        let due = Vec::from_iter(due.map(|(index, node)| (index, node.instance)));
+        let due: Vec<_> = due.map(|(index, node)| (index, node.instance)).collect();
         let active = nodes.iter().position(|node| node.is_active).unwrap_or(config.this);
         let job = Job {
             active: names[active].to_owned(),
@@ -83,7 +84,8 @@ impl Restart {
     /// Returns the steps. `due` has the nodes that need a restart, each with its daemon's present instance, a number
     /// that changes with each start. Nodes are given by their positions in `names`.
     pub(super) fn procedure(&self, names: &[&str], due: &[(usize, u64)], active: usize) -> Procedure {
-        let (all_up, name) = (Check::NodesUp(due.to_vec()), names[active].to_owned());
+        let all_up = Check::NodesUp(due.to_vec());
+        let name = names[active].to_owned();
         let restart = |&(node, instance): &(usize, u64)| Step {
             guards: vec![all_up.clone()],
             ..Step::until(
@@ -92,12 +94,11 @@ impl Restart {
                 Check::Restarted(node, Some(instance)),
             )
         };
-        let mut steps = Vec::from_iter(due.iter().filter(|(node, _)| *node != active).map(restart));
+        let mut steps: Vec<_> = due.iter().filter(|(node, _)| *node != active).map(restart).collect();
         if let Some(last) = due.iter().find(|(node, _)| *node == active) {
-            steps.extend(
-                self.when_idle
-                    .then(|| Step::new("Waiting for an idle PBX", [Action::AwaitIdle])),
-            );
+            if self.when_idle {
+                steps.push(Step::new("Waiting for an idle PBX", [Action::AwaitIdle]));
+            }
             let has_moved = Check::IsStandby(name.clone());
             steps.extend([
                 Step {

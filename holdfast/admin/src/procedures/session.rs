@@ -69,7 +69,8 @@ impl<'a> Session<'a> {
             watchdog: Watchdog::new(&cx.files(name)),
             has_waited: false,
         };
-        let (mut since, mut shown) = (Stopwatch::start(), String::new());
+        let mut since = Stopwatch::start();
+        let mut shown = String::new();
         if cx.is_dry_run {
             return Ok(this);
         }
@@ -97,10 +98,12 @@ impl<'a> Session<'a> {
                     record.progress.command,
                     record.progress.position()
                 );
-                if std::mem::replace(&mut shown, line.clone()) != line {
+                if shown != line {
                     cx.say(&line);
+                    shown = line;
                 }
-                (this.has_waited, since) = (true, Stopwatch::start());
+                this.has_waited = true;
+                since = Stopwatch::start();
             }
             ensure!(
                 since.elapsed() < LOCK_WITHIN,
@@ -142,12 +145,11 @@ impl<'a> Session<'a> {
         ];
         let unfinished = self.files.progress().ok().flatten().map(|progress| progress.id);
         let earlier = ends.into_iter().flatten().map(|end| end.id).chain(unfinished);
-        (
-            earlier.fold(Clock::read().now_unix_ms, |id, earlier| {
-                id.max(earlier.saturating_add(1))
-            }),
-            cluster.asked().is_some_and(|node| node.status.marks_orders),
-        )
+        let id = earlier.fold(Clock::read().now_unix_ms, |id, earlier| {
+            id.max(earlier.saturating_add(1))
+        });
+        let marks_orders = cluster.asked().is_some_and(|node| node.status.marks_orders);
+        (id, marks_orders)
     }
 
     /// Undoes the procedure that an earlier command has left, if the daemon would undo it too, and drops a record whose
@@ -187,16 +189,14 @@ impl<'a> Session<'a> {
             let (id, marks_orders) = self.identify();
             // A new procedure whose steps have interrupted calls already completes the work of an earlier release. That
             // release has given the orders, without an owner.
-            (procedure.id, procedure.marks_orders) = (id, marks_orders && !procedure.has_interrupted());
+            procedure.id = id;
+            procedure.marks_orders = marks_orders && !procedure.has_interrupted();
         }
         let mut live = self.live(&procedure, job);
         // Check the guards of all steps first, so that the operator learns of every obstacle at once.
         let skips_wait = self.cx.is_dry_run || !found.is_empty();
-        for obstacle in obstacles(
-            &mut live,
-            &procedure,
-            if skips_wait { Duration::ZERO } else { patience },
-        ) {
+        let patience = if skips_wait { Duration::ZERO } else { patience };
+        for obstacle in obstacles(&mut live, &procedure, patience) {
             if !found.contains(&obstacle) {
                 found.push(obstacle);
             }
@@ -220,7 +220,7 @@ impl<'a> Session<'a> {
                 self.cx.say(&format!(
                     "{number:>4}. {}.{}",
                     step.title,
-                    String::from_iter(notes.into_iter().flatten())
+                    notes.into_iter().flatten().collect::<String>()
                 ));
             }
             self.cx.say("Nothing was changed, because this was a dry run.");
@@ -266,13 +266,11 @@ impl<'a> Session<'a> {
     /// is true if the procedure comes from the record of another process.
     fn run_watched(&self, live: &mut Live<'_>, procedure: &mut Procedure, is_takeover: bool) -> Outcome {
         let had_failed = procedure.failure.is_some();
-        let has_begun_stop = |procedure: &Procedure| {
-            procedure
-                .steps
-                .iter()
-                .any(|step| step.effect == Effect::Stops && step.mark != Mark::New)
-        };
-        live.is_in_history = is_takeover && has_begun_stop(procedure);
+        let has_begun_stop = procedure
+            .steps
+            .iter()
+            .any(|step| step.effect == Effect::Stops && step.mark != Mark::New);
+        live.is_in_history = is_takeover && has_begun_stop;
         if self.cx.is_confirmed || !procedure.will_ask() {
             self.cx.console.detach();
         }

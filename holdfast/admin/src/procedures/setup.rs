@@ -54,7 +54,8 @@ pub fn run(
         cx.files(NAME).ask(Request::Abort)?;
         drop(Session::open(cx, NAME)?);
     }
-    let (_install_lock, session) = (install::lock(&into)?, Session::open(cx, NAME)?);
+    let _install_lock = install::lock(&into)?;
+    let session = Session::open(cx, NAME)?;
     // Undo an unfinished setup first, so that `draft` does not find half of its files.
     session.undo_earlier()?;
     let (files, socket) = draft()?;
@@ -130,7 +131,9 @@ impl Job {
 
     /// Prints a token for each node that does not answer, and serves their `holdfast join` until all nodes answer.
     async fn enrol(&self, cx: &Context<'_>) -> Result<()> {
-        let (config, ca, mut missing) = (&cx.config()?, cx.config_file.with_file_name("ca"), Vec::new());
+        let config = &cx.config()?;
+        let ca = cx.config_file.with_file_name("ca");
+        let mut missing = Vec::new();
         for (index, node) in config.cluster.nodes.iter().enumerate() {
             if index != config.this && Nodes(config).status(index).await.is_err() {
                 missing.push(node);
@@ -183,19 +186,22 @@ pub(super) fn remove_files(cx: &Context<'_>, created: &[OsString]) -> Result<()>
     for path in created.iter().rev().map(PathBuf::from).filter(|path| path.exists()) {
         std::fs::remove_file(&path).with_context(|| format!("removing {}", escape::path(&path)))?;
         // This removes a subdirectory with its last file, and fails harmlessly while it has others.
-        let _ = path.parent().filter(|parent| *parent != into).map(std::fs::remove_dir);
+        if let Some(parent) = path.parent()
+            && parent != into
+        {
+            let _ = std::fs::remove_dir(parent);
+        }
     }
     Ok(())
 }
 
 fn have_joined(cluster: &Cluster<'_>) -> State {
-    let unreachable = Vec::from_iter(
-        cluster
-            .nodes
-            .iter()
-            .filter(|node| !node.reachable)
-            .map(|node| node.name),
-    );
+    let unreachable: Vec<_> = cluster
+        .nodes
+        .iter()
+        .filter(|node| !node.reachable)
+        .map(|node| node.name)
+        .collect();
     let names = words::list(&unreachable);
     State::once(unreachable.is_empty(), format!("no answer from {names} yet"))
 }

@@ -80,12 +80,15 @@ impl Watchdog {
         let now = || read_clock(ClockId::Monotonic);
         // This is the processor time of all threads but the watchdog's own.
         let work = || read_clock(ClockId::ProcessCPUTime).saturating_sub(read_clock(ClockId::ThreadCPUTime));
-        let (mut progress, mut unnoticed_since) = ((now(), work()), None);
+        let mut last_progress_at = now();
+        let mut work_at_last_progress = work();
+        let mut unnoticed_since = None;
         while ended.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
             // An external program has its own deadline, so waiting for one counts as progress.
             let is_waiting = self.is_waiting.load(Ordering::Relaxed) || holdfast_system::program::is_any_running();
-            if is_waiting || work() >= progress.1 + WORK_MIN {
-                progress = (now(), work());
+            if is_waiting || work() >= work_at_last_progress + WORK_MIN {
+                last_progress_at = now();
+                work_at_last_progress = work();
             }
             let unnoticed = self
                 .files
@@ -95,7 +98,7 @@ impl Watchdog {
             let unnoticed = unnoticed
                 .zip(unnoticed_since)
                 .map(|((request, _), since)| (request, now() - since));
-            match interruption(unnoticed, now() - progress.0) {
+            match interruption(unnoticed, now() - last_progress_at) {
                 Some(Interruption::Requested) => {
                     return Some("`holdfast procedure abort` has interrupted this; see `holdfast status`".to_owned());
                 }
@@ -114,9 +117,11 @@ impl Watchdog {
             words::duration(PROGRESS_WITHIN.as_secs())
         );
         if let Ok(Some(mut record)) = Record::read(&self.files) {
-            (record.procedure.failure, record.progress.failure) = (Some(why.clone()), Some(why.clone()));
+            record.procedure.failure = Some(why.clone());
+            record.progress.failure = Some(why.clone());
             // Errors are ignored, because the disk may be the reason why the step hangs.
-            let _ = (record.write(&self.files), self.files.ask(Request::Undo));
+            let _ = record.write(&self.files);
+            let _ = self.files.ask(Request::Undo);
         }
         format!("{why}. The daemon undoes or continues the procedure; see `holdfast status`")
     }

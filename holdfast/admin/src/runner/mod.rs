@@ -107,9 +107,12 @@ fn await_guards<'a>(
             pending.push(guard);
         }
     }
-    let (deadline, mut shown, mut quiet_until) = (system.now() + patience, String::new(), system.now() + QUIET_FOR);
+    let deadline = system.now() + patience;
+    let mut quiet_until = system.now() + QUIET_FOR;
+    let mut shown = String::new();
     loop {
-        let (mut found, mut is_temporary) = (Vec::new(), true);
+        let mut found = Vec::new();
+        let mut is_temporary = true;
         pending.retain(|guard| {
             let state = system.check(guard);
             is_temporary &= !matches!(state, State::Failed(_));
@@ -120,7 +123,8 @@ fn await_guards<'a>(
         if found.is_empty() || !is_temporary || system.now() >= deadline {
             return found;
         }
-        if system.now() >= quiet_until && std::mem::replace(&mut shown, found[0].clone()) != found[0] {
+        if system.now() >= quiet_until && shown != found[0] {
+            shown = found[0].clone();
             quiet_until = system.now() + QUIET_FOR;
             system.say(&format!("Waiting: {shown}"));
         }
@@ -148,7 +152,8 @@ impl<'a> Runner<'a> {
     /// Continues or undoes a procedure whose earlier process has ended.
     pub(crate) fn take_over(mut self) -> Outcome {
         // The record may come from a restored disk, so first find out whether the procedure has ended already.
-        let (known, is_committed) = (self.system.known_end(), self.is_committed());
+        let known = self.system.known_end();
+        let is_committed = self.is_committed();
         match takeover::decide(self.procedure.id, known, self.procedure.without_quorum(), is_committed) {
             Takeover::Drop => return self.end(Outcome::Outdated),
             Takeover::Continue => {}
@@ -253,16 +258,11 @@ impl<'a> Runner<'a> {
     pub(crate) fn is_committed(&mut self) -> bool {
         // An undo that has begun is always completed. A check that cannot be evaluated counts as "not passed".
         let may_have_passed = self.procedure.undo_because.is_none();
-        for step in self
-            .procedure
-            .steps
-            .iter_mut()
-            .filter(|step| may_have_passed && step.mark == Mark::Begun)
-        {
-            if let Some(check) = step
-                .commits
-                .as_mut()
-                .filter(|check| self.system.check(check).obstacle().is_none())
+        for step in &mut self.procedure.steps {
+            if may_have_passed
+                && step.mark == Mark::Begun
+                && let Some(check) = &mut step.commits
+                && self.system.check(check).obstacle().is_none()
             {
                 *check = Check::Always;
             }
@@ -272,7 +272,8 @@ impl<'a> Runner<'a> {
 
     /// Collects the facts from which `next` chooses a step.
     fn observe(&mut self) -> Observation {
-        let (is_committed, is_down) = (self.is_committed(), self.procedure.is_down());
+        let is_committed = self.is_committed();
+        let is_down = self.procedure.is_down();
         // In this state an abort cannot be obeyed. It is withdrawn, so that it does not take effect later, once the PBX
         // has started.
         if is_committed && is_down {
@@ -289,10 +290,11 @@ impl<'a> Runner<'a> {
 
     /// Returns true if an operator's request means that the step with this index is not to be continued.
     fn is_cancelled(&mut self, index: usize) -> bool {
-        self.system.request().is_some() && {
-            let observed = self.observe();
-            next(&self.procedure.steps, &observed) != Next::Do(index)
+        if self.system.request().is_none() {
+            return false;
         }
+        let observed = self.observe();
+        next(&self.procedure.steps, &observed) != Next::Do(index)
     }
 
     /// Returns true if the step may be skipped when its evidence holds, and that evidence holds.
@@ -301,11 +303,16 @@ impl<'a> Runner<'a> {
         evidence.is_some_and(|evidence| self.system.check(evidence).obstacle().is_none())
     }
 
+    /// Returns true if this step would be the first of the procedure to interrupt calls.
+    fn is_first_interruption(&self, step: &Step) -> bool {
+        step.interrupts() && !self.procedure.has_interrupted()
+    }
+
     /// Waits for the step's guards, and fails with the reasons of those that do not hold.
     fn check_guards(&mut self, step: &Step) -> Result<()> {
         // Hours may have passed since the procedure began, so the guards of all remaining steps are checked again
         // before calls are first interrupted.
-        let found = match step.interrupts() && !self.procedure.has_interrupted() {
+        let found = match self.is_first_interruption(step) {
             true => obstacles(self.system, self.procedure, step.patience()),
             false => await_guards(self.system, step.guards.iter(), step.patience()),
         };
@@ -321,13 +328,12 @@ impl<'a> Runner<'a> {
         let is_done = self.can_skip(&step) || {
             // The guards up to the point of no return are the conditions for passing that point. Once it has been
             // passed, they must not hold up those steps any more.
-            if !observed.is_committed
-                || self.procedure.steps[index..]
-                    .iter()
-                    .all(|later| later.commits.is_none())
-            {
+            let is_after_commit_step = self.procedure.steps[index..]
+                .iter()
+                .all(|later| later.commits.is_none());
+            if !observed.is_committed || is_after_commit_step {
                 self.check_guards(&step)?;
-                if step.interrupts() && !self.procedure.has_interrupted() && self.system.warn_of_interruption() {
+                if self.is_first_interruption(&step) && self.system.warn_of_interruption() {
                     self.check_guards(&step)?;
                 }
             }
@@ -335,13 +341,15 @@ impl<'a> Runner<'a> {
         };
         if !is_done {
             // Note whether the PBX works before it is first interrupted. `may_stay_down` needs that afterwards.
-            if step.interrupts() && !self.procedure.has_interrupted() && self.procedure.was_working.is_none() {
+            if self.is_first_interruption(&step) && self.procedure.was_working.is_none() {
                 self.procedure.was_working = Some(!matches!(self.system.check(&Check::Working), State::Failed(_)));
             }
             self.procedure.steps[index].mark = Mark::Begun;
             // Save the mark before acting. Before the point of no return, a later run must know of every step that it
             // has to undo, so a failed save fails the step. After that point, the work goes on regardless.
-            if let (Err(error), false) = (self.system.save(Some(self.procedure)), observed.is_committed) {
+            if let Err(error) = self.system.save(Some(self.procedure))
+                && !observed.is_committed
+            {
                 self.procedure.steps[index].mark = step.mark;
                 return Err(error);
             }
@@ -402,7 +410,8 @@ impl<'a> Runner<'a> {
     /// Polls the evidence until it holds. Fails if it has failed for good or has stalled for `patience`. With the
     /// `index` of a step, an operator's request that ends this step also ends the wait.
     fn wait_for(&mut self, evidence: &Check, patience: Duration, index: Option<usize>) -> Result<()> {
-        let (began, mut waiter) = (self.system.now(), Waiter::for_start(patience));
+        let began = self.system.now();
+        let mut waiter = Waiter::for_start(patience);
         // A short-lived state, such as that of a node that restarts, is expected and is shown only briefly. This holds
         // that line and when it appeared, so that it can be printed permanently if the state lasts.
         let mut brief_line: Option<(Duration, String)> = None;

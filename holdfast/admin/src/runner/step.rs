@@ -373,8 +373,13 @@ impl Procedure {
 
     /// Returns true while the procedure keeps the PBX down.
     pub(crate) fn is_down(&self) -> bool {
-        let has_started = |step: &Step| step.effect == Effect::Starts && step.mark == Mark::Done;
-        self.begun().any(|step| step.effect == Effect::Stops) && !self.steps.iter().any(has_started)
+        self.begun().any(|step| step.effect == Effect::Stops) && !self.has_started_pbx()
+    }
+
+    fn has_started_pbx(&self) -> bool {
+        self.steps
+            .iter()
+            .any(|step| step.effect == Effect::Starts && step.mark == Mark::Done)
     }
 
     /// Returns the nodes that are being restarted, and those that have been taken out of the cluster.
@@ -388,7 +393,7 @@ impl Procedure {
         });
         // A node that leaves stops its daemon before it has told its peers, so all three nodes count as absent.
         match self.begun().any(|step| step.actions.contains(&Action::MarkAsLeft)) {
-            true => Vec::from_iter(0..3),
+            true => (0..3).collect(),
             false => absent.collect(),
         }
     }
@@ -423,11 +428,7 @@ impl Procedure {
             orders.push(Key::Stop.to_string());
         }
         // A stop that is still in force after the step that `Starts` is for the operator to end, so it is not claimed.
-        if self
-            .steps
-            .iter()
-            .any(|step| step.effect == Effect::Starts && step.mark == Mark::Done)
-        {
+        if self.has_started_pbx() {
             orders.retain(|key| Key::parse(key) != Some(Key::Stop));
         }
         Progress {

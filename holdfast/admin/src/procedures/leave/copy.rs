@@ -104,7 +104,9 @@ impl LocalCopy {
     /// Returns the reasons why the copy cannot be made, such as a lack of space. It must be called before the first
     /// pass, because an existing copy counts as an obstacle.
     pub(super) fn obstacles(&self, observer: &dyn Observer) -> Result<Vec<String>> {
-        let (mut found, mut volumes, mut counted) = (Vec::new(), BTreeMap::<u64, (PathBuf, u64)>::new(), 0);
+        let mut found = Vec::new();
+        let mut volumes = BTreeMap::<u64, (PathBuf, u64)>::new();
+        let mut counted = 0;
         found.extend(self.to.as_deref().and_then(why_unsuitable));
         let own = mounts::containing(&self.mount)
             .map(|mount| mount.device)
@@ -134,19 +136,17 @@ impl LocalCopy {
                 bytes
             };
             let parent = existing_ancestor(&target);
-            volumes
+            let (_, bytes_on_volume) = volumes
                 .entry(parent.metadata()?.dev())
-                .or_insert((parent.to_owned(), 0))
-                .1 += bytes;
+                .or_insert((parent.to_owned(), 0));
+            *bytes_on_volume += bytes;
             counted += bytes;
         }
         observer.clear_progress();
         for (path, bytes) in volumes.into_values() {
             let space = rustix::fs::statvfs(&path)?;
-            let (free, needed) = (
-                space.f_bavail * space.f_frsize,
-                bytes + RESERVE_BYTES.min(space.f_blocks * space.f_frsize / 10),
-            );
+            let free = space.f_bavail * space.f_frsize;
+            let needed = bytes + RESERVE_BYTES.min(space.f_blocks * space.f_frsize / 10);
             if free < needed {
                 found.push(format!(
                     "the copy needs {} in {}, but only {} is free. Make room, or name another volume with --to",
@@ -173,7 +173,8 @@ impl LocalCopy {
                         .filter_map(|path| path.strip_prefix(directory).ok())
                 };
                 for inner in kept() {
-                    let (own, copy) = (RootedPath::open_root(&directory.join(inner))?, target.join(inner));
+                    let own = RootedPath::open_root(&directory.join(inner))?;
+                    let copy = target.join(inner);
                     holdfast_system::directories::create_like(&copy, &own.path())?;
                     import::copy_out(&own, &copy.to_root()?, &Spared::default(), last, observer)?;
                 }

@@ -71,7 +71,8 @@ impl Job {
     ) -> Result<(Self, Vec<String>)> {
         let copy = LocalCopy::new(config, to)?;
         let found = copy.obstacles(cx.console)?;
-        let (addresses, start) = (leaving::addresses(config)?, start.map(shell).transpose()?);
+        let addresses = leaving::addresses(config)?;
+        let start = start.map(shell).transpose()?;
         Ok((
             Self {
                 copy,
@@ -125,7 +126,8 @@ impl Job {
         action: &Action,
         owner: Option<Owner<'_>>,
     ) -> Result<()> {
-        let (config, has_left) = (&cx.config()?, leaving::state(&cx.config_file).is_some());
+        let config = &cx.config()?;
+        let has_left = leaving::state(&cx.config_file).is_some();
         // The operator may have stopped or started the PBX since the command began. From this step on, the daemons
         // refuse both, so the answer stays valid.
         if *action == Action::MarkAsLeft && owner.is_some() {
@@ -135,9 +137,9 @@ impl Job {
         // If a step fails after this server has left, the peers are dismissed at once. They must not remain a quorum
         // that could serve at the same time as this server.
         if done.is_err() && has_left {
-            (0..3)
-                .filter(|node| *node != config.this)
-                .for_each(|node| dismiss(cx, config, node));
+            for node in (0..3).filter(|node| *node != config.this) {
+                dismiss(cx, config, node);
+            }
         }
         done
     }
@@ -199,7 +201,8 @@ impl Job {
 
     /// Returns every obstacle to leaving, and fills `tags` from the images that this node's agent reports.
     fn survey(&mut self, cx: &Context<'_>) -> Result<Vec<String>> {
-        let (config, status) = (cx.config()?, cx.status()?);
+        let config = cx.config()?;
+        let status = cx.status()?;
         let cluster = Cluster::of(&status);
         ensure!(
             self.copy.matches(&config),
@@ -218,12 +221,11 @@ impl Job {
         let peers = (0..3)
             .filter(is_up)
             .map(|node| block_on(Nodes(&config).dismiss(node, true)));
-        let mut found = Vec::from_iter(
-            units
-                .chain(peers)
-                .filter_map(Result::err)
-                .map(|error| format!("{error:#}")),
-        );
+        let mut found: Vec<_> = units
+            .chain(peers)
+            .filter_map(Result::err)
+            .map(|error| format!("{error:#}"))
+            .collect();
         // A peer must not have the VIP in its network files. It would get the address at boot, and only vip-agent,
         // which will no longer run there, takes it away again.
         for peer in cluster
@@ -312,7 +314,9 @@ impl Job {
                 Err(error) if unit.critical => return Err(error),
                 outcome => warn(cx, outcome),
             }
-            self.enabled.extend((!is_repeated).then(|| unit.name.clone()));
+            if !is_repeated {
+                self.enabled.push(unit.name.clone());
+            }
         }
         if let Some(start) = self.start.as_ref().filter(|_| self.starts_pbx) {
             run_detached(&pbx::with_variables(config, start), control_limit(&config.units))?;

@@ -54,7 +54,8 @@ pub fn run(cx: &Context<'_>, to: Option<&Path>, start: Option<&str>) -> Result<E
         cx.say("This server has left its cluster.");
         return Ok(Ended::Unchanged);
     }
-    let (config, status) = (cx.config()?, cx.status()?);
+    let config = cx.config()?;
+    let status = cx.status()?;
     leaving::ensure_possible(&config)?;
     match status.active.as_str() {
         "" => bail!("no node is active; see `holdfast status`"),

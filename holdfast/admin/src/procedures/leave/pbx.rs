@@ -11,27 +11,15 @@ use crate::migrate::old_pbx::{command, compose_words, control_limit, run_within,
 
 /// Returns the command with the variables that vip-agent would give it.
 pub(super) fn with_variables(config: &Config, words: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
-    command(
-        &command(
-            &["env"],
-            config
-                .unit_variables()
-                .iter()
-                .map(|(name, value)| format!("{name}={value}")),
-        ),
-        words,
-    )
+    let variables = config.unit_variables();
+    let assignments = variables.iter().map(|(name, value)| format!("{name}={value}"));
+    command(&command(&["env"], assignments), words)
 }
 
 /// Returns a Compose command for this project, with the variables that vip-agent would give it.
 fn compose(config: &Config, project: &Compose, arguments: &[&str]) -> Vec<String> {
-    command(
-        &command(
-            &with_variables(config, [format!("PWD={}", project.directory().display())]),
-            compose_words(project),
-        ),
-        arguments,
-    )
+    let environment = with_variables(config, [format!("PWD={}", project.directory().display())]);
+    command(&command(&environment, compose_words(project)), arguments)
 }
 
 /// Fails if the unit would not work without Holdfast. `has_start` is true if the operator has passed `--start`.
@@ -69,11 +57,9 @@ pub(super) fn give_back(config: &Config, unit: &Unit, starts: bool, is_repeated:
             // Recreated containers get the compose file's restart policy back. Compose 1 lacks --pull, and pulls only
             // what is missing.
             let mut arguments = vec!["up", "--force-recreate", if starts { "--detach" } else { "--no-start" }];
-            arguments.extend(
-                output(&compose(config, project, &["up", "--help"]))?
-                    .contains("--pull ")
-                    .then_some("--pull=never"),
-            );
+            if output(&compose(config, project, &["up", "--help"]))?.contains("--pull ") {
+                arguments.push("--pull=never");
+            }
             run_within(&compose(config, project, &arguments), control_limit(&config.units))
         }
         _ => Ok(()),

@@ -82,17 +82,18 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
     if !has_links {
         ensure_addable(&config, &discovered)?;
     }
-    let present = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
+    let present: Vec<_> = links(&config.units).into_iter().chain(binds(&config.units)).collect();
     let outside = discovered
         .into_iter()
         .filter(|directory| !directory.starts_with(&config.mount.path));
     let all = Data::Linked(present.clone()).with(outside.collect());
-    let added = Data::Linked(Vec::from_iter(
+    let added = Data::Linked(
         all.directories()
             .iter()
             .filter(|directory| !present.contains(directory))
-            .cloned(),
-    ));
+            .cloned()
+            .collect::<Vec<_>>(),
+    );
     // Decide whether the procedure ends its order to stop the PBX. If the daemon marks orders with their owner, that is
     // always safe, because an operator's stop is left alone whenever it was given. Otherwise the PBX must not be
     // stopped already.
@@ -125,15 +126,17 @@ fn change(cx: &Context<'_>, discovered: Vec<PathBuf>, accept: bool, has_links: b
     };
     let mut job = Job::new(added, &config, request, true);
     job.discovered = job.data.directories().to_vec();
-    (job.accept, job.is_conversion) = (accept, true);
-    let names = Vec::from_iter(config.cluster.nodes.iter().map(|node| node.name.as_str()));
+    job.accept = accept;
+    job.is_conversion = true;
+    let names: Vec<_> = config.cluster.nodes.iter().map(|node| node.name.as_str()).collect();
     let procedure = procedure(&names, config.this, ends_stop, has_links);
     session.begin(procedure, record::Job::Migrate(job.into()), GUARDS_WITHIN, Vec::new())
 }
 
 /// Returns the steps. `this` is this node's position in `names`. Without `ends_stop`, the PBX stays stopped at the end.
 pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: bool, has_links: bool) -> Procedure {
-    let (stop, is_active) = (vec![Key::Stop.to_string()], Check::IsActive(names[this].to_owned()));
+    let stop = vec![Key::Stop.to_string()];
+    let is_active = Check::IsActive(names[this].to_owned());
     let start = Action::Release(if ends_stop { stop.clone() } else { Vec::new() });
     let with_retries = |step| Step {
         retries: RETRIES,
@@ -150,7 +153,7 @@ pub(in crate::procedures) fn procedure(names: &[&str], this: usize, ends_stop: b
         node: Some(node),
         ..unlink(node)
     };
-    let mut accepted = Vec::from_iter((0..3).map(Check::AcceptsMigration));
+    let mut accepted: Vec<_> = (0..3).map(Check::AcceptsMigration).collect();
     accepted.extend([Check::AcceptsConfiguration, is_active.clone()]);
     let steps = vec![
         Step {

@@ -83,6 +83,14 @@ pub(in crate::procedures) struct Job {
     pass_time: Duration,
 }
 
+/// How far one node has come with the new configuration.
+pub(super) struct NodeMigration {
+    /// The node has the new configuration in effect.
+    pub(super) is_in_effect: bool,
+    /// Whether the node is also up with it, and the cluster has an active node.
+    state: State,
+}
+
 fn met(outcome: Result<()>) -> Result<State> {
     outcome.map(|()| State::MET)
 }
@@ -179,11 +187,10 @@ impl Job {
                     self.old.ensure_unused(directories, true),
                     self.old.ensure_nothing_depends(),
                 ];
-                let found = Vec::from_iter(
-                    found
-                        .iter()
-                        .filter_map(|outcome| Some(format!("{:#}", outcome.as_ref().err()?))),
-                );
+                let found: Vec<_> = found
+                    .iter()
+                    .filter_map(|outcome| Some(format!("{:#}", outcome.as_ref().err()?)))
+                    .collect();
                 Ok(State::once(found.is_empty(), found.join("\n  ")))
             }
             Check::DataIsUnused => met(self.old.ensure_unused(directories, false)),
@@ -193,7 +200,7 @@ impl Job {
                 .map(|()| State::Good(String::new())),
             Check::DataIsSetAside => Ok(State::once(self.is_set_aside()?, "the old data is in its place")),
             Check::HasBinds => Ok(State::once(self.is_configured(cx), "the configuration lacks the binds")),
-            Check::Migrated(node) => Ok(self.migration_of(cx, *node)?.1),
+            Check::Migrated(node) => Ok(self.migration_of(cx, *node)?.state),
             _ => bail!("a migration has no check {check:?}"),
         }
     }
@@ -300,7 +307,7 @@ impl Job {
     /// Returns true if the node has the new configuration in effect, and does not await a restart for another reason,
     /// such as a new package.
     fn needs_no_restart(&self, cx: &Context<'_>, node: usize) -> Result<bool> {
-        Ok(self.migration_of(cx, node)?.0 && cluster::observe_one(cx, node)?.outdated.is_none())
+        Ok(self.migration_of(cx, node)?.is_in_effect && cluster::observe_one(cx, node)?.outdated.is_none())
     }
 
     fn request(&self) -> MigrateRequest {
@@ -317,14 +324,19 @@ impl Job {
         Ok(holdfast_config::parse_without_keys(&cx.config_file, &self.text)?)
     }
 
-    /// Returns whether the node has the new configuration in effect, and whether the node is up with it.
-    pub(super) fn migration_of(&self, cx: &Context<'_>, index: usize) -> Result<(bool, State)> {
+    /// Asks a node how far it has come with the new configuration.
+    pub(super) fn migration_of(&self, cx: &Context<'_>, index: usize) -> Result<NodeMigration> {
         let config = cx.config()?;
-        let (nodes, mount) = (Nodes(&config), self.future_config(cx)?.mount.path);
-        let (name, status) = (nodes.name(index), block_on(nodes.status(index)).unwrap_or_default());
+        let nodes = Nodes(&config);
+        let mount = self.future_config(cx)?.mount.path;
+        let name = nodes.name(index);
+        let status = block_on(nodes.status(index)).unwrap_or_default();
         let cluster = Cluster::of(&status);
         let Some(node) = cluster.asked() else {
-            return Ok((false, State::Stalled(format!("{name} does not answer"))));
+            return Ok(NodeMigration {
+                is_in_effect: false,
+                state: State::Stalled(format!("{name} does not answer")),
+            });
         };
         let has_units = node.agent().is_none_or(|agent| !agent.units.is_empty()) || node.never_serves();
         let is_restarted = Path::new(&node.status.mount_path) == mount && !status.vip.is_empty() && has_units;
@@ -334,10 +346,10 @@ impl Job {
         let is_current = node
             .notices()
             .all(|notice| notice.id != holdfast_status::Kind::ConfigPending);
-        Ok((
-            is_restarted && is_current,
-            State::once(is_back && is_current, format!("{name} is restarting")),
-        ))
+        Ok(NodeMigration {
+            is_in_effect: is_restarted && is_current,
+            state: State::once(is_back && is_current, format!("{name} is restarting")),
+        })
     }
 
     /// Returns what the operator must know about the VIP before confirming, and refuses the address of another host.
@@ -408,7 +420,8 @@ impl Job {
     /// and makes about as many changes, so their time counts three times. Moving the mount point also takes a restart
     /// and an election.
     fn estimate(&self, cx: &Context<'_>) -> Result<Duration> {
-        let (config, began) = (cx.config()?, Stopwatch::start());
+        let config = cx.config()?;
+        let began = Stopwatch::start();
         for check in [
             Check::OnlyPbxUsesData,
             Check::AcceptsMigration(config.this),

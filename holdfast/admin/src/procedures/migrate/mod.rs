@@ -55,7 +55,8 @@ pub struct Migration<'a> {
 
 impl Migration<'_> {
     pub fn run(&self, cx: &Context<'_>) -> Result<Ended> {
-        let (session, data) = (Session::open(cx, NAME)?, self.data);
+        let session = Session::open(cx, NAME)?;
+        let data = self.data;
         // An unfinished migration that cannot be undone is continued instead of beginning a new one.
         if let Some(earlier) = session.undo_earlier()? {
             if let record::Job::Migrate(job) = &earlier.job
@@ -66,18 +67,19 @@ impl Migration<'_> {
                     .directories()
                     .iter()
                     .filter(|directory| !job.discovered.contains(directory));
-                ensure_same(data, &Vec::from_iter(named), !cx.is_dry_run)?;
+                ensure_same(data, &named.collect::<Vec<_>>(), !cx.is_dry_run)?;
             }
             cx.say("Continuing the unfinished migration. Options do not change it.");
             return session.resume(earlier);
         }
         let config = cx.config()?;
         let (stage, is_begun) = stage(&config, data)?;
-        let data = &data.with(if stage == Stage::Import && !is_begun {
+        let discovered = if stage == Stage::Import && !is_begun {
             (self.discover)()?
         } else {
             Vec::new()
-        });
+        };
+        let data = &data.with(discovered);
         let request = match stage {
             Stage::Finished => {
                 let name = data.names(Path::to_owned);
@@ -94,15 +96,16 @@ impl Migration<'_> {
             Stage::Import | Stage::Configure => (self.request)(data)?,
         };
         let mut job = Job::new(data.clone(), &config, request, cx.is_confirmed || cx.is_dry_run);
-        (job.accept, job.with_classes) = (self.accept, self.with_classes.clone());
+        job.accept = self.accept;
+        job.with_classes = self.with_classes.clone();
         job.unconfirmed_files = (self.unconfirmed_files)();
         job.awaits_equipment = [!is_begun; 3];
-        job.discovered = Vec::from_iter(
-            data.directories()
-                .iter()
-                .filter(|directory| !self.data.directories().contains(directory))
-                .cloned(),
-        );
+        job.discovered = data
+            .directories()
+            .iter()
+            .filter(|directory| !self.data.directories().contains(directory))
+            .cloned()
+            .collect::<Vec<_>>();
         let mut found = Vec::new();
         if stage == Stage::Import {
             cx.say(&format!("The cluster takes in {}.", data.names(Path::to_owned)));
@@ -122,7 +125,7 @@ impl Migration<'_> {
             outdated: (0..3).filter(|&node| nodes[node].outdated.is_some()).collect(),
             starts_pbx: is_begun || job.old.was_running(),
             begun: is_begun.then_some(stage),
-            is_restarted: stage == Stage::Start && job.migration_of(cx, config.this)?.0,
+            is_restarted: stage == Stage::Start && job.migration_of(cx, config.this)?.is_in_effect,
         };
         session.begin(plan.procedure(), record::Job::Migrate(job.into()), GUARDS_WITHIN, found)
     }
@@ -130,7 +133,8 @@ impl Migration<'_> {
     /// Examines the running PBX and the owners of its data, stores the results in `job`, and returns the obstacles
     /// found.
     fn survey(&self, config: &Config, job: &mut Job, is_begun: bool) -> Result<Vec<String>> {
-        let (directories, mut found) = (&job.data.directories().to_vec(), Vec::new());
+        let directories = &job.data.directories().to_vec();
+        let mut found = Vec::new();
         if config.never_serves() {
             found.push("this node has priority 0. Run the command on the server that runs the PBX".to_owned());
         }
@@ -162,9 +166,12 @@ fn ensure_same(data: &Data, begun: &[impl AsRef<Path>], may_continue: bool) -> R
     ensure!(
         may_continue && begun.iter().map(AsRef::as_ref).eq(data.directories()),
         "the migration of {} is unfinished. Run `holdfast procedure continue`, or repeat the command with the same directories",
-        words::list(&Vec::from_iter(
-            begun.iter().map(|directory| escape::path(directory.as_ref()))
-        ))
+        words::list(
+            &begun
+                .iter()
+                .map(|directory| escape::path(directory.as_ref()))
+                .collect::<Vec<_>>()
+        )
     );
     Ok(())
 }
@@ -176,7 +183,7 @@ fn stage(config: &Config, data: &Data) -> Result<(Stage, bool)> {
         true => text::read(&marker).with_context(|| format!("reading {}", escape::path(&marker)))?,
         false => String::new(),
     };
-    let begun = Vec::from_iter(begun.lines().map(Path::new));
+    let begun: Vec<_> = begun.lines().map(Path::new).collect();
     if begun.iter().any(|directory| aside(directory).exists()) {
         ensure_same(data, &begun, true)?;
     }

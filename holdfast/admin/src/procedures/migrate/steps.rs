@@ -68,7 +68,9 @@ impl Plan<'_> {
             };
             for step in old.iter_mut().chain(&mut new) {
                 if step.commits.is_some() {
-                    (step.commits, step.mark, step.guards) = (Some(Check::Always), Mark::Begun, Vec::new());
+                    step.commits = Some(Check::Always);
+                    step.mark = Mark::Begun;
+                    step.guards = Vec::new();
                 }
                 if !is_redone(step) {
                     step.mark = Mark::Done;
@@ -229,7 +231,9 @@ impl Plan<'_> {
             Step::await_start(Check::HasStarted),
         ]);
         for node in self.peers() {
-            steps.extend((!self.moves_mount).then(|| prepare(node)));
+            if !self.moves_mount {
+                steps.push(prepare(node));
+            }
             steps.extend([on_peer(node, restart(node)), release(node)]);
         }
         steps.push(Step::check_service());

@@ -33,7 +33,9 @@ impl Download<'_> {
         mount: &RootedPath,
         work: &RootedPath,
     ) -> Result<RootedPath> {
-        let (repository, backup, say) = (self.repository, self.backup, &|line: &str| cx.say(line));
+        let repository = self.repository;
+        let backup = self.backup;
+        let say = &|line: &str| cx.say(line);
         let files = backup::download(repository, backup, rules, mount, work, cx.console)?;
         let mut filter = Filter::new(repository, backup, &files, work, say)?;
         // The cluster remembers only the recent deletions in its own file system. For an older or a foreign backup,

@@ -124,7 +124,8 @@ impl Job {
     /// Downloads the marker's backup from the repository of this node's backup job, and checks that the mount has room
     /// for it. A backup's id is the hash of its contents, so a copy in any repository will do.
     fn download(&mut self, cx: &Context<'_>, status: &ClusterStatus, mount: &RootedPath) -> Result<()> {
-        let (marker, file_system) = (&self.marker, active_here(status)?.file_system_created_ns);
+        let marker = &self.marker;
+        let file_system = active_here(status)?.file_system_created_ns;
         let repository = &Repository::open(&cx.config_file.with_file_name(SETTINGS_FILE))?;
         let mut listed = repository.complete(&marker.host, file_system)?.into_iter();
         let backup = listed.find(|entry| entry.backup.id == marker.backup);
@@ -150,7 +151,9 @@ impl Job {
             is_copying: marker.copying,
         };
         check_room(mount, comparison.plan()?.bytes_needed()).context("the mount has no room for it")?;
-        (self.work, self.files, self.backup_unix_ms) = (work.path().into(), files.path().into(), backup.made_unix_ms());
+        self.work = work.path().into();
+        self.files = files.path().into();
+        self.backup_unix_ms = backup.made_unix_ms();
         self.is_verified = true;
         Ok(())
     }
@@ -208,7 +211,8 @@ impl Job {
         let plan = comparison.plan()?;
         let spared = comparison.clear_way(&plan, &marker.set_aside)?;
         // Record that copying has begun before the first file is copied, so that a later attempt knows it.
-        (marker.copying, marker.procedure) = (true, self.marker.procedure.clone());
+        marker.copying = true;
+        marker.procedure = self.marker.procedure.clone();
         marker.write(mount)?;
         comparison.copy(&plan, spared, &marker.set_aside, cx.console)?;
         // Removing the marker lets the PBX start, so it comes last.

@@ -85,7 +85,8 @@ impl Restore<'_> {
         } else {
             "Restoring"
         };
-        let (mount_path, options) = (escape::path(&node.mount_path), selection.options());
+        let mount_path = escape::path(&node.mount_path);
+        let options = selection.options();
         cx.say(&format!("{verb} backup {backup} into {mount_path}{options}."));
 
         // Download the backup, show what would change, and check that the mount has room.
@@ -147,7 +148,8 @@ impl Restore<'_> {
 
         // The download and the question may have taken long, so the marker is based on a new status.
         let now = cx.status()?;
-        let (cluster, (id, can_mark)) = (Cluster::of(&now), session.identify());
+        let cluster = Cluster::of(&now);
+        let (id, can_mark) = session.identify();
         let is_working = pbx::is_working(&cluster);
         // During maintenance, Holdfast does not start what the operator has stopped by hand.
         let is_left_stopped =
@@ -174,16 +176,14 @@ impl Restore<'_> {
             work_dir: Some(std::path::absolute(self.work_dir)?.into()),
             without_archive: self.without_archive,
         };
+        let begins = if earlier.is_some() {
+            Begins::Resumed
+        } else {
+            Begins::Anew
+        };
         let procedure = Procedure {
             id,
-            ..procedure(
-                &marker,
-                if earlier.is_some() {
-                    Begins::Resumed
-                } else {
-                    Begins::Anew
-                },
-            )
+            ..procedure(&marker, begins)
         };
         let job = Job {
             marker,
@@ -236,7 +236,8 @@ pub(super) fn complete_inherited(cx: &Context<'_>) -> Result<bool> {
     let Some(marker) = Marker::read(&mount)?.filter(|_| !has_record()) else {
         return Ok(false);
     };
-    let (id, node_name) = (session.identify().0, status.asked.clone());
+    let id = session.identify().0;
+    let node_name = status.asked.clone();
     let job = Job {
         marker: Marker {
             procedure: Some(Origin { node: node_name, id }),
@@ -269,7 +270,8 @@ pub(super) enum Begins {
 }
 
 pub(super) fn procedure(marker: &Marker, begins: Begins) -> Procedure {
-    let (stop, marks_orders) = (vec![Key::Stop.to_string()], marker.procedure.is_some());
+    let stop = vec![Key::Stop.to_string()];
+    let marks_orders = marker.procedure.is_some();
     let start = Action::Release(if marker.start_pbx { stop.clone() } else { Vec::new() });
     // The marker alone keeps the PBX stopped, so no order is left behind if this node is lost. A request without any
     // order makes the daemon look for the marker. The daemon of an earlier release looks only when it gets the order to
@@ -283,7 +285,9 @@ pub(super) fn procedure(marker: &Marker, begins: Begins) -> Procedure {
         commits: (begins != Begins::Anew).then_some(Check::Always),
         ..Step::new("Stopping the PBX", [Action::MarkRestore, announce])
     }];
-    steps.extend((begins == Begins::Inherited).then(|| Step::new("Downloading the backup", [Action::Download])));
+    if begins == Begins::Inherited {
+        steps.push(Step::new("Downloading the backup", [Action::Download]));
+    }
     let title = match marker.start_pbx {
         true => "Starting the PBX",
         false => "Leaving the PBX stopped",

@@ -46,7 +46,9 @@ pub(super) fn serving_cluster() -> Model {
         ..Model::default()
     };
     for node in &mut model.nodes {
-        (node.instance, node.is_prepared, node.has_units) = (1, true, true);
+        node.instance = 1;
+        node.is_prepared = true;
+        node.has_units = true;
     }
     model
 }
@@ -77,7 +79,8 @@ fn migration_with(name: &'static str, begun: Option<Stage>, starts_pbx: bool, mo
         ..Model::default()
     };
     for node in &mut model.nodes {
-        (node.instance, node.is_prepared) = (1, begun == Some(Stage::Start));
+        node.instance = 1;
+        node.is_prepared = begun == Some(Stage::Start);
     }
     if begun.is_some() {
         for key in [STOP.to_owned(), drain("n2"), drain("n3")] {
@@ -99,11 +102,14 @@ pub(super) fn cases() -> Vec<Case> {
         deadline: None,
         timeout: Duration::from_secs(60),
     };
-    let (mut outdated, mut new) = (serving_cluster(), serving_cluster());
+    let mut outdated = serving_cluster();
+    let mut new = serving_cluster();
     outdated.nodes.iter_mut().for_each(|node| node.is_outdated = true);
-    (new.active, new.is_installed) = (None, false);
+    new.active = None;
+    new.is_installed = false;
     for node in &mut new.nodes[1..] {
-        (node.is_down, node.instance) = (true, 0);
+        node.is_down = true;
+        node.instance = 0;
     }
     let tour = Tour::new(NAMES.map(str::to_owned).to_vec());
     let restoring = |name, begins| Case {

@@ -57,7 +57,9 @@ fn supervise(model: &mut Model) {
             inherited.id = model.own_end.map_or(2, |end| end.id + 1);
             run(model, inherited, false);
             if heir != 0 {
-                (model.here, model.record, model.request) = (0, first.0, first.1);
+                model.here = 0;
+                model.record = first.0;
+                model.request = first.1;
             }
         }
     }
@@ -92,7 +94,8 @@ fn trial(case: &Case, at: usize, moment: Moment, fault: Fault) -> Promise {
     }
 
     // The operator fixes the cause, and does nothing else.
-    (model.failing, model.is_disk_full) = (None, false);
+    model.failing = None;
+    model.is_disk_full = false;
     match fault {
         Fault::Loses(node) => model.boot(node),
         Fault::KilledAndLosesPeer => model.boot(2),
@@ -248,14 +251,17 @@ fn without_a_fault_every_procedure_has_its_effect() {
 
 #[test]
 fn every_procedure_ends_with_one_serving_pbx_or_a_true_alarm() {
-    let found = Vec::from_iter(cases().iter().flat_map(failures));
+    let found: Vec<_> = cases().iter().flat_map(failures).collect();
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
 fn a_record_from_a_restored_disk_is_neither_continued_nor_undone() {
     let all = cases();
-    let found = Vec::from_iter(all.iter().flat_map(|case| failures_with_restored_disk(case, |_| ())));
+    let found: Vec<_> = all
+        .iter()
+        .flat_map(|case| failures_with_restored_disk(case, |_| ()))
+        .collect();
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
@@ -310,7 +316,8 @@ fn a_broken_pbx_can_be_restored() {
     let Case {
         procedure, mut model, ..
     } = case("restore");
-    (model.cannot_start, model.has_been_stopped) = (true, true);
+    model.cannot_start = true;
+    model.has_been_stopped = true;
     assert_eq!(run(&mut model, procedure, false), Some(Outcome::Finished));
     assert!(model.actions > 0 && !model.has_marker);
 }

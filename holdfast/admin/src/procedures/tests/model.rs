@@ -204,7 +204,9 @@ impl Model {
 
     pub(super) fn boot(&mut self, index: usize) {
         let node = &mut self.nodes[index];
-        (node.is_down, node.is_outdated, node.has_units) = (false, false, self.is_configured);
+        node.is_down = false;
+        node.is_outdated = false;
+        node.has_units = self.is_configured;
         node.instance += 1;
         if index == 0 {
             node.is_out |= self.has_left;
@@ -265,7 +267,9 @@ impl Model {
                 let is_dispensable = self.nodes.iter().all(|other| !other.is_down) && self.active != Some(*node);
                 ensure!(is_dispensable || self.has_order(STOP), "the daemon refuses");
                 let node = &mut self.nodes[*node];
-                (node.instance, node.is_outdated, node.has_units) = (node.instance + 1, false, self.is_configured);
+                node.instance += 1;
+                node.is_outdated = false;
+                node.has_units = self.is_configured;
             }
             Action::SwitchTo(name) => {
                 let is_able = self.can_take_over(Self::position(name)) && self.has_quorum();
@@ -288,12 +292,15 @@ impl Model {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
                 self.nodes[*node].is_prepared = true;
                 if *node == 0 {
-                    (self.old_is_enabled, self.old_runs, self.is_set_aside) = (false, false, true);
+                    self.old_is_enabled = false;
+                    self.old_runs = false;
+                    self.is_set_aside = true;
                 }
             }
             Action::Configure => {
                 ensure!(self.has_quorum(), "there is no quorum");
-                (self.is_configured, self.has_binds) = (true, true);
+                self.is_configured = true;
+                self.has_binds = true;
             }
             Action::ScheduleBackups(node) => {
                 ensure!(!self.nodes[*node].is_down, "the node is down");
@@ -323,7 +330,8 @@ impl Model {
             Action::RemoveFiles => (self.has_some_files, self.is_installed) = (false, false),
             Action::Enrol => {
                 for node in self.nodes.iter_mut().filter(|node| node.instance == 0) {
-                    (node.is_down, node.instance) = (false, 1);
+                    node.is_down = false;
+                    node.instance = 1;
                 }
             }
             Action::AllowWrites => self.is_read_only = false,
