@@ -122,10 +122,8 @@ impl Contents {
         if let Ok(text) = text::read(&PathBuf::from(format!("{}.bak", node.file.display()))) {
             self.redactor.configuration(&text);
         }
-        let (web, webhook) = (
-            review.monitoring().web.as_ref(),
-            review.monitoring().alerts.webhook.as_ref(),
-        );
+        let web = review.monitoring().web.as_ref();
+        let webhook = review.monitoring().alerts.webhook.as_ref();
         let files = [
             review.draft().map(|draft| &draft.tls.key),
             web.and_then(|web| Some(&web.tls.as_ref()?.key)),
@@ -215,7 +213,8 @@ impl Contents {
             .lines()
             .find_map(|line| line.strip_prefix("PRETTY_NAME="))
             .unwrap_or_default();
-        let (version, kernel) = (holdfast_config::version::full(), kernel.release().to_string_lossy());
+        let version = holdfast_config::version::full();
+        let kernel = kernel.release().to_string_lossy();
         self.add(
             "system/versions.txt",
             &format!("holdfast {version}\nLinux {kernel}\n{system}\n"),
@@ -273,7 +272,8 @@ fn log_file(service: &str, pid: u64) -> Option<String> {
         .ok()
         .filter(|found| is_service && found.is_file())?
         .len();
-    let (mut file, mut bytes) = (File::open(path).ok()?, Vec::new());
+    let mut file = File::open(path).ok()?;
+    let mut bytes = Vec::new();
     let start = file.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES_MAX))).ok()?;
     file.take(LOG_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);

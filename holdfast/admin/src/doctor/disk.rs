@@ -41,7 +41,8 @@ pub(super) fn check(store: Store, timers: Timers) -> Vec<Finding> {
 }
 
 fn examine(store: &Store, timers: &Timers) -> Vec<Finding> {
-    let (name, directory) = (escape::path(&store.path), existing_ancestor(&store.path));
+    let name = escape::path(&store.path);
+    let directory = existing_ancestor(&store.path);
     let kind = match store_file_system(directory) {
         Ok(kind) => kind,
         Err(why) => return vec![STORE.failed(why, USE_LOCAL)],
@@ -123,7 +124,8 @@ fn sync_times(file: &File) -> io::Result<Vec<Duration>> {
     };
     // The first write allocates the block, so it is not measured.
     write(0)?;
-    let (start, mut times) = (boottime(), Vec::new());
+    let start = boottime();
+    let mut times = Vec::new();
     while times.is_empty() || (times.len() < SYNCS && boottime() - start < MEASURE_FOR) {
         let before = boottime();
         write(times.len() + 1)?;
@@ -134,7 +136,8 @@ fn sync_times(file: &File) -> io::Result<Vec<Duration>> {
 
 fn judge_latency(mut times: Vec<Duration>, stall: Duration) -> Finding {
     times.sort();
-    let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
+    let median = times[times.len() / 2];
+    let slowest = times[times.len() - 1];
     let ms = |time: Duration| format!("{:.2} ms", time.as_secs_f64() * 1000.0);
     let summary = format!(
         "A 4 KiB write with fdatasync takes {} (slowest of {}: {}).",

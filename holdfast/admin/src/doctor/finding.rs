@@ -122,7 +122,8 @@ impl Report {
                 text += &(textwrap::fill(&format!("-> {advice}"), options.initial_indent(&indent)) + "\n");
             }
         }
-        let (failed, warnings) = (self.count(Status::Failed), self.count(Status::Warning));
+        let failed = self.count(Status::Failed);
+        let warnings = self.count(Status::Warning);
         let subject = self.node.as_deref().unwrap_or("This machine");
         let verdict = match failed + warnings {
             0 => "no problems".to_owned(),

@@ -59,8 +59,9 @@ pub async fn examine_after_setup(node: &Node) -> Report {
 async fn examine_in_cluster(node: &Node, wait: Duration) -> Vec<finding::Finding> {
     let config = node.config();
     let surveyed = config.into_iter().flat_map(holdfast_host::survey::of_server);
-    let mut findings =
-        Vec::from_iter(surveyed.map(|notice| finding::Check("server").warning(notice.what + ".", notice.advice)));
+    let mut findings: Vec<_> = surveyed
+        .map(|notice| finding::Check("server").warning(notice.what + ".", notice.advice))
+        .collect();
     findings.extend(config.and_then(scheduling::check));
     findings.extend(security::check(node));
     findings.extend(network::check(node, wait).await);

@@ -38,10 +38,15 @@ fn largest(limit: u32, passes: impl Fn(u32) -> bool) -> Option<u32> {
     if passes(limit) {
         return Some(limit);
     }
-    let (mut good, mut bad) = (passes(SMALL_BYTES).then_some(SMALL_BYTES)?, limit);
+    let mut good = passes(SMALL_BYTES).then_some(SMALL_BYTES)?;
+    let mut bad = limit;
     while bad > good + 1 {
         let middle = good.midpoint(bad);
-        *(if passes(middle) { &mut good } else { &mut bad }) = middle;
+        if passes(middle) {
+            good = middle;
+        } else {
+            bad = middle;
+        }
     }
     // If only the first probe was lost, the search ends just below the limit, so the limit gets a second try.
     Some(if bad == limit && passes(limit) { limit } else { good })
@@ -84,14 +89,16 @@ impl Pinger {
         if rustix::net::send(&self.socket, &request, SendFlags::empty()).is_err() {
             return false;
         }
-        let (until, mut packet) = (boottime() + REPLY_WITHIN, [0; 128]);
+        let until = boottime() + REPLY_WITHIN;
+        let mut packet = [0; 128];
         while boottime() < until && rustix::net::recv(&self.socket, &mut packet[..], RecvFlags::empty()).is_ok() {
             // An IPv4 raw socket delivers the IP header too.
-            let reply = &packet[if self.is_ipv4 {
+            let ip_header_bytes = if self.is_ipv4 {
                 usize::from(packet[0] & 0xf) * 4
             } else {
                 0
-            }..];
+            };
+            let reply = &packet[ip_header_bytes..];
             if reply[0] == reply_type && reply[4..8] == tag {
                 return true;
             }

@@ -38,7 +38,7 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
 }
 
 fn review(config: &Config, named: &Directories) -> Vec<Finding> {
-    let mut replicated = Vec::from_iter(links(&config.units).into_iter().chain(binds(&config.units)));
+    let mut replicated: Vec<_> = links(&config.units).into_iter().chain(binds(&config.units)).collect();
     replicated.push(config.mount.path.clone());
     let common = Common {
         replicated: &replicated,
@@ -122,7 +122,13 @@ fn machine_bound_files(config: &Config, named: &Directories) -> Option<Lack> {
         !is_kept && bound.iter().any(|bind| path.starts_with(bind) && *path != bind)
     };
     let has_files = |path: &&PathBuf| entries(path).next().is_some();
-    let paths = BTreeSet::from_iter(named.local.iter().filter(is_replicated).filter(has_files).cloned());
+    let paths: BTreeSet<_> = named
+        .local
+        .iter()
+        .filter(is_replicated)
+        .filter(has_files)
+        .cloned()
+        .collect();
     (!paths.is_empty()).then(|| Lack {
         what: format!(
             "Each server needs its own files in {}, but all have the same.",

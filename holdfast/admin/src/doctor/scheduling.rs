@@ -15,11 +15,16 @@ use super::finding::{Check, Finding};
 const REAL_TIME: [&str; 2] = ["1", "2"];
 
 pub(super) fn check(config: &Config) -> Option<Finding> {
-    let greedy = Vec::from_iter(Process::all().filter(can_take_all_cores));
+    let greedy: Vec<_> = Process::all().filter(can_take_all_cores).collect();
     let is_greedy = |unit: &&Unit| {
         greedy.iter().any(|process| belongs_to_unit(process, unit)) || starts_at_real_time_priority(unit)
     };
-    let names = Vec::from_iter(config.own_units().iter().filter(is_greedy).map(|unit| &*unit.name));
+    let names: Vec<_> = config
+        .own_units()
+        .iter()
+        .filter(is_greedy)
+        .map(|unit| &*unit.name)
+        .collect();
     (!names.is_empty()).then(|| {
         Check("scheduling").warning(
             format!(
@@ -51,7 +56,7 @@ fn can_take_all_cores(process: &Process) -> bool {
         policy.is_some_and(|policy| REAL_TIME.contains(&policy))
     });
     let ids = real_time.filter_map(|thread| Pid::from_raw(thread.id().parse().ok()?));
-    let taken = BTreeSet::from_iter(ids.flat_map(|id| cores(Some(id))));
+    let taken: BTreeSet<_> = ids.flat_map(|id| cores(Some(id))).collect();
     !taken.is_empty() && taken.is_superset(&cores(None))
 }
 

@@ -1,6 +1,8 @@
 //! Checks for files that would let another user become root, and for a key that would let an intruder on this node act
 //! as any node of the cluster.
 
+use std::collections::BTreeSet;
+
 use holdfast_host::exposure;
 use holdfast_host::files::entries;
 use holdfast_logging::escape;
@@ -19,7 +21,7 @@ pub(super) fn check_ca_key(node: &Node) -> Vec<Finding> {
     let mut findings = Vec::new();
     let directory = node.file.with_file_name("");
     let others = node.config().map(|config| config.tls.ca.with_file_name(""));
-    let places = std::collections::BTreeSet::from_iter([directory.join("ca"), directory].into_iter().chain(others));
+    let places: BTreeSet<_> = [directory.join("ca"), directory].into_iter().chain(others).collect();
     for key in places
         .iter()
         .flat_map(|place| entries(place))

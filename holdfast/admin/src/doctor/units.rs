@@ -7,9 +7,10 @@ use crate::unit_check;
 pub(super) const UNITS: Check = Check("units");
 
 pub(super) fn check(node: &Node) -> Vec<Finding> {
-    let (Some(config), mut findings) = (node.config().filter(|_| node.runs_unit_checks()), Vec::new()) else {
+    let Some(config) = node.config().filter(|_| node.runs_unit_checks()) else {
         return Vec::new();
     };
+    let mut findings = Vec::new();
     for unit in config.units.iter().filter(|unit| !unit.check_command.is_empty()) {
         let name = &unit.name;
         match unit_check::run(config, unit, &[]) {

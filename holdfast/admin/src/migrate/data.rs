@@ -44,7 +44,7 @@ impl Data {
             return self.clone();
         };
         let mut all = present.clone();
-        for directory in BTreeSet::from_iter(more) {
+        for directory in more.into_iter().collect::<BTreeSet<_>>() {
             if !all
                 .iter()
                 .any(|known| known.starts_with(&directory) || directory.starts_with(known))
@@ -74,11 +74,13 @@ impl Data {
 
     /// Lists the directories for the operator, each changed by `rename`.
     pub fn names(&self, rename: fn(&Path) -> PathBuf) -> String {
-        words::list(&Vec::from_iter(
-            self.directories()
+        words::list(
+            &self
+                .directories()
                 .iter()
-                .map(|directory| escape::path(rename(directory))),
-        ))
+                .map(|directory| escape::path(rename(directory)))
+                .collect::<Vec<_>>(),
+        )
     }
 
     /// Reads the facts that decide where a migration begins. The directories are set aside in their order after all
@@ -120,7 +122,10 @@ impl Data {
     /// Tells the operator how to go back by hand after the point of no return.
     pub(crate) fn way_back(&self) -> String {
         let moved = self.directories().iter().filter(|directory| aside(directory).exists());
-        let restore = Vec::from_iter(moved.map(|directory| self.restore_command(directory))).join("; ");
+        let restore = moved
+            .map(|directory| self.restore_command(directory))
+            .collect::<Vec<_>>()
+            .join("; ");
         format!(
             "To go back to the data as it was when the PBX stopped:\n  \
              1. On each node, this one first: systemctl disable --now vip-agent holdfast\n  \
@@ -133,7 +138,8 @@ impl Data {
     /// Returns the shell commands that put one set-aside directory back in its place.
     fn restore_command(&self, directory: &Path) -> String {
         let quoted = |path: &Path| holdfast_host::shell_line(&[escape::path(path)]);
-        let (name, kept) = (quoted(directory), quoted(&aside(directory)));
+        let name = quoted(directory);
+        let kept = quoted(&aside(directory));
         let release = match self {
             Self::Linked(_) => format!(
                 "mv -T {name} {}",

@@ -30,10 +30,11 @@ pub(crate) fn warning(old: &OldPbx, future: &Config, directories: &[PathBuf]) ->
         .map(User::new)
         .filter(|user| old.includes(user))
         .chain(users_of_data);
-    let (host, replicated) = (
-        mounts::own().unwrap_or_default(),
-        Vec::from_iter(directories.iter().flat_map(|directory| directory.canonicalize())),
-    );
+    let host = mounts::own().unwrap_or_default();
+    let replicated: Vec<_> = directories
+        .iter()
+        .flat_map(|directory| directory.canonicalize())
+        .collect();
     let is_left_behind = |file: &Path| {
         !replicated.iter().any(|directory| file.starts_with(directory))
             && !future.units.iter().any(|unit| unit.accepts_local(file))
@@ -56,10 +57,8 @@ pub(crate) fn warning(old: &OldPbx, future: &Config, directories: &[PathBuf]) ->
     }
     let heading = "WARNING: the PBX also writes to files such as these, which a failover would leave behind. Name their \
                    directories on the command line, or accept them later with the unit's `local_data`:";
-    lines
-        .first()
-        .map(|_| heading.to_owned())
-        .into_iter()
-        .chain(lines)
-        .collect()
+    if lines.is_empty() {
+        return Vec::new();
+    }
+    std::iter::once(heading.to_owned()).chain(lines).collect()
 }

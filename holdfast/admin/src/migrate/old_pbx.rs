@@ -257,9 +257,11 @@ impl OldPbx {
 
     /// Sets the time limit for a stop or a start from the timeouts of the units, the services and the containers.
     fn allow_for_timeouts(&mut self, units: &[Unit]) -> Result<()> {
-        let of_systemd = match Vec::from_iter(self.active.iter().map(String::as_str)) {
-            names if names.is_empty() => Duration::ZERO,
-            names => systemctl::timeouts(&names)?,
+        let names: Vec<&str> = self.active.iter().map(String::as_str).collect();
+        let of_systemd = if names.is_empty() {
+            Duration::ZERO
+        } else {
+            systemctl::timeouts(&names)?
         };
         // Compose gives each container the whole timeout, and stops those that depend on each other in turn.
         let of_containers = units.iter().map(|unit| unit.stop_timeout).max().unwrap_or_default();
@@ -305,9 +307,9 @@ impl OldPbx {
             }
             let state = properties(&name, "ActiveState,UnitFileState")?;
             let has = |wanted: &[&str]| state.iter().any(|value| wanted.contains(&value.as_str()));
-            if has(&["active", "reloading", "refreshing"])
-                || (name == unit && (has_been_stopped || has(&["activating"])))
-            {
+            let runs = has(&["active", "reloading", "refreshing"]);
+            let counts_as_running = name == unit && (has_been_stopped || has(&["activating"]));
+            if runs || counts_as_running {
                 self.active.push(name.clone());
             }
             if has(&["enabled"]) && own.contains(&name) {
@@ -334,7 +336,11 @@ impl OldPbx {
         if !ids.is_empty() {
             let inspect = command(&self.docker, ["inspect", "--format={{.Config.Image}} {{.Image}}"]);
             let shown = output(&command(&inspect, &ids))?;
-            for (name, id) in BTreeSet::from_iter(shown.lines().filter_map(|line| line.split_once(' '))) {
+            for (name, id) in shown
+                .lines()
+                .filter_map(|line| line.split_once(' '))
+                .collect::<BTreeSet<_>>()
+            {
                 let image = describe_image(&unit.name, compose, name)?;
                 ensure!(
                     !unit.critical
@@ -396,7 +402,7 @@ impl OldPbx {
                 }
             }
             if !named.is_empty() {
-                let names = words::list(&Vec::from_iter(named.into_iter().map(|(_, name)| name)));
+                let names = words::list(&named.into_iter().map(|(_, name)| name).collect::<Vec<_>>());
                 found.push(format!("{} is still in use by {names}", escape::path(directory)));
             }
         }
@@ -448,9 +454,12 @@ impl OldPbx {
             );
         }
         if !names.is_empty() {
-            systemctl::run(&Vec::from_iter(
-                ["disable", "--"].into_iter().chain(names.iter().map(String::as_str)),
-            ))?;
+            systemctl::run(
+                &["disable", "--"]
+                    .into_iter()
+                    .chain(names.iter().map(String::as_str))
+                    .collect::<Vec<_>>(),
+            )?;
         }
         Ok(())
     }
@@ -508,13 +517,10 @@ impl OldPbx {
             );
             all.push(with(command(&self.docker, ["start"]), &self.single_containers));
         }
-        let mut outcomes = Vec::from_iter(all.iter().flatten().map(|words| self.control(words)));
-        outcomes.extend(
-            self.start
-                .iter()
-                .filter(|_| needs_start)
-                .map(|words| run_detached(words, self.control_within.unwrap_or(CONTROL_WITHIN))),
-        );
+        let mut outcomes: Vec<_> = all.iter().flatten().map(|words| self.control(words)).collect();
+        if needs_start && let Some(words) = &self.start {
+            outcomes.push(run_detached(words, self.control_within.unwrap_or(CONTROL_WITHIN)));
+        }
         outcomes.into_iter().collect()
     }
 
@@ -544,7 +550,7 @@ impl OldPbx {
             ensure!(
                 self.is_back(&gone),
                 "the data is not in use by {}",
-                words::list(&Vec::from_iter(gone))
+                words::list(&gone.into_iter().collect::<Vec<_>>())
             );
             return Ok(());
         }

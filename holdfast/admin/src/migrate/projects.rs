@@ -15,7 +15,8 @@ use super::users;
 /// Returns the compose file of each other project that uses the directories, with a `[[unit]]` table for that project.
 /// The migration's guards report any other process that uses them.
 pub fn others(units: &[Unit], directories: &[PathBuf]) -> Result<BTreeMap<PathBuf, String>> {
-    let (mut containers, mut found) = (BTreeSet::new(), BTreeMap::new());
+    let mut containers = BTreeSet::new();
+    let mut found = BTreeMap::new();
     for directory in directories.iter().filter(|directory| directory.is_dir()) {
         containers.extend(
             users::of(directory)?
@@ -23,14 +24,16 @@ pub fn others(units: &[Unit], directories: &[PathBuf]) -> Result<BTreeMap<PathBu
                 .filter_map(|user| user.container().map(str::to_owned)),
         );
     }
-    let (mut docker, mut socket) = (vec!["docker".to_owned()], None);
+    let mut docker = vec!["docker".to_owned()];
+    let mut socket = None;
     for unit in units {
         if let UnitControl::Compose(compose) = &unit.control {
             let Ok(own) = words_of(&command(&compose_words(compose), ["ps", "--quiet"])) else {
                 return Ok(found);
             };
             containers.retain(|id| !own.iter().any(|own| id.starts_with(own)));
-            (docker, socket) = (with_engine(compose, &["docker"]), compose.docker_socket.as_deref());
+            docker = with_engine(compose, &["docker"]);
+            socket = compose.docker_socket.as_deref();
         }
     }
     for id in &containers {
@@ -46,7 +49,8 @@ fn unit(labels: &BTreeMap<String, String>, socket: Option<&Path>) -> Option<(Pat
     let label = |suffix: &str| labels.get(&format!("com.docker.compose.project{suffix}"));
     let mut files = label(".config_files")?.split(',');
     let file = Path::new(label(".working_dir")?).join(files.next()?);
-    let (name, path) = (Value::from(label("")?.as_str()), Value::from(file.to_str()?));
+    let name = Value::from(label("")?.as_str());
+    let path = Value::from(file.to_str()?);
     let mut table = format!(
         "\n[[unit]]\nname = {name}\ncompose = {path}\ncompose_project = {name}\ncritical = false\ncompare = [{path}]\n"
     );

@@ -57,22 +57,28 @@ impl fmt::Display for User {
 
 /// A location in a file system, wherever that is mounted: the device, and the path from its root.
 #[derive(Debug, PartialEq)]
-struct Location<'a>(&'a str, PathBuf);
+struct Location<'a> {
+    device: &'a str,
+    path: PathBuf,
+}
 
 impl<'a> Location<'a> {
     /// Finds the location of a path from the deepest mount in `table` that contains it.
     fn of(path: &Path, table: &'a [Mount]) -> Option<Self> {
         let above = table.iter().filter(|mount| path.starts_with(&mount.point));
         let mount = above.max_by_key(|mount| mount.point.as_os_str().len())?;
-        Some(Self(
-            &mount.device,
-            mount.root.join(path.strip_prefix(&mount.point).ok()?),
-        ))
+        Some(Self {
+            device: &mount.device,
+            path: mount.root.join(path.strip_prefix(&mount.point).ok()?),
+        })
     }
 
     /// Returns the location that appears at a mount's mount point.
     fn shown_by(mount: &'a Mount) -> Self {
-        Self(&mount.device, mount.root.clone())
+        Self {
+            device: &mount.device,
+            path: mount.root.clone(),
+        }
     }
 }
 
@@ -103,16 +109,15 @@ impl<'a> Tree<'a> {
     fn contains(&self, location: &Location<'_>) -> bool {
         self.tops
             .iter()
-            .any(|top| top.0 == location.0 && location.1.starts_with(&top.1))
+            .any(|top| top.device == location.device && location.path.starts_with(&top.path))
     }
 
     /// Returns true if this mount table has a part of the tree mounted, other than below a mount of one of its parents.
     fn is_mounted_in(&self, table: &[Mount]) -> bool {
-        let views = Vec::from_iter(
-            table
-                .iter()
-                .filter(|mount| self.parents.contains(&Location::shown_by(mount))),
-        );
+        let views: Vec<_> = table
+            .iter()
+            .filter(|mount| self.parents.contains(&Location::shown_by(mount)))
+            .collect();
         let is_only_seen = |mount: &Mount| views.iter().any(|view| mount.point.starts_with(&view.point));
         table
             .iter()
@@ -152,7 +157,8 @@ pub(crate) fn of(directory: &Path) -> Result<Vec<User>> {
     let reading = |path: &Path| format!("reading {}", escape::path(path));
     let directory = directory.canonicalize().with_context(|| reading(directory))?;
     let host = mounts::read(Path::new("/proc/self")).context("reading /proc/self/mountinfo")?;
-    let (tree, mut found) = (Tree::new(&directory, &host), Vec::new());
+    let tree = Tree::new(&directory, &host);
+    let mut found = Vec::new();
     // The init process has no data open, and may have more privileges than root.
     for process in mounts::processes().filter(|process| !process.ends_with("1")) {
         match examine(&process, &tree, &host) {
@@ -180,7 +186,8 @@ mod tests {
     fn only_a_mount_of_the_data_itself_is_a_use() {
         let host = table(&[("root", "/", "/"), ("volume", "/", "/var/lib/pbx")]);
         let tree = Tree::new(Path::new("/var/lib/pbx"), &host);
-        let (image, whole) = (("image", "/", "/"), ("root", "/", "/host"));
+        let image = ("image", "/", "/");
+        let whole = ("root", "/", "/host");
         for (rows, is_use) in [
             (vec![image, whole, ("volume", "/", "/host/var/lib/pbx")], false),
             (

@@ -65,11 +65,10 @@ impl Directories {
             });
         }
         if kind == "local" {
-            &mut self.local
+            self.local.push(path);
         } else {
-            &mut self.replicated
+            self.replicated.push(path);
         }
-        .push(path);
         Ok(())
     }
 

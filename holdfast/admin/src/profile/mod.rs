@@ -154,17 +154,18 @@ impl Profile {
             .iter()
             .find(|(known, _)| *known == name)
             .with_context(|| {
-                let names = words::list(&Vec::from_iter(
-                    built_in::ALL.iter().map(|(name, _)| (*name).to_owned()),
-                ));
+                let names = words::list(
+                    &built_in::ALL
+                        .iter()
+                        .map(|(name, _)| (*name).to_owned())
+                        .collect::<Vec<_>>(),
+                );
                 format!("there is no profile {name:?}; the built-in ones are {names}")
             })?;
         let read = |wanted: &str| {
             let file = files.iter().find(|(name, _)| *name == wanted);
-            Ok(file
-                .with_context(|| format!("{name}/{wanted} is not built in"))?
-                .1
-                .to_owned())
+            let (_, text) = file.with_context(|| format!("{name}/{wanted} is not built in"))?;
+            Ok((*text).to_owned())
         };
         Self::with_base(Layer::read(read)?)
     }
@@ -336,7 +337,10 @@ impl Profile {
     }
 
     pub fn classes(&self) -> Vec<ClassRule> {
-        let all = BTreeMap::from_iter(self.descriptions().flat_map(|description| description.classes.clone()));
+        let all: BTreeMap<_, _> = self
+            .descriptions()
+            .flat_map(|description| description.classes.clone())
+            .collect();
         all.into_iter()
             .map(|(path, class)| ClassRule {
                 path: path.into(),
@@ -370,14 +374,20 @@ impl Profile {
 
     /// Returns the files that each node needs, with paths relative to the configuration's directory.
     pub fn files(&self, fill: &dyn Fn(&str) -> String) -> Vec<SharedFile> {
-        let of_layer =
-            |layer: &Layer| Vec::from_iter(layer.description.files.iter().map(|name| layer.shared_file(name, fill)));
-        let all = BTreeMap::from_iter(
-            self.layers
+        let of_layer = |layer: &Layer| {
+            layer
+                .description
+                .files
                 .iter()
-                .flat_map(of_layer)
-                .map(|file| (file.path.clone(), file)),
-        );
+                .map(|name| layer.shared_file(name, fill))
+                .collect::<Vec<_>>()
+        };
+        let all: BTreeMap<_, _> = self
+            .layers
+            .iter()
+            .flat_map(of_layer)
+            .map(|file| (file.path.clone(), file))
+            .collect();
         all.into_values().collect()
     }
 
@@ -436,7 +446,11 @@ impl Profile {
                 directories_command,
                 ..
             } = &layer.description;
-            let files = Vec::from_iter(layer.files.keys().map(|file| layer.shared_file(file, &str::to_owned)));
+            let files: Vec<_> = layer
+                .files
+                .keys()
+                .map(|file| layer.shared_file(file, &str::to_owned))
+                .collect();
             found
                 .add_from(directories_command, name, &files)
                 .with_context(|| format!("finding the directories of {name}"))?;

@@ -15,7 +15,10 @@ fn own(description: &str, units: &str) -> Result<Profile> {
 
 #[test]
 fn every_file_of_deploy_is_built_in_and_used() {
-    let directories = Vec::from_iter(fs::read_dir("../../deploy/profiles").unwrap().map(Result::unwrap));
+    let directories: Vec<_> = fs::read_dir("../../deploy/profiles")
+        .unwrap()
+        .map(Result::unwrap)
+        .collect();
     assert_eq!(directories.len(), Profile::all().count());
     for directory in directories {
         let profile = Profile::built_in(directory.file_name().to_str().unwrap()).unwrap();
@@ -43,7 +46,10 @@ fn a_profile_changes_and_surrounds_the_units_that_it_extends() {
         .unwrap();
     let units = text.parse::<toml::Table>().unwrap()["unit"].as_array().unwrap().clone();
     assert_eq!(
-        Vec::from_iter(units.iter().map(|unit| unit["systemd"].as_str().unwrap())),
+        units
+            .iter()
+            .map(|unit| unit["systemd"].as_str().unwrap())
+            .collect::<Vec<_>>(),
         ["mariadb.service", "present", "asterisk.service", "web"]
     );
     assert_eq!(
@@ -78,7 +84,8 @@ fn a_mistake_is_named_with_its_file() {
 #[test]
 fn asterisks_settings_name_its_directories_without_the_packages_own() {
     let top = tempfile::tempdir().unwrap();
-    let (path, name) = (|name: &str| top.path().join(name), top.path().display());
+    let path = |name: &str| top.path().join(name);
+    let name = top.path().display();
     for name in [
         "data/documentation",
         "data/licenses",

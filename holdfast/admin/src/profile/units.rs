@@ -37,12 +37,12 @@ pub(crate) fn find_service(patterns: &[&str]) -> Result<Option<String>> {
     let is_enabled = |name: &str| Ok(services::exists(name) && !services::properties(name, "WantedBy")?.is_empty());
     for is_used in [&runs as &dyn Fn(&str) -> Result<bool>, &is_enabled] {
         for pattern in patterns {
-            let (listed, mut used) = (
-                systemctl::run(&["list-units", "--all", "--plain", "--no-legend", "--", pattern])?,
-                Vec::new(),
-            );
+            let listed = systemctl::run(&["list-units", "--all", "--plain", "--no-legend", "--", pattern])?;
+            let mut used = Vec::new();
             for name in listed.lines().filter_map(|line| line.split_whitespace().next()) {
-                used.extend(is_used(name)?.then(|| name.to_owned()));
+                if is_used(name)? {
+                    used.push(name.to_owned());
+                }
             }
             ensure!(
                 used.len() < 2,
@@ -75,9 +75,9 @@ fn resolve(table: &mut Table, find: FindService<'_>) -> Result<bool> {
         None => text_of(table, "systemd").map(|pattern| vec![pattern]),
     };
     let service = find(&patterns.context("an optional unit needs a service or a list of services in `systemd`")?)?;
-    Ok(service
-        .map(|service| table["systemd"] = toml_edit::value(service))
-        .is_some())
+    let Some(service) = service else { return Ok(false) };
+    table["systemd"] = toml_edit::value(service);
+    Ok(true)
 }
 
 /// Applies rule 2: merges the keys of `changes` into a known unit.
@@ -95,9 +95,11 @@ fn change(unit: &mut Table, changes: &Table) {
 
 /// Merges the texts of several units.toml into one. The profile that is extended comes first.
 pub(crate) fn merge<'a>(files: impl IntoIterator<Item = &'a str>, find: FindService<'_>) -> Result<String> {
-    let (mut units, mut last_comments) = (Vec::<Table>::new(), String::new());
+    let mut units = Vec::<Table>::new();
+    let mut last_comments = String::new();
     for file in files {
-        let (document, mut new) = (file.parse::<DocumentMut>()?, Vec::new());
+        let document = file.parse::<DocumentMut>()?;
+        let mut new = Vec::new();
         last_comments += document.trailing().as_str().unwrap_or_default();
         for (key, item) in document.iter() {
             let tables = item.as_array_of_tables().filter(|_| key == "unit");
@@ -128,7 +130,7 @@ pub(crate) fn merge<'a>(files: impl IntoIterator<Item = &'a str>, find: FindServ
         document.insert("unit", ArrayOfTables::from_iter([table]).into());
         document.to_string().trim_start().to_owned()
     };
-    Ok(Vec::from_iter(units.into_iter().map(render)).join("\n") + &last_comments)
+    Ok(units.into_iter().map(render).collect::<Vec<_>>().join("\n") + &last_comments)
 }
 
 /// Returns the service, the Compose file or the program that a unit runs.

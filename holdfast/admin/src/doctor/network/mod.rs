@@ -105,7 +105,8 @@ fn vip(config: &Config, node: &Node) -> Option<Finding> {
     let interfaces = interfaces().ok().filter(|_| node.is_valid("vip"))?;
     let chosen = find_vip_interface(vip).ok()?;
     let interface = interfaces.iter().find(|interface| interface.name == chosen)?;
-    let (name, address) = (&interface.name, vip.address);
+    let name = &interface.name;
+    let address = vip.address;
     let holder = interfaces
         .iter()
         .find(|interface| interface.addresses.contains(&address));

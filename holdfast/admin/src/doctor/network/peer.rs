@@ -79,18 +79,18 @@ impl Probe<'_> {
 
     /// Runs all tests. The path MTU is measured on another thread in the meantime.
     pub(super) async fn run(&self, wait: Duration) -> Vec<Finding> {
-        let (from, to) = (self.own().address, self.peer.address);
+        let from = self.own().address;
+        let to = self.peer.address;
         let path = tokio::task::spawn_blocking(move || mtu::measure(from, to));
         let [replication, control] = self.connect(wait).await;
         let mut findings = Vec::new();
-        let answers = match control.is_ok() && self.has_certificates {
-            true => self
-                .query_daemon()
-                .await
-                .map_err(|why| findings.push(self.no_answer(&why, wait)))
-                .ok(),
-            false => None,
-        };
+        let mut answers = None;
+        if control.is_ok() && self.has_certificates {
+            match self.query_daemon().await {
+                Ok(found) => answers = Some(found),
+                Err(why) => findings.push(self.no_answer(&why, wait)),
+            }
+        }
         let peer_listens = replication.is_ok() || control.is_ok();
         if control.is_ok()
             && let Some(time) = round_trip(from, self.peer.control()).await
@@ -116,7 +116,8 @@ impl Probe<'_> {
     /// Connects to the peer's replication and control ports, and returns the results in that order. Until `wait` is
     /// over, it retries, and also waits for the peer's connections to the listener.
     async fn connect(&self, wait: Duration) -> [io::Result<()>; 2] {
-        let (own, started) = (self.own(), Stopwatch::start());
+        let own = self.own();
+        let started = Stopwatch::start();
         let attempt = async |earlier: io::Result<()>, to| match earlier {
             Ok(()) => Ok(()),
             Err(_) => connect(own.address, to).await,
@@ -203,7 +204,9 @@ impl Probe<'_> {
 
     /// Reports a connection from this node to one of the peer's ports. `peer_listens` is true if either port is open.
     fn outgoing(&self, purpose: &str, to: SocketAddr, result: io::Result<()>, peer_listens: bool) -> Finding {
-        let (own, name, port) = (self.own(), &self.peer.name, to.port());
+        let own = self.own();
+        let name = &self.peer.name;
+        let port = to.port();
         let route = format!("{} to {name}, {purpose} port {port}", own.name);
         let allow = format!(
             "allow TCP from {} to {} port {port} in the firewalls of both nodes and between them",
@@ -233,7 +236,8 @@ impl Probe<'_> {
 
     /// Reports whether the peer can connect to one of this node's ports, as its daemon or the listener has seen it.
     fn incoming(&self, purpose: &str, to: SocketAddr, back: Option<&ConnectBackAnswer>, wait: Duration) -> Finding {
-        let (peer, port) = (self.peer, to.port());
+        let peer = self.peer;
+        let port = to.port();
         let route = format!("{} to {}, {purpose} port {port}", peer.name, self.own().name);
         let allow = format!(
             "TCP from {} to {} port {port} in the firewalls of both nodes and between them",
