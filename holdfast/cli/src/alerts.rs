@@ -1,4 +1,4 @@
-//! `holdfast alerts`.
+//! `holdfast alerts test`: has the daemon send a test alert, and prints the result for each receiver.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use holdfast_proto::events::alerts_client::AlertsClient;
 use crate::local::{Daemon, Target, block_on};
 use crate::output;
 
-/// Longer than the highest `alerts.timeout_ms`.
+/// This is longer than the highest allowed `alerts.timeout_ms`, for which the daemon may wait for a receiver.
 const ANSWER_WITHIN: Duration = Duration::from_secs(310);
 
 #[derive(Subcommand)]
@@ -31,6 +31,7 @@ impl Alerts {
                 .await
         })?;
         ensure!(
+            // `errors` has an entry for every receiver. Its text is empty if the alert was delivered.
             !answer.errors.is_empty(),
             "no receiver is configured; set `command` or `webhook` in [alerts]"
         );

@@ -1,4 +1,7 @@
-//! `holdfast check`: asks for a comparison of the three replicas and shows what differs where; or looks at one stopped store.
+//! `holdfast check`: has the daemon compare the three replicas, and shows where they differ. With `--store`, it
+//! verifies the store of a stopped node instead.
+//!
+//! In the protobuf messages and the JSON, `mended` means repaired, and `odd_one_out` is the divergent replica.
 
 mod store;
 
@@ -17,7 +20,7 @@ use crate::local::{Daemon, Target, block_on};
 use crate::words::{bytes, count};
 use crate::{output, progress};
 
-/// Between two events lies the reading of a few MiB on each node.
+/// The time limit for the daemon's next event. Each node reads a few MiB between two events.
 const EVENT_WITHIN: Duration = Duration::from_secs(60);
 
 const HELP: &str = "\
@@ -56,12 +59,12 @@ pub struct Check {
     target: Target,
 }
 
-/// What the comparison came to.
+/// The result of the comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Same,
     Different,
-    /// No difference seen, but not everything was compared.
+    /// No difference was found, but not everything was compared.
     Incomplete,
 }
 
@@ -145,7 +148,7 @@ impl Check {
                         output::print(&text)?;
                         return Ok(ExitCode::from(outcome.exit_code()));
                     }
-                    // Of a newer daemon.
+                    // This is a kind of event that only a newer daemon knows.
                     None => {}
                 }
             }
@@ -153,7 +156,8 @@ impl Check {
     }
 }
 
-/// The total amount of data is known only after the metadata, which is compared first.
+/// Shows the progress line. It has a bar only once data is compared, because the total amount is known only after the
+/// metadata, which is compared first.
 fn show_progress(done: &CheckProgress) {
     let (keys, total) = (count(done.keys, "key"), bytes(done.bytes_total));
     if done.bytes == 0 {
@@ -170,6 +174,7 @@ fn difference_lines(difference: &CheckDifference) -> String {
     } else {
         format!(" ({})", printable(&difference.path))
     };
+    // Each group lists nodes that agree with each other, such as `n1+n3`.
     let odd = match difference.odd_one_out.as_str() {
         "" if difference.groups.iter().any(|group| group.contains('+')) => "the correct replica is unknown".to_owned(),
         "" => "no two nodes agree".to_owned(),
@@ -195,6 +200,7 @@ fn compared(verdict: &CheckVerdict) -> String {
     )
 }
 
+/// Formats the result as text. `is_limited` is true if `--max-ranges` was given.
 fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict, is_limited: bool) -> String {
     let compared = if verdict.keys == 0 && verdict.bytes == 0 {
         format!("the digests of the replicas, at log index {}", verdict.at_index)
@@ -232,7 +238,7 @@ fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict, is_limited: bool) -> 
     text
 }
 
-/// What was found until it ended early: as the verdict's, but without what only the end tells.
+/// Returns the JSON for a check that ended early: the differences found so far, without the totals of a verdict.
 fn broken_off_json(why: &impl std::fmt::Display, differences: &[CheckDifference]) -> serde_json::Value {
     json!({
         "verdict": "broken off",

@@ -1,4 +1,4 @@
-//! `holdfast cluster restart`.
+//! `holdfast cluster restart`, and the summary of the cluster that other commands print when they end.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -79,7 +79,7 @@ pub(crate) fn restart_outdated(config: &Config) -> Result<()> {
     run(&WITHOUT_OPTIONS, config, false)
 }
 
-/// Fails with whatever stands in the way of a restart of all nodes. It prints and changes nothing.
+/// Fails if a restart of all nodes could not begin. This is a silent dry run, so it prints and changes nothing.
 pub(crate) fn ensure_restart_can_begin(config: &Config) -> Result<()> {
     let screen = Screen {
         is_quiet: true,

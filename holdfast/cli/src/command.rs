@@ -229,13 +229,14 @@ impl Command {
                 let is_accepted = validate::report(&config.unwrap_or(file), strict)?;
                 return Ok(ExitCode::from(u8::from(!is_accepted)));
             }
-            // Rescuing data must not depend on a certificate that is still in force.
+            // The keys are not loaded, because rescuing data must work even with an expired certificate.
             Self::Export { config, out } => export::run(&holdfast_config::load_without_keys(&config)?, &out)?,
         }
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Returns true if the command belongs in a process that can leave its terminal.
+    /// Returns true if the command may run a procedure. It then runs in a worker process that can outlive its terminal
+    /// (see `background`).
     #[doc(hidden)]
     pub fn may_run_procedure(&self) -> bool {
         use crate::backup::Backup;
@@ -250,7 +251,9 @@ impl Command {
         }
     }
 
-    /// For `status`, `check` and `scrub`, 1 is an answer: not to have got one is 2.
+    /// Returns the exit code to use if the command fails with an error. For commands such as `status`, `check` and
+    /// `scrub`, 1 is a result ("no active node", "the replicas differ"), so a failure to get a result needs another
+    /// code.
     pub fn failure_code(&self) -> u8 {
         match self {
             Self::Status(_) | Self::Check(_) | Self::Scrub(_) => 2,

@@ -40,6 +40,7 @@ pub struct Drill {
 }
 
 impl Drill {
+    /// Returns the arguments for a single drill that asks for no confirmation.
     pub(crate) fn confirmed(target: Target) -> Self {
         Self {
             all: false,

@@ -8,7 +8,8 @@ use serde_json::{Map, Value, json};
 
 use crate::words;
 
-/// Returns the phases with their times. The first write depends on the PBX, so the marker stands in for it.
+/// Returns the phases of the failover with their times. The first write is left out, because it depends on the PBX. The
+/// drill's test file, the marker, stands in for it.
 fn timeline(result: &DrillResult) -> impl Iterator<Item = (&'static str, Option<u64>)> {
     let all = result.failover.iter().flat_map(phases);
     all.filter(|(name, _)| *name != "first_write")

@@ -13,6 +13,7 @@ use crate::error::{Error, Result};
 use crate::local::{Daemon, Target, block_on};
 use crate::output::{self, Reader};
 
+/// How long `--follow` waits for a new event in one request, and between two attempts to reconnect.
 const WAIT: Duration = Duration::from_secs(1);
 /// `--follow` waits this long for the remaining phases of a failover.
 const REVISION_WITHIN: Duration = Duration::from_secs(7);
@@ -75,7 +76,8 @@ impl Events {
         event.unix_ms >= self.since.unwrap_or(0)
     }
 
-    /// The history matters most when the daemon is down, so it is then read from the store of the node with this socket.
+    /// Reads the history from the store of the node with this socket, because it matters most when the daemon is down.
+    /// If that is not possible, this returns `error`, the failure to connect.
     fn stored(&self, socket: &Path, error: Error) -> Result<Vec<Event>> {
         let path = self.target.config.as_deref();
         let config =
@@ -90,6 +92,7 @@ impl Events {
         Ok(events)
     }
 
+    /// Prints events as they arrive, until standard output is closed. It reconnects if the daemon restarts.
     async fn follow(&self, daemon: Daemon, socket: &Path) -> Result<()> {
         let mut feed = Feed::default();
         feed.read(&daemon, Duration::ZERO).await?;
@@ -127,6 +130,7 @@ fn line(event: &Event) -> String {
         _ => event.severity.as_str(),
     };
     let (time, what) = (time::local(event.unix_ms), problem.unwrap_or(&event.kind));
+    // Show the id of the events that `holdfast why --event` can explain.
     let id = event.details.get("placement").map(|_| format!(" [id {:.8}]", event.id));
     printable(&format!(
         "{time}  {severity:<8}  {what:<16}  {}{}",

@@ -7,6 +7,7 @@ use anyhow::bail;
 use crate::escape;
 use crate::output::{Terminal, print};
 
+/// Extracts the files into `out` and prints a summary. It fails if anything could not be exported.
 pub fn run(config: &holdfast_config::Config, out: &Path) -> anyhow::Result<()> {
     let (done, at) = holdfast_admin::export::run(config, out, &Terminal)?;
     let state = if done.is_mixture {

@@ -1,4 +1,5 @@
-//! The process that the operator has started. It shows what the worker does, and returns the worker's exit code.
+//! The *follower*: the process that the operator has started for a command that may run a procedure. It starts the same
+//! command again as a *worker*, shows the worker's output, and returns its exit code. See `background`.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, Write};
@@ -30,6 +31,7 @@ impl Transcript {
         Ok(Self(file.into(), 0))
     }
 
+    /// Copies to `out` what the worker has written since the last call.
     fn show(&mut self, out: &mut dyn Write) {
         let mut buffer = [0; 8192];
         while let Ok(length @ 1..) = self.0.read_at(&mut buffer, self.1) {
@@ -41,6 +43,7 @@ impl Transcript {
     }
 }
 
+/// The follower's handle on the worker process.
 struct Worker {
     process: Child,
     socket: Arc<OwnedFd>,
@@ -52,6 +55,7 @@ impl Worker {
     fn start() -> io::Result<Self> {
         let (output, errors) = (Transcript::new()?, Transcript::new()?);
         let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+        // A duplicate does not have CLOEXEC, so the worker inherits it.
         let theirs = rustix::io::dup(theirs)?;
         // If both outputs go to one place, one file keeps their lines in order.
         let (stdout, stderr) = (io::stdout(), io::stderr());
@@ -59,6 +63,7 @@ impl Worker {
         let is_one = place(stdout.as_fd()) == place(stderr.as_fd());
         let for_errors = rustix::io::dup(if is_one { &output.0 } else { &errors.0 })?;
         let numbers = [theirs.as_raw_fd(), output.0.as_raw_fd(), for_errors.as_raw_fd()];
+        // The worker inherits only the duplicate for its standard error, not this descriptor.
         rustix::io::fcntl_setfd(&errors.0, rustix::io::FdFlags::CLOEXEC)?;
         let mut command = holdfast_system::program::unlimited(holdfast_config::version::installed_path()?);
         command.args(std::env::args_os().skip(1));
@@ -89,7 +94,8 @@ impl Worker {
         }
     }
 
-    /// Reads on another thread, so that Ctrl-C is still passed on.
+    /// Sends the next line of standard input to the worker. It reads on another thread, so that Ctrl-C is still passed
+    /// on meanwhile.
     fn answer(&self) {
         let socket = self.socket.clone();
         std::thread::spawn(move || {
@@ -108,6 +114,7 @@ pub fn follow() -> Result<ExitCode> {
         let mut worker = Worker::start().context("starting the process that runs the command")?;
         let mut interrupts = signal(SignalKind::interrupt()).context("listening for Ctrl-C")?;
         loop {
+            // Check for the exit before copying the output, so that the last copy has everything that the worker wrote.
             let status = worker.process.try_wait().context("waiting for the command")?;
             worker.show_output();
             worker.handle_messages();
@@ -117,7 +124,7 @@ pub fn follow() -> Result<ExitCode> {
                 return Ok(ExitCode::from(code.unwrap_or(1) as u8));
             }
             if tokio::time::timeout(LOOK_EVERY, interrupts.recv()).await.is_ok() {
-                // The worker may have ended just now.
+                // Pass Ctrl-C on. This may fail if the worker has just ended.
                 let _ = kill_process(Pid::from_child(&worker.process), Signal::INT);
             }
         }

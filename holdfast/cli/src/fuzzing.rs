@@ -1,4 +1,5 @@
-//! What other nodes say over control, for `tests/fuzz/`: whatever it is, it can be shown and compared. Not there in any other build.
+//! Fuzz targets for `tests/fuzz/`. They check that any input from another node, a file or the operator is either shown
+//! or refused, without a panic. This module is compiled only for fuzzing and tests.
 
 use crate::clock::Clock;
 use crate::node::token;
@@ -8,19 +9,19 @@ pub use holdfast_daemon::fuzzing::answers;
 use holdfast_proto::control::{ClusterStatus, JoinToken, NodeStatus, PeerView, Role};
 use prost::Message as _;
 
-/// What one input is given to.
+/// A fuzz target, which is called with one input.
 pub type Target = fn(&[u8]);
 
-/// With the names that they have in `tests/fuzz/`.
+/// The targets, with the names that they have in `tests/fuzz/`.
 pub const TARGETS: [(&str, Target); 3] = [("notes", notes), ("status", status), ("token", token)];
 
-/// A peer's status reaches whoever asks for the cluster's.
+/// Decodes the input as a cluster status and formats it. A peer controls its part of what `holdfast status` shows.
 pub fn status(data: &[u8]) {
     let Ok(mut cluster) = ClusterStatus::decode(data) else {
         return;
     };
     assert_eq!(ClusterStatus::decode(&cluster.encode_to_vec()[..]), Ok(cluster.clone()));
-    // The daemon gives no more.
+    // The daemon never reports more than three nodes.
     cluster.nodes.truncate(3);
     let clock = Clock {
         now_unix_ms: 1_700_000_000_000,
@@ -30,7 +31,7 @@ pub fn status(data: &[u8]) {
     assert!(status::json(&cluster).is_object());
 }
 
-/// Files of the store's folder that say where the scrub is and who led last.
+/// Parses the input as the files in the store's directory that record the scrub's position and the last leader.
 pub fn notes(data: &[u8]) {
     #[cfg(fuzzing)]
     holdfast_daemon::fuzzing::scrub_record(data);
@@ -39,7 +40,7 @@ pub fn notes(data: &[u8]) {
     }
 }
 
-/// What somebody pasted as a join token.
+/// Parses the input as a pasted join token, in both formats.
 pub fn token(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Some(Ok(short)) = holdfast_admin::enrolment::Token::find(text) {
@@ -53,7 +54,7 @@ pub fn token(data: &[u8]) {
     }
 }
 
-/// Real encodings to begin with, each with the target that it is for.
+/// Returns valid inputs from which the fuzzer starts, each with the name of its target.
 pub fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let node = |name: &str, role: Role| NodeStatus {
         name: name.into(),

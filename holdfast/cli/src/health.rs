@@ -55,7 +55,8 @@ impl Health {
     }
 }
 
-/// Returns the summary of the worst problem, which the headline names, and the ids of the others that affect the verdict.
+/// Returns the summary of the worst problem, which the headline names, and the ids of the others that affect the
+/// verdict.
 fn details(assessment: &Assessment) -> String {
     let problems = assessment.problems.iter();
     let mut problems = problems.filter(|problem| problem.severity > report::Severity::Info);

@@ -1,4 +1,5 @@
-//! `holdfast if-active`: runs a job that every node schedules only on the one that has the files.
+//! `holdfast if-active`: runs a command only on the active node. All nodes can then schedule the same job, and it runs
+//! only where the files are.
 
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -14,7 +15,8 @@ use holdfast_proto::control::{NodeStatusRequest, Role};
 use crate::escape;
 use crate::local::{ANSWER_WITHIN, Daemon, Target, block_on};
 
-/// This is also the code with which `ExecCondition=` fails a unit instead of skipping it.
+/// The exit code for a failure of `if-active` itself. With this code, systemd's `ExecCondition=` fails a unit instead
+/// of skipping it.
 pub(crate) const FAILED: u8 = 255;
 
 /// Run a command only on the active node, for the site's own scheduled jobs
@@ -49,6 +51,7 @@ impl IfActive {
 
     fn is_active(&self) -> Result<bool> {
         let socket = self.target.resolve()?;
+        // Without a daemon, only the server that has kept the PBX after `holdfast leave` counts as active.
         if UnixStream::connect(&socket)
             .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused))
         {
@@ -66,6 +69,7 @@ impl IfActive {
                 .await
         })?;
         let is_active = status.role() == Role::Active && status.writable;
+        // A job must not run on a directory whose bind mount is missing, because it would see the local files.
         if let Some(directory) = status
             .agent
             .iter()

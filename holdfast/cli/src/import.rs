@@ -47,7 +47,7 @@ pub struct Import {
 }
 
 impl Import {
-    /// 0: all of it is as in the source; 1: see the report.
+    /// Runs one pass. The exit code is 0 if the target matches the source, and 1 if the import is incomplete.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         let mount = self.mount()?;
         let import = holdfast_admin::import::Import {
@@ -64,7 +64,7 @@ impl Import {
         Ok(ExitCode::from(u8::from(!imported.is_whole)))
     }
 
-    /// The mount of this machine's daemon, which must be the active one.
+    /// Returns the mount point of this machine's daemon. It fails unless this node is active.
     fn mount(&self) -> Result<PathBuf> {
         let status = block_on(async {
             let daemon = Daemon::connect(self.target.resolve()?).await?;

@@ -13,12 +13,12 @@ use crate::{output, words};
 
 const CANCEL_WITHIN: Duration = Duration::from_secs(5);
 
-/// Returns the number of calls that a command would interrupt, if there are any and somebody is watching.
+/// Returns the number of calls that a command would interrupt, if there are any and standard error is a terminal.
 pub(crate) async fn calls_at_stake(socket: &Path, interrupts: Interrupts<'_>) -> Option<u64> {
     if !output::is_progress_shown() {
         return None;
     }
-    // The command itself reports a daemon that does not answer.
+    // Errors are ignored here, because the command itself reports a daemon that does not answer.
     let status = Daemon::connect(socket.to_owned()).await.ok()?.cluster().await.ok()?;
     let cluster = Cluster::of(&status);
     let is_affected = match interrupts {
@@ -29,7 +29,7 @@ pub(crate) async fn calls_at_stake(socket: &Path, interrupts: Interrupts<'_>) ->
     cluster.calls()?.count.filter(|count| is_affected && *count > 0)
 }
 
-/// Returns true if it has warned and waited.
+/// If calls would be interrupted, prints a warning and waits for `CANCEL_WITHIN`. Returns true if it has done so.
 pub(crate) async fn warn(socket: &Path, interrupts: Interrupts<'_>) -> bool {
     let at_stake = calls_at_stake(socket, interrupts).await;
     if let Some(count) = at_stake {

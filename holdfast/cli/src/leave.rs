@@ -1,4 +1,4 @@
-//! `holdfast leave`: the way back to one ordinary server.
+//! `holdfast leave`: ends the cluster, and turns the active node back into an ordinary server that runs the PBX.
 
 use std::path::PathBuf;
 

@@ -54,6 +54,7 @@ pub mod validate;
 mod wait;
 mod why;
 
+/// Items that only the `holdfast` binary uses.
 #[doc(hidden)]
 pub mod internal {
     pub use crate::background::become_worker;

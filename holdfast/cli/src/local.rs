@@ -1,4 +1,4 @@
-//! The arguments that select this machine's daemon.
+//! The arguments that select this machine's daemon, and the helpers with which a command calls it.
 
 use std::path::{Path, PathBuf};
 
@@ -29,6 +29,8 @@ impl Target {
         }
     }
 
+    /// Returns the path of the daemon's socket. The first of these decides: `--socket`, `--config`, `$HOLDFAST_SOCKET`,
+    /// the default configuration file, the default path.
     pub fn resolve(&self) -> Result<PathBuf> {
         if let Some(socket) = &self.socket {
             return Ok(socket.clone());
@@ -41,9 +43,10 @@ impl Target {
         }
         match holdfast_config::load_without_keys(Path::new(defaults::CONFIG_FILE)) {
             Ok(config) => Ok(config.socket),
-            // Not there, or not ours to read: the daemon may answer all the same.
+            // The file is missing, or this user may not read it. The daemon may still answer on the default socket.
             Err(ConfigError::Read { .. }) => Ok(defaults::SOCKET.into()),
-            // One that runs goes on with what it read when the file was whole, and its status is what is needed now.
+            // The file is invalid. A running daemon keeps the configuration that it read earlier, and the operator
+            // needs its status in just this situation.
             Err(broken) => {
                 output::complain(&format!(
                     "{broken}\nTrying the default socket, {}. A running daemon keeps its current configuration, but \
@@ -56,7 +59,7 @@ impl Target {
     }
 }
 
-/// Runs a command's conversation with the daemon.
+/// Runs the asynchronous part of a command to its end. This is `run` with the error type fixed to this crate's.
 pub fn block_on<T>(conversation: impl Future<Output = Result<T>>) -> Result<T> {
     run(conversation)
 }

@@ -1,4 +1,4 @@
-//! `holdfast`: see `holdfast --help`.
+//! The entry point of the `holdfast` program: parses the command line, runs the command and prints its error.
 
 mod memory;
 
@@ -12,13 +12,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 fn main() -> ExitCode {
     holdfast_config::version::init(holdfast_commit::commit!());
-    // SAFETY: the process has only just started.
+    // SAFETY: the process has only just started, so it has no other thread and has closed no descriptor.
     let is_worker = unsafe { become_worker() };
     let matches = groups::grouped().try_get_matches();
     let Arguments { command } = matches
         .and_then(|it| Arguments::from_arg_matches(&it))
         .unwrap_or_else(|error| {
-            // A monitor would take clap's exit code for a usage error, 2, for an outage.
+            // clap exits with 2 on a usage error. From `holdfast health`, a monitor would read that as CRITICAL.
             if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|command| command == "health") {
                 let _ = error.print();
                 std::process::exit(holdfast::health::UNKNOWN.into());
@@ -27,6 +27,8 @@ fn main() -> ExitCode {
         });
     allow_open_files();
     let failure = command.failure_code();
+    // A command that may run a procedure starts itself again as a worker, which can outlive the terminal. This process
+    // then only follows that worker. The library's module `background` explains both.
     let ended = match command.may_run_procedure() && !is_worker {
         true => follow(),
         false => command.run(),
@@ -41,13 +43,14 @@ fn main() -> ExitCode {
     })
 }
 
-/// As many as this user may: a store keeps some thousand open, and a shell's own limit is about one thousand.
+/// Raises the soft limit on open files to the hard limit. A store keeps some thousand files open, and a shell's soft
+/// limit is about one thousand.
 fn allow_open_files() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let all = Rlimit {
         current: maximum,
         maximum,
     };
-    // What can't be opened later is said then.
+    // A failure is ignored here. If a file cannot be opened later, that error is reported.
     let _ = setrlimit(Resource::Nofile, all);
 }

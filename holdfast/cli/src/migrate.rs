@@ -1,4 +1,8 @@
 //! `holdfast migrate`: turns the arguments into the future configuration, and prints what is left for the operator.
+//!
+//! The procedure itself is in `holdfast_admin`. The PBX's data gets into the cluster in one of two ways. With
+//! `Data::Mounted`, its one directory becomes the mount point. With `Data::Linked`, each directory is copied below the
+//! existing mount, and the active node binds or links it to its original path.
 
 pub(crate) mod discovery;
 
@@ -100,10 +104,12 @@ struct Pbx {
     add: bool,
 }
 
+/// Returns the directories that the units list under `links` or `binds`.
 fn replicated(units: &[Unit]) -> BTreeSet<PathBuf> {
     links(units).into_iter().chain(binds(units)).collect()
 }
 
+/// Parses a template of `[[unit]]` tables as if they were the only units in this node's configuration.
 fn parse_units(config: &Config, template: &str) -> Result<Vec<Unit>> {
     // Only the directories and services matter here, so any address will do as the VIP.
     let placeholders = Placeholders::new(config.cluster.nodes[config.this].address, &config.mount.path, None)?;
@@ -117,8 +123,8 @@ fn parse_units(config: &Config, template: &str) -> Result<Vec<Unit>> {
         .units)
 }
 
-/// Returns the command that deletes these directories. Many are found by their names, unless the same pattern could also
-/// match a link or a mount.
+/// Returns the words of a shell command that deletes these directories. For more than four, it is a `find` with a name
+/// pattern, if `may_use_pattern` is set. That must be false if the pattern could also match a link or a mount.
 fn removal_command(directories: &[&PathBuf], may_use_pattern: bool) -> Vec<String> {
     let remove = ["rm", "-r", "--one-file-system"].map(str::to_owned);
     if directories.len() <= 4 || !may_use_pattern {
@@ -134,10 +140,10 @@ fn removal_command(directories: &[&PathBuf], may_use_pattern: bool) -> Vec<Strin
     words
 }
 
-/// Tells the operator when and how to delete the directories that were set aside.
+/// Returns the text that tells the operator when and how to delete the directories that were set aside.
 fn old_data_advice(data: &Data) -> String {
     let kept = Vec::from_iter(data.directories().iter().map(|it| aside(it)));
-    // The command must not empty another volume, such as that of DRBD.
+    // The advised command must not empty another volume, such as that of DRBD, so it leaves out links and mounts.
     let mounts = holdfast_system::mounts::own();
     let is_plain = |path: &&PathBuf| {
         let has_no_mount = |all: &Vec<Mount>| all.iter().all(|it| !it.point.starts_with(path));
@@ -208,12 +214,14 @@ impl Migrate {
             .profile
             .map(|it| internal::Profile::load_installed(&it.source()))
             .transpose()?;
+        // Only the required units decide how the data gets into the cluster.
         let required = self
             .profile
             .as_ref()
             .map_or_else(|| self.units(), internal::Profile::required_units)?;
         let data = &self.data(&config, &parse_units(&config, &required)?)?;
-        // The optional units follow from what runs, which changes when an interrupted migration is undone.
+        // The optional units depend on which services run, and that changes when the procedure undoes an interrupted
+        // migration. So each callback below determines the units anew.
         let discovery = || anyhow::Ok(self.discovery(parse_units(&config, &self.units()?)?));
         let is_bound = matches!(data, Data::Linked(_));
         let (text, with_classes) =
@@ -244,6 +252,7 @@ impl Migrate {
         if migration.run(&context)? == Ended::Unchanged {
             return Ok(());
         }
+        // The migration is done. Discovery may have added directories, so read the list from the new configuration.
         let data = &match data {
             Data::Linked(_) => Data::Linked(
                 replicated(&holdfast_config::load(&self.config)?.units)
@@ -322,7 +331,8 @@ impl Migrate {
         }
     }
 
-    /// Combines the directories on the command line with those of the units.
+    /// Combines the directories on the command line with those of the units, and decides whether they are mounted or
+    /// linked.
     fn data(&self, config: &Config, units: &[Unit]) -> Result<Data> {
         let mut all = replicated(units);
         let has_directories = !all.is_empty();
@@ -332,8 +342,9 @@ impl Migrate {
             !all.is_empty(),
             "expected the PBX's data directory, such as /var/lib/pbx; got none"
         );
-        // A service's package updates need its directory on a standby too. What an earlier release has begun or done
-        // keeps its mount point.
+        // With `--service`, even a single directory is linked, because the service's package updates need that
+        // directory on a standby too. The exception is a migration that an earlier release has begun or done: it keeps
+        // its mount point.
         let is_begun = config.mount.path == all[0]
             || config.file.with_file_name(OLD_MIGRATION_MARKER).exists()
             || import::is_unfinished(&config.mount.path);
@@ -402,7 +413,8 @@ impl Migrate {
         {
             say(&escape::printable(line))?;
         }
-        // The operator's own command may stop any of them.
+        // Offer to take in other Compose projects that use the data. With `--stop` this is skipped, because the
+        // operator's own command may stop any of them.
         if self.stop.is_none() {
             for (file, unit) in projects::others(&future.units, data.directories())? {
                 say(&format!(
@@ -441,7 +453,8 @@ impl Migrate {
         })
     }
 
-    /// Returns this node's file with the classes of the profile and the `discovered` ones that it lacks.
+    /// Returns this node's configuration, as text and parsed, with the classes of the profile and the `discovered` ones
+    /// added. The classes that it has already take precedence.
     fn with_classes(&self, config: &Config, discovered: Vec<ClassRule>) -> Result<(String, Config)> {
         let rules = [
             discovered,

@@ -1,4 +1,7 @@
-//! The commands that give standing orders: `pbx`, `maintenance`, `node drain`, `node undrain` and `clear`.
+//! The commands that give orders: `pbx`, `maintenance`, `node drain`, `node undrain` and `clear`.
+//!
+//! An *order* is an operator's instruction that the nodes store under a `Key`, and that stays in force on all of them.
+//! A command gives the order to its own daemon, and most then watch the status until vip-agent has carried it out.
 
 mod absence;
 mod local_files;
@@ -30,7 +33,8 @@ use crate::local::{Daemon, Target, block_on};
 use crate::outcome::WaitForPbx;
 use crate::output::say;
 
-/// A node waits up to 30 s between two attempts to give the role away.
+/// How long a drain waits for a switchover that makes no progress. A node waits up to 30 s between two attempts to hand
+/// the role over.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(40);
 
 #[derive(Subcommand)]
@@ -140,6 +144,7 @@ async fn start(target: &Target) -> Result<()> {
     wait_until_running(&target.resolve()?, 0, &say, "The PBX is running.").await
 }
 
+/// Returns the report of the active node's vip-agent, if that node is reachable.
 fn active_agent(status: &ClusterStatus) -> Option<&AgentReport> {
     reachable(status)
         .find(|node| node.name == status.active)?
@@ -147,7 +152,9 @@ fn active_agent(status: &ClusterStatus) -> Option<&AgentReport> {
         .as_ref()
 }
 
-/// Refuses to stop what could not start again. `prefix` selects a unit's items.
+/// Fails if the PBX could not start again after a stop, because an upgrade is unfinished or a required image is
+/// missing. A `prefix` such as `UNIT/` or `UNIT/SERVICE/` limits the check to that part, and an empty one checks
+/// everything.
 pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
     let agent = active_agent(status);
     let is_unfinished = |it: &&Notice| {
@@ -168,22 +175,26 @@ pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
     })
 }
 
+/// Restarts the whole PBX, and waits until it runs.
 fn restart(target: &Target) -> Result<()> {
     const DONE: &str = "The PBX was restarted and is running.";
     let socket = target.resolve()?;
     let look = || block_on(async { Daemon::connect(socket.clone()).await?.cluster().await });
+    // Before anything is stopped, check on a fresh status that the PBX can start again.
     let status = block_on(async { surveyed_status(&Daemon::connect(socket.clone()).await?).await })?;
     check_images(&status, "")?;
     let edits = versions::edits(&status)?;
     if let Some(why) = obstacle_to_start(&Cluster::of(&status)) {
         return Err(Error::NotRestarted { why: printable(&why) });
     }
+    // If a compose file names another image, restarting a PBX that was not stopped is an upgrade, which runs as a
+    // procedure.
     if !edits.is_empty() && Cluster::of(&status).in_force(Key::Stop).is_none() {
         versions::upgrade(target, edits).map_err(|error| failed(&error))?;
         let status = look()?;
         return match Cluster::of(&status) {
             cluster if is_working(&cluster) => say(DONE),
-            // The procedure has said that somebody has stopped it meanwhile.
+            // Somebody has stopped the PBX meanwhile, and the procedure has reported that.
             cluster if cluster.in_force(Key::Stop).is_some() => Ok(()),
             // Only an operator's order starts what was stopped through systemd or Docker.
             _ => block_on(start(target)),
@@ -214,6 +225,7 @@ impl Maintenance {
 }
 
 impl Drain {
+    /// Waits for an idle PBX if `idle` asks for that, and then drains the node.
     pub(crate) fn drain_when(self, idle: &WhenIdle, wait: &WaitForPbx) -> Result<()> {
         let command = format!("node drain {}", self.node);
         block_on(idle.wait(&self.target, &command, Interrupts::Node(&self.node)))?;
@@ -224,10 +236,13 @@ impl Drain {
         self.drain_and(&WaitForPbx::default())
     }
 
+    /// Gives the drain order, waits for the switchover if the node is active, and warns if the node must not be stopped
+    /// yet.
     fn drain_and(self, wait: &WaitForPbx) -> Result<()> {
         let (node, socket) = (&self.node, self.target.resolve()?);
         block_on(async {
-            // The role may have moved by the time the order is confirmed.
+            // Find the active node before the order too, because the switchover may be over by the time the order is
+            // confirmed.
             let before = Daemon::connect(socket.clone()).await?.cluster().await?;
             let (daemon, _) = give(&self.target, &[(Key::Drain(node), true)]).await?;
             if before.active != *node && daemon.cluster().await?.active != *node {
@@ -256,7 +271,8 @@ impl Drain {
 pub fn clear(target: &Target) -> Result<()> {
     let status = block_on(async { Daemon::connect(target.resolve()?).await?.cluster().await })?;
     block_on(give(target, &[(Key::Clear, true)]))?;
-    // The operator may have run the command for another reason, and these alarms do not come back.
+    // Clearing accepts these problems for good. Name them, because the operator may have run the command for another
+    // reason.
     for problem in holdfast_daemon::report::assess(&status).problems {
         if [Kind::PortMissing, Kind::ServerDiffers, Kind::VipRoutesDiffer]
             .iter()
@@ -268,6 +284,8 @@ pub fn clear(target: &Target) -> Result<()> {
     say("Past failures and events are cleared. A problem that still exists is reported again.")
 }
 
+/// Turns each order in `set` on or off. Returns the connection to the daemon, and the orders that are stored
+/// afterwards.
 pub(crate) async fn give(target: &Target, set: &[(Key<'_>, bool)]) -> Result<(Daemon, Orders)> {
     let daemon = Daemon::connect(target.resolve()?).await?;
     let request = OrderRequest {
@@ -276,7 +294,7 @@ pub(crate) async fn give(target: &Target, set: &[(Key<'_>, bool)]) -> Result<(Da
     };
     let answer = daemon.give(request).await?;
     let stored = answer.orders.unwrap_or_default();
-    // A stop without a quorum stays on its node.
+    // A stop without a quorum applies only to this node, so the others will not receive it later.
     let is_local = set == [(Key::Stop, true)] && Key::Stop.in_force(&stored).is_none();
     for node in answer.not_stored.iter().filter(|_| !is_local) {
         say(&format!(
@@ -291,7 +309,7 @@ fn reachable(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
     views.filter_map(|view| view.status.as_ref())
 }
 
-/// Returns the node that takes over from a drained one.
+/// Waits until another node has taken over from the drained `node`, and returns its name.
 async fn wait_for_switchover(socket: &Path, node: &str) -> Result<String> {
     say(&format!("{node} is active, so the PBX moves to a standby."))?;
     let stays = format!("no standby has taken over, and {node} stays active until one can");

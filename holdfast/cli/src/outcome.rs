@@ -9,6 +9,7 @@ use holdfast_admin::outcome::wait_for_takeover;
 use crate::error::Result;
 use crate::output::say;
 
+/// Parses a duration such as `90s` or `8h`. A plain number means seconds.
 pub(crate) fn parse_timeout(text: &str) -> std::result::Result<Duration, &'static str> {
     let parsed = text
         .parse()
@@ -37,7 +38,8 @@ impl WaitForPbx {
         }
     }
 
-    /// Waits for the PBX on a node that has just taken over. Scripts take the node from the last line.
+    /// Waits for the PBX on a node that has just taken over, unless `--no-wait` was given. It then prints the node's
+    /// name, which scripts take from the last line.
     pub(crate) async fn on(&self, socket: &Path, node: &str) -> Result<()> {
         if !self.no_wait {
             wait_for_takeover(socket, node, self.timeout, &say).await?;

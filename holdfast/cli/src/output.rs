@@ -1,17 +1,18 @@
-//! Writing to the terminal or into a pipe, whose reader may leave at any time.
+//! Writes to standard output and standard error. Either may be a pipe whose reader exits at any time.
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use crate::error::{Error, Result};
 
-/// Whether somebody still reads what we write.
+/// Whether standard output still has a reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reader {
     There,
     Gone,
 }
 
-/// Writes all of it at once. A reader that left (`holdfast status | head -1`) is no error.
+/// Writes the text to standard output and flushes it. A closed pipe, as in `holdfast status | head -1`, is not an
+/// error.
 pub fn print(text: &str) -> Result<Reader> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -21,7 +22,7 @@ pub fn print(text: &str) -> Result<Reader> {
     }
 }
 
-/// A line on stderr; if that is gone too there is nobody left to tell.
+/// Writes a line to standard error. A failure is ignored, because there is nowhere left to report it.
 pub fn complain(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
@@ -34,15 +35,17 @@ pub fn progress(line: &str) {
     }
 }
 
-/// Whether `progress` shows anything.
+/// Returns true if `progress` shows anything, which it does if the operator's standard error is a terminal.
 pub fn is_progress_shown() -> bool {
     crate::background::detached().map_or_else(|| io::stderr().is_terminal(), |follower| follower.shows_progress)
 }
 
+/// Returns true if standard output is a terminal.
 pub fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
+/// Writes a line to standard output, and ignores a closed pipe.
 pub(crate) fn say(line: &str) -> Result<()> {
     print(&format!("{line}\n")).map(drop)
 }

@@ -1,4 +1,7 @@
-//! `holdfast procedure`, and the terminal of every procedure.
+//! `holdfast procedure`, and the terminal input and output of every procedure.
+//!
+//! A *procedure* is a command of several recorded steps, such as `migrate`, which can be continued or undone after an
+//! interruption (ADR 46). `holdfast_admin` runs the steps, and reaches the operator through `Screen`.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -57,6 +60,7 @@ pub struct Which {
 }
 
 impl Command {
+    /// Returns true if the daemon has started this command, and no operator is present.
     pub(crate) fn is_unattended(&self) -> bool {
         matches!(self, Self::Continue { unattended: true, .. })
     }
@@ -80,26 +84,31 @@ impl Command {
     }
 }
 
+/// The options `--dry-run` and `--yes` of a command that runs a procedure.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Flags {
     pub dry_run: bool,
     pub yes: bool,
 }
 
+/// The `Console` of a procedure: it prints to the terminal and asks the operator there.
 #[derive(Default)]
 pub(crate) struct Screen {
-    /// The command prints JSON instead.
+    /// True if the procedure's text is suppressed, for example because the command prints JSON instead.
     pub is_quiet: bool,
+    /// The results of the drills that have been shown so far.
     pub drills: Mutex<Vec<DrillResult>>,
 }
 
 impl Screen {
-    /// Returns the context of a command that begins the procedure of this name. From now on, Ctrl-C undoes that.
+    /// Returns the context for a command that begins the procedure `name`. It also installs a handler for Ctrl-C, which
+    /// asks the daemon to undo that procedure and ends this process.
     pub(crate) fn context(&self, name: &'static str, target: &Target, flags: Flags) -> Result<Context<'_>> {
         let socket = target.resolve()?;
         self.context_at(name, config_file(target, &socket), socket, flags)
     }
 
+    /// Works like `context`, for a caller that already knows the configuration file and the socket.
     pub(crate) fn context_at(
         &self,
         name: &'static str,
@@ -118,6 +127,7 @@ impl Screen {
         Ok(context)
     }
 
+    /// Returns a context without installing a handler for Ctrl-C.
     pub(crate) fn bare_context(&self, file: PathBuf, socket: PathBuf, flags: Flags) -> Result<Context<'_>> {
         Ok(Context {
             socket: std::path::absolute(socket)?,
@@ -140,12 +150,15 @@ fn on_interrupt(before: impl FnOnce() + Send + 'static) {
     });
 }
 
-/// The programs that a step has started have sessions of their own, and must not go on while it is undone.
+/// Kills the programs that a step has started, and ends the process. Those programs have sessions of their own, so they
+/// would otherwise keep running while the step is undone.
 fn exit(code: i32) -> ! {
     holdfast_system::program::kill_all();
     std::process::exit(code)
 }
 
+/// Fails if the operator is logged in by SSH through the address `vip`, because the session would end when the
+/// procedure moves that address.
 pub(crate) fn ensure_session_survives(vip: std::net::IpAddr) -> Result<()> {
     let session = std::env::var("SSH_CONNECTION").unwrap_or_default();
     anyhow::ensure!(
@@ -155,7 +168,8 @@ pub(crate) fn ensure_session_survives(vip: std::net::IpAddr) -> Result<()> {
     Ok(())
 }
 
-/// A daemon of an older release does not name its file, and continues nothing.
+/// Returns the configuration file that the running daemon uses. If the daemon does not answer, or is of an older
+/// release that does not name its file, this returns `--config` or the default path.
 pub(crate) fn config_file(target: &Target, socket: &Path) -> PathBuf {
     let status = block_on(async { Daemon::connect(socket.to_owned()).await?.cluster().await }).unwrap_or_default();
     let named = Cluster::of(&status).asked().map(|node| node.status.config_file.clone());
@@ -210,7 +224,7 @@ impl Console for Screen {
     }
 
     fn warn_of_interruption(&self, socket: &Path) -> bool {
-        // A runtime that cannot be created makes the next step fail too.
+        // The only possible error is that no runtime can be created. It is ignored, because the next step fails too.
         local::run(async { anyhow::Ok(interruption::warn(socket, Interrupts::Active).await) }).unwrap_or(false)
     }
 

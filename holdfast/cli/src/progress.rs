@@ -1,4 +1,6 @@
 //! The progress line on standard error. It is drawn only on a terminal, and is cut to the terminal's width.
+//!
+//! A worker that has detached from the terminal (see `background`) sends the line to its follower, which draws it.
 
 use std::sync::{Mutex, PoisonError};
 

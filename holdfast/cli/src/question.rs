@@ -1,7 +1,7 @@
-//! Asks the operator. The end of the input counts as an empty answer.
+//! Asks the operator questions. The end of the input counts as an empty answer.
 //!
-//! At a terminal, a bad answer is explained and the question is asked again. A script's next line is meant for the next
-//! question, so its bad answer counts as it is.
+//! At a terminal, an invalid answer is explained and the question is asked again. A script is not asked again, because
+//! its next line is meant for the next question. Its invalid answer is an error, or "no" in `confirm`.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
@@ -12,10 +12,12 @@ use crate::error::Error;
 use crate::escape::printable;
 use crate::output::complain;
 
+/// Returns true if the answers come from a terminal. A detached worker (see `background`) gets them from its follower.
 pub(crate) fn is_at_terminal() -> bool {
     detached().map_or_else(|| io::stdin().is_terminal(), |follower| follower.reads_terminal)
 }
 
+/// Prints the question to standard error, and returns the next line of the input without surrounding white space.
 pub(crate) fn ask(question: &str) -> Result<String> {
     let _ = write!(io::stderr(), "{question} ");
     let mut line = Vec::new();
@@ -33,7 +35,7 @@ pub(crate) fn ask_for<T>(question: &str, parse: impl Fn(&str) -> Result<T>) -> R
         let why = match (!answer.is_empty()).then(|| parse(&answer)).transpose() {
             Ok(parsed) => return Ok(parsed),
             Err(error) => match error.downcast_ref() {
-                // The operator has not typed the option that this names.
+                // Leave out the error's key. It names a command-line option, which the operator has not typed here.
                 Some(Error::Plan { problem, right, .. }) => format!("{problem}; {right}"),
                 _ => format!("{error:#}"),
             },
@@ -48,6 +50,7 @@ pub(crate) fn require<T>(question: &str, flag: &str, parse: impl Fn(&str) -> Res
     ask_for(question, parse)?.with_context(|| format!("expected an answer, or the option {flag}. Nothing was changed"))
 }
 
+/// Asks a yes-or-no question. An empty answer means no.
 pub(crate) fn confirm(question: &str) -> Result<bool> {
     let parse = |answer: &str| {
         let answer = answer.to_lowercase();

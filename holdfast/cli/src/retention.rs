@@ -1,4 +1,8 @@
-//! Shows what `archive.keep_for` deletes, and asks for the confirmation without which nothing expires.
+//! `holdfast recordings retention`: shows what `archive.keep_for` deletes, and asks for the confirmation without which
+//! nothing expires.
+//!
+//! There are two separate confirmations. One is for the period `archive.keep_for`, after which a recording is deleted
+//! everywhere. The other is for the rules that delete local files and kept versions (`DeletionRules`).
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -45,7 +49,7 @@ impl Retention {
         self.confirm(&config, local::run(Nodes(&config).review_retention(None))?)
     }
 
-    /// Asks if the configuration that has just been applied deletes more than was confirmed.
+    /// Asks for a confirmation if the configuration that has just been applied deletes more than was confirmed before.
     pub(crate) fn after_apply(target: Target) -> Result<()> {
         let this = Self {
             yes: false,
@@ -55,7 +59,7 @@ impl Retention {
         let Ok(config) = this.config() else {
             return Ok(());
         };
-        // A script's `config apply` is its confirmation.
+        // A script cannot be asked, so its `config apply` counts as the confirmation of these rules.
         this.confirm_rules(&config, !question::is_at_terminal())?;
         if config
             .recordings
@@ -66,7 +70,7 @@ impl Retention {
             return Ok(());
         }
         let reviewed = local::run(async {
-            // The active node looks at its file once a second.
+            // Wait until the active node has noticed the new configuration. It checks its file once a second.
             tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
             Nodes(&config).review_retention(None).await
         })?;
@@ -100,6 +104,8 @@ impl Retention {
         Ok(say(&format!("The edit of {keys} is confirmed."))?)
     }
 
+    /// Shows what `archive.keep_for` would delete according to `reviewed`, and has the operator confirm it if that is
+    /// needed.
     fn confirm(&self, config: &Config, reviewed: Reviewed) -> Result<()> {
         let Reviewed {
             policy: Some(policy),

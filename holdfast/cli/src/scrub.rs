@@ -1,4 +1,4 @@
-//! `holdfast scrub`: has this node read all that it has stored, now, and shows what was found.
+//! `holdfast scrub`: has this node's daemon read and verify its whole replica at once, and shows what it found.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -65,6 +65,8 @@ fn progress_text(state: &State) -> String {
     )
 }
 
+/// Formats the result. `damaged` describes the corrupt blocks that could not be repaired. In the protobuf message,
+/// `mended` means repaired and `unjudged` means unverified.
 fn outcome(state: &State, damaged: &[String]) -> String {
     let read = format!(
         "{} of data and {} of metadata read from this node's disk",

@@ -28,7 +28,7 @@ pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
     for finding in review.findings() {
         output::complain(&format!("{name}:{finding}"));
     }
-    // These do not count, not even with --strict, because the file works.
+    // Security warnings do not affect the verdict, not even with --strict, because the configuration works.
     for what in exposure::find(&review) {
         output::complain(&format!("{name}: security warning: {what} {}", exposure::ADVICE));
     }

@@ -86,6 +86,7 @@ impl Why {
     }
 }
 
+/// Returns the event whose id begins with `id`, or for `last` the latest change of the active node.
 fn find(mut events: Vec<Event>, id: &str) -> Result<Event> {
     if id == "last" {
         events.retain(|event| event.details.contains_key("failover"));

@@ -1,9 +1,12 @@
-//! Lets a confirmed procedure go on whatever happens to its terminal.
+//! Lets a confirmed procedure, such as `migrate`, continue whatever happens to its terminal.
 //!
-//! A command that may run a procedure starts itself again as a worker, and only follows that. At first the worker shares
-//! the terminal, so questions, Ctrl-C and Ctrl-Z work as in any command, and it dies with the follower. Once the procedure
-//! is confirmed, the worker detaches: it begins a session of its own and writes to files in memory, which never block.
-//! The follower copies those to the terminal, draws the progress, reads the answers and passes Ctrl-C on.
+//! A command that may run a procedure starts itself again as a *worker*. The original process, the *follower* (see
+//! `follower`), only watches it. At first the worker shares the terminal, so questions, Ctrl-C and Ctrl-Z work as in
+//! any command, and it dies with the follower.
+//!
+//! Once the procedure is confirmed, the worker *detaches*: it begins a session of its own and writes to files in
+//! memory, which never block. The follower copies those to the terminal, draws the progress, reads the answers and
+//! passes Ctrl-C on.
 
 mod worker;
 
@@ -12,7 +15,8 @@ use serde::{Deserialize, Serialize};
 pub use self::worker::become_worker;
 pub(crate) use self::worker::{detach, detached};
 
-/// The worker's environment names three descriptors: the socket, and the files for its two outputs.
+/// The environment variable that gives the worker three descriptor numbers: the socket to the follower, and the files
+/// for its standard output and standard error.
 pub(crate) const VARIABLE: &str = "HOLDFAST_FOLLOWER";
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 

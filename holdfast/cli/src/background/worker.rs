@@ -1,4 +1,4 @@
-//! The process that runs a procedure.
+//! The worker's side of `background`: the process that runs a procedure, and can detach from its terminal.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -11,18 +11,20 @@ use rustix::process::{set_parent_process_death_signal, setsid};
 
 use super::{MESSAGE_BYTES_MAX, Message, VARIABLE};
 
+/// The descriptors from the follower, until `detach` takes them: the socket, standard output and standard error.
 static INHERITED: Mutex<Option<[OwnedFd; 3]>> = Mutex::new(None);
 static DETACHED: OnceLock<Follower> = OnceLock::new();
 
 /// The follower of a detached worker. It may be suspended or gone.
 pub(crate) struct Follower {
     socket: OwnedFd,
-    /// Whether its standard input and its standard error are terminals.
+    /// True if the follower's standard input is a terminal.
     pub(crate) reads_terminal: bool,
+    /// True if the follower's standard error is a terminal.
     pub(crate) shows_progress: bool,
 }
 
-/// Returns true if a follower has started this process.
+/// Takes over the descriptors that a follower has passed to this process. Returns false if no follower has started it.
 ///
 /// # Safety
 /// No other thread may use the environment, and nothing may have closed the descriptors that the process has inherited.
@@ -36,13 +38,14 @@ pub unsafe fn become_worker() -> bool {
         std::env::remove_var(VARIABLE);
         numbers.map(|number| OwnedFd::from_raw_fd(number))
     };
-    // This fails only for a descriptor that is not open.
+    // Programs that the worker starts must not inherit the descriptors. This fails only for one that is not open.
     let _ = files.iter().try_for_each(|file| fcntl_setfd(file, FdFlags::CLOEXEC));
     *INHERITED.lock().unwrap_or_else(PoisonError::into_inner) = Some(files);
     true
 }
 
-/// Leaves the terminal. This does nothing in a process that has no follower, or has left it. Call it on the main thread.
+/// Detaches from the terminal. This does nothing in a process that has no follower, or has detached already. Call it on
+/// the main thread.
 pub(crate) fn detach() -> io::Result<()> {
     let Some([socket, output, errors]) = INHERITED.lock().unwrap_or_else(PoisonError::into_inner).take() else {
         return Ok(());
@@ -53,17 +56,20 @@ pub(crate) fn detach() -> io::Result<()> {
         reads_terminal: io::stdin().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
     });
+    // From here on, neither the terminal's signals nor the follower's death end this process.
     setsid()?;
     set_parent_process_death_signal(None)?;
     replace(libc::STDOUT_FILENO, &output)?;
     replace(libc::STDERR_FILENO, &errors)?;
-    // A file or a pipe may have further answers. Reading a terminal would take the input of the operator's shell.
+    // Reading the terminal would take the input of the operator's shell, so replace it with /dev/null. A file or a pipe
+    // stays, because it may have further answers.
     if follower.reads_terminal {
         replace(libc::STDIN_FILENO, &File::open("/dev/null")?.into())?;
     }
     Ok(())
 }
 
+/// Redirects a standard stream to `file`.
 fn replace(stream: RawFd, file: &OwnedFd) -> io::Result<()> {
     // SAFETY: a standard stream has no owner, and stays open throughout.
     match unsafe { libc::dup2(file.as_raw_fd(), stream) } {
@@ -72,17 +78,18 @@ fn replace(stream: RawFd, file: &OwnedFd) -> io::Result<()> {
     }
 }
 
+/// Returns the follower if this process is a worker that has detached.
 pub(crate) fn detached() -> Option<&'static Follower> {
     DETACHED.get()
 }
 
 impl Follower {
-    /// The message is dropped if the follower does not read.
+    /// Sends a message without blocking. It is dropped if the follower does not read.
     pub(crate) fn tell(&self, message: &Message) {
         let _ = self.send(message, SendFlags::DONTWAIT);
     }
 
-    /// Returns nothing if the follower has gone.
+    /// Waits for the next line from the follower's terminal. The line is empty if the follower has exited.
     pub(crate) fn read_line(&self) -> Vec<u8> {
         let mut line = vec![0; MESSAGE_BYTES_MAX];
         let answer = (self.send(&Message::ReadLine, SendFlags::empty()))

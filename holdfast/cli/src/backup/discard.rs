@@ -26,6 +26,7 @@ pub struct Discard {
 impl Discard {
     pub(super) fn run(self) -> Result<()> {
         let cluster = super::cluster(&self.target)?;
+        // Hold the restore's lock until the end, so that no restore sets files aside meanwhile.
         let (mount, _held) = lock(Path::new(&active_here(&cluster)?.mount_path))?;
         let top = mount.join(SET_ASIDE);
         let Some(found) = top.find()? else {

@@ -1,4 +1,7 @@
-//! `holdfast backup`: the commands around the shipped restic job.
+//! `holdfast backup`: the commands that set up, make, check, list and restore backups with restic.
+//!
+//! In restic, each backup has a *host*, for which Holdfast uses the cluster's name. A file system is identified by its
+//! creation time, which tells this cluster's backups from those of another one with the same name.
 
 mod discard;
 mod restore;
@@ -169,6 +172,7 @@ impl Backup {
     }
 }
 
+/// Returns the path of the backup settings, which are next to the configuration file.
 fn settings(target: &Target) -> PathBuf {
     target
         .config
@@ -181,6 +185,7 @@ fn repository(target: &Target) -> anyhow::Result<Repository> {
     Repository::open(&settings(target))
 }
 
+/// Calls `work` with what it needs to check or prune the repository.
 fn upkeep(
     repository: &Repository,
     target: &Target,
@@ -199,7 +204,8 @@ fn upkeep(
     })
 }
 
-/// Returns the host whose backups are meant, and this file system's identity if they may be its own.
+/// Returns the restic host whose backups are meant, which is `host` or else this cluster, and the identity of this file
+/// system. The identity is 0 for another cluster's host.
 fn whose(cluster: &ClusterStatus, host: Option<String>) -> (String, u64) {
     let mut nodes = cluster.nodes.iter().filter_map(|it| it.status.as_ref());
     let own = nodes
@@ -240,6 +246,7 @@ fn cluster(target: &Target) -> Result<ClusterStatus> {
     block_on(async { Daemon::connect(target.resolve()?).await?.cluster().await })
 }
 
+/// Reports a fact about the backups to the daemon.
 fn record(target: &Target, fact: Fact) -> Result<()> {
     block_on(async {
         let daemon = Daemon::connect(target.resolve()?).await?;

@@ -60,6 +60,7 @@ pub struct Restore {
 }
 
 impl Restore {
+    /// Returns the arguments that restore the latest backup of the cluster named `host`.
     pub(super) fn latest(host: String, without_archive: bool, target: Target) -> Self {
         Self {
             host: Some(host),
@@ -115,6 +116,7 @@ impl Restore {
         })
     }
 
+    /// Restores into the running cluster, as opposed to a directory given with `--to`.
     pub(super) fn restore_cluster(&self, repository: &Repository) -> Result<()> {
         let screen = Screen::default();
         let restore = restore::Restore {
@@ -141,6 +143,9 @@ impl Restore {
             .map(drop)
     }
 
+    /// Picks a backup from `listed`, which is ordered oldest first. `wanted` is `latest`, the name of a kept backup, or
+    /// the beginning of an id. If several file systems have backups under this host, `latest` is ambiguous, and the
+    /// operator must choose.
     fn choose(&self, mut listed: Vec<Listed>, wanted: &str, host: &str) -> Result<Backup> {
         if wanted == "latest" {
             if let Some(misdated) = listed.iter().rfind(|it| it.is_misdated()) {

@@ -1,4 +1,5 @@
-//! `holdfast backup run`. It starts `holdfast backup save` in a snapshot, and checks and prunes when that has ended.
+//! `holdfast backup run`, and the hidden `holdfast backup save`. `run` takes a snapshot and starts `save` in it, as a
+//! second process that calls restic. When that has ended, `run` checks and prunes the repository.
 
 use std::env;
 use std::ffi::OsString;
@@ -37,7 +38,7 @@ pub struct Run {
     save: Save,
 }
 
-/// Prints the error, and returns restic's exit code if it has one.
+/// Prints the error. Returns restic's exit code if the error has one, and else `otherwise`.
 fn exit_code(error: &anyhow::Error, otherwise: u8) -> ExitCode {
     complain(&format!("holdfast: {error:#}"));
     ExitCode::from(error.downcast_ref().map_or(otherwise, Failed::code))
@@ -46,7 +47,8 @@ fn exit_code(error: &anyhow::Error, otherwise: u8) -> ExitCode {
 impl Run {
     pub(super) fn run(self) -> Result<ExitCode> {
         let target = &self.save.target;
-        // The daemon degrades the cluster's health after a failure. If it cannot be told, it has no snapshot either.
+        // The daemon degrades the cluster's health after a reported failure. An error in reporting is ignored, because
+        // a daemon that cannot be reached gives no snapshot either.
         let report = |fact| drop(record(target, fact));
         let repository = repository(target).and_then(|it| {
             it.check_program()?;
@@ -74,7 +76,8 @@ impl Run {
                 return Ok(exit_code(&error, code));
             }
         }
-        // This can take hours, so it runs after the snapshot has been deleted. It records its own failures.
+        // Checking and pruning can take hours, so they run after the snapshot has been deleted. They record their own
+        // failures.
         let occasion = if self.once_per_cluster {
             Occasion::Timer
         } else {
@@ -84,7 +87,8 @@ impl Run {
         Ok(done.map_or_else(|error| exit_code(&error, 1), |()| ExitCode::SUCCESS))
     }
 
-    /// Returns false if another job has made the backup. An error comes with the exit code to use unless restic has given one.
+    /// Runs `backup save` in a snapshot. Returns false if another node has just made the backup. An error comes with
+    /// the exit code to use unless restic has given one.
     fn back_up(&self) -> Result<bool, (anyhow::Error, u8)> {
         let run = |command| {
             Ok(snapshot::run::Run::job(
@@ -108,7 +112,8 @@ impl Run {
 }
 
 impl Save {
-    /// Returns the command line that repeats these arguments in another directory.
+    /// Returns the command line of `backup save` with these arguments. Its paths are absolute, because it runs in the
+    /// snapshot's directory.
     fn command(&self) -> Result<Vec<OsString>> {
         let mut words = vec![
             holdfast_config::version::installed_path()?.into(),
@@ -128,6 +133,7 @@ impl Save {
     }
 
     pub(super) fn run(self) -> Result<ExitCode> {
+        // `snapshot::run` sets these variables for the command that it starts.
         let variable = |name| env::var(name).with_context(|| format!("{name} is not set; use `holdfast backup run`"));
         let path = PathBuf::from(variable("HOLDFAST_SNAPSHOT")?);
         ensure!(

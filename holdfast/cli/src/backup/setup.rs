@@ -16,6 +16,7 @@ use crate::output::say;
 use crate::procedure::{Flags, Screen, config_file};
 use crate::{escape, question};
 
+/// The default interval between two backups.
 const EVERY_S: u64 = 15 * 60;
 
 /// Set up backups on all nodes, test each node, and make the first backup. Calls are not affected
@@ -57,7 +58,7 @@ impl Setup {
         let mut job = Job::new(&config, &self.repository, self.password_file.as_deref(), every_s)?;
         job.keeps_limit = self.every.is_none();
         say("Looking for backups in the repository. This takes up to a minute if it does not answer.")?;
-        // The procedure creates a repository that cannot be opened, or reports why it cannot.
+        // An error is ignored here. The procedure creates a repository that cannot be opened, or reports why it cannot.
         if let Ok(repository) = job.existing() {
             self.offer_restore(&repository)?;
         }
@@ -82,6 +83,8 @@ impl Setup {
         ))?)
     }
 
+    /// If the repository has no backup of this file system, offers to restore the latest one of each other cluster in
+    /// it.
     fn offer_restore(&self, repository: &Repository) -> Result<()> {
         let (cluster, mut latest) = (super::cluster(&self.target)?, Vec::new());
         for host in repository.hosts()? {

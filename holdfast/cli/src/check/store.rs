@@ -15,6 +15,7 @@ pub(super) fn run(directory: &Path, repair: bool, as_json: bool) -> anyhow::Resu
     Ok(ExitCode::from(code))
 }
 
+/// Returns the text for standard output and the exit code.
 fn verdict(checked: &Checked, as_json: bool) -> (String, u8) {
     let left = checked.problems - checked.repaired;
     let code = u8::from(left > 0);

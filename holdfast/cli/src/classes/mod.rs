@@ -1,4 +1,5 @@
-//! `holdfast classes`: what changes and closing wait for in which directory, and why; and its change.
+//! `holdfast classes`: shows and changes the classes of directories. A *class* is a setting that determines what writes
+//! and `close` wait for. New files and directories inherit it from their parent.
 
 mod read;
 mod text;
@@ -12,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::local::{Daemon, Target, block_on};
 use crate::{escape, output};
 
-/// Names are looked for in the directories that hold them.
+/// The daemon may need a while, because it finds the name of each directory by searching that directory's parent.
 const ANSWER_WITHIN: std::time::Duration = std::time::Duration::from_secs(30);
 
 const HELP: &str = "\
@@ -107,6 +108,8 @@ impl Classes {
     }
 }
 
+/// Reports the directory's class after a change. With `all`, it first applies that class to the existing contents,
+/// except for subdirectories that have a class of their own.
 fn finish(directory: &Path, all: bool, target: &Target) -> Result<()> {
     let resolved =
         holdfast_beneath::resolve(directory).map_err(|error| holdfast_admin::classes::explain(directory, error))?;

@@ -12,7 +12,7 @@ use crate::escape;
 
 const SEAL: &str = "holdfast.seal";
 
-/// Most bytes of either value.
+/// The maximum length, in bytes, of the extended attributes that hold the class and the seal.
 const VALUE_MAX: usize = 128;
 
 fn attribute(path: &Path, name: &str) -> rustix::io::Result<String> {
@@ -25,6 +25,8 @@ pub(super) fn class(path: &Path) -> Result<String> {
     attribute(path, CLASS).map_err(|error| explain(path, error.into()))
 }
 
+/// Returns the output of `holdfast classes show`: the class, where it comes from, and for a file its seal, which is the
+/// hash of a closed recording.
 pub(super) fn show(path: &Path, listed: &Classes) -> Result<String> {
     let class = class(path)?;
     let full = fs::canonicalize(path).map_err(|error| explain(path, error))?;

@@ -1,4 +1,7 @@
 //! What `holdfast classes` prints.
+//!
+//! In the daemon's answer, `given` lists the directories that have a class of their own. `configured` lists the rules
+//! in `[classes]`, each with the class that its directory really has in `is`.
 
 use holdfast_proto::control::{Classes, GivenClass};
 use holdfast_storage::meta::class::{Class, Close, Profile, Wait};
@@ -44,6 +47,7 @@ fn shell_word(escaped: &str) -> String {
     format!("$'{}'", escaped.replace('\'', r"\x27"))
 }
 
+/// Formats the table of the classes, followed by the directories that have or should have one.
 pub(super) fn all(listed: &Classes) -> String {
     let mut out = String::new();
     let mut line = |text: String| {
@@ -154,7 +158,8 @@ pub(super) fn json(listed: &Classes) -> String {
     format!("{document:#}\n")
 }
 
-/// Where a path has its class from: the nearest directory at or above it with one of its own.
+/// Explains where a path's `class` comes from, which is normally the nearest directory at or above it that has a class
+/// of its own. `inside` is the path relative to the mount.
 pub(super) fn origin(inside: &str, class: &str, listed: &Classes) -> String {
     let above = |given: &&GivenClass| {
         given.path.is_empty()

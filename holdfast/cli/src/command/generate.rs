@@ -114,6 +114,7 @@ pub fn reference() -> String {
     page
 }
 
+/// Formats one command's section of the reference: its description, usage, arguments and examples.
 fn section(name: &str, mut command: Command) -> String {
     let about = text(command.get_long_about().or(command.get_about()));
     let about = textwrap::fill(
@@ -132,6 +133,7 @@ fn section(name: &str, mut command: Command) -> String {
     section
 }
 
+/// Formats one argument as a row of a Markdown table.
 fn row(arg: &Arg) -> String {
     let mut meaning = text(arg.get_long_help().or(arg.get_help()));
     if arg.get_action().takes_values() {

@@ -48,7 +48,8 @@ impl Apply {
         self.apply(text, true)
     }
 
-    /// Applies changes that another command has shown. Returns false if that has failed, which has then been reported.
+    /// Applies the configuration `text` for another command, which has already shown the changes. Returns false after a
+    /// failure, which it has reported.
     pub(super) fn for_command(config: &Config, text: String) -> Result<bool> {
         let this = Self {
             file: None,
@@ -59,6 +60,7 @@ impl Apply {
         Ok(this.apply(Some(text), false)? == ExitCode::SUCCESS)
     }
 
+    /// Applies `text`, or this node's edited file if that is `None`, and prints the outcome.
     fn apply(self, text: Option<String>, shows_changes: bool) -> Result<ExitCode> {
         let request = ApplyRequest {
             text,
@@ -78,6 +80,8 @@ impl Apply {
         let answer = block_on(async {
             let (daemon, mut client) = connect(&self.target).await?;
             let socket = self.target.resolve()?;
+            // If an operator is watching and there are calls, a dry run first finds out whether the change would
+            // interrupt them.
             if !request.dry_run
                 && interruption::calls_at_stake(&socket, Interrupts::Active)
                     .await
@@ -120,7 +124,8 @@ impl Apply {
     }
 }
 
-/// Returns the changed VIP if another host answers for it. The daemon reports whatever else is wrong with the text.
+/// Returns the new VIP if the configuration changes it to an address for which another host answers. Any error gives
+/// `None`, because the daemon reports whatever else is wrong with the text.
 fn taken_vip(target: &Target, text: Option<&str>) -> Option<IpAddr> {
     let status = block_on(async { connect(target).await?.0.cluster().await }).ok()?;
     let file = PathBuf::from(&Cluster::of(&status).asked()?.status.config_file);
@@ -196,6 +201,10 @@ fn report(answer: &ApplyAnswer) -> String {
     text
 }
 
+/// Lists one node's changes, grouped by when they take effect.
+///
+/// `prepared.changes` lead from the values in effect to the new ones, and `prepared.edits` from the values in the
+/// node's file to the new ones.
 fn changes(node: &NodeOutcome, is_committed: bool) -> String {
     let empty = Prepared::default();
     let prepared = node.prepared.as_ref().unwrap_or(&empty);
@@ -204,6 +213,8 @@ fn changes(node: &NodeOutcome, is_committed: bool) -> String {
         .as_ref()
         .map_or(&prepared.changes, |activated| &activated.pending);
     let is_among = |change: &Change, list: &[Change]| list.iter().any(|other| other.key == change.key);
+    // An edit of these sections takes effect at once, because the daemon rereads them from its file. An edited priority
+    // is listed with them, unless it is also among the changes.
     let is_followed = |change: &&Change| {
         matches!(
             settings::section(&change.key),

@@ -15,7 +15,7 @@ use crate::error::Result;
 use crate::local::{Target, block_on};
 use crate::output::print;
 
-/// The daemon gives each node 15 s.
+/// The time limit for the daemon's answer. The daemon waits up to 15 s for each node.
 const WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Args)]
@@ -47,9 +47,9 @@ struct Comparison<'a> {
     nodes: &'a [NodeSettings],
     /// The nodes whose files could be read.
     known: Vec<&'a NodeSettings>,
-    /// Keys that differ and must be the same.
+    /// The keys that differ although they must be the same on all nodes.
     shared: Vec<&'a str>,
-    /// Keys that differ and may.
+    /// The keys that differ, and in which each node may have its own value.
     own: Vec<&'a str>,
 }
 
@@ -75,6 +75,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
+    /// Returns 2 if a node could not be asked. Otherwise it returns 1 if shared settings differ, or a file is invalid
+    /// or not in effect, and else 0.
     fn exit_code(&self) -> u8 {
         if self.nodes.iter().any(|node| !node.error.is_empty() && !node.invalid) {
             return 2;
@@ -127,7 +129,8 @@ impl<'a> Comparison<'a> {
         text
     }
 
-    /// The keys of a unit that a node lacks are left out, because the list of units already shows that.
+    /// Formats each node's value for each key. The keys of a unit that a node lacks are left out, because the list of
+    /// units already shows that.
     fn values(&self, keys: &[&str]) -> String {
         let is_everywhere = |unit: &str| {
             self.known

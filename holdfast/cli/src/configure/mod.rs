@@ -23,10 +23,11 @@ pub use diff::Diff;
 #[doc(hidden)]
 pub use {timers::SetTimers, update::UpdateProfile};
 
-/// Three nodes' settings, each from a file of the largest size.
+/// The largest answer that is accepted. It fits the settings of three nodes, each from a file of the largest size.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// These commands are needed most when the file has an error, so that does not keep them from finding the socket.
+/// Connects to the daemon's configuration service. The socket is taken from `--config` even if other keys in that file
+/// are invalid, because these commands are needed most when the file has an error.
 pub(crate) async fn connect(target: &Target) -> Result<(Daemon, CoordinatorClient<Channel>)> {
     let review = target.config.as_deref().and_then(|file| Review::of_file(file).ok());
     let review = review.filter(|review| review.is_valid("socket"));
@@ -36,8 +37,9 @@ pub(crate) async fn connect(target: &Target) -> Result<(Daemon, CoordinatorClien
     Ok((daemon, client))
 }
 
-/// Returns the cluster's status if a command may change the configuration of all nodes now. It must not also put an edit into
-/// effect that the operator has not applied.
+/// Returns the cluster's status if a command may change the configuration of all nodes. It fails if a node is
+/// unreachable or has a pending edit or restart, because the command must not also put an edit into effect that the
+/// operator has not applied.
 fn status_for_change(config: &Config) -> anyhow::Result<ClusterStatus> {
     let status = crate::local::run(Nodes(config).status(config.this))?;
     for node in Cluster::of(&status).nodes {
@@ -65,7 +67,7 @@ fn value(text: &str) -> String {
     }
 }
 
-/// One indented line for each change. A unit that is added or removed gets no lines for its keys.
+/// Formats one indented line for each change. A unit that is added or removed gets no lines for its keys.
 fn change_lines<'a>(changes: impl IntoIterator<Item = &'a Change>) -> String {
     let changes: Vec<&Change> = changes.into_iter().collect();
     let line = |change: &&Change| {
@@ -85,7 +87,8 @@ fn change_lines<'a>(changes: impl IntoIterator<Item = &'a Change>) -> String {
     changes.iter().filter(is_shown).map(line).collect()
 }
 
-/// `unit.pbx` for `unit.pbx.start`. A name that contains dots is in quotes.
+/// Returns the part of a key that names a unit, such as `unit.pbx` for `unit.pbx.start`. A name that contains dots is
+/// in quotes.
 fn unit_of(key: &str) -> Option<&str> {
     let rest = key.strip_prefix("unit.")?;
     let name_len = if rest.starts_with('"') {

@@ -32,7 +32,7 @@ pub struct SetTimers {
     config: PathBuf,
 }
 
-/// systemd's watchdog ends a daemon that has paused for ten seconds.
+/// Accepts 1 to 9 seconds. More would not help, because systemd's watchdog ends a daemon that has paused for ten.
 fn parse_election_timeout(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(9);
     let timeout = humantime::parse_duration(text)
@@ -56,6 +56,7 @@ impl SetTimers {
             return Ok(say("The cluster has these timers already. Nothing was changed.")?);
         }
         let text = edit::with_timers(&config.file, &text::read(&config.file)?, &timers)?;
+        // The new timers need a restart of all nodes, so check that this is possible before any file is changed.
         cluster::ensure_restart_can_begin(&config)?;
         say(&format!(
             "The active node will be replaced when it has been silent for {} instead of {present}.",

@@ -1,4 +1,4 @@
-//! This server's addresses and names, with which questions are answered or made easier.
+//! Finds this server's addresses and names, from which `setup` and `migrate` take defaults and suggestions.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -25,8 +25,8 @@ pub(crate) fn own() -> Vec<IpAddr> {
     networks().into_iter().map(|(address, _)| address).collect()
 }
 
-/// Returns the prefix length of this server's network that contains the address. A second address is often configured
-/// as a host address, so a wider network goes first.
+/// Returns the prefix length of this server's most specific network that contains the address. A /32 or /128 counts
+/// only if there is no other, because a second address is often configured with that prefix.
 pub(crate) fn prefix_of(address: IpAddr) -> Option<u8> {
     let containing = networks()
         .into_iter()

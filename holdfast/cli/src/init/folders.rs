@@ -1,4 +1,4 @@
-//! Writes the directories under a temporary name, and renames them when they are complete.
+//! Writes the output of `holdfast init` into a directory with a temporary name, and renames that when it is complete.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -13,14 +13,16 @@ use super::profile::{Placeholders, invalid};
 use crate::authority::{Authority, Pair, addresses_of};
 use crate::error::{Error, Result};
 
+/// An output directory that is being written.
 pub(super) struct Folders {
     out: PathBuf,
-    /// Where they are until `finish`; removed if that is never reached.
+    /// The temporary directory next to `out`. It is removed on drop unless `finish` has renamed it.
     beside: PathBuf,
     finished: bool,
 }
 
 impl Folders {
+    /// Checks that `out` is missing or empty, and creates the temporary directory.
     #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     pub(super) fn begin(out: &Path) -> Result<Self> {
         let failed = |source| Error::File {
@@ -90,7 +92,7 @@ impl Folders {
 
     #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     pub(super) fn finish(mut self) -> Result<()> {
-        // Takes the place of an empty directory too, and of nothing else.
+        // rename(2) replaces an empty directory at `out`, and fails if anything else is there.
         let moved = fs::rename(&self.beside, &self.out);
         moved.map_err(|source| Error::File {
             what: "creating",
@@ -106,7 +108,7 @@ impl Drop for Folders {
     #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     fn drop(&mut self) {
         if !self.finished {
-            // Nothing else can be done about it: the error that led here is the one to report.
+            // A failure is ignored, because the error that led here is the one to report.
             let _ = fs::remove_dir_all(&self.beside);
         }
     }
@@ -140,18 +142,19 @@ fn folder(path: &Path) -> Result<()> {
     })
 }
 
-/// A new one, with this mode from the beginning.
+/// Creates a file with `text` and syncs it. The file must not exist, and it has `mode` from the beginning.
 pub fn file(path: &Path, mode: u32, text: &str) -> Result<()> {
     fill(&create(path, mode)?, path, text)
 }
 
-/// As `file`, for who has the text later.
+/// Creates an empty file as `file` does, for a caller that writes the text later with `fill`.
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
 pub fn create(path: &Path, mode: u32) -> Result<File> {
     let made = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     made.map_err(|source| unwritten(path, source))
 }
 
+/// Writes `text` to the file and syncs it. `path` is only for the error message.
 pub fn fill(mut file: &File, path: &Path, text: &str) -> Result<()> {
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
     written.map_err(|source| unwritten(path, source))

@@ -72,7 +72,7 @@ impl Init {
         Ok(())
     }
 
-    /// Makes `out` with a directory for each node and one for the CA.
+    /// Creates the directory `out`, with a subdirectory for each node and one for the CA. Returns the nodes.
     pub fn create(&self, clock: Clock) -> Result<Vec<Node>> {
         self.create_for(clock, |_| true)
     }
@@ -96,13 +96,13 @@ impl Init {
                 config.mount.path = self.mount.clone().unwrap_or_else(|| profile.mount());
                 config.classes = profile.classes();
                 config.recordings.keep_ctime = true;
-                // A migration turns this on after its import.
+                // If the profile needs a migration, that turns this on after its import.
                 config.recordings.repair_after_failover = profile.repairs_recordings() && !profile.needs_migration();
             }
             if self.virtual_machines {
                 tolerate_pauses(&mut config);
             }
-            // The names become directories, so they are checked before one of them can lead out of `out`.
+            // The names become directories, so check them before writing. Otherwise one could lead out of `out`.
             check_names(&config)?;
             folders.write_node(&config, &authority, &web_token)?;
             if let Some((profile, (vip, _))) = profile.as_ref().filter(|it| !it.needs_migration()).zip(vip) {
@@ -110,6 +110,7 @@ impl Init {
                 folders::write_profile(&config, profile, &placeholders)?;
             }
         }
+        // Validate the options by loading each file as the daemon would, before the directory gets its final name.
         for node in nodes.iter().filter(|node| is_chosen(node)) {
             holdfast_config::load(&folders.config_of(node)).map_err(from_the_plan)?;
         }
@@ -117,6 +118,7 @@ impl Init {
         Ok(nodes)
     }
 
+    /// Checks that `--public-address`, if it was given, fits the profile and the VIP's address family.
     fn check_profile(&self, profile: Option<&internal::Profile>, vip: Option<IpAddr>) -> Result<()> {
         let Some(public) = self.public_address else {
             return Ok(());
@@ -132,6 +134,7 @@ impl Init {
         Err(Error::Argument { text, right })
     }
 
+    /// Returns the configuration for the node at index `this`, without what a profile adds.
     fn config(&self, nodes: &[Node], this: usize, vip: Option<(IpAddr, u8)>, id: &str, out: &Path) -> Config {
         let folder = out.join(&nodes[this].name);
         let (store, mount) = (Store::default(), Mount::default());
@@ -177,6 +180,7 @@ impl Init {
         }
     }
 
+    /// Returns the instructions that the command prints at its end.
     fn what_next(&self, nodes: &[Node]) -> Result<String> {
         let profile = self.profile.map(Profile::load).transpose()?;
         let out = holdfast_daemon::escape::path(&self.out);
@@ -236,12 +240,13 @@ impl Init {
     }
 }
 
+/// Applies `--virtual-machines`.
 fn tolerate_pauses(config: &mut Config) {
     config.timers = config.timers.with_election_timeout(Timers::FOR_VIRTUAL_MACHINES);
     config.mount.request_deadline = Duration::from_secs(40);
 }
 
-/// What `RequiresMountsFor=` names in the units.
+/// The store's path as `RequiresMountsFor=` names it in the shipped systemd units.
 const UNITS_STORE: &str = "/var/lib/holdfast";
 
 fn check_names(config: &Config) -> Result<()> {

@@ -7,7 +7,8 @@ use holdfast_config::Priorities;
 
 use crate::error::{Error, Result};
 
-/// `n1=10.0.0.131`, `n1=10.0.0.131:7500`, `n1=fd00::1`, `n1=[fd00::1]:7500`, `n1=pbx1.example.com`.
+/// Parses one node, such as `n1=10.0.0.131`, `n1=10.0.0.131:7500`, `n1=fd00::1`, `n1=[fd00::1]:7500` or
+/// `n1=pbx1.example.com`.
 pub fn node(text: &str) -> Result<Node> {
     node_of_family(text, false)
 }
@@ -18,7 +19,7 @@ pub(crate) fn nodes(texts: &[String]) -> Result<Vec<Node>> {
     let prefers_ipv6 = texts.iter().any(is_ipv6);
     let nodes = texts.iter().map(|text| node_of_family(text, prefers_ipv6));
     let nodes = nodes.collect::<Result<Vec<Node>>>()?;
-    // Debian maps a machine's own name to 127.0.1.1.
+    // Refuse a mix of loopback and other addresses. It arises because Debian maps a machine's own name to 127.0.1.1.
     if let Some(loopback) = nodes.iter().find(|node| node.address.is_loopback())
         && nodes.iter().any(|node| !node.address.is_loopback())
     {
@@ -53,7 +54,8 @@ fn node_of_family(text: &str, prefers_ipv6: bool) -> Result<Node> {
     }))
 }
 
-/// Parses `HOST` or `HOST:PORT`, where the port after `PORT` exists too. `None` if the text has neither form.
+/// Parses `HOST` or `HOST:PORT`. The port must be below 65535, because the next one is the control port. Returns `None`
+/// if the text has neither form.
 pub(crate) fn address_and_port(flag: &str, text: &str, prefers_ipv6: bool) -> Result<Option<(IpAddr, Option<u16>)>> {
     let text = text.trim();
     let (host, port) = match text.rsplit_once(':') {
@@ -66,7 +68,7 @@ pub(crate) fn address_and_port(flag: &str, text: &str, prefers_ipv6: bool) -> Re
     Ok(address(flag, host, prefers_ipv6)?.map(|address| (address, port)))
 }
 
-/// `10.0.0.130/24` or `pbx.example.com/24`.
+/// Parses a VIP with its prefix length, such as `10.0.0.130/24` or `pbx.example.com/24`.
 pub(crate) fn vip(text: &str, prefers_ipv6: bool) -> Result<(IpAddr, u8)> {
     let wrong = || expected("--vip", "ADDRESS/PREFIX, such as 10.0.0.130/24", &format!("{text:?}"));
     let (host, prefix) = text.trim().split_once('/').ok_or_else(wrong)?;
@@ -80,7 +82,8 @@ pub(crate) fn vip_here(text: &str, prefers_ipv6: bool) -> Result<(IpAddr, u8)> {
     (text.trim().parse().ok().and_then(known)).map_or_else(|| vip(text, prefers_ipv6), Ok)
 }
 
-/// `None` if the text is neither an IP address nor a host name.
+/// Parses an IP address, or resolves a host name that has exactly one. Returns `None` if the text is neither. `flag` is
+/// the option that an error names.
 fn address(flag: &str, host: &str, prefers_ipv6: bool) -> Result<Option<IpAddr>> {
     if let Ok(address) = host.trim_start_matches('[').trim_end_matches(']').parse() {
         return Ok(Some(address));
@@ -106,7 +109,7 @@ fn address(flag: &str, host: &str, prefers_ipv6: bool) -> Result<Option<IpAddr>>
     }
 }
 
-/// The distinct addresses of the preferred family, or else those of the other one.
+/// Returns the distinct addresses of the preferred family, or else those of the other one.
 fn choose(found: Vec<SocketAddr>, prefers_ipv6: bool) -> Vec<IpAddr> {
     let mut addresses: Vec<IpAddr> = found.into_iter().map(|found| found.ip()).collect();
     if addresses.iter().any(|address| address.is_ipv6() == prefers_ipv6) {

@@ -1,4 +1,6 @@
 //! The value of `--profile`, and the placeholders in a profile's files. `holdfast_admin` reads the profiles.
+//!
+//! A *profile* is the set of units, scripts and settings with which Holdfast runs one kind of PBX.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -23,7 +25,7 @@ impl Profile {
     pub(crate) fn parse(text: &str) -> std::result::Result<Self, String> {
         let checked = internal::Profile::load(text).and_then(|profile| profile.check_units());
         checked.map_err(|error| describe(&error))?;
-        // The released type is `Copy`, and a process parses one command line.
+        // The text is leaked, because this released type must stay `Copy`. A process parses only one command line.
         Ok(Self::from_str(text, false).unwrap_or_else(|_| Self::Other(text.to_owned().leak())))
     }
 
@@ -38,7 +40,7 @@ impl Profile {
         }
     }
 
-    /// Says so if the name is that of a built-in profile and of a directory here.
+    /// Prints a note if the name is both that of a built-in profile and that of a profile in the current directory.
     pub(crate) fn note_ambiguity(self) {
         let source = self.source();
         if holdfast_host::profiles::digest(&source).is_some() && Path::new(&source).join("profile.toml").exists() {

@@ -1,4 +1,8 @@
 //! Adds to a migration what the PBX's own settings say about its directories and files.
+//!
+//! To *take in* a directory is to replicate it. A path that is not replicated can be *compared* instead: it is added to
+//! a unit's `compare` list, and status reports if it differs between the nodes. `holdfast config update` uses this
+//! module too.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,23 +18,27 @@ use holdfast_system::links;
 use crate::output::say;
 use crate::{escape, question, words};
 
+/// The PBX whose settings are examined.
 pub(crate) struct Discovery<'a> {
     pub(crate) units: Vec<Unit>,
     pub(crate) profile: Option<&'a Profile>,
     pub(crate) questions: Questions,
 }
 
-/// What happens with a directory that may belong to another program.
+/// Whether the operator is asked about a directory that may belong to another program.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Questions {
+    /// The question is always asked.
     Asked,
     /// `--yes` or `--dry-run` was given, so a script expects no question.
     OnlyAtTerminal,
-    /// The directory is left out, because its question was for the migration.
+    /// Nothing is asked and the directory is left out. `config update` uses this, because the question belongs to the
+    /// migration.
     Declined,
 }
 
 impl Discovery<'_> {
+    /// Returns the data directories of the databases among the units' services.
     fn databases(&self) -> impl Iterator<Item = PathBuf> {
         services::of(&self.units).flat_map(|service| databases::of_service(service).directories)
     }
@@ -44,8 +52,9 @@ impl Discovery<'_> {
         // A named directory may be a link to a volume.
         taken.extend(named.iter().flat_map(|it| it.canonicalize()));
         let known = taken.len();
-        // Those of the optional units are not named yet.
+        // The binds of the optional units are not among the named directories yet.
         taken.extend(binds(&self.units).into_iter().filter(|it| !named.contains(it)));
+        // Refuse to replicate only a part of a database's directory.
         for database in self
             .databases()
             .filter(|it| !taken.iter().any(|above| it.starts_with(above)))
@@ -58,6 +67,7 @@ impl Discovery<'_> {
                 );
             }
         }
+        // Take in each directory from the settings that is not handled yet and that a bind may cover.
         for directory in found {
             let is_settled = taken
                 .iter()
@@ -67,6 +77,7 @@ impl Discovery<'_> {
                 taken.push(directory);
             }
         }
+        // For each file that the settings name, consider its directory. Ask only once about each.
         let mut declined = BTreeSet::new();
         for file in &of_settings.files {
             let common = Common {
@@ -95,8 +106,8 @@ impl Discovery<'_> {
         move |path| ownership::is_of_pbx(path, &places, &users)
     }
 
-    /// Like `with_named_files`, and tells the operator. Returns those compared paths that the migration must not copy to the
-    /// other servers.
+    /// Works like `with_named_files`, and tells the operator which paths are compared. Returns the new text, and those
+    /// of the paths that the migration must not copy to the other servers.
     pub(super) fn compare_named_files(&self, file: &Path, text: &str) -> Result<(String, Vec<PathBuf>)> {
         let (text, compared) = self.with_named_files(file, text, &[])?;
         let future = holdfast_config::parse_without_keys(file, &text)?;
@@ -105,7 +116,7 @@ impl Discovery<'_> {
         let is_of_pbx = self.ownership();
         let mut unconfirmed = compared.clone();
         unconfirmed.retain(|path| match links::leads_into(path, &replicated) {
-            // Only the link itself would be copied.
+            // Only the link itself would be copied, so the directory that contains it decides.
             true => !is_of_pbx(&path.with_file_name("")),
             // A copy of a directory would remove the other programs' files from it.
             false => path.is_dir() || !is_of_pbx(path),
@@ -123,8 +134,9 @@ impl Discovery<'_> {
         Ok((text, unconfirmed))
     }
 
-    /// Returns the future configuration with a comparison of what the PBX's settings name outside its replicated directories
-    /// and the `added` ones, and the paths that are compared for that.
+    /// Extends the future configuration `text` for the paths that the PBX's settings name outside the replicated
+    /// directories and the `added` ones. They go into the main unit's `compare` and `requires`. Returns the new text
+    /// and the compared paths.
     pub(crate) fn with_named_files(
         &self,
         file: &Path,
@@ -139,7 +151,7 @@ impl Discovery<'_> {
             replicated: &replicated,
             units: &future.units,
         };
-        // `directories` reports a failure.
+        // An error is ignored here, because `Self::directories` reports it.
         let named = self
             .profile
             .and_then(|profile| profile.directories().ok())
@@ -154,10 +166,12 @@ impl Discovery<'_> {
         Ok((text, compared))
     }
 
+    /// Returns the index of the last critical unit, or 0 if there is none.
     fn main_unit(&self) -> usize {
         self.units.iter().rposition(|unit| unit.critical).unwrap_or(0)
     }
 
+    /// Asks whether to take in a directory that none of the PBX's users owns.
     fn ask(&self, directory: &Path) -> Result<bool> {
         if self.questions == Questions::Declined {
             return Ok(false);
@@ -173,8 +187,10 @@ impl Discovery<'_> {
         question::confirm("Take it in? Its contents then move with the PBX.")
     }
 
-    /// A script has no answer for this question, and needs none, because the file is compared otherwise. That would not do
-    /// for certbot, which replaces its certificates every two months.
+    /// Asks whether to take in the directory of a file that the settings name.
+    ///
+    /// If nobody can be asked, the answer is no, and the file is compared instead. The exception is certbot's
+    /// directory: comparing would not do there, because certbot replaces its certificates every two months.
     fn ask_for_directory_of(&self, file: &Path, directory: &Path) -> Result<bool> {
         if self.questions == Questions::Declined || !question::is_at_terminal() {
             return Ok(directory == Path::new(CERTBOT));
@@ -186,17 +202,19 @@ impl Discovery<'_> {
         ))
     }
 
+    /// Returns the class `database` for each database's directory, and the classes that follow from the PBX's settings.
     pub(super) fn classes(&self) -> Vec<ClassRule> {
         let rule = |directory: PathBuf| ClassRule {
             path: directory.iter().skip(1).collect(),
             class: "database".to_owned(),
         };
-        // `directories` reports a failure.
+        // An error is ignored here, because `Self::directories` reports it.
         let found = self.profile.and_then(|it| it.directories().ok()).unwrap_or_default();
         self.databases().map(rule).chain(found.classes).collect()
     }
 
-    /// Returns the future configuration with what the nodes must have in common, and what each keeps for itself.
+    /// Extends the future configuration `text`. The databases' settings files, which all nodes must have in common, go
+    /// into `compare`. The paths below a bind that each node keeps for itself go into `keep_local`.
     pub(super) fn complete(&self, file: &Path, mut text: String) -> Result<String> {
         let future = holdfast_config::parse_without_keys(file, &text)?;
         let bound = binds(&future.units);

@@ -1,4 +1,5 @@
-//! `holdfast node certify`: a new key and certificate, which replace those of this node or go into a directory for another node.
+//! `holdfast node certify`: creates a new key and certificate. They replace those of this node, or go into a directory
+//! for another node.
 
 use std::path::{Path, PathBuf};
 
@@ -69,7 +70,8 @@ impl Certify {
     }
 }
 
-/// Both are written before either takes its place. Between the two the daemon finds that they don't fit, and looks again.
+/// Replaces this node's key and certificate. Both are written before either is renamed into place. If the daemon reads
+/// them between the two renames, it finds that they do not match and tries again.
 fn install(cert: &Path, key: &Path, pair: &Pair) -> anyhow::Result<()> {
     atomic_file::write_all(&[
         (key, pair.key.as_bytes(), 0o600),

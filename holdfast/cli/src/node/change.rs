@@ -17,7 +17,7 @@ use crate::init::parse;
 use crate::local::{Daemon, block_on};
 use crate::output::{complain, print};
 
-/// The daemon waits for its peers.
+/// The time limit for the daemon's answer, which includes its wait for its peers.
 const WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
@@ -62,7 +62,8 @@ impl Move {
         let next = if answer.took.contains(node) {
             "configure that address, then run `systemctl restart holdfast`"
         } else {
-            // It would fail to listen where it was, before it hears of anything.
+            // The node has not adopted the change. After a restart it would fail to listen on its old address before it
+            // could learn the new one.
             "configure that address, set it as that node's `address` in /etc/holdfast/holdfast.toml, then run `systemctl restart \
              holdfast`"
         };
@@ -115,10 +116,12 @@ pub(super) fn member_at(config: &Config, node: &str, addr: Option<&str>) -> Resu
     })
 }
 
+/// Asks the daemon to move, replace or remove `member`.
 pub(super) fn change(config: &Config, member: Member, change: Change) -> anyhow::Result<ChangeAnswer> {
     let asked = async {
         let daemon = Daemon::connect(config.socket.clone()).await?;
-        // The alarm ends with the node's membership, and the operator may go on to wipe the machine.
+        // Warn about stranded writes, which are acknowledged writes that only this member has. Their alarm ends with
+        // its membership, and the operator may go on to wipe the machine.
         if change != Change::Move {
             let status = daemon.cluster().await?;
             let mut notices = status.nodes.iter().flat_map(|it| &it.status).flat_map(|it| &it.notices);
@@ -136,13 +139,14 @@ pub(super) fn change(config: &Config, member: Member, change: Change) -> anyhow:
     Ok(block_on(asked)?)
 }
 
+/// Returns the member named `node` as it is after the change.
 pub(super) fn find<'a>(answer: &'a ChangeAnswer, node: &str) -> anyhow::Result<&'a Member> {
     let nodes = answer.members.iter().flat_map(|members| &members.nodes);
     let mut nodes = nodes.filter(|member| member.name == node);
     nodes.next().context("the daemon's answer does not name the node")
 }
 
-/// Who goes by it, one line; who doesn't, one line each.
+/// Returns a line that names the nodes that have adopted the change, and a further line for each node that has not.
 pub(super) fn who(answer: &ChangeAnswer) -> String {
     let mut text = format!(
         "{} in effect on {}.",

@@ -1,4 +1,8 @@
-//! `holdfast join`: from a token to a running node. Only `join.key` is written before all is known to be right.
+//! `holdfast join`: turns this machine into a running node, from a token.
+//!
+//! There are two kinds of token. One from `holdfast setup` (`Token`) enrols a node in a new cluster, and one from
+//! `holdfast node replace` (`JoinToken`) replaces a failed node. Until the cluster has accepted the token and sent its
+//! configuration, the only file that is written is `join.key`.
 
 use std::io::{BufRead, ErrorKind, Read as _};
 use std::net::{IpAddr, TcpListener};
@@ -68,6 +72,8 @@ impl Join {
         clippy::disallowed_methods,
         reason = "it is in the configuration or the installation"
     )]
+    /// Joins a new cluster. The node's key is kept in `join.key` until the node has started, so that the command can be
+    /// repeated after an interruption.
     fn enrol(&self, token: &Token, into: &Path) -> anyhow::Result<()> {
         ensure!(
             is_local(token.node),
@@ -75,6 +81,8 @@ impl Join {
             token.node
         );
         let (_lock, key_file) = (install::lock(into)?, into.join(join::KEY_FILE));
+        // If the token's CA is installed already, an earlier run got that far. It was interrupted if `join.key` still
+        // exists.
         if read_pem(&into.join("ca.pem")).is_ok_and(|ca| token.pins(&ca)) {
             ensure!(
                 key_file.exists(),
@@ -84,6 +92,7 @@ impl Join {
             install::refuse_existing(into)?;
         }
         let mut with_backups = false;
+        // The configuration is written last, so if it exists, an earlier run has written all files.
         let config = if into.join(install::CONFIG).exists() {
             install::write(into, &[], |config| install::check_machine(config, &say))?
         } else {
@@ -112,6 +121,8 @@ impl Join {
         clippy::disallowed_methods,
         reason = "it is in the configuration or the installation"
     )]
+    /// Takes the place of a failed node. A secret is kept in `join.key` until the node has started, so that this
+    /// machine can repeat the command with the same token.
     fn replace(&self, token: &JoinToken, into: &Path) -> anyhow::Result<()> {
         let (_lock, key_file) = (install::lock(into)?, into.join(join::KEY_FILE));
         let [ca, ..] = redeem::identity(token);
@@ -124,6 +135,7 @@ impl Join {
             .parse()
             .context("the token has no valid address for this machine")?;
         is_here(&token.node, own)?;
+        // Store the secret before the token is redeemed with it. `files::install` keeps that of an earlier run.
         let was_begun = key_file.exists();
         files::install(
             into,
@@ -135,6 +147,7 @@ impl Join {
             true => Ok(installed_identity(into)?),
             false => block_on(async { Ok(redeem::redeem(token, own, &secret).await) })?,
         };
+        // The cluster has refused the token, so the secret that this run has created is of no use.
         if !was_begun && identity.as_ref().is_err_and(|error| error.is::<redeem::Refused>()) {
             std::fs::remove_file(&key_file).context("removing join.key")?;
         }
@@ -154,6 +167,8 @@ impl Join {
         )?)
     }
 
+    /// Returns what `files` returns, and the member file. It fails if the node's address has changed since the token
+    /// was created.
     fn replacement_files(
         &self,
         into: &Path,
@@ -167,13 +182,15 @@ impl Join {
             own.parse() == Ok(found),
             "{node} was moved to {found} after this token for {own} was created. Use the token from the latest `holdfast node replace {node}`"
         );
-        // The cluster has data, so this node must not help to create an empty file system.
+        // The member file records that the cluster has data, so that this node does not help to create an empty file
+        // system.
         let member = file(member_file::NAME, 0o644, member_file::contents(&config.cluster.id));
         all.insert(0, member);
         Ok((all, config))
     }
 
-    /// Turns another node's files into this node's. The configuration comes last, so it exists only with all others.
+    /// Returns this node's files and its parsed configuration, derived from those of another node. The configuration is
+    /// last in the list, so that it exists on disk only once all other files do.
     fn files(
         &self,
         into: &Path,
@@ -193,6 +210,7 @@ impl Join {
         Ok((all, config))
     }
 
+    /// Returns the paths in which this node differs from the others.
     fn elsewhere(&self) -> Elsewhere {
         Elsewhere {
             store: self.store.clone(),
@@ -201,6 +219,7 @@ impl Join {
         }
     }
 
+    /// Returns the text that contains the token, from the argument, a file or standard input.
     fn text(&self) -> anyhow::Result<String> {
         let Some(file) = &self.file else {
             return Ok(self.token.clone().unwrap_or_default());
@@ -233,7 +252,7 @@ fn installed_identity(into: &Path) -> anyhow::Result<Identity> {
     Ok([read("ca.pem")?, read("node.pem")?, read("node.key")?])
 }
 
-/// The daemon binds it.
+/// Fails unless this machine has the address. It tries to bind it, as the daemon will.
 fn is_here(node: &str, address: IpAddr) -> anyhow::Result<()> {
     match TcpListener::bind((address, 0)) {
         Ok(_) => Ok(()),
@@ -244,7 +263,8 @@ fn is_here(node: &str, address: IpAddr) -> anyhow::Result<()> {
     }
 }
 
-/// A store that is there belongs to somebody: it isn't written over, and not taken for this node's.
+/// Fails unless the store's directory is missing or empty. An existing store is neither overwritten nor taken for this
+/// node's.
 fn is_free(store: &Path) -> anyhow::Result<()> {
     let entries = match std::fs::read_dir(store) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -278,6 +298,7 @@ fn pasted(from: &mut impl BufRead) -> std::io::Result<String> {
             .filter(|byte| matches!(byte, 1..128))
             .map(char::from)
             .collect();
+        // A token from `holdfast setup` is complete in one line.
         if token.is_empty() && Token::find(&line).is_some() {
             return Ok(line);
         }

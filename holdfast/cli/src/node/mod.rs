@@ -1,4 +1,5 @@
-//! `holdfast node` and `holdfast join`: who the three nodes are and where, changed while two of them go on.
+//! `holdfast node` and `holdfast join`: change the membership, addresses and certificates of the three nodes, while two
+//! of them keep serving.
 
 mod certify;
 mod change;

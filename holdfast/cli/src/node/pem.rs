@@ -1,11 +1,11 @@
-//! Certificates and keys between PEM, as files have them, and DER, as a token has them.
+//! Converts certificates and keys between PEM, which files use, and DER, which a join token uses.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// The first certificate in a text that was just made or read by us.
+/// Returns the first certificate in a PEM text as DER.
 pub(super) fn certificate(text: &str) -> anyhow::Result<Vec<u8>> {
     Ok(CertificateDer::from_pem_slice(text.as_bytes())?.to_vec())
 }
@@ -27,6 +27,7 @@ pub(super) fn of_key(der: &[u8]) -> String {
     of("PRIVATE KEY", der)
 }
 
+/// Encodes DER as PEM with the label `what`.
 fn of(what: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let lines: Vec<&str> = (0..text.len())

@@ -26,7 +26,7 @@ pub struct Prepare {
 impl Prepare {
     pub(super) fn run(self) -> Result<()> {
         let config = holdfast_config::load(&self.config)?;
-        // The command also works while the daemon is stopped.
+        // The error is ignored, because the command must also work while the daemon is stopped.
         let status = local::run(Nodes(&config).status(config.this)).unwrap_or_default();
         let pbx_jails = Vec::from_iter(
             status

@@ -1,5 +1,8 @@
 //! The requests of `holdfast join` to the cluster: it exchanges the token for the node's key, and fetches the
 //! configuration.
+//!
+//! The token is one from `holdfast node replace`. Its `doors` are the other nodes, and its `issuer` is the one that
+//! created it and keeps the new node's key.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -25,7 +28,8 @@ const ADMITTED_WITHIN: Duration = Duration::from_secs(60);
 /// The CA's certificates, a certificate and its key, as PEM.
 pub(super) type Identity = [String; 3];
 
-/// Returns the identity in the token. That of an earlier release is the node's own.
+/// Returns the identity in the token. It is normally a temporary one for `redeem`, but a token from an earlier release
+/// has the node's own.
 pub(super) fn identity(token: &JoinToken) -> Identity {
     [
         token.ca.iter().map(|der| pem::of_certificate(der)).collect(),
@@ -46,12 +50,15 @@ impl fmt::Display for Refused {
 
 impl std::error::Error for Refused {}
 
-/// Returns the node's identity. `machine` is a secret of this machine, with which it can repeat the request.
+/// Fetches the node's identity from the token's issuer. `own` is this machine's address. `machine` is a secret of this
+/// machine, with which it can repeat the request.
 pub(super) async fn redeem(token: &JoinToken, own: IpAddr, machine: &str) -> anyhow::Result<Identity> {
     let invited = identity(token);
+    // A token without an issuer comes from an earlier release, and already has the node's identity.
     let Some(issuer) = token.doors.iter().find(|door| door.name == token.issuer) else {
         return Ok(invited);
     };
+    // The outer error is retried. The inner one is the issuer's refusal of the token, which is final.
     let ask = async || {
         let (channel, machine) = (
             connect(issuer, own, &invited).await?,
@@ -111,7 +118,8 @@ pub(super) async fn configuration(
     until_admitted(ask_each).await
 }
 
-/// Repeats a request, because the other nodes need some seconds to learn a new address and to admit it in their firewalls.
+/// Repeats a request until it succeeds, for up to `ADMITTED_WITHIN`. The other nodes need some seconds to learn a new
+/// address and to admit it in their firewalls.
 async fn until_admitted<T>(request: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let began = boottime();
     loop {

@@ -1,4 +1,8 @@
-//! `holdfast node replace`: makes the new machine's identity, tells the cluster where it will be, prints the token.
+//! `holdfast node replace`: creates the key and certificate for a new machine, gives the cluster its address, and
+//! prints the token for `holdfast join`.
+//!
+//! The node's key stays on this node, in an *invitation*. The token holds a temporary certificate, with which the new
+//! machine fetches that key (see `redeem`).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -54,7 +58,7 @@ impl Replace {
             node.address = member.address.parse().unwrap_or(node.address);
         }
         let pair = authority.certify_at(&self.node, &addresses_of(&config, &self.node))?;
-        // Before anything is changed.
+        // Check that the cluster would accept the new certificate, before anything is changed.
         if let Some(why) = tls_files::refusal(&config.tls.ca, &pair.certificate, &self.node, now) {
             bail!(
                 "the CA in {} is not trusted by {} ({why}); name this cluster's CA with --ca",
@@ -62,10 +66,12 @@ impl Replace {
                 config.tls.ca.display()
             );
         }
-        // What the nodes trust, which is more than one authority while they change from one to the next.
+        // The token carries every CA that the nodes trust. There are several while the cluster changes from one CA to
+        // the next.
         let trusted = holdfast_config::text::read_pem(&config.tls.ca);
         let trusted = trusted.with_context(|| format!("reading {}", config.tls.ca.display()))?;
-        // What can't be written down would be lost.
+        // Create the output file before the membership changes. If it could not be created afterwards, the token would
+        // be lost.
         let out = self
             .out
             .as_deref()
@@ -73,12 +79,13 @@ impl Replace {
             .transpose()?;
         let answer = change(&config, member, Change::Replace);
         if let (Err(_), Some(file)) = (&answer, &self.out) {
-            // Empty; the error that led here is the one to report.
+            // Remove the file, which is still empty. If that fails too, the first error is the one to report.
             let _ = std::fs::remove_file(file);
         }
         let answer = answer?;
         let there = find(&answer, &self.node)?.clone();
         let members = answer.members.iter().flat_map(|members| &members.nodes);
+        // The token's `doors` are the nodes that the new machine may ask for the configuration.
         let doors = members.filter(|member| member.name != self.node && !member.removed);
         let mut token = JoinToken {
             cluster: config.cluster.name.clone(),
@@ -90,6 +97,7 @@ impl Replace {
             ..JoinToken::default()
         };
         let own = &config.cluster.nodes[config.this].name;
+        // Only a daemon that can hand out invitations sets `knows_old_key`.
         let (pair, validity) = match answer.knows_old_key {
             Some(knows_old_key) => {
                 let lifetime_ms = u64::try_from(self.expires.as_millis()).unwrap_or(u64::MAX);
@@ -117,7 +125,8 @@ impl Replace {
                 folders::fill(&file, path, &format!("{token}\n"))?;
                 format!("holdfast join --file {}", path.display())
             }
-            // As an argument it would be seen by all in the list of processes, and kept in the shell's history and sudo's log.
+            // The token is pasted, not passed as an argument. An argument would be visible to all users in the process
+            // list, and be kept in the shell's history and in sudo's log.
             None => format!("holdfast join --file -\n\nThen paste this token:\n\n{token}"),
         };
         print(&format!(
@@ -149,6 +158,7 @@ fn invite(config_file: &Path, token: &JoinToken, invited: &Pair, node: Pair) -> 
     written.with_context(|| format!("saving the new key in {}; repeat the command", directory.display()))
 }
 
+/// Returns the sentences that tell the operator how long the token is valid, and what becomes of the old machine's key.
 fn validity(token: &JoinToken, knows_old_key: bool) -> String {
     let old_key = match knows_old_key {
         true => "The old machine's key stops working once the new one runs.",

@@ -1,4 +1,5 @@
-//! The one line that makes a new machine a node: its credentials, and where the others are.
+//! The join token that `holdfast node replace` prints: one line with a new machine's credentials and the addresses of
+//! the other nodes. It is `HEAD`, followed by a checksum and a protobuf message in base64.
 
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
@@ -9,7 +10,7 @@ use prost::Message as _;
 pub(super) const HEAD: &str = "holdfast-join-1.";
 /// A token has about 1,500 characters, so it is never broken into more lines than this.
 pub(super) const LINES_MAX: usize = 200;
-/// Bytes of the checksum in front: a token is pasted by hand.
+/// The length of the checksum in bytes. A token needs one because it is pasted by hand.
 const SUM: usize = 8;
 const AGAIN: &str = "Copy the whole token, or create a new one with `holdfast node replace`";
 

@@ -1,4 +1,7 @@
 //! After a drain: warns if the other two nodes could not go on without the drained one, and waits for a catch-up.
+//!
+//! An `Obstacle` is the reason why those two could not commit writes. Its outlook is `Open` if nothing shows that
+//! waiting helps, as opposed to a node that is catching up.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +18,8 @@ use crate::output::say;
 
 /// How long the command waits for a catch-up, unless `--timeout` says otherwise.
 pub(super) const CATCH_UP_WITHIN: Duration = Duration::from_secs(300);
-/// The reports of the nodes lag, above all after a switchover, so an obstacle counts only once it has lasted this long.
+/// An obstacle counts only once it has lasted this long, because the reports of the nodes lag, above all after a
+/// switchover.
 const SETTLES_WITHIN: Duration = Duration::from_secs(3);
 const PROGRESS_EVERY: Duration = Duration::from_secs(15);
 
@@ -25,7 +29,7 @@ struct Wait {
     limit: Duration,
     /// The time of the warning, or of the last line about the progress.
     told_at: Option<Duration>,
-    /// Since when nothing has shown that waiting helps.
+    /// Since when the obstacle's outlook has been `Open` without a gap.
     open_since: Option<Duration>,
 }
 
@@ -66,7 +70,8 @@ impl Wait {
     }
 }
 
-/// The drain is already in force, so nothing here makes the command fail.
+/// Waits up to `limit` until the other two nodes could go on without `node`, and prints warnings and progress. The
+/// drain is already in force, so neither an obstacle nor a daemon that does not answer makes the command fail.
 pub(super) async fn report(socket: &Path, node: &str, limit: Duration) -> Result<()> {
     let mut wait = Wait {
         node: node.to_owned(),

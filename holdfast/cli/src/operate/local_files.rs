@@ -1,4 +1,7 @@
 //! `holdfast pbx local`: shows, copies or dismisses the files that were changed in the nodes' local directories.
+//!
+//! On the active node, a replicated directory is bind-mounted over the local directory with the same path. The PBX
+//! therefore does not see a change to the local one, such as an edit on a standby.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -42,7 +45,7 @@ pub struct Local {
     target: Target,
 }
 
-/// The changes, each with the position of its node.
+/// The changes, each with the index of its node in the configuration.
 type Found = [(usize, Change)];
 
 impl Local {
@@ -86,6 +89,7 @@ impl Local {
         Ok(())
     }
 
+    /// Returns the changes on the selected nodes and paths. Whatever makes the list incomplete is added to `failures`.
     async fn find(&self, nodes: &Nodes<'_>, failures: &mut Vec<String>) -> Result<Vec<(usize, Change)>> {
         let paths = self
             .paths
@@ -118,6 +122,8 @@ impl Local {
         Ok(found)
     }
 
+    /// Fails if two nodes have different versions of one file, or, without `--force`, if the replicated file has
+    /// changed too.
     fn ensure_unambiguous(&self, found: &Found) -> Result<()> {
         let mut digests = BTreeMap::new();
         for (_, change) in found {
@@ -158,6 +164,8 @@ async fn show(files: &LocalFiles<'_>, change: &Change) -> Result<()> {
     show_difference(&files.read(change, true, 0).await?, &local)
 }
 
+/// Copies each file once into the replicated directories, keeps the files that it replaces, and then dismisses the
+/// changes.
 async fn copy(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
     let (kept, files) = (
         place_for_replaced(nodes.0)?,
@@ -177,6 +185,7 @@ async fn copy(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
     dismiss(nodes, found).await
 }
 
+/// Tells each node to stop reporting its changes in `found`, which is ordered by node.
 async fn dismiss(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
     for group in found.chunk_by(|one, other| one.0 == other.0) {
         LocalFiles(nodes, group[0].0)

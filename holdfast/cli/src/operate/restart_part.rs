@@ -1,4 +1,5 @@
-//! `holdfast pbx restart NAME`: restarts one unit or one compose service, and waits for it.
+//! `holdfast pbx restart NAME`: restarts one *part* of the PBX, which is a unit or a compose service, and waits for it.
+//! A part's *path* is `UNIT` or `UNIT/SERVICE`.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::idle::{Interrupts, WhenIdle};
 use crate::local::{Daemon, Target};
 use crate::output::say;
 
-/// The command gives up when the part has been neither healthy nor on its way for this long.
+/// The command gives up when the part has been neither healthy, starting nor stopping for this long.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<()> {
@@ -35,11 +36,12 @@ pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
     let mut all = view.active().and_then(|node| node.agent()).into_iter().flat_map(parts);
     let is_non_critical =
         all.any(|(it, part)| part.non_critical && (it == path || path.starts_with(&format!("{it}/"))));
+    // Restarting a non-critical part needs no warning about calls, but `--when-idle` still applies.
     if idle.when_idle || !is_non_critical {
         idle.wait(target, &format!("pbx restart {path}"), Interrupts::Active)
             .await?;
     }
-    // The wait may have been long, and a package update may have only just ended.
+    // Check again on a fresh status. The wait may have been long, and a package update may have only just ended.
     let status = surveyed_status(&Daemon::connect(target.resolve()?).await?).await?;
     check_images(&status, &format!("{path}/"))?;
     if let Some(why) = obstacle_to_start_of(&Cluster::of(&status), &path) {
@@ -65,7 +67,7 @@ fn parts(agent: &AgentReport) -> impl Iterator<Item = (String, &UnitStatus)> {
     })
 }
 
-/// The name of a unit takes precedence over that of a service.
+/// Returns the path of the part that `name` means. The name of a unit takes precedence over that of a service.
 fn resolve(agent: &AgentReport, name: &str) -> std::result::Result<String, String> {
     let all = Vec::from_iter(parts(agent).map(|(path, _)| path));
     let named = Vec::from_iter(parts(agent).filter(|(_, part)| part.name == name).map(|(path, _)| path));
@@ -84,6 +86,8 @@ fn resolve(agent: &AgentReport, name: &str) -> std::result::Result<String, Strin
     }
 }
 
+/// Returns the progress of the restart. The part's state counts only once the active node's agent has acted on the
+/// order with this `revision`.
 fn has_restarted(cluster: &Cluster<'_>, path: &str, revision: u64) -> State {
     let agent = (cluster.active().and_then(|node| node.agent()))
         .filter(|agent| agent.part_restarts.get(path) >= Some(&revision));

@@ -1,4 +1,7 @@
 //! `holdfast pbx sync`: copies the compared files from this node to the others.
+//!
+//! The *compared files* are those that a unit lists under `compare`. They are not replicated, but should be equal on
+//! all nodes. A `Tree` holds the files at or below one such path.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -37,6 +40,7 @@ pub struct SyncFiles {
     target: Target,
 }
 
+/// Loads the configuration file that the running daemon uses.
 pub(super) async fn load_config(target: &Target) -> Result<holdfast_config::Config> {
     let (target, socket) = (target.clone(), target.resolve()?);
     let file = tokio::task::spawn_blocking(move || procedure::config_file(&target, &socket)).await?;
@@ -52,6 +56,7 @@ impl SyncFiles {
             self.force || status.active == status.asked,
             "this node is not active. Run the command on the active node, or add --force if this one has the right files"
         );
+        // Compose files that may be older than the data must not replace those of the other nodes.
         if !self.force {
             let surveyed = surveyed_status(&Daemon::connect(config.socket.clone()).await?).await?;
             if let Some(alarm) = super::active_agent(&surveyed).and_then(outdated_files) {
@@ -105,7 +110,8 @@ impl SyncFiles {
     }
 }
 
-/// Shows the differences, and returns the trees that the peer needs.
+/// Prints how the peer's files differ from this node's, and returns the trees that the peer needs. Trees that differ
+/// but cannot be copied are added to `failures`.
 fn compare(
     own: &Files,
     theirs: &Files,
@@ -121,6 +127,7 @@ fn compare(
         let Some(new) = own.trees.iter().find(|it| it.key == old.key) else {
             continue;
         };
+        // A node has refused to read this tree for copying. That matters only if the digests in the status differ.
         if let Some(refusal) = [&new.refusal, &old.refusal].into_iter().find(|it| !it.is_empty()) {
             if digest(peer, &old.key) != digest(&status.asked, &old.key) {
                 failures.push(format!("{peer}: {}: {refusal}", old.path));
@@ -160,6 +167,7 @@ fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>) -> Result<()>
     show_difference(before, after)
 }
 
+/// Prints a unified diff of the two contents.
 #[expect(clippy::disallowed_methods, reason = "the directory is new and private")]
 pub(super) fn show_difference(before: &[u8], after: &[u8]) -> Result<()> {
     let directory = tempfile::Builder::new()

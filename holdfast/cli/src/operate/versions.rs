@@ -1,4 +1,7 @@
-//! `holdfast pbx accept`: names the version that the data has.
+//! `holdfast pbx accept`, and the upgrade that `holdfast pbx restart` runs after an edit of an image.
+//!
+//! The cluster records which version of the PBX's software the replicated data belongs to, and no node starts another
+//! version. `accept` lets the operator name that version.
 
 use std::collections::BTreeSet;
 
@@ -51,6 +54,7 @@ impl Accept {
     }
 }
 
+/// Prints an `accept` command for each version that a reachable node offers.
 fn list(status: &ClusterStatus) -> Result<()> {
     let lines = BTreeSet::from_iter(reachable(status).flat_map(|node| {
         let versions = node.agent.iter().flat_map(|agent| &agent.versions);
@@ -67,8 +71,8 @@ fn list(status: &ClusterStatus) -> Result<()> {
     lines.iter().try_for_each(|line| say(&printable(line)))
 }
 
-/// Returns the versions that edits of `image:` in the compose files name, each as `UNIT/VERSION`. A restart of the PBX
-/// makes them those of the data.
+/// Returns the versions that the operator has asked for by editing `image:` in the active node's compose files, each as
+/// `UNIT/VERSION`. A restart of the PBX makes them the versions of the data. It fails if such an image is missing.
 pub(super) fn edits(status: &ClusterStatus) -> Result<Vec<String>> {
     let versions = active_agent(status).into_iter().flat_map(|agent| &agent.versions);
     let edits = Vec::from_iter(versions.filter(|it| it.is_edit));
@@ -86,6 +90,7 @@ pub(super) fn edits(status: &ClusterStatus) -> Result<Vec<String>> {
         .collect())
 }
 
+/// Runs the upgrade procedure for the versions that `edits` has returned.
 pub(super) fn upgrade(target: &Target, edits: Vec<String>) -> anyhow::Result<()> {
     let screen = Screen::default();
     upgrade::run(&screen.context(upgrade::NAME, target, Flags::default())?, edits).map(drop)

@@ -1,4 +1,4 @@
-//! `holdfast vip take`.
+//! `holdfast vip take`: orders the active node to add a new VIP although another host answers for that address.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! `holdfast recordings`: lists, verifies, repairs, restores and purges the files in the class `recordings`.
+//!
+//! A *seal* is the hash of a closed recording. A *kept version* is the previous content of a recording that was
+//! truncated, replaced or deleted. An *archived copy* is one that was uploaded to the configured archive. The functions
+//! for the subcommands return false if they have reported a failure, which gives the exit code 1.
 
 mod restore;
 mod text;
@@ -190,6 +194,7 @@ impl Recordings {
                 Self::Hold(arguments) => hold(arguments, false).await,
                 Self::Release(arguments) => hold(arguments, true).await,
                 Self::Retention(retention) => {
+                    // This command starts runtimes of its own, which it cannot do on this runtime's thread.
                     let outcome = tokio::task::spawn_blocking(move || retention.run())
                         .await
                         .unwrap_or_else(|panic| Err(panic.into()));
@@ -204,10 +209,11 @@ impl Recordings {
     }
 }
 
-/// The daemon of the active node.
+/// The connection to this node's daemon, which is known to be the active one.
 struct Active {
     daemon: Daemon,
     mount: PathBuf,
+    /// False if the daemon is of an older release, for which an id in a purge selects a whole recording.
     purges_by_content: bool,
 }
 
@@ -238,7 +244,7 @@ impl Active {
         RecordingsClient::new(self.daemon.channel())
     }
 
-    /// The path relative to the mount. Its last parts need not exist.
+    /// Converts a path from the command line to one relative to the mount. Its last components need not exist.
     fn relative(&self, path: &Path) -> Result<Bytes> {
         let outside = || Error::Path {
             path: path.to_owned(),
@@ -250,13 +256,14 @@ impl Active {
             path: path.to_owned(),
             source,
         })?;
+        // A bind shows the directory /a/b of the mount at the local path /a/b, so such a path is relative to the root.
         let is_bound = Mounts::read().is_ok_and(|all| resolved.ancestors().any(|it| all.is_bound(it, &mount)));
         let top = if is_bound { Path::new("/") } else { &mount };
         let relative = PathBuf::from_iter(resolved.strip_prefix(top).map_err(|_| outside())?.components());
         Ok(Bytes::copy_from_slice(relative.as_os_str().as_bytes()))
     }
 
-    /// No paths mean the whole mount.
+    /// Applies `relative` to each path. An empty list stands for the whole mount.
     fn all_relative(&self, paths: &[PathBuf]) -> Result<Vec<Bytes>> {
         match paths {
             [] => Ok(vec![Bytes::new()]),
@@ -268,11 +275,12 @@ impl Active {
         self.mount.join(OsStr::from_bytes(relative))
     }
 
+    /// Returns the item's absolute path, escaped for printing.
     fn shown(&self, item: &Item) -> String {
         escape::path(self.absolute(&item.path))
     }
 
-    /// The next message of a stream. There is no time limit, because one file may take long to read.
+    /// Returns the next message of a stream. There is no time limit, because one file may take long to read.
     async fn next<T>(&self, stream: &mut Streaming<T>) -> Result<Option<T>> {
         let message = async { stream.message().await.map(tonic::Response::new) };
         self.daemon.answer(std::time::Duration::MAX, message).await
@@ -428,6 +436,7 @@ async fn purge(active: &Active, request: PurgeRequest) -> Result<bool> {
                 "" => format!("{path}: {verb} {kind}\n"),
                 why => format!("{path}: {verb} {kind} from the list; {why}\n"),
             })?;
+            // Returning drops the stream, which ends the purge. Nobody would see which further recordings it removes.
             if yes && reader == Reader::Gone {
                 complain(
                     "The purge has stopped, because its output is closed. `holdfast events` shows how far it got.",

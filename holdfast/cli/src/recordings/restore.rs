@@ -1,4 +1,6 @@
-//! `holdfast recordings restore`. The daemon supplies the content, and this process writes it like any other program.
+//! `holdfast recordings restore`: brings back a recording from a kept version (its content before it was truncated,
+//! replaced or deleted) or from the archive. The daemon supplies the content, and this process writes it to the mount
+//! like any other program.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -43,10 +45,12 @@ pub struct Restore {
     target: Target,
 }
 
-/// What there is of one path.
+/// What the daemon has listed for one path.
 #[derive(Default)]
 struct Found {
+    /// The file that is at the path, if it is closed and empty, and so may be replaced.
     current: Option<Item>,
+    /// The kept version or archived copy to restore.
     newest: Option<Item>,
     /// The ids of the contents that are only in the archive, and that no user has deleted.
     archived: BTreeSet<String>,
@@ -109,7 +113,8 @@ impl Restore {
         Ok(has_succeeded)
     }
 
-    /// Returns the paths that have something to restore, and whether all could be looked at.
+    /// Returns the paths that have something to restore, and false if the daemon has reported a failure for any
+    /// candidate.
     async fn find(&self, active: &Active, paths: &[Bytes]) -> Result<(BTreeMap<Bytes, Found>, bool)> {
         let (mut found, mut has_succeeded) = (BTreeMap::<Bytes, Found>::new(), true);
         let mut left_out = BTreeSet::new();
@@ -136,7 +141,8 @@ impl Restore {
                     has_succeeded &= !active.has_failed(&item);
                     let Found { newest, archived, .. } = found.entry(item.path.clone()).or_default();
                     archived.extend((!item.local && !item.deleted).then(|| item.id.clone()));
-                    // Versions come last, so they win against an archived copy of the same content.
+                    // The daemon lists kept versions last, so with `<=` they win against an archived copy of the same
+                    // content.
                     if newest.as_ref().is_none_or(|newest| age(newest) <= age(&item)) {
                         *newest = Some(item);
                     }
@@ -152,7 +158,8 @@ impl Restore {
         Ok((found, has_succeeded))
     }
 
-    /// `empty` is the file at the item's path, if that is closed and empty.
+    /// Writes the content of `item` to a file, and returns the line to print. `empty` is the file at the item's path,
+    /// if that is closed and empty.
     async fn restore(&self, active: &Active, item: &Item, empty: Option<&Item>) -> Result<String> {
         let mut attributes = item.attributes.ok_or(Error::Incomplete("the file's owner and mode"))?;
         let given = self.to.clone().unwrap_or_else(|| active.absolute(&item.path));
@@ -166,6 +173,7 @@ impl Restore {
             Path::new(OsStr::from_bytes(&item.path)),
         );
         let original = mount.join(relative);
+        // Content is never overwritten. Only an empty file is replaced, and otherwise the item gets a name next to it.
         let replaces = empty.is_some() && self.to.is_none();
         let path = match &self.to {
             Some(to) => RootedPath::anywhere(to).map_err(failed)?,
@@ -183,7 +191,8 @@ impl Restore {
             attributes = guess_access(&original, attributes);
         }
         match self.to {
-            // The directories that kept other users from the original do not protect this copy.
+            // Only the owner gets access, because the directories that kept other users from the original do not
+            // protect this copy.
             Some(_) => attributes.mode &= 0o700,
             None => create_parents(&path, &attributes).map_err(failed)?,
         }
@@ -213,12 +222,14 @@ impl Restore {
     }
 }
 
-/// Orders contents by their modification time, with empty ones first.
+/// Returns a key by which the content to restore is the greatest: any that is not empty, and of those the one that was
+/// modified last.
 fn age(item: &Item) -> Option<(bool, i64, u32)> {
     item.attributes
         .map(|found| (found.size > 0, found.mtime_s, found.mtime_ns))
 }
 
+/// Returns the path `NAME.restored-ID.EXT` in the directory of `path`.
 fn next_to(path: &Path, id: &str) -> PathBuf {
     let extension = path.extension().filter(|extension| extension.len() <= EXTENSION_MAX);
     let stem = extension.and(path.file_stem()).or(path.file_name()).unwrap_or_default();
@@ -232,7 +243,8 @@ fn next_to(path: &Path, id: &str) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Makes the files the owners of their archived copies. If this fails, the daemon finds those a few seconds later.
+/// Tells the daemon which files were restored, so that it associates them with their archived copies. Errors are
+/// ignored, because the daemon also finds those copies a few seconds later.
 async fn report(active: &Active, mut further_paths: Vec<Bytes>) {
     if further_paths.is_empty() {
         return;

@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 use crate::clock::Clock;
 use crate::{escape, words};
 
+/// The state of a list that is being printed: the totals for its summary, and what JSON must hold back.
 pub(super) struct Listing {
     is_json: bool,
     is_verified: bool,
     clock: Clock,
-    /// The number of items in each state, by its number.
+    /// The number of items in each `State`, indexed by the state's number.
     counts: [u64; 6],
     needing_repair: u64,
     matching: u64,
@@ -30,7 +31,7 @@ fn state(state: State) -> &'static str {
     }
 }
 
-/// `1:02:03.5`, or `-` if it is not known.
+/// Formats a duration as `1:02:03.5`, or as `-` if it is not known.
 pub(super) fn duration(ms: Option<u64>) -> String {
     let format = |ms: u64| {
         format!(
@@ -44,7 +45,7 @@ pub(super) fn duration(ms: Option<u64>) -> String {
     ms.map_or_else(|| "-".to_owned(), format)
 }
 
-/// What the item is, as the object of a sentence.
+/// Describes the item for use in a sentence, such as "the kept version v12".
 pub(super) fn kind(item: &Item) -> String {
     match (item.state(), item.local) {
         (State::Kept, _) => format!("the kept version {}", item.id),
@@ -53,6 +54,8 @@ pub(super) fn kind(item: &Item) -> String {
     }
 }
 
+/// Returns true if the archived copy is missing or corrupt. The result of a verification in this run takes precedence
+/// over what the daemon has recorded.
 fn is_missing(item: &Item) -> bool {
     item.archive_matches
         .map_or(item.archived.as_ref().is_some_and(|copy| copy.missing), |matches| {
@@ -72,6 +75,7 @@ fn row([state, size, duration, seal]: [&str; 4], path: &str) -> String {
     format!("{state:<11}  {size:>10}  {duration:>9}  {seal:<7}  {path}\n")
 }
 
+/// Returns the JSON object for one item.
 fn document(item: &Item, path: &str) -> Value {
     let modified_ms = |it: Attributes| {
         it.mtime_s
@@ -192,6 +196,7 @@ impl Listing {
         format!("interrupted by the {what} at {} (term {term})", self.clock.at(*unix_ms))
     }
 
+    /// Returns the remarks that are printed below the item's row.
     fn notes(&self, item: &Item) -> Vec<String> {
         let at = |unix_ms| self.clock.at(unix_ms);
         let mut notes = Vec::new();

@@ -65,7 +65,8 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Returns this node's files and the CA's, unless an earlier run has written them, and the path of the socket.
+    /// Returns the files of this node and of the CA, for the caller to install in `into`, and the path of the socket.
+    /// The list is empty if an earlier run has installed them.
     pub(super) fn draft(&self, into: &Path) -> Result<(Vec<SharedFile>, PathBuf)> {
         if into.join(CONFIG).exists() {
             return Ok((Vec::new(), self.resume(into)?));
@@ -83,6 +84,7 @@ impl Options {
         if vip.is_none() {
             self.ensure_phones_use_another(own.address)?;
         }
+        // Let `holdfast init` generate the CA and this node's files in a temporary directory, and read them back.
         let draft = tempfile::tempdir_in(into).context("creating a temporary directory")?;
         let init = Init {
             cluster: self.cluster.clone(),
@@ -145,6 +147,7 @@ impl Options {
                 }
             }
         }
+        // The configuration comes last, because a repeated command takes it as the sign that all files are installed.
         all.push(file(CONFIG, 0o644, text));
         say(&format!(
             "This server is {} ({}) of cluster {}.",
@@ -153,7 +156,8 @@ impl Options {
         Ok((all, config.socket))
     }
 
-    /// Returns true if the cluster gets the timers for virtual machines. A script gets what its options say.
+    /// Returns true if the cluster gets the timers for virtual machines. Only an interactive setup on a virtual machine
+    /// asks. For a script, `--virtual-machines` decides.
     fn tolerates_pauses(&self) -> Result<bool> {
         if self.virtual_machines || !is_virtual_machine() {
             return Ok(self.virtual_machines);
@@ -176,7 +180,8 @@ impl Options {
         Ok(choice.unwrap_or(true))
     }
 
-    /// The phones' address is to become the VIP, so it cannot be the node's own.
+    /// Fails if phones use `own`, the node's address, and prints how to add a second address. The phones' address will
+    /// become the VIP, so the node needs another one.
     fn ensure_phones_use_another(&self, own: IpAddr) -> Result<()> {
         let parse = |answer: &str| {
             let address = without_prefix(answer).parse::<IpAddr>().ok();
@@ -214,6 +219,7 @@ impl Options {
         )
     }
 
+    /// Checks that the existing configuration matches `--node`, and returns the path of its socket.
     fn resume(&self, into: &Path) -> Result<PathBuf> {
         ensure!(
             leaving::state(&into.join(CONFIG)).is_none(),
@@ -257,11 +263,13 @@ impl Options {
             };
             nodes.insert(0, own);
         }
-        // Scripts and --priority rely on the default names.
+        // Host names are used only in an interactive setup, because scripts and --priority rely on the default names.
         let is_free_to_name = self.nodes.is_empty() && self.priorities.is_empty() && question::is_at_terminal();
         Ok((is_free_to_name.then(|| with_host_names(&nodes)).flatten()).unwrap_or_else(|| named(&nodes)))
     }
 
+    /// Returns the VIP as `holdfast init` takes it, and asks if no option decides. With a profile, an answer is
+    /// required.
     fn vip(&self) -> Result<Option<String>> {
         const QUESTION: &str = "Unused address for the VIP, such as 10.0.0.130/24";
         let parse = |answer: &str| {
@@ -336,6 +344,7 @@ fn is_host_name(text: &str) -> bool {
     text.starts_with(|it: char| it.is_ascii_alphabetic()) && text.matches(':').count() < 2
 }
 
+/// Turns each `ADDRESS` into `NAME=ADDRESS`, with the default name for its position: n1, n2 or n3.
 fn named(nodes: &[String]) -> Vec<String> {
     let name = |(number, node): (u8, &String)| {
         if node.contains('=') {
@@ -347,8 +356,8 @@ fn named(nodes: &[String]) -> Vec<String> {
     (1..).zip(nodes).map(name).collect()
 }
 
-/// Returns the source address towards a peer; nothing is sent. If its interface has another address, either could be
-/// the PBX's, and the operator must choose.
+/// Returns the source address that this server uses to reach `peer`, without sending anything. It returns `None` if
+/// that interface has a second address: either could be the PBX's, so the operator must choose.
 fn own_address(peer: SocketAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((any_address(peer.ip()), 0)).ok()?;
     let own = socket.connect(peer).and_then(|()| socket.local_addr()).ok()?.ip();

@@ -65,6 +65,7 @@ impl Setup {
         if setup::run(&context, self.expires, || self.options.draft(&into))? == Ended::Unchanged {
             return Ok(ExitCode::SUCCESS);
         }
+        // The cluster runs. Report what is left to do, and offer a drill.
         let config = holdfast_config::load(&file)?;
         local::run(async {
             let node = doctor::Node::find(None, Some(config.file.clone())).await?;

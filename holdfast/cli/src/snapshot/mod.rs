@@ -28,9 +28,10 @@ const NO_SNAPSHOT: Error = Error::Incomplete("the snapshot");
 /// The exit code of `run` for a failure of its own, as in `env` and `timeout`.
 pub const RUN_FAILED: u8 = 125;
 
-/// The daemon sends an event every second, unless its disk is slow.
+/// The time limit for the next event while a snapshot is taken. The daemon sends one every second, unless its disk is
+/// slow.
 const EVENT_WITHIN: Duration = Duration::from_secs(30);
-/// A snapshot may hold a million deleted files.
+/// The time limit for a deletion. It is long, because a snapshot may hold a million deleted files.
 const DELETE_WITHIN: Duration = Duration::from_secs(600);
 
 #[derive(Subcommand)]
@@ -84,6 +85,7 @@ pub struct Delete {
     target: Target,
 }
 
+/// Validates a snapshot's name on the command line.
 pub(crate) fn name(text: &str) -> std::result::Result<String, String> {
     check_name(text).map(|()| text.to_owned())
 }
@@ -162,7 +164,7 @@ fn table(snapshots: &[control::Snapshot]) -> String {
 }
 
 impl Delete {
-    /// One snapshot that cannot be deleted does not keep the others.
+    /// Deletes each snapshot. A failure is reported, and the remaining snapshots are still deleted.
     async fn run(self) -> Result<ExitCode> {
         let client = Client::connect(&self.target).await?;
         let known = client.list().await?;
@@ -188,6 +190,7 @@ fn complain(text: &str) {
     output::complain(&printable(&format!("holdfast: {text}")));
 }
 
+/// The connection to the daemon's snapshot service.
 struct Client(Daemon);
 
 impl Client {
@@ -199,6 +202,7 @@ impl Client {
         SnapshotsClient::new(self.0.channel())
     }
 
+    /// Waits up to `limit` for the answer to `call`. If the daemon lacks the service, the error explains why.
     async fn answer<T>(
         &self,
         limit: Duration,
@@ -218,7 +222,8 @@ impl Client {
         self.answer(ANSWER_WITHIN, self.service().create(request)).await
     }
 
-    /// Returns the next event that is not just a sign of life. A longer wait is reported once.
+    /// Returns the next event other than `Waiting`, which the daemon sends as a keep-alive. The first reason for
+    /// waiting is printed.
     async fn outcome(&self, events: &mut Streaming<CreateEvent>) -> Result<Event> {
         let mut is_reported = false;
         loop {

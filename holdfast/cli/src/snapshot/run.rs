@@ -58,7 +58,7 @@ pub struct Run {
 /// The variable in which the command gets the identity of the file system.
 pub(crate) const FILE_SYSTEM: &str = "HOLDFAST_FILE_SYSTEM";
 
-/// The exit code of a run, and its snapshot. There is none if the job has just succeeded on another node.
+/// The exit code of a run, and its snapshot. The snapshot is `None` if the job has just succeeded on another node.
 pub(crate) type Ran = (u8, Option<Ready>);
 
 impl Run {
@@ -66,7 +66,8 @@ impl Run {
         Ok(ExitCode::from(block_on(self.in_snapshot())?.0))
     }
 
-    /// Runs a job when it is this node's turn. With `even_if_done`, another node's success does not count.
+    /// Runs `command` in a snapshot when it is this node's turn, as with `--once-per-cluster`. With `even_if_done`, it
+    /// runs even if the job has just succeeded on another node.
     pub(crate) fn job(name: &str, command: Vec<OsString>, even_if_done: bool, target: Target) -> Result<Ran> {
         let run = Self {
             name: Some(name.to_owned()),
@@ -78,6 +79,7 @@ impl Run {
         block_on(run.in_snapshot())
     }
 
+    /// Takes the snapshot, runs the command in it, and deletes the snapshot.
     async fn in_snapshot(&self) -> Result<Ran> {
         let client = Client::connect(&self.target).await?;
         let request = CreateRequest {
@@ -125,7 +127,8 @@ impl Run {
 
     fn spawn(&self, ready: &Ready, snapshot: &Snapshot) -> io::Result<Child> {
         let program = Path::new(&self.command[0]);
-        // `./backup.sh` is in the caller's directory, not in the snapshot.
+        // A relative path such as `./backup.sh` refers to the caller's directory, not to the snapshot, in which the
+        // command starts.
         let mut command = Command::from(match program.as_os_str().as_encoded_bytes().contains(&b'/') {
             true => unlimited(std::path::absolute(program)?),
             false => unlimited(program),
@@ -169,7 +172,8 @@ impl Run {
                 _ = terminate.recv() => Signal::TERM,
                 _ = interrupt.recv() => Signal::INT,
             };
-            // The terminal sends Ctrl-C to the command too, and many programs skip their cleanup at a second one.
+            // Do not forward SIGINT in the foreground. The terminal sends Ctrl-C to the command too, and many programs
+            // skip their cleanup at a second one.
             if (received != Signal::INT || !is_in_foreground())
                 && let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()))
             {
@@ -179,6 +183,7 @@ impl Run {
     }
 }
 
+/// Returns true if this process is in the foreground process group of its terminal.
 fn is_in_foreground() -> bool {
     use std::os::fd::AsRawFd as _;
     // SAFETY: both calls take and return only numbers, and the descriptor is open during them.

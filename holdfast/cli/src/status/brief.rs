@@ -11,8 +11,10 @@ use crate::clock::Clock;
 use crate::words;
 
 const WIDTH: usize = 80;
+/// The maximum number of lines for a healthy cluster.
 const HEALTHY_HEIGHT: usize = 12;
-/// This leaves a line for the shell's prompt.
+/// The maximum number of lines for a cluster that is not healthy. On a console of 24 lines, it leaves one for the
+/// shell's prompt.
 const HEIGHT: usize = 23;
 
 pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> String {
@@ -37,7 +39,9 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     } else {
         HEIGHT
     };
-    // The least important problems lose their advice first, and then their line. The worst keeps its advice longest.
+    // Try ever shorter layouts until one fits. Each is a pair of how many problems are explained and how many are
+    // listed. The least important problems lose their advice first, and then their line. The worst problem keeps its
+    // advice longest, unless the cluster is healthy.
     let (all, worst) = (problems.len(), problems.len().min(1));
     let less_advice = (worst..=all).rev().map(|explained| (explained, all));
     let fewer = |explained: usize| (worst..=all).rev().map(move |listed| (explained, listed));
@@ -49,7 +53,8 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     page.unwrap_or_else(|| draw(0, 0)).finish()
 }
 
-/// Shows the first `explained` problems in full, and the others up to `listed` in one line each.
+/// Shows the first `explained` problems in full, and the others up to `listed` in one line each. The ids of the rest
+/// share a last line.
 fn list(page: &mut Page, problems: &[Problem], explained: usize, listed: usize, clock: &Clock) {
     if !problems.is_empty() {
         page.gap();

@@ -72,7 +72,8 @@ pub(crate) fn fetch(target: &Target) -> Result<ClusterStatus> {
     block_on(ask(target.resolve()?))
 }
 
-/// Returns the text. A terminal gets the short form, with colour unless it declines that.
+/// Formats the status for standard output. A terminal gets the short form unless `is_verbose` is set, and colour unless
+/// `NO_COLOR` or `TERM=dumb` turns it off.
 fn for_stdout(status: &ClusterStatus, is_verbose: bool) -> String {
     let is_declined = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
         || std::env::var_os("TERM").is_some_and(|term| term == "dumb");
@@ -92,7 +93,7 @@ async fn ask(socket: PathBuf) -> Result<ClusterStatus> {
             .answer(ANSWER_WITHIN, client.get_cluster_status(ClusterStatusRequest {}))
             .await
     };
-    // Connecting and answering together have that long.
+    // The time limit covers connecting and answering together.
     let silent = crate::error::Error::Silent {
         socket: socket.clone(),
         after: ANSWER_WITHIN,
@@ -100,7 +101,7 @@ async fn ask(socket: PathBuf) -> Result<ClusterStatus> {
     tokio::time::timeout(ANSWER_WITHIN, ask).await.unwrap_or(Err(silent))
 }
 
-/// 0: a node is active and reachable. 1: none is.
+/// Returns 0 if a node is active and reachable, and 1 otherwise.
 fn exit_code(status: &ClusterStatus) -> ExitCode {
     ExitCode::from(u8::from(Cluster::of(status).active().is_none()))
 }

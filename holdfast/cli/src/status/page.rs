@@ -1,4 +1,5 @@
-//! Lines of text that fit the terminal and cannot control it.
+//! Builds the text of `holdfast status`. Each line is wrapped or cut to a fixed width, and control characters are
+//! escaped, so that text from a node cannot control the terminal.
 
 use anstyle::Style;
 use holdfast_daemon::escape::printable;

@@ -27,6 +27,7 @@ const NUMBERS: [&str; 4] = ["TERM", "COMMITTED", "DURABLE", "APPLIED"];
 /// These columns are left out, in this order, until the table fits.
 const OPTIONAL: [&str; 5] = ["TERM", "APPLIED", "DURABLE", "COMMITTED", "ADDRESS"];
 
+/// Returns the table's lines, beginning with the header.
 pub(super) fn lines(cluster: &Cluster<'_>) -> Vec<String> {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(HEAD);
@@ -67,7 +68,7 @@ fn row(cluster: &Cluster<'_>, node: &Node<'_>) -> [String; 11] {
         _ if status.lag_bytes == LAG_UNKNOWN => "?".to_owned(),
         _ => words::bytes(status.lag_bytes),
     };
-    // The leader knows the time even for a node that is unreachable.
+    // The leader knows for how long a node has been behind, even if that node is unreachable.
     let time = cluster.time_behind(node).filter(|_| status.copy.is_none());
     let behind = match time {
         Some(time) if node.reachable && status.lag_bytes > LAG_UNKNOWN => format!("{amount}, {time}"),
@@ -94,7 +95,7 @@ fn row(cluster: &Cluster<'_>, node: &Node<'_>) -> [String; 11] {
     ]
 }
 
-/// A node that runs an older release reports only how many keys it has compared.
+/// Returns the progress of a resync. A node that runs an older release reports only how many keys it has compared.
 fn percent(resync: &CopyProgress) -> u64 {
     match resync.permille {
         0 => resync.keys.saturating_mul(100) / resync.keys_total.max(resync.keys).max(1),

@@ -85,7 +85,7 @@ fn healthy() -> ClusterStatus {
     }
 }
 
-/// A healthy cluster of which one node is changed.
+/// Returns a healthy cluster in which the status of one node has been changed.
 fn with(index: usize, change: impl FnOnce(&mut NodeStatus)) -> ClusterStatus {
     let mut cluster = healthy();
     change(cluster.nodes[index].status.as_mut().unwrap());

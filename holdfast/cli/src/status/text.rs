@@ -14,7 +14,7 @@ use super::table;
 use crate::clock::Clock;
 use crate::words;
 
-/// Where the package installs the page.
+/// The path at which the package installs the troubleshooting page of the manual.
 const TROUBLESHOOTING: &str = "/usr/share/holdfast/docs/troubleshooting.md";
 
 const GREEN: Style = AnsiColor::Green.on_default();
@@ -112,6 +112,7 @@ pub(super) fn problem(page: &mut Page, problem: &Problem, clock: &Clock) {
     page.line("    ", &format!("{since}{}", problem.advice));
 }
 
+/// Adds the overview: which node answered, which one is active, where the VIPs are and how they are fenced.
 fn head(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let status = cluster.status;
     let (name, term, asked, now) = (&status.cluster, status.term, &status.asked, clock.at(clock.now_unix_ms));
@@ -162,6 +163,7 @@ fn readiness(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     }
 }
 
+/// Adds when the PBX last ran healthily on each node that may serve. It adds nothing if no node has such a run.
 fn healthy_runs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     if cluster
         .nodes
@@ -194,6 +196,7 @@ fn healthy_runs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     }
 }
 
+/// Returns "yes", or "no" with the reason.
 pub(super) fn could_take_over(node: &Node<'_>, clock: &Clock) -> String {
     if node.removed {
         "no, because it was removed from the cluster".to_owned()
@@ -334,6 +337,7 @@ fn software(page: &mut Page, cluster: &Cluster<'_>) {
     }
 }
 
+/// Adds the readable snapshots of each node, and the last success of each named job, such as the backup.
 fn snapshots(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let mut lines = Vec::new();
     for node in cluster.nodes.iter().filter(|node| node.reachable) {
@@ -395,6 +399,7 @@ fn scrub(scrub: &Scrub, clock: &Clock) -> String {
     }
 }
 
+/// Returns the sentence that tells when the backup repository was last verified.
 pub(super) fn verification(cluster: &Cluster<'_>, clock: &Clock) -> String {
     match verified_unix_ms(&cluster.orders) {
         Some(unix_ms) => format!("The repository was last verified at {}", clock.at(unix_ms)),

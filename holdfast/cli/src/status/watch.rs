@@ -1,4 +1,4 @@
-//! `--watch`: the same place on the screen, once a second.
+//! `holdfast status --watch`: shows the status once a second. On a terminal, each one replaces the previous one.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,13 +12,15 @@ use crate::output::{self, Reader};
 
 const SHOW_CURSOR: &str = "\x1b[?25h";
 
-/// Until Ctrl-C, or until nobody reads any more; the exit code is that of the last look.
+/// Runs until Ctrl-C, or until standard output is closed. The exit code is that of the last status, or 2 if the daemon
+/// did not answer.
 pub(super) async fn run(socket: &Path, as_json: bool, is_verbose: bool) -> Result<ExitCode> {
     let on_screen = output::is_terminal() && !as_json;
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last = ExitCode::from(2);
     if on_screen {
+        // Hide the cursor and clear the screen.
         output::print("\x1b[?25l\x1b[2J")?;
     }
     loop {
@@ -55,7 +57,8 @@ fn page(answer: Result<holdfast_proto::control::ClusterStatus>, as_json: bool, i
     }
 }
 
-/// Over what stands there, each line cleared to its end: a screen that is cleared first would flicker.
+/// Adds the escape sequences that draw `page` over the previous one: move to the top left, clear each line to its end,
+/// and clear everything below. Clearing the whole screen first would flicker.
 fn redraw(page: &str) -> String {
     let lines: String = page.lines().map(|line| format!("{line}\x1b[K\n")).collect();
     format!("\x1b[H{lines}\x1b[J")

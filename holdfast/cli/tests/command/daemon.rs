@@ -15,13 +15,13 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-/// Serves until dropped.
+/// A mock daemon, which serves until it is dropped.
 pub(crate) struct Daemon {
     folder: tempfile::TempDir,
     _runtime: Runtime,
 }
 
-/// What it answers.
+/// The answers that the mock daemon gives.
 #[derive(Clone, Default)]
 pub(crate) struct Answers {
     pub(crate) active: Option<&'static str>,

@@ -1,4 +1,4 @@
-//! `holdfast export`: stores made here, without a cluster, come out as the trees that went in.
+//! `holdfast export`: each test builds a store without a cluster, and compares the exported tree with what it wrote.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -161,7 +161,7 @@ impl Node {
             .unwrap();
     }
 
-    /// As the daemon stops in order.
+    /// Leaves the store as a graceful stop of the daemon does.
     fn stop(&mut self) {
         let last = self.entries.len();
         self.append(last as u64);
@@ -170,7 +170,7 @@ impl Node {
         open::mark_clean(self.opened.store.data.disk(), LogIndex(last as u64)).unwrap();
     }
 
-    /// Lets go of the store, exports it and says how that went; the tree is in the folder's `out`.
+    /// Closes the store and exports it into `out` in the returned directory. Also returns the exit code and the output.
     fn export(self) -> (tempfile::TempDir, (i32, String, String)) {
         drop((self.applier, self.opened));
         let told = export(self.folder.path());
@@ -315,7 +315,7 @@ fn all_that_a_store_holds_comes_out() {
     );
     assert_eq!(fs::read_dir(out.join("dir")).unwrap().count(), 1505);
 
-    // A second one finds the first, and the daemon would still find its clean stop.
+    // A second export is refused, because the first one is there. The store still has its clean-stop marker.
     let (code, _, complaint) = export(folder.path());
     assert_eq!(code, 1);
     assert!(complaint.contains("is not empty"), "{complaint}");
@@ -333,7 +333,7 @@ fn after_a_crash_the_committed_entries_are_redone_and_later_ones_left_out() {
     node.write(file, 0, vec![b'a'; 5000]);
     node.write(file, 100, vec![b'b'; 50]);
     node.append(4);
-    // Written to the data file, but lost with the memory of the metadata store.
+    // This write reached the data file, but the crash lost its metadata, which was only in memory.
     node.opened.store.data.write_any(file, &[b'a'; 3000], 0).unwrap();
     node.create(Ino::ROOT, "unknown", libc::S_IFREG | 0o644, 0, "");
     node.append(4);
@@ -421,7 +421,7 @@ fn a_damaged_block_is_told_and_the_rest_comes_out() {
     assert!(folder.path().join("out/sound").exists());
 }
 
-/// What is in them has names and inodes of its own.
+/// The contents of such a directory have their own names and inodes, so they can still be read.
 #[test]
 fn directories_whose_attributes_are_damaged_come_out_with_all_in_them() {
     assert_root();
@@ -439,7 +439,7 @@ fn directories_whose_attributes_are_damaged_come_out_with_all_in_them() {
     assert!(folder.path().join("out/dir/inside").exists(), "{complaint}");
 }
 
-/// Nobody else may have these files any more.
+/// This store may be the last copy of the files, so the export must not give up.
 #[test]
 fn what_can_t_be_opened_comes_out_as_it_lies_there() {
     assert_root();

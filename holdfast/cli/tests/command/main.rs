@@ -22,7 +22,7 @@ fn at(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// The exit code, what was printed, and what was complained about.
+/// Returns the exit code, standard output and standard error.
 fn told(output: &Output) -> (i32, String, String) {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     (

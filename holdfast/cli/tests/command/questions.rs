@@ -99,7 +99,7 @@ fn no_daemon() {
 fn a_daemon_that_hangs() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("socket");
-    // Connections are taken by the kernel, and nobody speaks.
+    // The kernel accepts the connections, but nothing answers on them.
     let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     let (code, _, complaint) = told(&holdfast(&["status", "--socket", at(&socket)]));
     assert_eq!(code, 2);

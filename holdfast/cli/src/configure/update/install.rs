@@ -1,4 +1,4 @@
-//! Installs an update's files and configuration on all nodes.
+//! Installs the files and the configuration of `holdfast config update` on all nodes.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,8 @@ pub(super) fn ensure_no_edit_is_lost(config: &Config, site: &Site, files: &[Shar
     Ok(())
 }
 
-/// The files come first, because the nodes refuse units whose programs they lack. A failure puts the previous files back.
+/// Installs the files on all nodes, and then applies the configuration `text` if there is one. The files come first,
+/// because the nodes refuse units whose programs they lack. A failure puts the previous files back.
 ///
 /// `files` has the unchanged ones too, so that a repeated command also reaches a node that has missed some.
 pub(super) fn install(config: &Config, site: &Site, files: &[SharedFile], text: Option<String>) -> Result<()> {
@@ -50,7 +51,8 @@ pub(super) fn install(config: &Config, site: &Site, files: &[SharedFile], text: 
     if matches!(installed, Ok(true)) {
         return Ok(());
     }
-    // A configuration that is decided stays, even if a node has yet to put it into effect.
+    // Put the previous files back only if this node still has the previous configuration. Once the new one is committed
+    // it stays, even if a node has yet to put it into effect.
     let is_undecided = holdfast_config::text::read(&config.file).is_ok_and(|present| present == site.config);
     if is_undecided && let Err(error) = distribute(config, &with_contents(files, &site.files)) {
         complain(&printable(&format!(
@@ -61,7 +63,8 @@ pub(super) fn install(config: &Config, site: &Site, files: &[SharedFile], text: 
     bail!("the update is not complete. Correct the cause, and repeat the command")
 }
 
-/// An agent raises an alarm if it finds a unit running on a standby.
+/// Stops the services that become units in `text` on the standbys, because vip-agent raises an alarm if it finds a unit
+/// running there.
 fn stop_new_services_on_standbys(config: &Config, text: &str) -> Result<()> {
     let standbys = (0..config.cluster.nodes.len()).filter(|node| *node != config.this);
     for node in standbys {
@@ -70,7 +73,8 @@ fn stop_new_services_on_standbys(config: &Config, text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Tries every node, so that a failure leaves as few of them different as possible.
+/// Replaces the files on all nodes. It continues after a failure, so that as few nodes as possible end up different,
+/// and returns the last error.
 fn distribute(config: &Config, files: &[SharedFile]) -> Result<()> {
     let nodes = Nodes(config);
     let mut outcome = Ok(());
@@ -87,7 +91,8 @@ fn distribute(config: &Config, files: &[SharedFile]) -> Result<()> {
     outcome
 }
 
-/// This node comes last, so that the command finds the earlier record here until all nodes have the new one.
+/// Writes the record of the installed profile on all nodes. This node comes last, so that a repeated command finds the
+/// earlier record here until all nodes have the new one.
 pub(super) fn record(config: &Config, record: &Record) -> Result<()> {
     let count = config.cluster.nodes.len();
     for step in 1..=count {

@@ -1,4 +1,9 @@
-//! `holdfast config update`: gives a site the present version of its profile. `holdfast_admin` decides what that changes.
+//! `holdfast config update`: brings a site up to the present version of its profile. `holdfast_admin` decides what that
+//! changes.
+//!
+//! A *profile* is the set of units, scripts and settings for one kind of PBX, and the *site* is this cluster's
+//! installed copy of it. The *record* holds the profile as the site last got it, which tells the operator's edits from
+//! the profile's changes.
 
 mod install;
 mod paths;
@@ -58,16 +63,16 @@ enum Side {
     Profile,
 }
 
-/// What the site will have.
+/// The site's configuration and files after the update.
 struct Plan {
     text: String,
     /// The configuration in `text`.
     future: Config,
     /// The contents of all of the profile's files.
     files: BTreeMap<String, String>,
-    /// The directories to take in.
+    /// The directories that are to be replicated from then on.
     directories: Vec<PathBuf>,
-    /// How many differences the operator has not taken.
+    /// The number of differences for which the operator has kept the site's side.
     declined: u64,
 }
 
@@ -96,6 +101,7 @@ impl UpdateProfile {
         let wanted = profile.record(&profile.units()?, &fill);
         let nothing = format!("There is nothing to take from the profile {}.", profile.name());
 
+        // Decide and check everything first. Nothing is changed before the confirmation below.
         let plan = self.plan(&config, &site, &profile, &wanted)?;
         let files = with_contents(&profile.files(&fill), &plan.files);
         install::ensure_no_edit_is_lost(&config, &site, &files)?;
@@ -153,7 +159,8 @@ impl UpdateProfile {
             ))?;
         }
 
-        // Unless the profile has changed, the site may have left out on purpose what is found below.
+        // A profile that has changed since the record adds what is found below without a question. Otherwise the
+        // operator decides, because the site may have left it out on purpose.
         let mut offer = |difference: Difference| match &site.record {
             Some(record) if record != wanted => show(&difference).map(|()| true),
             _ => decide(&difference),
@@ -189,6 +196,8 @@ impl UpdateProfile {
         })
     }
 
+    /// Loads the profile that `--profile` or else the record names. Without either, it recognises a built-in profile by
+    /// the site's units.
     fn find_profile(&self, config: &Config, record: Option<&Record>) -> Result<internal::Profile> {
         ensure!(
             !config.units.is_empty(),
@@ -204,7 +213,7 @@ impl UpdateProfile {
         }
         let base = internal::Profile::of_units(&config.units)
             .context("the units are not those of a built-in profile. Name the site's profile with --profile")?;
-        // A profile that extends this one may run the same service.
+        // Load it again as it is installed here, because a profile that extends this one may run the same service.
         let profile = internal::Profile::load_installed(base.name())?;
         say(&format!(
             "This site has the profile {}, but no record of its version. So only you can tell your own edits from the \
@@ -238,6 +247,7 @@ impl UpdateProfile {
         })
     }
 
+    /// Replicates the directories, as `holdfast migrate --add` does.
     fn take_in(&self, config: &Config, directories: Vec<PathBuf>) -> Result<()> {
         let screen = Screen::default();
         let flags = Flags {
@@ -324,7 +334,7 @@ fn check_probes(config: &Config, site: &Site, plan: &Plan, files: &[SharedFile])
     Ok(())
 }
 
-/// Says whether the update interrupts calls.
+/// Prints what the update restarts, and whether that interrupts calls.
 fn describe_effect(config: &Config, future: &Config, directories: &[PathBuf]) -> Result<()> {
     let is_restarted = |unit: &&Unit| {
         let mut successors = future.units.iter().filter(|new| new.name == unit.name);
@@ -350,7 +360,7 @@ fn describe_effect(config: &Config, future: &Config, directories: &[PathBuf]) ->
     })?)
 }
 
-/// Says what is left for the operator.
+/// Prints what is left for the operator to do.
 fn describe_remainder(config: &Config, plan: &Plan) -> Result<()> {
     if plan.declined > 0 {
         say(&format!(

@@ -17,7 +17,8 @@ fn discovery<'a>(future: &Config, profile: &'a Profile) -> Discovery<'a> {
     }
 }
 
-/// Returns the directories that a migration would take in today, and that the site has not settled in some way.
+/// Returns the directories that a migration with this profile would replicate. It leaves out those that overlap a
+/// replicated one, or that a unit accepts as local.
 pub(super) fn new_directories(future: &Config, profile: &Profile, new_binds: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let mut replicated = Vec::from_iter(binds(&future.units).into_iter().chain(links(&future.units)));
     replicated.push(future.mount.path.clone());
@@ -33,8 +34,8 @@ pub(super) fn new_directories(future: &Config, profile: &Profile, new_binds: &[P
     Ok(directories)
 }
 
-/// Returns the configuration with a comparison of the files that the PBX's settings name outside the replicated
-/// directories. The `added` ones will be replicated too.
+/// Returns the configuration `text`, extended so that the nodes compare the files that the PBX's settings name outside
+/// the replicated directories. The `added` directories count as replicated.
 pub(super) fn with_named_files(future: &Config, text: &str, profile: &Profile, added: &[PathBuf]) -> Result<String> {
     let (text, _) = discovery(future, profile).with_named_files(&future.file, text, added)?;
     Ok(text)
