@@ -28,7 +28,7 @@ use crate::{escape, words};
 /// stops them.
 const STARTED_BY_FWCONSOLE: [&str; 4] = ["asterisk", "safe_asterisk", "node", "PM2"];
 
-/// The time limit for a stop or a start if the record has none, as one of release 0.3.0 does not.
+/// The time limit for a stop or a start in a record of release 0.3.0, which stores none.
 const CONTROL_WITHIN: Duration = Duration::from_secs(30 * 60);
 
 /// A program, followed by its arguments.

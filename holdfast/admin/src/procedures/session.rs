@@ -262,8 +262,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Runs the procedure under the watchdog, adds its outcome to the event history and publishes its end. `is_takeover`
-    /// is true if the procedure comes from the record of another process.
+    /// Runs the procedure under the watchdog, adds its outcome to the event history and publishes its end.
+    /// `is_takeover` is true if the procedure comes from the record of another process.
     fn run_watched(&self, live: &mut Live<'_>, procedure: &mut Procedure, is_takeover: bool) -> Outcome {
         let had_failed = procedure.failure.is_some();
         let has_begun_stop = procedure

@@ -56,7 +56,6 @@ pub fn run(
     }
     let _install_lock = install::lock(&into)?;
     let session = Session::open(cx, NAME)?;
-    // Undo an unfinished setup first, so that `draft` does not find half of its files.
     session.undo_earlier()?;
     let (files, socket) = draft()?;
     let job = Job {

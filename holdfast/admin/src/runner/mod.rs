@@ -75,7 +75,8 @@ pub(crate) enum Outcome {
     Finished,
     /// The procedure had ended before this run, so its record was removed and nothing else was done.
     Outdated,
-    /// All steps are done except those of a node that has failed. The record stays, so that a later run completes them.
+    /// The service is as it should be, but the steps of one node are not done. The record stays, so that a later run
+    /// completes them.
     Postponed(String),
     Undone(String),
     /// The procedure has ended without its remaining steps: it was aborted after the point of no return, or superseded.

@@ -96,8 +96,8 @@ fn without_configuration(node: &Node) -> Vec<Finding> {
     findings
 }
 
-/// Checks the VIP's interface, and that nothing but Holdfast puts the VIP on this machine. Returns `None` if the
-/// interface is missing, which the configuration's findings report.
+/// Checks the VIP's interface, and that this machine does not have the VIP while its daemon is stopped. Returns `None`
+/// if the interface is missing, which the configuration's findings report.
 fn vip(config: &Config, node: &Node) -> Option<Finding> {
     let Some(vip) = &config.vip else {
         return Some(VIP.skipped("No VIP is configured.", ""));

@@ -341,8 +341,8 @@ impl Job {
         let has_units = node.agent().is_none_or(|agent| !agent.units.is_empty()) || node.never_serves();
         let is_restarted = Path::new(&node.status.mount_path) == mount && !status.vip.is_empty() && has_units;
         let is_back = is_restarted && is_up(&node.status) && node.agent().is_some() && cluster.active().is_some();
-        // A cluster that already had a VIP takes over the units without a restart. The node may then look restarted
-        // although other settings still await one.
+        // A cluster that already had a VIP puts new units into effect without a restart. The node may then look
+        // restarted although other settings still await one.
         let is_current = node
             .notices()
             .all(|notice| notice.id != holdfast_status::Kind::ConfigPending);

@@ -180,11 +180,11 @@ impl Job {
         })
     }
 
-    /// Makes the mount equal to the download, and then removes the marker. Without a marker, the restore is complete
-    /// already.
+    /// Copies the downloaded files into the mount, and then removes the marker. Without a marker, the restore is
+    /// complete already.
     ///
-    /// All changes to the mount form one log, so a node that has any change also has those before it. A node that takes
-    /// over therefore finds the marker as it was when the last file that it has was copied.
+    /// All changes to the mount form one log, so a node that has any change also has those before it. A node that has a
+    /// restored file therefore knows from the marker that copying has begun.
     fn copy(&self, cx: &Context<'_>, mount: &RootedPath) -> Result<()> {
         let Some(mut marker) = Marker::read(mount)? else {
             return Ok(());
