@@ -16,6 +16,7 @@ use anyhow::bail;
 use holdfast_fuse_mount::{MountError, Mounted, Options, Reach};
 use holdfast_monitoring::Monitor;
 use holdfast_replicator::node::role::Role;
+use holdfast_replicator::node::view::View;
 use holdfast_replicator::runtime::clock::{boottime_ms, unix_ms};
 use holdfast_replicator::write::epoch::RoleEpoch;
 use std::path::Path;
@@ -112,15 +113,7 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
     let mut path_checked_ms = 0;
     let mut sent_settings = None;
     loop {
-        // The configuration can be reloaded, so pass each change of these two settings to the replicator.
-        let wanted @ (write_behind, keep_ctime) = {
-            let recordings = &mounts.local.live.now().config.recordings;
-            (recordings.write_behind, recordings.keep_ctime)
-        };
-        if sent_settings.replace(wanted) != Some(wanted) {
-            mounts.local.handle.set_write_behind(write_behind);
-            mounts.local.handle.set_keep_ctime(keep_ctime);
-        }
+        send_changed_settings(&mounts.local, &mut sent_settings);
         // Check the mount path before acting on the role, so that this pass already handles a mount that was lost.
         if boottime_ms() >= path_checked_ms + CHECK_PATH_EVERY_MS {
             path_checked_ms = boottime_ms();
@@ -128,25 +121,10 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
         }
         let view = views.take();
         // Begin or end the work on recordings before the mount changes below, because that work belongs to the mount.
-        let files = || {
-            let (kind, mount) = mounts.state().mount.clone()?;
-            mount
-                .recordings()
-                .filter(|_| kind == MountKind::Active(view.reign))
-                .cloned()
-        };
-        let failover = || {
-            Some(
-                mounts
-                    .monitor
-                    .roles
-                    .describe(&mounts.local.running(), view.failover.as_ref()?),
-            )
-        };
-        mounts.recordings.follow(&view, files, failover);
+        update_recordings(&mounts, &view);
         // Each role epoch has its own mount, even if two of them follow each other within one term.
-        let (role, active) = (view.role, MountKind::Active(view.reign));
-        match role {
+        let active = MountKind::Active(view.reign);
+        match view.role {
             // The node has been elected, and becomes active only after this report. If mounting fails, the next pass
             // tries again.
             Role::Promoting { term } => {
@@ -186,6 +164,42 @@ pub(crate) async fn follow(mounts: Arc<Mounts>) {
     }
 }
 
+/// The settings of `[recordings]` that the replicator applies to writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct WriteSettings {
+    write_behind: bool,
+    keep_ctime: bool,
+}
+
+/// Passes the settings to the replicator unless they equal those that were sent last. A reload of the configuration can
+/// change them.
+fn send_changed_settings(local: &LocalNode, last_sent: &mut Option<WriteSettings>) {
+    let current = local.live.now();
+    let settings = WriteSettings {
+        write_behind: current.config.recordings.write_behind,
+        keep_ctime: current.config.recordings.keep_ctime,
+    };
+    if *last_sent != Some(settings) {
+        *last_sent = Some(settings);
+        local.handle.set_write_behind(settings.write_behind);
+        local.handle.set_keep_ctime(settings.keep_ctime);
+    }
+}
+
+/// Begins or ends the work on recordings according to the role. The closures are called only when that work begins.
+fn update_recordings(mounts: &Mounts, view: &View) {
+    let files = || {
+        let (kind, mount) = mounts.state().mount.clone()?;
+        let is_of_this_epoch = kind == MountKind::Active(view.reign);
+        mount.recordings().filter(|_| is_of_this_epoch).cloned()
+    };
+    let failover = || {
+        let config = mounts.local.running();
+        Some(mounts.monitor.roles.describe(&config, view.failover.as_ref()?))
+    };
+    mounts.recordings.follow(view, files, failover);
+}
+
 /// Ends the mount if the mount path no longer leads to it. On the active node that ends the role, because the PBX would
 /// otherwise fail to open files, or write to a file system that is not replicated.
 async fn end_mount_if_lost(mounts: &Mounts) {
@@ -215,20 +229,17 @@ async fn end_mount_if_lost(mounts: &Mounts) {
 /// Returns true if vip-agent has stopped the PBX that ran in this term and removed the VIP, or if this node needs no
 /// agent.
 fn is_fenced(mounts: &Mounts, term: u64) -> bool {
-    !mounts.local.needs_agent()
-        || mounts
-            .agent
-            .state()
-            .report
-            .as_ref()
-            .is_some_and(|report| report.released_term >= term)
+    if !mounts.local.needs_agent() {
+        return true;
+    }
+    let state = mounts.agent.state();
+    state.report.as_ref().is_some_and(|report| report.released_term >= term)
 }
 
 /// Returns true if a read-write mount of any role epoch is alive.
 fn has_active_mount(mounts: &Mounts) -> bool {
     let state = mounts.state();
-    let mut mount = state.mount.iter();
-    mount.any(|(mounted_kind, mount)| matches!(mounted_kind, MountKind::Active(_)) && mount.is_alive())
+    matches!(&state.mount, Some((MountKind::Active(_), mount)) if mount.is_alive())
 }
 
 /// Returns true if a mount of exactly this kind is alive.

@@ -95,7 +95,8 @@ pub(crate) fn create(
     let confirmed = Arc::new(crate::recordings::Confirmed::new(local.live.clone(), register.clone()));
     // The work on recordings reads its settings through `Confirmed`, so that an edit of the file deletes no further
     // recordings before the operator has confirmed it.
-    let (rules, backup) = (confirmed.clone(), Arc::<backup::Facts>::default());
+    let rules = confirmed.clone();
+    let backup = Arc::<backup::Facts>::default();
     let recordings = Arc::new(Sessions::new(
         local.handle.clone(),
         local.node().name.clone(),
@@ -141,36 +142,34 @@ pub(crate) fn create(
 /// Returns the gRPC services of the Unix socket and those of the control port, in that order. Local commands and
 /// vip-agent use the socket, and the other nodes use the port.
 pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacements: &Replacements) -> (Routes, Routes) {
-    let (local, peers, register) = (
-        || parts.local.clone(),
-        || parts.peers.clone(),
-        || parts.register.clone(),
-    );
+    let Sources {
+        local, peers, register, ..
+    } = &**parts;
     let host = HostService {
         agent: parts.agent.clone(),
         monitor: parts.monitor.clone(),
-        local: local(),
-        peers: peers(),
-        register: register(),
+        local: local.clone(),
+        peers: peers.clone(),
+        register: register.clone(),
     };
     // These services are offered on both the socket and the port.
     let both = Routes::new(ControlServer::new(ControlService {
-        local: local(),
-        peers: peers(),
-        register: register(),
+        local: local.clone(),
+        peers: peers.clone(),
+        register: register.clone(),
         repairer: repairer.clone(),
         status: parts.clone(),
     }))
     .add_service(OperatorServer::new(OperatorService {
-        local: local(),
-        peers: peers(),
-        register: register(),
+        local: local.clone(),
+        peers: peers.clone(),
+        register: register.clone(),
     }))
     .add_service(DrillServer::new(DrillService {
         monitor: parts.monitor.clone(),
-        local: local(),
-        peers: peers(),
-        register: register(),
+        local: local.clone(),
+        peers: peers.clone(),
+        register: register.clone(),
     }))
     .add_service(HostServer::new(host.clone()))
     .add_service(MachineServer::new(host))
@@ -181,16 +180,21 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
     .add_service(HoldsServer::new(RetentionService(RecordingsService(
         parts.recordings.clone(),
     ))))
-    .add_service(software::server(local(), peers(), register(), parts.agent.clone()))
-    .add_service(DiagnosticsServer::new(DiagnosticsService(local())))
+    .add_service(software::server(
+        local.clone(),
+        peers.clone(),
+        register.clone(),
+        parts.agent.clone(),
+    ))
+    .add_service(DiagnosticsServer::new(DiagnosticsService(local.clone())))
     .add_service(ConnectionsServer::new(ConnectionsService::start(
         &parts.local,
         &parts.peers,
     )));
     let snapshots = Arc::new(snapshot::Context {
-        local: local(),
-        peers: peers(),
-        register: register(),
+        local: local.clone(),
+        peers: peers.clone(),
+        register: register.clone(),
         integrity: parts.integrity.clone(),
         snapshots: parts.snapshots.clone(),
         claimed: Default::default(),
@@ -199,30 +203,30 @@ pub(crate) fn routes(parts: &Arc<Sources>, repairer: &Arc<Repairer>, replacement
     let socket = both
         .clone()
         .add_service(CoordinatorServer::new(CoordinatorService {
-            local: local(),
-            peers: peers(),
-            register: register(),
+            local: local.clone(),
+            peers: peers.clone(),
+            register: register.clone(),
             participant: parts.installer.clone(),
         }))
         .add_service(snapshot::server(snapshots.clone()))
         .add_service(snapshot::jobs_server(snapshots))
         .add_service(PlacesServer::new(MembershipService {
-            local: local(),
-            peers: peers(),
-            register: register(),
+            local: local.clone(),
+            peers: peers.clone(),
+            register: register.clone(),
         }))
-        .add_service(WaitingOrdersServer::new(WaitingService::new(register())))
-        .add_service(FoundingServer::new(FoundingService(local())))
+        .add_service(WaitingOrdersServer::new(WaitingService::new(register.clone())))
+        .add_service(FoundingServer::new(FoundingService(local.clone())))
         .add_service(backup::server(&parts.register))
         .add_service(RecordingsServer::new(RecordingsService(parts.recordings.clone())))
         .add_service(AgentServer::new(AgentService(parts.agent.clone())));
     // These services are only for other nodes.
     let port = both
-        .add_service(ExitsServer::new(ExitService(local())))
+        .add_service(ExitsServer::new(ExitService(local.clone())))
         .add_service(MovesServer::new(MovesService {
-            local: local(),
-            peers: peers(),
-            register: register(),
+            local: local.clone(),
+            peers: peers.clone(),
+            register: register.clone(),
         }))
         .add_service(JoiningServer::new(replacements.clone()))
         .add_service(ParticipantServer::new(parts.installer.clone()))
@@ -242,7 +246,9 @@ pub(crate) fn replacements(parts: &Sources) -> Replacements {
 }
 
 /// The background tasks. Dropping this ends them.
-pub(crate) struct Tasks(JoinSet<()>);
+pub(crate) struct Tasks {
+    running: JoinSet<()>,
+}
 
 impl Tasks {
     pub(crate) fn start(
@@ -251,10 +257,12 @@ impl Tasks {
         replacements: &Replacements,
         reach: &watch::Sender<Arc<Reach>>,
     ) -> Self {
-        let mut tasks = Self(JoinSet::new());
+        let mut tasks = Self {
+            running: JoinSet::new(),
+        };
         // A panic in one of these two tasks aborts the daemon. All other tasks are started again after a panic.
-        tasks.0.spawn(essential(mounts::follow(parts.mounts.clone())));
-        tasks.0.spawn(essential(forward_peer_settings(
+        tasks.running.spawn(essential(mounts::follow(parts.mounts.clone())));
+        tasks.running.spawn(essential(forward_peer_settings(
             parts.local.live.clone(),
             reach.clone(),
         )));
@@ -324,7 +332,7 @@ impl Tasks {
         task: fn(P) -> F,
     ) {
         let part = part.clone();
-        self.0.spawn(restarting(move || task(part.clone())));
+        self.running.spawn(restarting(move || task(part.clone())));
     }
 }
 
@@ -335,7 +343,7 @@ fn dispatch_peer_status(parts: &Sources, from: NodeId, status: &NodeStatus) {
     membership::hear(&parts.local, &parts.peers, from, status);
     recovery::announce_move(&parts.local, &parts.peers, status);
     let is_active = status.role() == Role::Active && parts.local.active().as_ref() == Some(&status.name);
-    if let Some(agent) = status.agent.as_ref().filter(|_| is_active) {
+    if is_active && let Some(agent) = &status.agent {
         parts.agent.remember_active_software(agent);
         if let Some(count) = agent.calls.as_ref().and_then(|calls| calls.count) {
             parts.monitor.roles.hear_calls(count);
@@ -358,14 +366,15 @@ async fn follow_drills(local: Arc<LocalNode>, register: Arc<Register>, monitor: 
 
 /// Passes the peers' addresses, the certificates and the rate limit to the replicator whenever they change.
 async fn forward_peer_settings(live: Arc<Live>, reach: watch::Sender<Arc<Reach>>) {
-    let (mut changes, mut limit) = (live.changes(), live.remote.limit.subscribe());
+    let mut changes = live.changes();
+    let mut limit = live.remote.limit.subscribe();
     loop {
         let current = Reach {
             rate_limit: *limit.borrow_and_update(),
             ..changes.borrow_and_update().reach()
         };
         reach.send_replace(Arc::new(current));
-        // `live` owns both senders.
+        // `live` owns both senders, so neither channel can close and the results can be ignored.
         tokio::select! {
             _ = changes.changed() => {}
             _ = limit.changed() => {}

@@ -96,7 +96,8 @@ impl AgentLink {
     /// Stores the agent's report and informs the replicator. `None` means that the agent has disconnected.
     fn set_report(&self, report: Option<AgentReport>) {
         let mut state = self.state();
-        (state.disconnected_unix_ms, state.report) = (report.is_none().then(unix_ms), report);
+        state.disconnected_unix_ms = report.is_none().then(unix_ms);
+        state.report = report;
         // The next call takes the lock again.
         drop(state);
         self.send_facts_to_replicator();
@@ -110,7 +111,8 @@ impl AgentLink {
     /// Stores `AgentState::accounts` and `AgentState::differences`, and informs the replicator.
     pub(crate) fn set_readiness(&self, accounts: Vec<proto::Account>, differences: Vec<proto::Notice>) {
         let mut state = self.state();
-        (state.accounts, state.differences) = (accounts, differences);
+        state.accounts = accounts;
+        state.differences = differences;
         drop(state);
         self.send_facts_to_replicator();
     }
@@ -195,12 +197,11 @@ impl AgentLink {
     /// orders.
     pub(crate) fn send_facts_to_replicator(&self) {
         // Gather the inputs before locking the state, because `software_differences` takes the same lock.
-        let (has_other_software, lacks_units) = (!self.software_differences().is_empty(), self.lacks_units());
-        let (is_switchover_forced, orders, config) = (
-            self.is_switchover_forced(),
-            self.register.current(),
-            self.local.live.now(),
-        );
+        let has_other_software = !self.software_differences().is_empty();
+        let lacks_units = self.lacks_units();
+        let is_switchover_forced = self.is_switchover_forced();
+        let orders = self.register.current();
+        let config = self.local.live.now();
         let is_held_by_procedure = self.is_held_by_procedure(&orders);
         let state = self.state();
         let mut facts = AgentFacts::of(state.report.as_ref(), state.is_mountable);
@@ -243,18 +244,20 @@ impl AgentLink {
 /// unfinished. Such a record keeps that part down on every node.
 fn is_stopped_by_hand(orders: &proto::Orders, units: &[Unit]) -> bool {
     // The path is `UNIT` or `UNIT/SERVICE`.
-    let is_critical = |path: &str| {
-        let (name, service) = path.split_once('/').unwrap_or((path, ""));
-        let unit = units.iter().find(|unit| unit.name == name && unit.critical);
-        unit.is_some_and(|unit| match &unit.control {
-            UnitControl::Compose(compose) => service.is_empty() || compose.is_critical(service),
-            _ => true,
-        })
-    };
     Key::all(orders)
         .filter(|(_, order)| order.on)
         .any(|(key, _)| match key.record() {
-            Some(Record::Stopped(path) | Record::Upgrade(path)) => is_critical(path),
+            Some(Record::Stopped(path) | Record::Upgrade(path)) => is_critical(path, units),
             _ => false,
         })
+}
+
+/// Returns true if `path`, which is `UNIT` or `UNIT/SERVICE`, names a critical part of the PBX.
+fn is_critical(path: &str, units: &[Unit]) -> bool {
+    let (name, service) = path.split_once('/').unwrap_or((path, ""));
+    let unit = units.iter().find(|unit| unit.name == name && unit.critical);
+    unit.is_some_and(|unit| match &unit.control {
+        UnitControl::Compose(compose) => service.is_empty() || compose.is_critical(service),
+        _ => true,
+    })
 }

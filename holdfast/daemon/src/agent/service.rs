@@ -56,6 +56,38 @@ const STANDBY_FACTS_EVERY: Duration = Duration::from_secs(1);
 /// slow disk still reaches this rate.
 const SCANS_PER_S_MIN: u64 = 50;
 
+/// Measures how often programs access files on the mount.
+struct ScanRate {
+    /// When the last sample was taken, on `CLOCK_BOOTTIME`.
+    sampled_ms: u64,
+    /// The value of `traffic::scans` at that time.
+    scans: u64,
+    was_high: bool,
+}
+
+impl ScanRate {
+    fn new() -> Self {
+        Self {
+            sampled_ms: boottime_ms(),
+            scans: traffic::scans(),
+            was_high: false,
+        }
+    }
+
+    /// Returns true if the rate between the last two samples has reached `SCANS_PER_S_MIN`. It takes a new sample if
+    /// the last one is at least a second old.
+    fn is_high(&mut self) -> bool {
+        let elapsed_ms = boottime_ms() - self.sampled_ms;
+        if elapsed_ms >= 1000 {
+            let scans = traffic::scans();
+            self.was_high = (scans - self.scans) * 1000 / elapsed_ms >= SCANS_PER_S_MIN;
+            self.scans = scans;
+            self.sampled_ms += elapsed_ms;
+        }
+        self.was_high
+    }
+}
+
 /// Waits for the agent's next report. The timeout is counted in steps of one second, so that a pause of the whole
 /// machine does not disconnect the agent.
 async fn next_report(reports: &mut Streaming<AgentReport>) -> Option<AgentReport> {
@@ -109,14 +141,9 @@ async fn send_facts(
     let mut reloads = link.reload.requests();
     let mut last_sent = None;
     let mut restore = RestoreGuard::default();
-    let (mut sampled_ms, mut scans, mut is_scanned) = (boottime_ms(), traffic::scans(), false);
+    let mut scan_rate = ScanRate::new();
     loop {
-        // Measure the rate of file accesses over at least a second.
-        if let elapsed_ms @ 1000.. = boottime_ms() - sampled_ms {
-            let before = std::mem::replace(&mut scans, traffic::scans());
-            is_scanned = (scans - before) * 1000 / elapsed_ms >= SCANS_PER_S_MIN;
-            sampled_ms += elapsed_ms;
-        }
+        let is_scanned = scan_rate.is_high();
         let view = views.take();
         let mut facts = lease_facts(&link, &view, &mut restore);
         facts.mount_is_scanned = is_scanned;
@@ -157,15 +184,11 @@ fn lease_facts(link: &AgentLink, view: &View, restore: &mut RestoreGuard) -> Lea
         node: link.local.node().name.clone(),
         active: link.local.active().unwrap_or_default(),
         mount_path: link.local.config.mount.path.display().to_string(),
-
         pid: std::process::id(),
-
         pbx_stable_elsewhere: link.is_pbx_stable_elsewhere(),
         config_revision: link.reload.revision(),
-        vip_served_elsewhere: count_peers(link, |role, agent| {
-            role == control::Role::Active && agent.vip_held && !agent.gives_up
-        }) > 0,
-
+        vip_served_elsewhere: count_peers(link, serves_vip) > 0,
+        // Both peers probe the VIP, and neither gets an answer.
         vip_unanswered: count_peers(link, |_, agent| agent.vip_unanswered) == 2,
         peer_reach: peer_reach(link),
         ..view.lease_facts()
@@ -185,6 +208,11 @@ fn peer_reach(link: &AgentLink) -> Vec<control::ReachReport> {
     answering
         .filter_map(|(_, heard)| heard.status.agent.as_ref()?.reach.clone())
         .collect()
+}
+
+/// Returns true for an active node whose agent holds the VIP and has not given up.
+fn serves_vip(role: control::Role, agent: &AgentReport) -> bool {
+    role == control::Role::Active && agent.vip_held && !agent.gives_up
 }
 
 /// Counts the reachable peers whose role and agent report satisfy `matches`.

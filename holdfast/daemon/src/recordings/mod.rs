@@ -133,9 +133,10 @@ impl Sessions {
             session: Arc::clone(&session),
             threads: Threads::new(&self.on_panic),
         };
-        let (expiry_session, retention_inputs) = (Arc::clone(&session), self.retention_inputs.clone());
+        let expiry_session = Arc::clone(&session);
+        let retention_inputs = self.retention_inputs.clone();
         running.threads.keep_running("expiry", async move || {
-            expiry::run(&expiry_session, &retention_inputs).await
+            expiry::run(&expiry_session, &retention_inputs).await;
         });
         let on_panic = Arc::clone(&self.on_panic);
         running
@@ -185,7 +186,8 @@ async fn run_upkeep(session: &Arc<Session>, on_panic: &OnPanic) {
             // Dropping the previous group cancels the threads that work with the old settings.
             archiving = Threads::new(on_panic);
             if let Some(archive) = archive {
-                let (session, census_session) = (Arc::clone(session), Arc::clone(session));
+                let census_session = Arc::clone(session);
+                let session = Arc::clone(session);
                 archiving.keep_running("archive-census", async move || census::run(&census_session).await);
                 archiving.keep_running("archive", async move || archiver::run(&*session, archive.clone()).await);
             }

@@ -23,8 +23,11 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 /// Checks the archive settings, and adds notes or a refusal to `prepared`. This function blocks.
 pub(crate) fn preview(sessions: &Sessions, settings: &Settings, force: bool, prepared: &mut Prepared) {
     // The check works on a copy of `prepared` and on a thread of its own, so a panic in it only adds a warning.
-    let (session, settings, mut checked) = (sessions.current(), settings.clone(), prepared.clone());
-    let (threads, (done, outcome)) = (Threads::new(&sessions.on_panic), std::sync::mpsc::channel());
+    let session = sessions.current();
+    let settings = settings.clone();
+    let mut checked = prepared.clone();
+    let threads = Threads::new(&sessions.on_panic);
+    let (done, outcome) = std::sync::mpsc::channel();
     threads.run_once("archive-check", async move || {
         check(session.as_deref(), &settings, force, &mut checked).await;
         let _ = done.send(checked);

@@ -56,7 +56,7 @@ impl Drop for Tally {
             .first_failure
             .get()
             .map(|first| format!("{failed} failed, the first because {first}"));
-        let problems = Vec::from_iter(failures.into_iter().chain(self.early_end.take()));
+        let problems: Vec<String> = failures.into_iter().chain(self.early_end.take()).collect();
         if let Some(outcome) = &self.outcome {
             match problems.is_empty() {
                 true => outcome.report(Ok(&done)),
