@@ -1,7 +1,20 @@
 //! The consensus core: raft-rs plus the rules that it lacks. It has no I/O, clock or randomness of its own.
 //!
-//! A single owner, the node, feeds it events and takes its `Output`. The core enforces the order "persist, then send":
-//! it holds each message that must follow a sync until `on_persisted` proves that the sync is done.
+//! A single owner, `node::Node`, feeds the core events and takes its `Output`. The core enforces the order "persist,
+//! then send": it holds back each message that must follow a sync until `on_persisted` proves that the sync is done.
+//!
+//! This file has the state and the entry points. Each submodule adds one group of rules. They share these terms:
+//!
+//! - *Promise*: a follower that accepts a message from its leader neither votes nor campaigns for one election timeout.
+//!   The node is *silent* during that time. The leader's lease rests on these promises (see `raft::lease`).
+//! - *State message*: the `NodeState` that each node sends to both peers at least every `STATE_EVERY_MS`. A peer is
+//!   *present* while its state messages keep arriving.
+//! - *Active role*: the job of serving the file system and running the PBX, which only a leader can take (see
+//!   `node::role`). It is not the Raft role that `Core::role` returns. The active role is *suspended* while the node
+//!   waits for its lease or its disks. The PBX keeps running for a grace period and is then frozen, which is a *hold*.
+//! - *Handed out*: a committed entry is handed out once it has appeared in `Output::committed`.
+//!
+//! Nodes are named by their Raft ids. Points in time are milliseconds of CLOCK_BOOTTIME.
 
 mod catch_up;
 mod delivery;
@@ -57,9 +70,11 @@ const TERM_MAX: u64 = NUMBER_MAX / 2;
 /// demand.
 const UNAPPLIED_MAX: u64 = 64 << 20;
 
+/// The settings of the core, which do not change while it runs.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
     pub id: u64,
+    /// The Raft ids of the two other nodes.
     pub peers: Vec<u64>,
     pub election_ticks: u32,
     pub heartbeat_ticks: u32,
@@ -67,6 +82,7 @@ pub struct CoreConfig {
     /// A promise made to a leader before this start may last this many ticks, so the node neither votes nor campaigns
     /// until then. It is at least `election_ticks`.
     pub silent_ticks: u32,
+    /// How long two nodes wait for the third after an unclean shutdown (see `raft::unclean_start`).
     pub forgetful_wait_ms: u64,
     /// A value that is unique to this start. It seeds the election timeouts and tells starts apart.
     pub seed: u64,
@@ -77,17 +93,20 @@ pub struct CoreConfig {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CoreStart {
     pub hard_state: HardState,
+    /// The last index of the log.
     pub last: LogIndex,
     /// Redo starts after this index.
     pub checkpoint: LogIndex,
     /// An index that is known to be committed. It covers everything that was ever applied here.
     pub committed: LogIndex,
+    /// True if the previous run ended with a clean shutdown, so that the log has everything that the node received.
     pub clean: bool,
 }
 
 /// Data that the owner must write and sync, in order, before it calls `Core::on_persisted`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Persist {
+    /// The number of the raft-rs `Ready` that the data comes from. The owner passes it back in `Persisted`.
     pub number: u64,
     pub hard_state: Option<HardState>,
     pub entries: Vec<LogEntry>,
@@ -106,8 +125,10 @@ impl Persisted {
     }
 }
 
+/// The work that the core asks its owner to do.
 #[derive(Default, Debug)]
 pub struct Output {
+    /// The messages that may be sent at once, each with the Raft id of its receiver.
     pub send: Vec<(u64, PeerMessage)>,
     pub persist: Vec<Persist>,
     /// The entries that are committed and durable on this node, in log order.
@@ -120,16 +141,19 @@ pub struct Output {
     pub more: bool,
 }
 
-/// A `Ready` whose messages wait for its sync and for all earlier syncs.
+/// The messages of one raft-rs `Ready` that wait for its sync and for all earlier syncs.
 struct Held {
     number: u64,
     needs_sync: bool,
     messages: Vec<Message>,
 }
 
+/// What this node knows about one of its peers.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
+    /// The peer's last state message. It is cleared when the connection is lost.
     pub state: Option<stream::NodeState>,
+    /// When the peer's last state message arrived.
     pub heard_ms: u64,
     /// True if this node's own connection to the peer is up, so that both directions work.
     reached: bool,
@@ -142,23 +166,29 @@ pub struct Peer {
     stored: u64,
     /// The timers that the peer reported last.
     timing: Timing,
+    /// The log index at which the peer's last resync ended, or zero.
     joined: u64,
     /// The last term that the peer is known to have led. It outlasts the connection.
     led: Option<Leadership>,
     /// The peer's last handover: the term in which it gave up the role, and whether its agent released the VIP.
     pub handover: Option<stream::Handover>,
+    /// When `handover` arrived.
     handover_heard_ms: u64,
     /// How many entries the peer had confirmed as durable but lacked after a restart, and the BOOTTIME at which that
     /// was detected.
     pub forgot: Option<(u64, u64)>,
 }
 
+/// The consensus state of one node. `O` reads the log entries that are only on disk.
 pub struct Core<O: OldEntries> {
+    /// The raft-rs state machine. Its storage, `node.store()`, is the in-memory log.
     node: RawNode<MemoryLog<O>>,
     config: CoreConfig,
+    /// The state of the generator that draws the election timeouts.
     random: u64,
     lease: Lease,
     vip_gate: vip_gate::VipGate,
+    /// The election rules that apply after an unclean shutdown, until this node has caught up or is elected.
     forgetful: Option<Forgetful>,
     /// The BOOTTIME at which an election was decided by the durable logs alone. Some received entries may be missing.
     durable_alone_ms: Option<u64>,
@@ -167,24 +197,29 @@ pub struct Core<O: OldEntries> {
     crashed_together_ms: Option<u64>,
     /// The permission under which this node last started to ask for votes.
     stands_by: Permission,
+    /// The messages that wait for a sync of the log, oldest first.
     held: VecDeque<Held>,
     /// True if the leader needs no early `Received` message for the entries it sent. It is answered after the sync.
     synced_only: bool,
     /// A term, and the index up to which appends have shown this log to match that term's leader.
     matches_leader: (u64, u64),
-    /// The last entry that the appends since the previous `Ready` have covered.
+    /// The last index up to which the appends since the previous `Ready` were found to fit this log.
     compared_until: u64,
+    /// Identifies the entries of this log, so that a fork from a peer's log is detected.
     pub(crate) fingerprints: Fingerprints,
     section: sections::Section,
+    /// A hard state that is not part of any `Persist` yet.
     unsaved: Option<HardState>,
+    /// The newest term that is on stable storage.
     persisted_term: u64,
+    /// The number and the term of each `Persist` that has a hard state and is not synced yet, oldest first.
     saving_terms: VecDeque<(u64, u64)>,
     peers: BTreeMap<u64, Peer>,
     now_ms: u64,
     ticks: u64,
     /// The node neither votes nor campaigns before this tick, because a leader's lease may still be valid.
     silent_until_tick: u64,
-    /// The part of that silence that covers the promises of an earlier start. Nothing shortens it.
+    /// The end of the silence that covers the promises made before this start. Nothing shortens it.
     silent_after_start_tick: u64,
     followed: Option<outage::Followed>,
     /// The time of the last message from any peer.
@@ -196,12 +231,15 @@ pub struct Core<O: OldEntries> {
     fast_ppm: u64,
     /// The term, role and leader for which the election timeout was drawn.
     drawn_for: (u64, StateRole, u64),
+    /// The randomized election timeout, in ticks.
     timeout: usize,
+    /// The last state message, and when it was sent. Setting the time to zero makes the next message due.
     state_sent: (stream::NodeState, u64),
     /// The index of the first entry of the term that this node leads.
     own_first: Option<u64>,
-    /// The commit index at the last tick. `committed_at_ms` is the time at which it last advanced.
+    /// The commit index at the last tick.
     committed_then: u64,
+    /// The time of the last tick at which the commit index had advanced.
     committed_at_ms: u64,
     /// The highest index at which reading the log for a peer failed. A peer that needs entries up to it is resynced.
     unreadable_at: u64,
@@ -220,15 +258,17 @@ pub struct Core<O: OldEntries> {
     quorum_since_term: u64,
     /// True while a lone node must not begin to serve, because another side may have a better claim.
     pub(crate) has_rival: bool,
-    /// This field and the next two are reported to the peers; `NodeState` describes them.
+    /// This field and the next two are sent to the peers. `NodeState` in `stream.proto` describes them.
     pub(crate) priority: u32,
     pub(crate) healthy_replica: bool,
     pub(crate) last_resort: bool,
-    /// What is wrong with this node. `set_findings` derives the flags from it.
+    /// What is wrong with this node. `set_findings` derives `eligible`, `second_best`, `last_resort` and
+    /// `healthy_replica` from it.
     findings: Option<Findings>,
     /// The time at which this node started.
     started_ms: u64,
-    /// This field and the next four are reported to peers. The core does not compute them.
+    /// This field and the next six are sent to the peers. The owner supplies them, and `NodeState` in `stream.proto`
+    /// describes them.
     pub eligible: bool,
     pub second_best: bool,
     pub store_free: u64,
@@ -244,37 +284,42 @@ pub struct Core<O: OldEntries> {
     is_log_full: bool,
     /// True while this node's active role waits for the lease to be renewed.
     pub suspended: bool,
-    /// A suspended role lasts for these two times. After that there is no PBX that another election could disturb.
+    /// A suspended role lasts for `grace_ms` plus `hold_ms`. After that there is no PBX that an election could disturb.
     pub grace_ms: u64,
     pub(crate) hold_ms: u64,
     /// True while this node's disk does not respond. It is reported to the peers.
     pub(crate) disk_stalled: bool,
-    /// Since when this node would campaign, were it not for a peer's suspended role.
+    /// Since when only a peer's suspended role has kept this node from campaigning.
     yields_since_ms: Option<u64>,
     /// True if the cluster is known to have had a file system.
     pub data_elsewhere: bool,
     /// True while this store is empty and no connected peer has the data.
     pub(crate) may_found: bool,
-    /// This field and the next two are reported to the peers; `NodeState` describes them.
+    /// This field and the next two are sent to the peers. `NodeState` in `stream.proto` describes them.
     pub(crate) founding_confirmed: bool,
     pub(crate) stage: Stage,
     pub(crate) tip: Option<Span>,
-    /// Identifies this node's file system (`copy::history`). It is zero if there is none yet.
+    /// Identifies this node's file system (see `node::lineage`). It is zero if there is none yet.
     pub history: u64,
+    /// The last index that is applied to the store.
     pub applied: u64,
     /// The time at which this node last heard a leader or was the leader.
     pub leader_heard_ms: u64,
+    /// The time at which this node last stopped following and began to campaign.
     pub campaign_ms: u64,
 }
 
+/// A transfer of the leadership that this node has begun.
 #[derive(Clone, Copy, Debug)]
 struct Transfer {
     since_tick: u64,
 }
 
 impl<O: OldEntries> Core<O> {
+    /// Builds the core from the state that recovery found. The node starts as a follower that knows no leader.
     pub fn new(config: CoreConfig, start: CoreStart, old: O, now_ms: u64) -> Result<Self, raft::Error> {
         let voters = std::iter::once(config.id).chain(config.peers.iter().copied()).collect();
+        // The stored commit index can be out of date, because a change of only that index is not synced.
         let commit = start.hard_state.commit.max(start.committed).max(start.checkpoint);
         let hard_state = HardState {
             commit,
@@ -294,13 +339,15 @@ impl<O: OldEntries> Core<O> {
             max_inflight_msgs: 1024,
             check_quorum: true,
             pre_vote: true,
-            // The followers hear of a commit with the next entries, or with a heartbeat: they answer nobody before.
+            // Followers answer no requests, so they may learn of a commit with the next entries or the next heartbeat.
             skip_bcast_commit: true,
             max_uncommitted_size: config.sizes.uncommitted_max,
             max_committed_size_per_ready: 8 << 20,
             ..raft::Config::default()
         };
         let node = RawNode::new(&raft_config, log, &slog::Logger::root(slog::Discard, slog::o!()))?;
+
+        // After an unclean shutdown, the node may have lost entries that it had confirmed as received.
         let forgetful = (!start.clean).then(|| Forgetful::new(config.forgetful_wait_ms));
         // At a restart raft-rs forgets which leader it followed, but that leader's lease may still be valid. A store
         // that has never seen a term has not followed any leader.
@@ -394,14 +441,19 @@ impl<O: OldEntries> Core<O> {
         if self.committed() > self.committed_then {
             (self.committed_then, self.committed_at_ms) = (self.committed(), now_ms);
         }
+
+        // Update the timers first, because `may_campaign` below depends on them.
         let here = self.others_here().len();
         if let Some(forgetful) = &mut self.forgetful {
             forgetful.observe(now_ms, here);
         }
         self.note_yielding();
         self.note_quorum();
+
+        // raft-rs starts a campaign from its own tick, so a node that may not campaign must not pass the tick on.
         if self.is_leader() {
             self.leader_heard_ms = now_ms;
+            // An expired lease ends the section of the term, as a lost connection does (see `sections`).
             if self.lease.until_ms() <= now_ms {
                 self.end_section();
             }
@@ -442,8 +494,10 @@ impl<O: OldEntries> Core<O> {
         self.note_contact();
         match message {
             PeerMessage::Raft(raft) if raft.message.from == from => self.raft_message(raft),
+            // The message names another sender than the peer that the connection has verified.
             PeerMessage::Raft(_) => {}
-            // The peer has another side's entries. They must not count once this log has grown as long.
+            // The peer confirms entries that this node does not have, so they come from a forked log. The confirmation
+            // must not count later, when this log has grown as long.
             PeerMessage::Received(received) if received.index > self.last() => {}
             PeerMessage::Received(received) => {
                 if let Some(peer) = self.peers.get_mut(&from) {
@@ -461,6 +515,7 @@ impl<O: OldEntries> Core<O> {
                         let (term, boot) = (state.last_term, state.boot);
                         peer.led = peer.led.max(Some(Leadership { term, boot }));
                     }
+                    // The peer may have lost entries while it was away, so its earlier confirmations are checked.
                     if again {
                         self.verify_progress(from, &state);
                         self.came_back();
@@ -478,6 +533,7 @@ impl<O: OldEntries> Core<O> {
                 }
             }
             PeerMessage::SyncNow(sync) => self.synced_only = sync.synced_only,
+            // The owner handles the results of checks.
             PeerMessage::CheckPart(_) => {}
         }
         self.step_down_if_reverted(from);
@@ -501,7 +557,7 @@ impl<O: OldEntries> Core<O> {
     pub fn reached(&mut self, peer: u64) {
         if let Some(known) = self.peers.get_mut(&peer) {
             known.reached = true;
-            // The peer has forgotten this node's state, and needs it to decide whether this node may campaign.
+            // Send the state at once. The peer has forgotten it, and needs it to decide whether this node may campaign.
             self.state_sent.1 = 0;
         }
         self.on_new_connection();
@@ -520,7 +576,7 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Returns the messages that waited for this sync.
+    /// Records a sync of the log, and returns the messages that waited for it.
     pub fn on_persisted(&mut self, proof: Persisted) -> Vec<(u64, PeerMessage)> {
         let released = self.release_held(proof.number);
         let synced = proof.synced.index();
@@ -532,11 +588,14 @@ impl<O: OldEntries> Core<O> {
         released
     }
 
-    /// Treats every `Persist` up to this number as being on stable storage.
+    /// Treats every `Persist` up to this number as being on stable storage, and returns the messages that waited for
+    /// them.
     pub(crate) fn release_held(&mut self, number: u64) -> Vec<(u64, PeerMessage)> {
         while self.saving_terms.front().is_some_and(|(of, _)| *of <= number) {
             self.persisted_term = self.saving_terms.pop_front().map_or(0, |(_, term)| term);
         }
+
+        // Release the messages in order. A `Ready` that needs no sync of its own still waits for the earlier ones.
         let mut free = Vec::new();
         let mut last = None;
         while self
@@ -551,6 +610,9 @@ impl<O: OldEntries> Core<O> {
         if let Some(last) = last {
             self.node.on_persist_ready(last);
         }
+
+        // This comes after `on_persist_ready`, which has advanced the durable index. The rules for an unclean shutdown
+        // end once this node has durably caught up with its leader.
         if let Some(forgetful) = &mut self.forgetful {
             // Only entries known to be the leader's count, because the end of this log may be from a term that lost.
             let (term, durable) = (self.node.raft.term, self.node.raft.raft_log.persisted);
@@ -604,6 +666,7 @@ impl<O: OldEntries> Core<O> {
         Some(index)
     }
 
+    /// Appends an entry if this node leads and the log has room for it.
     fn append_entry(&mut self, data: Bytes) -> Option<LogIndex> {
         if !self.is_leader() || !self.may_propose(data.len()) {
             return None;
@@ -611,6 +674,7 @@ impl<O: OldEntries> Core<O> {
         self.append_without_admission(data)
     }
 
+    /// Proposes an entry without checking for room. Returns `None` if raft-rs drops the proposal.
     fn append_without_admission(&mut self, data: Bytes) -> Option<LogIndex> {
         let before = self.node.raft.raft_log.last_index();
         let mut entry = Entry::default();

@@ -1,9 +1,12 @@
-//! Tells two uses of one term apart before a node accepts a Raft message.
+//! Detects a fork between two logs before a node accepts a Raft message.
 //!
-//! Raft takes two entries with the same index and term for equal, but nodes that were restored from backups can use a
-//! term again. Each append therefore carries the end of the sender's ancestry in its context, which raft-rs does not use.
-//! It comes from the log, because neither side may have applied the entries that differ. Every message also carries
-//! the hash of one entry.
+//! Raft assumes that two entries with the same index and term are equal, but nodes that were restored from backups can
+//! use a term again. Two things in the messages reveal that (docs/adr/0044-one-history.md):
+//!
+//! - Each append carries the end of the sender's *ancestry* in its `context` field, which raft-rs does not use. An
+//!   ancestry is a list of *spans*: ranges of entries of one term, each with a hash of its first change. It is built
+//!   from the log and not from the store, because neither node may have applied the entries that differ.
+//! - Every message carries the hash of one entry. The hashes form a chain, so each also covers earlier entries.
 
 use crate::raft::wire::RaftMessage;
 use bytes::Bytes;
@@ -39,10 +42,12 @@ impl Fingerprints {
         Ancestry::encode(&spans[spans.partition_point(|span| span.last.0 < index)..])
     }
 
+    /// Returns the last index that the ancestry covers, or zero.
     pub(crate) fn last(&self) -> u64 {
         self.ancestry.tip().map_or(0, |tip| tip.last.0)
     }
 
+    /// Returns the term and the hash of an entry, if both are known.
     pub(crate) fn hash_at(&self, index: u64) -> Option<EntryHash> {
         let Term(term) = self.ancestry.term_at(LogIndex(index))?;
         let ChainHash(hash) = Some(self.hashes.get(LogIndex(index))).filter(|hash| hash.is_known())?;
@@ -60,7 +65,7 @@ impl Fingerprints {
         let message = &raft.message;
         let previous = raft.hash.filter(|previous| previous.term == message.log_term);
         let mut chain = ChainHash(previous.map_or(0, |previous| previous.hash));
-        // Raft skips the entries that this log seems to have already.
+        // Raft would skip the entries that this log seems to have already, so their hashes are compared too.
         let last = self.last();
         let overlap = message.entries.iter().take_while(|entry| entry.index <= last);
         let overlap = overlap.map(|entry| {
@@ -84,7 +89,8 @@ pub(crate) fn of_append(message: &Message) -> Vec<Span> {
     }
 }
 
-/// Returns true if the context of a leader's later append has all that an earlier one has.
+/// Returns true if the context of a leader's later append has all the spans that an earlier one has. That is the case
+/// if both begin with the same span.
 pub(crate) fn covers(later: &Message, earlier: &Message) -> bool {
     later.context.get(..START_BYTES) == earlier.context.get(..START_BYTES)
 }

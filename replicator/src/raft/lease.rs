@@ -16,8 +16,10 @@ pub struct Timing {
     pub after_lease_ms: u64,
 }
 
+/// The lease of one term, as its leader computes it.
 #[derive(Debug)]
 pub(crate) struct Lease {
+    /// The longest lease that this node's own timers allow.
     length_ms: u64,
     /// The term of the lease. Answers to heartbeats of other terms do not count.
     term: u64,
@@ -49,6 +51,8 @@ impl Lease {
         if term != self.term || self.ended || sent_at_ms == 0 || sent_at_ms > now_ms {
             return;
         }
+        // The timers of the two nodes may differ, and the shorter lease applies. It is shortened further if this node's
+        // clock is slowed, because more real time passes than the clock shows.
         let promised = if promise_ms == 0 { self.length_ms } else { promise_ms };
         let latest = self.answered.entry(peer).or_default();
         let lasts = promised.min(self.length_ms);

@@ -1,4 +1,9 @@
-//! Raft's view of the log: recent entries in memory, older ones read back from disk.
+//! The log as raft-rs sees it: recent entries are in memory, and older ones are read back from disk.
+//!
+//! The loop that runs the node must not wait for the disk. When a lagging peer needs old entries, `Storage::entries`
+//! therefore only records a `Wanted`. A worker reads the entries, and `put_fetched` makes them available for raft-rs's
+//! next attempt. The only reads on the loop are those for redo, which applies the entries after the checkpoint again
+//! after a start.
 
 use holdfast_storage::disk::resources::is_shortage;
 use holdfast_storage::log::effects;
@@ -72,6 +77,7 @@ pub(crate) fn is_the_disks_fault(error: &std::io::Error) -> bool {
     !is_shortage(error) && !matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EINTR))
 }
 
+/// Converts an entry from its stored form to that of raft-rs.
 pub fn to_raft(entry: LogEntry) -> Entry {
     let mut out = Entry::default();
     out.index = entry.index.0;
@@ -83,6 +89,7 @@ pub fn to_raft(entry: LogEntry) -> Entry {
     out
 }
 
+/// Converts an entry from the form of raft-rs to its stored form.
 pub fn from_raft(entry: &Entry) -> LogEntry {
     LogEntry {
         index: LogIndex(entry.index),
@@ -97,14 +104,18 @@ const REDO_BYTES: usize = 1 << 20;
 /// The bytes of applied entries that stay in memory although no peer lacks them. The value is small because memory that
 /// is reused at once is still in the CPU cache.
 const KEEP: usize = 512 << 10;
-/// A peer's lag is measured with marks at this interval in bytes. `MARKS` limits how much of the log they cover.
+/// The distance in bytes between two marks, with which a peer's lag is measured (see `MemoryLog::marks`).
 const MARK_EVERY: u64 = 256 << 10;
+/// The most marks that are kept, which limits how much of the log they cover.
 const MARKS: usize = 1 << 16;
 /// The assumed size of an entry whose size is unknown.
 const GUESSED: u64 = 4096;
 
+/// The `Storage` of raft-rs. Some fields are in a `RefCell`, because that trait's methods take `&self`.
 pub struct MemoryLog<O> {
+    /// Reads the entries before `first` from disk.
     old: O,
+    /// The hard state at the start. It is not updated.
     hard_state: HardState,
     voters: Vec<u64>,
     /// Consecutive entries, starting at index `first`.
@@ -113,11 +124,13 @@ pub struct MemoryLog<O> {
     /// The term of the entry before `first`, which raft-rs needs for a peer that continues at `first`. Small entries
     /// take more space on disk than in memory, so the disk may have dropped that entry already.
     before: Option<u64>,
+    /// The size of `entries`.
     bytes: usize,
     /// The bytes of applied entries that stay in memory for peers that are slightly behind.
     kept_max: usize,
-    /// The total size of the entries appended since the start and not replaced. `marks` has earlier values by index.
+    /// The total size of the entries that were appended since the start and not replaced.
     appended: Tally,
+    /// Samples of `appended`: the index of an entry, and the total just before that entry.
     marks: VecDeque<(u64, Tally)>,
     /// Entries that a lagging peer needs and that must be read from disk outside the loop.
     wanted: RefCell<Vec<Wanted>>,
@@ -131,7 +144,7 @@ pub struct MemoryLog<O> {
     pub handed_out: u64,
 }
 
-/// Entries to be read from disk for a peer.
+/// A request to read the entries `low..high` from disk for a peer.
 #[derive(Debug)]
 pub struct Wanted {
     pub low: u64,
@@ -169,6 +182,7 @@ fn term_of(old: &impl OldEntries, index: u64) -> Option<u64> {
     (index > 0).then(|| old.term(LogIndex(index)))?.map(|term| term.0)
 }
 
+/// Returns the size of an entry, with an allowance for its header.
 fn size(entry: &Entry) -> usize {
     entry.data.len() + 64
 }
@@ -176,6 +190,7 @@ fn size(entry: &Entry) -> usize {
 /// The space that entries take, in bytes.
 #[derive(Clone, Copy, Default)]
 struct Tally {
+    /// The size in the log.
     log: u64,
     /// The disk space after applying. It can exceed the size in the log: an entry that writes a MiB of zeros is short.
     files: u64,
@@ -259,6 +274,7 @@ impl<O: OldEntries> MemoryLog<O> {
             head.index,
             self.last()
         );
+        // The new entries replace everything in memory, and some entries that are only on disk.
         if head.index < self.first {
             for replaced in self.entries.drain(..) {
                 self.appended.remove(&replaced);
@@ -267,6 +283,7 @@ impl<O: OldEntries> MemoryLog<O> {
             self.first = head.index;
             self.before = term_of(&self.old, head.index - 1);
         }
+        // Remove the entries that the new ones replace, and their marks.
         while self.last() >= head.index && !self.entries.is_empty() {
             let Some(replaced) = self.entries.pop_back() else { break };
             self.bytes -= size(&replaced);
@@ -283,7 +300,9 @@ impl<O: OldEntries> MemoryLog<O> {
         }
     }
 
-    /// Frees memory. Entries up to `index` can be read back from disk, and the nearby peers have those up to `spread`.
+    /// Frees memory by dropping the oldest entries. Those up to `index` may go, because they can be read back from
+    /// disk. The peers that keep up have the entries up to `spread`; up to `kept_max` bytes of later ones stay for
+    /// them.
     pub fn release(&mut self, index: u64, spread: u64) {
         let most = |first| if first <= spread { KEEP } else { self.kept_max.max(KEEP) };
         while self.first <= index && self.bytes > most(self.first) && !self.entries.is_empty() {
@@ -294,6 +313,7 @@ impl<O: OldEntries> MemoryLog<O> {
         }
     }
 
+    /// Returns the size of the entries in memory.
     pub fn held_bytes(&self) -> usize {
         self.bytes
     }
@@ -303,7 +323,7 @@ impl<O: OldEntries> MemoryLog<O> {
         self.appended.log
     }
 
-    /// Records the byte position at which an entry starts. At most `MARKS` positions are kept.
+    /// Adds a mark for the entry that is about to be appended, if the last mark is far enough behind.
     fn mark(&mut self, index: u64) {
         let is_far =
             |at: &Tally| self.appended.log >= at.log + MARK_EVERY || self.appended.files >= at.files + MARK_EVERY;
@@ -334,6 +354,7 @@ impl<O: OldEntries> MemoryLog<O> {
         self.after(index, |tally| tally.files)
     }
 
+    /// Estimates the size of the entries after `index` from the nearest earlier mark. `of` selects the measure.
     fn after(&self, index: u64, of: impl Fn(&Tally) -> u64) -> u64 {
         if index >= self.last() {
             return 0;
@@ -346,11 +367,13 @@ impl<O: OldEntries> MemoryLog<O> {
         }
     }
 
+    /// Takes the reads from disk that raft-rs has asked for since the last call.
     pub fn take_wanted(&mut self) -> Vec<Wanted> {
         self.wanted.take()
     }
 
-    /// Stores the entries read from `low` on, or none if the read failed. `entries` takes them before `end_fetched`.
+    /// Stores the entries that were read from `low` on, or none if the read failed. raft-rs can take them through
+    /// `Storage::entries` until `end_fetched` is called.
     pub fn put_fetched(&mut self, low: u64, entries: Vec<Entry>) {
         self.reading.get_mut().remove(&low);
         self.fetched.replace(entries);
@@ -361,6 +384,7 @@ impl<O: OldEntries> MemoryLog<O> {
         self.fetched.borrow().first().map(|entry| entry.index)
     }
 
+    /// Discards the fetched entries that raft-rs has not taken.
     pub fn end_fetched(&mut self) {
         self.fetched.get_mut().clear();
     }
@@ -382,6 +406,7 @@ impl<O: OldEntries> MemoryLog<O> {
             })
     }
 
+    /// Returns the reason why committed entries could not be read for redo, if that has happened.
     pub fn broken(&self) -> Option<String> {
         self.broken.borrow().clone()
     }
@@ -426,6 +451,7 @@ impl<O: OldEntries> Storage for MemoryLog<O> {
                 // This is the redo of the entries after the checkpoint, following a start.
                 return Ok(self.read(low, high, max));
             }
+            // The entries are for a peer. Return them if a worker has just read them, and otherwise request the read.
             let mut fetched = self.fetched.borrow_mut();
             if fetched.first().is_some_and(|entry| entry.index == low) {
                 // The rest goes into later messages. raft-rs keeps asking while it may send.

@@ -1,4 +1,7 @@
 //! Translates between findings and the flags and sentences that earlier releases send and expect.
+//!
+//! A *finding* is one fault or drawback of a node (see `holdfast_placement`). Earlier releases know no findings. They
+//! describe a node with four flags in its state message, and give the reason for a handover as a sentence.
 
 use holdfast_placement::internal::Rule;
 use holdfast_placement::{Finding, Findings, Grade, Reason};
@@ -11,9 +14,10 @@ pub const PLANNED: &str = "planned";
 pub const DRAINED: &str = "it is drained";
 /// The reason for a failback.
 pub const FAILBACK: &str = "failback to a node with a higher priority";
+/// The reason for a handover from a node that cannot keep the lease or the VIP.
 pub(crate) const LATE: &str = "its lease, or the virtual address, doesn't hold here: the others' answers come too late";
 
-/// Returns the sentence of a handover message.
+/// Returns the sentence that stands for this reason in a handover message.
 pub(crate) fn sentence(reason: Reason) -> &'static str {
     match reason {
         Reason::Drained => DRAINED,
@@ -24,7 +28,8 @@ pub(crate) fn sentence(reason: Reason) -> &'static str {
     }
 }
 
-/// Returns the finding for which an older release may have handed over, as far as it limits the next move.
+/// Returns the finding for which an older release may have handed over. The result only serves to limit the next move,
+/// so every other fault counts as a slow disk.
 pub(crate) fn cause(sentence: &str) -> Option<Finding> {
     match sentence {
         PLANNED | FAILBACK => None,
@@ -33,7 +38,7 @@ pub(crate) fn cause(sentence: &str) -> Option<Finding> {
     }
 }
 
-/// The flags of `NodeState`.
+/// The flags of `NodeState` that earlier releases read in place of the findings.
 pub(crate) struct Flags {
     pub(crate) eligible: bool,
     pub(crate) second_best: bool,
@@ -52,7 +57,8 @@ impl Flags {
     }
 }
 
-/// Returns what a peer reports. Its flags stand in for the findings that it does not send or this release does not know.
+/// Returns the findings that a peer reports. If it sends none, or some that this release does not know, a finding of a
+/// similar grade is derived from its flags.
 pub(crate) fn findings(state: &NodeState) -> Findings {
     let known = Findings::from_bits(state.findings.unwrap_or(0));
     match state {
@@ -65,6 +71,7 @@ pub(crate) fn findings(state: &NodeState) -> Findings {
     }
 }
 
+/// Returns true if the peer's disk and data have no known fault. An older release shows that only as `eligible`.
 pub(crate) fn has_healthy_replica(state: &NodeState) -> bool {
     state.healthy_replica || state.eligible
 }

@@ -16,14 +16,17 @@ pub struct Position {
     pub index: u64,
 }
 
+/// The state of a node that started after an unclean shutdown and has not caught up yet. Such a node is called
+/// *forgetful* in released names.
 #[derive(Debug)]
 pub struct Forgetful {
+    /// How long to wait for the third node.
     wait_ms: u64,
     /// The time since which exactly one peer has been present.
     waiting_since_ms: Option<u64>,
     /// The time since which at least one peer has been present without a leader.
     leaderless_since_ms: Option<u64>,
-    /// The leader's term, and its last index when it was first heard in that term.
+    /// The target of the catch-up: the leader's term, and its last index when it was first heard in that term.
     cure: Option<(u64, u64)>,
     /// The index up to which that leader's entries are durable on this node.
     held: u64,
@@ -32,6 +35,7 @@ pub struct Forgetful {
 /// Whether, and why, a node may take part in an election after an unclean shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
+    /// The node must neither vote nor campaign.
     No,
     /// All three nodes are present, and the candidate's log is the most up to date.
     All,
@@ -87,7 +91,8 @@ impl Forgetful {
         }
     }
 
-    /// Decides whether this node may help to elect a candidate with this log.
+    /// Decides whether this node may help to elect a candidate whose log ends at `candidate`. `own` is the end of this
+    /// node's log, and `others` has the ends of the logs of the present peers.
     pub fn permits(&self, now_ms: u64, candidate: Position, own: Position, others: &[Position]) -> Permission {
         if others.len() >= 2 && candidate >= own && others.iter().all(|other| candidate >= *other) {
             return Permission::All;

@@ -10,10 +10,15 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 #[derive(Clone, Debug, PartialEq)]
 pub enum PeerMessage {
     Raft(RaftMessage),
+    /// A follower has entries in memory. Raft's own response follows only after the sync.
     Received(stream::Received),
+    /// The sender's periodic report about itself.
     State(stream::NodeState),
+    /// The leader is transferring the leadership.
     Handover(stream::Handover),
+    /// The sender's result for a check entry.
     CheckPart(stream::CheckPart),
+    /// The leader asks for an immediate sync of the log.
     SyncNow(stream::SyncNow),
 }
 
@@ -38,6 +43,7 @@ impl PeerMessage {
     }
 }
 
+/// A message of raft-rs with the fields that Holdfast adds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RaftMessage {
     pub message: Message,
@@ -51,6 +57,7 @@ pub struct RaftMessage {
     pub hash: Option<EntryHash>,
 }
 
+/// The reason why a frame from a peer could not be decoded.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum BadFrame {
     #[error("received a frame of an unknown type; check whether the nodes' releases are too far apart")]
@@ -143,6 +150,7 @@ fn encode_raft(raft: &RaftMessage) -> (stream::Raft, Vec<Bytes>) {
     (header, payload)
 }
 
+/// Decodes a frame that follows the handshake. `payload` has the data of its entries, one after the other.
 pub fn decode(frame: stream::Frame, payload: Bytes) -> Result<PeerMessage, BadFrame> {
     use stream::frame::Body;
     Ok(match frame.body.ok_or(BadFrame::Unknown)? {
@@ -163,6 +171,7 @@ fn decode_raft(header: stream::Raft, mut payload: Bytes) -> Result<RaftMessage, 
         .iter()
         .find(|(kind, known)| *kind == header.kind && travels(*known));
     let (_, msg_type) = *kind.ok_or(BadFrame::Kind(header.kind))?;
+    // Check the lengths first, because `split_to` below would panic on a payload that is too short.
     let claimed = header.entries.iter().map(|entry| u64::from(entry.len)).sum();
     if claimed != payload.len() as u64 {
         return Err(BadFrame::Length {

@@ -1,5 +1,8 @@
-//! Paces the reading of old entries for a peer that is catching up. While changes are committed without that peer, they
-//! take priority. Otherwise the cluster is idle or waits for the peer, which then gets entries at full speed.
+//! Limits the rate at which the leader reads old entries from disk for a peer that is catching up
+//! (docs/adr/0020-catching-up.md).
+//!
+//! While changes are committed without that peer, they take priority. Otherwise the cluster is idle or waits for the
+//! peer, which then gets entries at full speed.
 
 use super::{Core, HERE_MS};
 use crate::raft::memory_log::{OldEntries, Portion, Unread, Wanted};
@@ -26,6 +29,7 @@ const ANEW_AFTER_MS: u64 = 1000;
 /// A token bucket of bytes, which one read may overdraw.
 #[derive(Default)]
 pub(super) struct Throttle {
+    /// The bytes that were allowed, and the bytes that were read, since the last reset.
     granted: u64,
     read: u64,
     /// The time of the last refill, and the bytes that had been appended to the log by then.
@@ -33,6 +37,8 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
+    /// Refills the bucket, and returns the size and the delay of the next read. `appended` is the total size of the
+    /// entries that were appended to the log.
     fn next(&mut self, now_ms: u64, appended: u64) -> Portion {
         if now_ms > self.filled.0 + ANEW_AFTER_MS {
             *self = Self {
@@ -58,9 +64,11 @@ impl Throttle {
 }
 
 impl<O: OldEntries> Core<O> {
-    /// Returns the index up to which all nearby peers have the entries. A follower keeps nothing for its peers. A peer
-    /// that is far behind is ignored: memory would fill up, then drop one entry for each new one, and so stay ahead of
-    /// every read.
+    /// Returns the index up to which all present peers that keep up have the entries. Later entries should stay in
+    /// memory for them. A follower keeps nothing for its peers, and gets `u64::MAX`.
+    ///
+    /// A peer that is far behind is ignored. Otherwise memory would fill up and then drop one entry for each new one,
+    /// so that the reads for that peer would never reach the entries in memory.
     pub(super) fn spread(&self) -> u64 {
         if !self.is_leader() {
             return u64::MAX;
@@ -76,15 +84,17 @@ impl<O: OldEntries> Core<O> {
             .unwrap_or(u64::MAX)
     }
 
-    /// Called when a peer reports the end of its log for the first time since its start or on this connection.
+    /// Handles the first state message of a peer since its start or on this connection.
     pub(super) fn came_back(&mut self) {
         if self.is_leader() {
             self.throttle = Throttle::default();
-            // The peer reports itself as a standby until it learns how far behind it is.
+            // Send the state at once, because the peer reports itself as a standby until it learns how far behind it
+            // is.
             self.state_sent.1 = 0;
         }
     }
 
+    /// Takes the reads from disk that raft-rs has asked for, and throttles them while this leader commits changes.
     pub(super) fn take_wanted(&mut self) -> Vec<Wanted> {
         // A leader commits only with a peer that has an entry of its term, so never with one that is far behind.
         let is_busy = self.now_ms < self.committed_at_ms + BUSY_FOR_MS && !self.is_transferring();
@@ -116,6 +126,7 @@ impl<O: OldEntries> Core<O> {
         self.node.mut_store().put_fetched(wanted.low, entries);
         // A failed read is retried at the peer's next response, which avoids a busy loop.
         if !unread {
+            // raft-rs now asks for the entries again, and finds them in the in-memory log.
             self.node.on_entries_fetched(wanted.context);
             self.send_rest_of_fetched();
             self.node.mut_store().end_fetched();

@@ -1,5 +1,5 @@
-//! Whether the leader's entries really arrive at each peer. Heartbeats and states do not show that, because small packets may
-//! pass where entries do not.
+//! Detects a peer at which the leader's entries do not arrive. Heartbeats and state messages do not show that, because
+//! a faulty path may pass small packets and drop large ones.
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;
@@ -18,6 +18,7 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
+    /// Records that the peer has the entries up to `confirmed`, while the leader's log ends at `last`.
     fn observe(&mut self, now_ms: u64, term: u64, confirmed: u64, last: u64) {
         if term != self.term || confirmed > self.confirmed {
             (self.term, self.confirmed, self.progress_ms) = (term, confirmed, now_ms);
@@ -31,7 +32,7 @@ impl Delivery {
     }
 }
 
-/// A peer lacks entries, and none of them arrives.
+/// Describes a peer that lacks entries and receives none of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stall {
     /// CLOCK_BOOTTIME of the last progress.
@@ -41,7 +42,8 @@ pub struct Stall {
 }
 
 impl<O: OldEntries> Core<O> {
-    /// The leader calls this at every tick.
+    /// Updates each peer's progress from its Raft responses, its `Received` messages and its state. The leader calls
+    /// this at every tick.
     pub(super) fn observe_delivery(&mut self) {
         let (term, last) = (self.term(), self.last());
         for (id, peer) in &mut self.peers {

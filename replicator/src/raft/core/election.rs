@@ -1,5 +1,8 @@
 //! Decides who may campaign and who may get a vote. It adds rules that raft-rs lacks for unclean shutdowns, leases that
 //! may still be valid, and suspended roles.
+//!
+//! The header of `raft::core` explains "promise", "silent", "present", "suspended" and "hold". `raft::unclean_start`
+//! has the rules behind `Permission`.
 
 use super::standby::heard;
 use super::{Core, HERE_MS, Peer};
@@ -12,11 +15,14 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_PRE_ELECTION, INVALID_ID, StateRole};
 
 impl<O: OldEntries> Core<O> {
+    /// Returns true if this request for a vote or pre-vote may reach raft-rs, which then applies Raft's own rules.
     pub(super) fn may_vote_for(&mut self, request: &Message) -> bool {
-        // A node that hands over its role has ended its lease first.
+        // A campaign that the leader has asked for overrides the promise, because that leader has ended its lease
+        // first.
         let forced = request.context.as_ref() == b"CampaignTransfer";
         if self.is_promised_only_to(request) {
-            // raft-rs ignores the request for as long as it knows a leader.
+            // The last leader itself asks for the vote. raft-rs would ignore the request for as long as it knows a
+            // leader.
             self.node.raft.leader_id = INVALID_ID;
         } else if self.abstains() && !forced {
             return false;
@@ -50,6 +56,7 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
+    /// Returns true if no rule keeps this node from starting an election.
     pub(super) fn may_campaign(&self) -> bool {
         !self.abstains()
             && !self.lets_another_stand()
@@ -58,13 +65,16 @@ impl<O: OldEntries> Core<O> {
             && self.survivor_allows_campaign()
     }
 
-    /// Returns true if a peer may be holding its PBX, and a victory of this node would let nobody serve. Any other leader
-    /// ends a hold, because it discards the entries that the held node has only sequenced.
+    /// Returns true if a peer may be holding its PBX, and a victory of this node would let no node serve. Any other
+    /// leader ends a hold, because it discards the entries that the holding node has only sequenced.
     pub(super) fn would_end_hold_in_vain(&self) -> bool {
+        // The rule applies only if a hold is configured, and only to a node that cannot serve.
         let can_serve = |findings: Findings| findings.without(&[Finding::Starting]).grade() < Grade::Unable;
         if self.hold_ms == 0 || self.suspended || self.survivor().is_some() || self.findings.is_none_or(can_serve) {
             return false;
         }
+
+        // No hold is left to protect once its time is over, or once the leader's daemon has exited.
         let held_from_ms = self.leader_heard_ms.max(self.started_ms) + self.config.lease_ms + self.grace_ms;
         if self.now_ms >= held_from_ms + self.hold_ms || self.has_leader_exited() {
             return false;
@@ -75,18 +85,22 @@ impl<O: OldEntries> Core<O> {
                 // A leader that has just been cut off still seems present.
                 Some(state) if state.leader == *id && !state.suspended => may_hold = true,
                 Some(state) => {
+                    // The election is useful if this peer could serve afterwards. A suspended peer can win without this
+                    // node's help, unless its log is behind.
                     let needs_this_log = (state.last_term, state.last_index) < (own.term, own.index);
                     if can_serve(released::findings(&state)) && (!state.suspended || needs_this_log) {
                         return false;
                     }
                     may_hold |= state.suspended;
                 }
+                // Nothing is known about a peer that is not present.
                 None => may_hold = true,
             }
         }
         may_hold
     }
 
+    /// Returns true while this node neither votes nor campaigns, because of a promise or a head start (see `outage`).
     fn abstains(&self) -> bool {
         self.ticks < self.silent_until_tick || self.gives_head_start()
     }
@@ -106,7 +120,8 @@ impl<O: OldEntries> Core<O> {
         self.after_step();
     }
 
-    /// A held node that can be heard but cannot win delays the election by no more than one grace period.
+    /// Returns true while this node leaves the election to a peer with a suspended role. If that peer is heard but
+    /// cannot win, it delays the election by no more than one grace period, or one lease if that is longer.
     fn lets_another_stand(&self) -> bool {
         let patience_ms = self.grace_ms.max(self.config.lease_ms);
         self.knows_suspended_peer()
@@ -115,6 +130,8 @@ impl<O: OldEntries> Core<O> {
                 .is_none_or(|since| self.now_ms < since + patience_ms)
     }
 
+    /// Starts or clears the timer of `lets_another_stand`. The timer runs only while this node could otherwise
+    /// campaign.
     pub(super) fn note_yielding(&mut self) {
         let yields = self.knows_suspended_peer() && !self.abstains() && self.may_elect(self.position());
         self.yields_since_ms = yields.then(|| self.yields_since_ms.unwrap_or(self.now_ms));
@@ -153,12 +170,15 @@ impl<O: OldEntries> Core<O> {
         !self.suspended && self.peers_here().any(first)
     }
 
+    /// Returns the peers whose last state message is recent.
     fn peers_here(&self) -> impl Iterator<Item = &Peer> {
         self.peers
             .values()
             .filter(|peer| peer.heard_ms + HERE_MS >= self.now_ms)
     }
 
+    /// Returns true if this node may help to elect a candidate whose log ends at this position. The candidate may be
+    /// this node.
     fn may_elect(&self, candidate: Position) -> bool {
         if (candidate.index == 0 && !self.permits_founding()) || self.is_stuck() {
             return false;
@@ -177,6 +197,7 @@ impl<O: OldEntries> Core<O> {
         self.founding_confirmed || self.peers_here().any(is_confirmed)
     }
 
+    /// Applies the rules for an unclean shutdown. A node to which they do not apply gets `Permission::All`.
     pub(super) fn permits(&self, candidate: Position) -> Permission {
         match &self.forgetful {
             None => Permission::All,
@@ -184,6 +205,7 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
+    /// Returns the end of the log of each present peer.
     pub(super) fn others_here(&self) -> Vec<Position> {
         let position = |peer: &Peer| {
             peer.state.map(|state| Position {
@@ -194,6 +216,7 @@ impl<O: OldEntries> Core<O> {
         self.peers_here().filter_map(position).collect()
     }
 
+    /// Returns the end of this node's log.
     pub(super) fn position(&self) -> Position {
         Position {
             term: self.node.raft.raft_log.last_term(),
@@ -202,6 +225,7 @@ impl<O: OldEntries> Core<O> {
     }
 }
 
+/// Returns true if a suspended node with these findings is healthy enough for the others to wait for it.
 fn is_worth_resuming(findings: Findings) -> bool {
     findings.except(Rule::MayResume).grade() < Grade::Failed
 }

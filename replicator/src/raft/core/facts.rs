@@ -1,4 +1,5 @@
-//! Read-only queries of the core.
+//! Read-only queries of the core. Plain numbers are log indexes, terms or Raft ids. docs/glossary.md defines the states
+//! of an entry: received, durable, committed and applied.
 
 use super::{Core, Peer};
 use crate::raft::memory_log::OldEntries;
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 const BEHIND_MAX: u64 = 16 << 20;
 
 impl<O: OldEntries> Core<O> {
+    /// Returns the Raft role, such as follower or leader.
     pub fn role(&self) -> StateRole {
         self.node.raft.state
     }
@@ -23,7 +25,7 @@ impl<O: OldEntries> Core<O> {
     pub fn leader(&self) -> Option<u64> {
         Some(self.node.raft.leader_id).filter(|id| *id != INVALID_ID)
     }
-    /// Returns the other peer.
+    /// Returns the node that is neither this one nor `peer`.
     pub fn third(&self, peer: u64) -> Option<u64> {
         self.config.peers.iter().copied().find(|other| *other != peer)
     }
@@ -31,15 +33,18 @@ impl<O: OldEntries> Core<O> {
     pub fn last(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }
+    /// Returns the last index that is synced to this node's log.
     pub fn durable(&self) -> u64 {
         self.node.raft.raft_log.persisted
     }
     pub fn committed(&self) -> u64 {
         self.node.raft.raft_log.committed
     }
+    /// Returns the first index that the log still has, in memory or on disk.
     pub fn first(&self) -> u64 {
         self.node.raft.raft_log.first_index()
     }
+    /// Returns when this node's lease expires, or zero if it has none.
     pub fn lease_until_ms(&self) -> u64 {
         if self.is_leader() { self.lease.until_ms() } else { 0 }
     }
@@ -51,6 +56,7 @@ impl<O: OldEntries> Core<O> {
     pub fn has_settled(&self) -> bool {
         self.ticks > u64::from(self.config.silent_ticks)
     }
+    /// Returns true from a start after an unclean shutdown until this node has caught up or is elected.
     pub fn is_forgetful(&self) -> bool {
         self.forgetful.is_some()
     }
@@ -59,9 +65,11 @@ impl<O: OldEntries> Core<O> {
     pub fn clean_end(&self) -> Option<LogIndex> {
         (!self.is_forgetful()).then(|| LogIndex(self.last()))
     }
+    /// Returns when this node first took part in an election that the durable logs alone decided.
     pub fn durable_alone_ms(&self) -> Option<u64> {
         self.durable_alone_ms
     }
+    /// Returns when this node first took part in an election after both it and a peer had crashed.
     pub fn crashed_together_ms(&self) -> Option<u64> {
         self.crashed_together_ms
     }
@@ -169,7 +177,8 @@ impl<O: OldEntries> Core<O> {
         })
     }
 
-    /// Returns when the peer that handed over stopped serving and when it transferred the leadership, if it reported that.
+    /// Returns when the peer that handed over stopped serving and when it transferred the leadership, if it reported
+    /// that.
     pub(crate) fn handover_outage(&self) -> Option<(u64, u64)> {
         let (id, handover) = self.given_by().filter(|(_, handover)| handover.outage_ms > 0)?;
         let heard_ms = self.peers.get(&id)?.handover_heard_ms;
@@ -177,21 +186,25 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Returns how long this leader must wait after its election before it adds the VIP. `after_lease_ms` is how long
-    /// the previous holder may keep the VIP after its lease. An ordinary election happens after that lease has expired.
-    /// A handover ends the lease early, but the old leader's vip-agent may not know that unless it confirmed the
-    /// release. A VIP behind a gate does not outlast its lease.
+    /// the previous holder may keep the VIP after its lease.
     pub fn address_wait_ms(&self, after_lease_ms: u64) -> u64 {
+        // The timers of the nodes may differ, and the longest ones apply.
         let theirs = || self.peers.values().map(|peer| peer.timing);
         let after_ms = theirs().map(|timing| timing.after_lease_ms).max().unwrap_or(0);
         let lease_ms = theirs().map(|timing| timing.lease_ms).max().unwrap_or(0);
         let (after_ms, lease_ms) = (after_ms.max(after_lease_ms), lease_ms.max(self.config.lease_ms));
+        // A VIP behind a gate does not outlast its lease (see `vip_gate`).
         let after_ms = if self.earlier_vips_are_gated() { 0 } else { after_ms };
         let given = self.given_by().map(|(_, handover)| handover);
         match given {
+            // In these two cases, the previous leader's vip-agent has confirmed that the VIP is gone.
             _ if self.succeeds_exited_leader() => 0,
             Some(handover) if handover.vip_released => 0,
+            // The previous leader never served, and has passed on the rest of its own wait (see `relay`).
             Some(Handover { relay: Some(relay), .. }) => relay.vip_wait_ms,
+            // An ordinary election happens only after the previous lease has expired.
             None if self.asked_to_lead != self.term() => after_ms,
+            // A handover ends the lease early, but the previous leader's vip-agent may not know that.
             _ => lease_ms.saturating_add(after_ms),
         }
     }

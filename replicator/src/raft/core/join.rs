@@ -37,6 +37,7 @@ pub(crate) fn extend(before: &mut Message, next: &mut Message) -> bool {
     true
 }
 
+/// Returns the size of the data in the message's entries.
 fn bytes(message: &Message) -> u64 {
     message.entries.iter().map(|entry| entry.data.len() as u64).sum()
 }

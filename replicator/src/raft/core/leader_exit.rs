@@ -1,7 +1,9 @@
-//! Elects a successor at once when the leader's vip-agent reports that the leader's process has exited.
+//! Elects a successor at once when the leader's vip-agent reports that the leader's daemon has exited
+//! (docs/adr/0033-a-crashed-daemon.md).
 //!
-//! A lease ends with the process that holds it, so the promise that protected it may be dropped. A notice concerns one
-//! term of one start of the daemon. It can therefore arrive late or twice, but it never concerns a live lease.
+//! A lease ends with the process that holds it, so the followers may drop their promise not to vote, which protected
+//! that lease. The agent's notice names one term of one start of the daemon. It can therefore arrive late or twice, but
+//! it never concerns a lease that is still valid.
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;
@@ -18,6 +20,7 @@ pub struct Leadership {
     pub boot: u64,
 }
 
+/// Records that the leader of a term has exited.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Exited {
     term: u64,
@@ -30,7 +33,7 @@ impl<O: OldEntries> Core<O> {
     pub fn leader_exited(&mut self, from: u64, ended: Leadership, now_ms: u64) {
         self.now_ms = now_ms;
         let has_led = self.peers.get(&from).is_some_and(|peer| peer.led == Some(ended));
-        // In a later term this node may have made a promise to a leader that lives.
+        // In a later term, this node may have made a promise to a leader that is still running.
         let is_current = ended.term == self.term();
         if !has_led || !is_current || self.has_leader_exited() {
             return;
@@ -39,8 +42,8 @@ impl<O: OldEntries> Core<O> {
             term: ended.term,
             hurry_until_tick: self.ticks + u64::from(self.config.election_ticks),
         });
-        // The promises to earlier leaders go too: their leases ended before this term, and the agent reports only after
-        // their VIP has expired.
+        // Drop the promises, also those to earlier leaders: their leases ended before this term, and the agent reports
+        // only after their VIP has expired. Only the silence after this node's start remains.
         self.silent_until_tick = self.silent_after_start_tick;
         self.node.raft.leader_id = INVALID_ID;
         self.campaign_early();
@@ -56,6 +59,7 @@ impl<O: OldEntries> Core<O> {
         self.exited.is_some_and(|exited| exited.term + 1 == self.term())
     }
 
+    /// Returns true for one election timeout after the notice. During that time the node campaigns without waiting.
     pub(super) fn is_hurrying(&self) -> bool {
         self.has_leader_exited() && self.exited.is_some_and(|exited| self.ticks < exited.hurry_until_tick)
     }
@@ -74,6 +78,7 @@ impl<O: OldEntries> Core<O> {
             index: request.index,
         };
         let is_rival_eligible = state.map_or(is_eligible, |state| state.eligible);
+        // The better log wins, then the eligible node, then the lower id.
         (self.position(), is_eligible, Reverse(self.config.id)) > (position, is_rival_eligible, Reverse(request.from))
     }
 }

@@ -1,5 +1,8 @@
 //! Produces the core's output: messages to send, data to write and committed entries. It keeps the order "persist, then
 //! send".
+//!
+//! raft-rs delivers its output in numbered batches of the type `Ready`. Each has messages that may be sent at once, and
+//! messages that may be sent only after the batch's entries and hard state are synced.
 
 use super::join::join;
 use super::{Core, Held, Output, Persist, STATE_EVERY_MS};
@@ -13,10 +16,11 @@ use holdfast_storage::types::{LogIndex, Term};
 use raft::Ready;
 use raft::eraftpb::{Message, MessageType};
 
-/// One call stops after handing out this many bytes of committed entries. After a crash, all entries after the
-/// checkpoint are read from disk, and ticks must not wait for that.
+/// One call of `output` stops after it has handed out this many bytes of committed entries. After a crash, all entries
+/// after the checkpoint are read from disk, and ticks must not wait for that.
 const HAND_OUT: usize = 1 << 20;
-/// The peers are told whenever this much more is stored, so that they retain no copies for a node that keeps up.
+/// A state message is sent whenever this many more bytes of entries are committed and durable here. The peers then need
+/// not retain copies of bypassed blocks for a node that keeps up (see `node::log_bypass`).
 const STATE_EVERY_BYTES: u64 = 2 << 20;
 
 impl<O: OldEntries> Core<O> {
@@ -39,19 +43,27 @@ impl<O: OldEntries> Core<O> {
                 break;
             }
         }
+
+        // Only entries that were handed out may leave memory, so that index is recorded first.
         if let Some(last) = out.committed.last() {
             self.node.mut_store().handed_out = last.index.0;
         }
         self.release_unapplied();
         out.fetch = self.take_wanted();
         out.broken = self.node.store().broken();
+
+        // The state comes last, so that it reflects everything above.
         self.send_state(&mut out);
         out
     }
 
+    /// Adds one `Ready` to the output, and holds back the messages that must wait for its sync.
     fn ready(&mut self, mut ready: Ready, out: &mut Output) {
         let number = ready.number();
+        // Record the new entries first, because the outgoing messages carry their hashes.
         self.fingerprints.append(ready.entries());
+
+        // These messages need no sync. A leader sends its entries to the peers while it writes them to its own disk.
         for message in ready.take_messages() {
             if let Some(message) = join(&mut out.send, message) {
                 out.send.push(self.outgoing(message));
@@ -63,6 +75,9 @@ impl<O: OldEntries> Core<O> {
                 term: Term(entry.term),
                 data: entry.data,
             }));
+
+        // A change of only the commit index needs no sync. Such a hard state stays in `unsaved` until the next
+        // `Persist`.
         let entries = ready.take_entries();
         if let Some(hs) = ready.hs() {
             self.unsaved = Some(HardState {
@@ -72,6 +87,8 @@ impl<O: OldEntries> Core<O> {
             });
         }
         let needs_sync = ready.must_sync();
+
+        // Votes and confirmations must wait for the sync, or a crash could make this node forget what it has promised.
         let mut wait = Vec::new();
         for message in ready.take_persisted_messages() {
             self.acknowledge_early(&message, out, &mut wait);
@@ -87,6 +104,8 @@ impl<O: OldEntries> Core<O> {
                 entries: entries.iter().map(from_raft).collect(),
             });
         }
+
+        // raft-rs reads the entries from the in-memory log from here on, although they are not durable yet.
         self.node.mut_store().append(&entries);
         (self.stepped_bytes, self.compared_until) = (0, 0);
         self.held.push_back(Held {
@@ -95,16 +114,18 @@ impl<O: OldEntries> Core<O> {
             messages: wait,
         });
         self.node.advance_append_async(ready);
+        // With nothing to sync and no earlier `Ready` waiting, no call of `on_persisted` would release these messages.
         if !needs_sync && self.held.len() == 1 {
             out.send.extend(self.release_held(number));
         }
     }
 
-    /// Sends what a follower may report before its sync: that it has received entries, and that it has heard the
-    /// leader.
+    /// Handles a message that raft-rs wants to send only after the sync. A follower may report two things earlier: that
+    /// it has received entries, and that it has heard the leader. All other messages are added to `wait`.
     fn acknowledge_early(&mut self, message: &Message, out: &mut Output, wait: &mut Vec<Message>) {
         match message.msg_type {
-            // raft-rs answers an old append with its commit index. The leader must first compare the hash of that entry.
+            // raft-rs answers an old append with its own commit index, which that append has not shown to match the
+            // leader's log. The leader must first compare the hash of that entry, so no `Received` is sent.
             MessageType::MsgAppendResponse if message.index > self.compared_until => {
                 wait.push(message.clone());
             }
@@ -155,16 +176,20 @@ impl<O: OldEntries> Core<O> {
         kept
     }
 
+    /// Adds Holdfast's own fields to a Raft message, and returns it with the id of its receiver.
     pub(super) fn outgoing(&self, mut message: Message) -> (u64, PeerMessage) {
+        // The ancestry and the hash let the receiver detect a forked log (see `raft::fingerprints`).
         if message.msg_type == MessageType::MsgAppend {
             message.context = self.fingerprints.encode_since(message.index);
         }
         let hash = self.fingerprints.hash_at(match message.msg_type {
             MessageType::MsgAppend | MessageType::MsgAppendResponse => message.index,
-            // The node with the longer log then notices a fork before a lease or a vote counts.
+            // Other messages carry the hash of the last entry. The node with the longer log then notices a fork before
+            // a lease or a vote counts.
             _ => self.fingerprints.last(),
         });
         let to = message.to;
+        // A heartbeat carries its send time, and the response echoes it. The leader's lease starts from that time.
         let sent_at_ms = match message.msg_type {
             MessageType::MsgHeartbeat => self.now_ms,
             MessageType::MsgHeartbeatResponse => {
@@ -190,6 +215,7 @@ impl<O: OldEntries> Core<O> {
         )
     }
 
+    /// Adds a state message for each peer to the output, if one is due.
     fn send_state(&mut self, out: &mut Output) {
         let state = stream::NodeState {
             forgetful: self.forgetful.is_some(),
@@ -202,6 +228,7 @@ impl<O: OldEntries> Core<O> {
             store_free: self.store_free,
             applied: self.applied,
             stored: self.durable().min(self.committed()),
+            // This is set for each receiver below.
             lag_bytes: 0,
             suspended: self.suspended,
             disk_stalled: self.disk_stalled,
@@ -220,7 +247,7 @@ impl<O: OldEntries> Core<O> {
             tip: self.tip,
             hash: self.fingerprints.hash_at(self.last()),
             founding_confirmed: self.founding_confirmed,
-            // The node fills these in for each receiver.
+            // `Node::may_send` fills in the next three and `third_store` for each receiver. `third` is set below.
             store: 0,
             receiver_store: 0,
             has_forked: false,

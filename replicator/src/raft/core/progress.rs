@@ -1,5 +1,8 @@
-//! Corrects what raft-rs assumes about logs. It trusts that a node keeps what it has confirmed, which is untrue of a
-//! reverted virtual machine and of a disk that ignores flushes.
+//! Corrects what raft-rs assumes about logs. raft-rs trusts that a node keeps what it has confirmed. That is untrue of
+//! a virtual machine that is reverted to a snapshot, and of a disk that ignores flushes.
+//!
+//! As the leader, raft-rs keeps a `Progress` for each peer: `matched` is the last index that the peer has confirmed,
+//! and `next_idx` is the next one to send.
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;
@@ -19,10 +22,11 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Forgets what a peer has confirmed, unless the end of its log proves that it still has it. Call this with the first
-    /// state of each connection and of each start.
+    /// Forgets what a peer has confirmed, unless the end of its log proves that it still has those entries. Call this
+    /// with the first state message of each connection, and of each start of the peer.
     pub(super) fn verify_progress(&mut self, id: u64, state: &NodeState) {
         let last = state.last_index;
+        // If this log has the peer's last entry with the same term, the peer's whole log is a prefix of this one.
         let is_prefix = self.term_at(last) == Some(state.last_term);
         let proven = if is_prefix { last } else { 0 };
         let matched = self.confirmed_by(id).1;
@@ -33,10 +37,12 @@ impl<O: OldEntries> Core<O> {
         if matched > proven
             && let Some(progress) = self.node.raft.mut_prs().get_mut(id)
         {
+            // Let raft-rs search again for the point up to which the two logs agree.
             progress.matched = proven;
             progress.become_probe();
             progress.next_idx = last.min(matched) + 1;
-            // After a resync the peer's log starts again, and may be shorter than that of its previous store.
+            // Record the loss for status. A log that ends no later than the peer's last resync is no loss: it has
+            // started again, and may be shorter than that of the previous store.
             if has_forgotten && last > peer.joined {
                 peer.forgot = Some((matched.saturating_sub(last).max(1), self.now_ms));
             }
@@ -61,13 +67,14 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Skips entries that this leader no longer has or cannot read, if the peer already has them. That happens after a
-    /// resync, or when the peer's acknowledgements were lost.
+    /// Makes raft-rs skip entries that this leader no longer has or cannot read, if the peer already has them. That
+    /// happens after a resync, or when the peer's acknowledgements were lost. `last` is the end of the peer's log.
     pub(super) fn go_on_within_log(&mut self, peer: u64, last: u64) {
         if !self.is_leader() {
             return;
         }
         let (mut first, own_last) = (self.first(), self.last());
+        // Unreadable entries are skipped only if the peer's log is a prefix of this one.
         let its_term = self.peers.get(&peer).and_then(|peer| Some(peer.state?.last_term));
         if its_term.is_some() && self.node.raft.raft_log.term(last).ok() == its_term {
             first = first.max(self.unreadable_at + 1);

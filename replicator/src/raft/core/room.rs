@@ -13,9 +13,10 @@ const KEPT_MAX: u64 = 24 << 20;
 const UNSAVED_MAX: u64 = 48 << 20;
 /// When this many responses wait for the disk, the leader's empty appends are ignored.
 const HELD_MAX: usize = 4096;
-/// When this many steps wait for the disk (about half a day's worth), the node stops creating more. Each takes about a
-/// hundred bytes.
+/// When this many raft-rs `Ready` batches wait for the disk (about half a day's worth), the node stops creating more.
+/// Each takes about a hundred bytes.
 const STEPS_MAX: usize = 1 << 19;
+/// The most bytes in a message that has more than one entry.
 const MESSAGE_MAX: u64 = 1 << 20;
 /// The largest overhead of an entry in the log.
 const ENTRY_BYTES: u64 = 64;
@@ -54,12 +55,14 @@ impl<O: OldEntries> Core<O> {
         self.fits(lengths.sum(), UNSAVED_MAX)
     }
 
-    /// Like `take_in`, for this leader's own entry. The sequencer limits its memory.
+    /// Returns true, and reserves the space, if this leader's own entry fits into the log. Memory is not checked here,
+    /// because the sequencer limits it.
     pub(super) fn may_propose(&mut self, len: usize) -> bool {
         self.fits(len as u64 + ENTRY_BYTES, u64::MAX)
     }
 
-    /// Requires twice the entries' length, because a segment may end half used.
+    /// Returns true, and reserves the space, if `bytes` more fit into the log and no more than `unsaved_max` bytes wait
+    /// for the disk. The log must have room for twice the entries' length, because a segment may end half used.
     fn fits(&mut self, bytes: u64, unsaved_max: u64) -> bool {
         let unsaved = self.node.store().bytes_after(self.durable()) + self.stepped_bytes;
         let fits_log = (unsaved + bytes).saturating_mul(2) <= self.log_room;

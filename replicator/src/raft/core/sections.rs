@@ -1,18 +1,21 @@
 //! Divides a leader's term into sections, so that a copy of the leader cannot continue the term unnoticed.
 //!
-//! A machine that is reverted together with its memory creates other entries under indexes that it has used before. It
-//! cannot know that, but it has lost its connections to the nodes that have the original entries. The leader therefore
-//! appends an empty entry whenever a connection opens or closes, or its lease expires. The original log has no such entry
-//! at that index, which the ancestry shows.
+//! A virtual machine that is reverted together with its memory creates other entries under indexes that it has used
+//! before. It cannot know that, but it has lost its connections to the nodes that have the original entries. The leader
+//! therefore begins a new section, with an empty entry, whenever a connection opens or closes or its lease expires. The
+//! original log has no such entry at that index. The nodes see this when they compare their ancestries, which record
+//! the range of each section (docs/adr/0044-one-history.md).
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;
 use bytes::Bytes;
 
+/// The state of the section at the end of the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Section {
     /// The log ends with the section's empty entry.
     Empty,
+    /// The section has entries after its empty one, and takes more.
     Open,
     /// The next entry must begin another section.
     Ended,
@@ -25,7 +28,8 @@ impl<O: OldEntries> Core<O> {
             return;
         }
         self.section = Section::Ended;
-        // The uncommitted entries may be a copy's already, and this leadership may end before another proposal.
+        // Do not wait for the next proposal if entries are uncommitted. A reverted machine may have created them, and
+        // this leadership may end before there is another proposal.
         if self.last() > self.committed() && self.transfer.is_none() {
             self.begin_section_if_ended();
         }
@@ -38,7 +42,8 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Returns false if the section has ended and the log does not take the empty entry now.
+    /// Begins the next section if the current one has ended. Returns false if the log does not take the empty entry
+    /// now.
     pub(super) fn begin_section_if_ended(&mut self) -> bool {
         if self.section == Section::Ended && self.append_entry(Bytes::new()).is_some() {
             self.section = Section::Empty;

@@ -7,6 +7,7 @@ use holdfast_storage::types::NUMBER_MAX;
 use raft::eraftpb::{Message, MessageType};
 
 impl<O: OldEntries> Core<O> {
+    /// Returns false for a message that no correct peer could have sent.
     pub(super) fn is_sound(&self, message: &Message) -> bool {
         let log = &self.node.raft.raft_log;
         let current = message.term == self.term();
@@ -30,20 +31,22 @@ impl<O: OldEntries> Core<O> {
             MessageType::MsgAppend => self.is_sound_append(message),
             // The leader never sends a commit index beyond what this node has confirmed.
             MessageType::MsgHeartbeat => message.commit <= log.last_index(),
+            // A peer cannot accept entries that its leader does not have.
             MessageType::MsgAppendResponse => {
                 !current || !self.is_leader() || message.reject || message.index <= log.last_index()
             }
             // This message would end the leadership without ending the lease.
             MessageType::MsgTransferLeader => false,
+            // Only the leader may tell this node to campaign.
             MessageType::MsgTimeoutNow => !current || message.from == self.node.raft.leader_id,
             _ => true,
         }
     }
 
-    /// Returns true if the sender's log has forked from this one.
+    /// Returns true if the message proves that the sender's log has forked from this one.
     ///
-    /// An older release sends no fingerprints. But a current leader has every committed entry, so an append that gives one
-    /// of them another term is proof too.
+    /// The fingerprints normally show that, but an older release sends none. A current leader has every committed
+    /// entry, so an append that gives one of them another term is proof too.
     pub(crate) fn proves_fork(&self, raft: &RaftMessage) -> bool {
         let (log, message) = (&self.node.raft.raft_log, &raft.message);
         let previous = std::iter::once((message.index, message.log_term));

@@ -1,4 +1,7 @@
-//! Exchanges findings with the peers, and adds those that only a leader can see.
+//! Judges the peers by their state messages: whether they could vote or take over, and how much space they have.
+//!
+//! A *finding* is one fault or drawback of a node (see `holdfast_placement`). Each node reports its own findings, and
+//! the leader adds those that only it can see, such as a peer's lag.
 
 use super::{Core, DEFAULT_PRIORITY, HERE_MS, Peer};
 use crate::raft::memory_log::OldEntries;
@@ -16,6 +19,7 @@ pub enum Unfit {
     Differs,
     /// It reports that it is not eligible.
     NotEligible,
+    /// It has not caught up after an unclean shutdown.
     Forgetful,
     /// This leader's log no longer has the entries that it lacks, so the active node must resync it.
     LeftBehind,
@@ -36,7 +40,7 @@ impl<O: OldEntries> Core<O> {
         (self.last_resort, self.healthy_replica) = (flags.last_resort, flags.healthy_replica);
     }
 
-    /// Returns all that stands against a peer.
+    /// Returns the findings that a peer reports, and those that this node observes about it.
     pub(crate) fn findings_of(&self, id: u64, now_ms: u64) -> Findings {
         let Some(state) = self.peer(id).and_then(|peer| heard(peer, now_ms)) else {
             return Findings::NONE.with(Finding::Unreachable);
@@ -61,7 +65,8 @@ impl<O: OldEntries> Core<O> {
         })
     }
 
-    /// Returns what the other peer tells this node about this one, unless that is silent or runs an older release.
+    /// Returns what the third node reports about the peer `id`. Returns `None` if the third node is not present or runs
+    /// an older release.
     pub(crate) fn relayed(&self, id: u64) -> Option<Third> {
         heard(self.peer(self.third(id)?)?, self.now_ms)?.third
     }
@@ -77,6 +82,7 @@ impl<O: OldEntries> Core<O> {
         state.is_some_and(|state| self.has_all(id, &state).is_ok())
     }
 
+    /// Checks that a peer has nearly all of this leader's entries, and that new ones reach it.
     pub(crate) fn has_all(&self, id: u64, state: &NodeState) -> Result<(), Unfit> {
         if state.forgetful {
             Err(Unfit::Forgetful)
@@ -103,9 +109,9 @@ impl<O: OldEntries> Core<O> {
         self.peers.values().all(is_healthy)
     }
 
-    /// Returns true if both peers are present and have recently synced entries that this node's disk has not, so that
-    /// they work without it. `is_blocked` means that nothing new was accepted for lack of room; it is then enough that
-    /// they have synced everything.
+    /// Returns true if both peers are present and have recently synced entries that this node's disk has not, which
+    /// shows that they can commit without it. `is_blocked` means that nothing new was accepted for lack of room; it is
+    /// then enough that they have synced everything.
     pub fn go_on_alone(&self, now_ms: u64, is_blocked: bool) -> bool {
         let are_here = self.peers.values().all(|peer| heard(peer, now_ms).is_some());
         let is_all = is_blocked && self.committed() == self.last();
@@ -114,7 +120,8 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Returns the bytes that both this node and the standby with more space can still store, after their unapplied
-    /// entries. The first argument is this node's free space and last applied index.
+    /// entries. The first argument is this node's free space and last applied index. `free` picks the corresponding
+    /// measure of free space from a peer's state.
     pub fn least_room(&self, (own, applied): (u64, LogIndex), free: impl Fn(&NodeState) -> u64) -> u64 {
         let here = |peer: &Peer| {
             peer.state
@@ -126,6 +133,7 @@ impl<O: OldEntries> Core<O> {
     }
 }
 
+/// Returns the peer's last state message, if it is recent enough for the peer to count as present.
 pub(crate) fn heard(peer: &Peer, now_ms: u64) -> Option<NodeState> {
     peer.state.filter(|_| peer.heard_ms + HERE_MS > now_ms)
 }

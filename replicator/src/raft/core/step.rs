@@ -1,4 +1,5 @@
-//! Steps raft-rs: filters the messages that it gets, and updates the core from the result.
+//! Passes a peer's Raft messages to raft-rs. It first drops those that Holdfast's rules forbid, and afterwards updates
+//! the promise, the lease and the election timeout. The header of `raft::core` explains "promise" and "silent".
 
 use super::Core;
 use super::sections::Section;
@@ -8,6 +9,7 @@ use raft::eraftpb::MessageType;
 use raft::{INVALID_ID, StateRole};
 
 impl<O: OldEntries> Core<O> {
+    /// Handles one Raft message from a peer.
     pub(super) fn raft_message(&mut self, raft: RaftMessage) {
         let RaftMessage {
             mut message,
@@ -17,19 +19,25 @@ impl<O: OldEntries> Core<O> {
             ..
         } = raft;
         let (from, term, kind) = (message.from, message.term, message.msg_type);
+
+        // Filter the message first, because raft-rs acts on it at once. To the sender, a dropped message is a lost one.
         match kind {
             _ if !self.is_sound(&message) || self.ignores_while_alone(kind) => return,
+            // The disk has stalled for hours, and the queue of responses that wait for it must not grow further.
             MessageType::MsgHeartbeat if self.is_stuck() => return,
-            // What was still on its way from a leader that has exited must not renew the promise to it.
+            // A delayed message from a leader that has exited must not renew the promise to that leader.
             MessageType::MsgAppend | MessageType::MsgHeartbeat if term == self.term() && self.has_leader_exited() => {
                 return;
             }
+            // This node is the better successor of a leader that has exited, so it campaigns instead of answering.
             MessageType::MsgRequestPreVote if self.outranks(&message) => return self.campaign_early(),
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if !self.may_vote_for(&message) => return,
+            // This message starts a campaign without `may_campaign`. It is refused after an unclean shutdown, and while
+            // a promise from before this start may still hold.
             MessageType::MsgTimeoutNow if self.forgetful.is_some() || !self.has_settled() => {
                 return;
             }
-            // The message is treated as lost. The leader notices and sends it again until the disk has made room.
+            // The entries do not fit. The leader notices the loss and sends them again until the disk has made room.
             MessageType::MsgAppend if !self.take_in(&message.entries) => return,
             // `synced_only` applied to the earlier entries, not to these.
             MessageType::MsgAppend => {
@@ -41,12 +49,17 @@ impl<O: OldEntries> Core<O> {
             MessageType::MsgHeartbeat => self.limit_commit(&mut message),
             _ => {}
         }
-        // raft-rs ignores an unknown peer or a stale message.
+
+        // raft-rs returns an error for an unknown peer or a stale message, which needs no handling.
         let _ = self.node.step(message);
         self.after_step();
+        // The leader has transferred the leadership, and this node now campaigns in the next term.
         if kind == MessageType::MsgTimeoutNow && self.term() > term {
             self.asked_to_lead = self.term();
         }
+
+        // Only a message of the current term may renew a promise or a lease. The check follows the step, which may have
+        // advanced this node to the message's term.
         if term != self.term() {
             return;
         }
@@ -54,12 +67,14 @@ impl<O: OldEntries> Core<O> {
         match kind {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
                 self.leader_heard_ms = self.now_ms;
+                // This must precede `keep_silent`, because it records when the promises to earlier leaders end.
                 self.follow(from);
                 if let Some(forgetful) = &mut self.forgetful {
                     forgetful.leader_spoke(term, last_index);
                 }
                 // raft-rs makes the same promise, but forgets it when any message with a higher term arrives.
                 self.keep_silent();
+                // The response echoes the heartbeat's send time, from which the leader computes its lease.
                 if kind == MessageType::MsgHeartbeat
                     && let Some(peer) = self.peers.get_mut(&from)
                 {
@@ -74,7 +89,7 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Updates the state that depends on the role and the term.
+    /// Updates the state that depends on the Raft role and the term. Call it after anything that may have changed them.
     pub(super) fn after_step(&mut self) {
         let (term, role, leader) = (self.term(), self.role(), self.node.raft.leader_id);
         if self.drawn_for != (term, role, leader) {
@@ -82,6 +97,7 @@ impl<O: OldEntries> Core<O> {
             self.drawn_for = (term, role, leader);
             self.timeout = self.config.election_ticks as usize
                 + (self.draw() as usize) % (spread(self.config.election_ticks as usize) + 1);
+            // This node has just won an election.
             if role == StateRole::Leader && (was_role != StateRole::Leader || was_term != term) {
                 self.lease.begin(term);
                 self.led_term = term;
@@ -94,7 +110,8 @@ impl<O: OldEntries> Core<O> {
                 // The election followed the rules for an unclean shutdown, so this log is now authoritative.
                 self.forgetful = None;
             }
-            // Until it became a candidate, the node had only asked for pre-votes.
+            // A pre-vote decides nothing, so a possible loss of entries is recorded only when the node asks for real
+            // votes.
             if role == StateRole::Candidate && self.forgetful.is_some() {
                 self.note_what_decides(self.stands_by);
             }
@@ -109,6 +126,8 @@ impl<O: OldEntries> Core<O> {
                 self.lease.end();
             }
         }
+
+        // raft-rs draws its own timeout from an unseeded generator. Replace it, so that a simulation can be replayed.
         if self.node.raft.randomized_election_timeout() != self.timeout {
             self.node.raft.set_randomized_election_timeout(self.timeout);
         }

@@ -1,15 +1,19 @@
 //! Lets the last node commit without a quorum after `holdfast recover --alone` (docs/adr/0043-serving-alone.md).
 //!
-//! 1. While the survivor is alone, it is the only voter and grants itself the lease. Its peers are learners.
-//! 2. Its metadata names it, and a resync copies that. A peer with that record campaigns only if the survivor is
-//!    present, is no longer alone, and has no newer log. Two new nodes therefore cannot replace it.
+//! That node is the *survivor*. The command leaves a *recovery mark* in its store, and a record in its metadata that
+//! names it. The comments below refer to these rules by number:
+//!
+//! 1. While the survivor is alone, it is the only voter and grants itself the lease. Its peers are Raft learners.
+//! 2. A resync copies the record. A peer with that record campaigns only if the survivor is present, is no longer
+//!    alone, and has no newer log. Two new nodes therefore cannot replace the survivor.
 //! 3. When a peer has caught up, the survivor first removes its recovery mark from the disk and then counts three
 //!    voters. Only another recovery writes that mark, so a restart cannot make it alone again.
-//! 4. It tells its peers only when its own lease and the VIP under it have expired, because no peer has promised to
-//!    respect that lease.
+//! 4. The survivor tells its peers that it is no longer alone only when its own lease and the VIP under it have
+//!    expired, because no peer has promised to respect that lease.
 //! 5. The leader then deletes the record with a log entry. That entry follows all that was committed on one disk, so
 //!    ordinary elections are safe once it is committed.
-//! 6. A survivor does not elect itself until it has greeted its peers, nor while another side may have a better claim.
+//! 6. A survivor does not elect itself until its peers have had time for a handshake, nor while nodes with another
+//!    history may have a better claim to serve (see `node::contest`).
 
 use super::standby::heard;
 use super::{Core, HERE_MS};
@@ -19,19 +23,17 @@ use raft::eraftpb::{ConfChange, ConfChangeType, MessageType};
 /// A node that hears no peer for this long has had a break in its quorum. A failover or a restart is shorter.
 const BREAK_MS: u64 = 10_000;
 
+/// Where this node is on the way from a lone survivor back to three voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Quorum {
+    /// There is no survivor, and all three nodes vote.
     Normal,
     /// This node is the survivor and the only voter.
     Alone,
     /// This node is the survivor and counts three voters again. Rule 4 applies until this tick.
-    Returning {
-        until_tick: u64,
-    },
+    Returning { until_tick: u64 },
     /// This node was resynced from that survivor.
-    Joining {
-        survivor: u64,
-    },
+    Joining { survivor: u64 },
 }
 
 impl<O: OldEntries> Core<O> {
@@ -66,6 +68,7 @@ impl<O: OldEntries> Core<O> {
         self.quorum = Quorum::Normal;
     }
 
+    /// Makes both peers learners or voters. The change is local to this node, and has no log entry.
     fn change_peers(&mut self, change_type: ConfChangeType) {
         for &node_id in &self.config.peers {
             let change = ConfChange {
@@ -121,7 +124,7 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// Call this at each tick, and before a message is counted as contact.
+    /// Updates `quorum_since_term`. Call this at each tick, and before a message is counted as contact.
     pub(super) fn note_quorum(&mut self) {
         self.quorum_since_term = match self.quorum_since_term(self.now_ms) {
             0 if self.has_live_leader(self.now_ms) => self.term(),
@@ -129,7 +132,7 @@ impl<O: OldEntries> Core<O> {
         };
     }
 
-    /// Applies rule 2.
+    /// Applies rules 2 and 6.
     pub(super) fn survivor_allows_campaign(&self) -> bool {
         match self.quorum {
             Quorum::Normal | Quorum::Returning { .. } => true,
@@ -145,8 +148,8 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// A node normally forgets a silent leader when it campaigns, which rule 2 may prevent for good, and a possible hold for
-    /// long.
+    /// Forgets a leader that has not been heard for an election timeout. A node normally does that when it campaigns,
+    /// but rule 2 may prevent a campaign permanently, and `would_end_hold_in_vain` may prevent it for a long time.
     pub(super) fn forget_silent_leader(&mut self) {
         let abstains = self.survivor().is_some() || self.would_end_hold_in_vain();
         if abstains && self.node.raft.election_elapsed >= self.config.election_ticks as usize {
@@ -154,12 +157,13 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
-    /// The only voter follows nobody and votes for nobody else.
+    /// Returns true if this kind of message is dropped because this node is the only voter. It then follows no other
+    /// node and votes for none.
     pub(super) fn ignores_while_alone(&self, kind: MessageType) -> bool {
         self.is_alone() && !matches!(kind, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse)
     }
 
-    /// The only voter answers its own heartbeat.
+    /// Renews the lease while this node is the only voter, as if it had answered its own heartbeat.
     pub(super) fn renew_own_lease(&mut self) {
         if self.is_alone() {
             let (id, now_ms) = (self.config.id, self.now_ms);

@@ -3,7 +3,8 @@
 //! A gate is a packet filter with which a node's kernel silences the VIP when the lease ends. Every heartbeat states
 //! whether the lease that follows from it will be used only behind a gate. Both nodes that take part in any other lease
 //! remember it until its VIP must have expired, and every vote states whether the voter remembers one. The two nodes of
-//! an election include one of the two nodes of each earlier lease. If neither remembers an ungated lease, there is none.
+//! an election include one of the two nodes of each earlier lease. If neither remembers an ungated lease, there is
+//! none.
 //!
 //! An older release sets neither flag, so its leases count as ungated and its votes as remembering one.
 
@@ -12,23 +13,25 @@ use crate::raft::lease::Lease;
 use crate::raft::memory_log::OldEntries;
 use raft::eraftpb::{Message, MessageType};
 
+/// What this node remembers about ungated leases, which are those under which a VIP may be used without a gate.
 pub(super) struct VipGate {
     /// How long this node's VIP may outlast an ungated lease.
     after_lease_ms: u64,
     /// The heartbeats that this node sends after this time ask for an ungated lease.
     ungated_since_ms: Option<u64>,
-    /// The part of this node's lease that follows from such heartbeats, and its term.
+    /// The part of this node's lease that follows from heartbeats that asked for an ungated lease, and its term.
     ungated_lease: (u64, Lease),
     /// An ungated lease in which this node took part may last until this tick.
     ungated_until_tick: u64,
-    /// The last time at which such a lease may have been valid.
+    /// The last time at which an ungated lease in which this node took part may have been valid.
     ungated_ms: Option<u64>,
     /// The last term in which this node got the vote of a peer that remembered no ungated lease.
     gated_vote_term: u64,
 }
 
 impl VipGate {
-    /// A node has forgotten which leases it granted before its start, so they count as ungated.
+    /// A node has forgotten which leases it granted before its start, so they count as ungated until its silence after
+    /// the start ends.
     pub(super) fn new(silent_until_tick: u64, now_ms: u64) -> Self {
         Self {
             after_lease_ms: 0,
@@ -93,8 +96,11 @@ impl<O: OldEntries> Core<O> {
         let term = self.term();
         let was_ungated = self.vip_gate.ungated_since_ms.is_some_and(|since| sent_at_ms > since);
         match kind {
+            // As a follower, this node grants an ungated lease.
             MessageType::MsgHeartbeat if !is_gated => self.remember_ungated_lease(),
+            // As a candidate, this node has the vote of a peer that remembers no ungated lease.
             MessageType::MsgRequestVoteResponse if is_gated => self.vip_gate.gated_vote_term = term,
+            // As the leader, this node has an answer to a heartbeat that asked for an ungated lease.
             MessageType::MsgHeartbeatResponse if was_ungated && self.is_leader() => {
                 let promise_ms = self.peers.get(&from).map_or(0, |peer| peer.timing.lease_ms);
                 let (lease_term, lease) = &mut self.vip_gate.ungated_lease;
@@ -110,6 +116,7 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
+    /// Records that this node takes part in an ungated lease, which may last for one election timeout from now.
     fn remember_ungated_lease(&mut self) {
         let ticks = u64::from(self.config.election_ticks);
         let until_tick = self.ticks + ticks + (ticks * self.fast_ppm).div_ceil(1_000_000);
