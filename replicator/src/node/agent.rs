@@ -1,21 +1,24 @@
-//! What a node and its vip-agent tell each other.
+//! What a node and its vip-agent tell each other. vip-agent is the separate process that manages the virtual IP (VIP)
+//! and the units of the PBX. It sends an `AgentReport`, and gets `LeaseFacts`.
 
 use super::role::Role;
 use super::view::View;
 use holdfast_placement::{Finding, Findings, Orders};
 use holdfast_proto::control::{self as proto, AgentReport, LeaseFacts};
 
-/// The parts of vip-agent's report on which the active role depends.
+/// The parts of vip-agent's report, and of the operator's orders, on which the active role depends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentFacts {
     pub connected: bool,
+    /// Neither the agent nor the mount keeps this node from serving.
     pub eligible: bool,
     /// The agent has stopped the PBX and released the virtual IP for the role of this term.
     pub released_term: u64,
     pub vip_held: bool,
     /// Another host has the VIP, so the agent waits, as it would on any node.
     pub vip_in_use: bool,
-    /// The agent manages a VIP without a gate, so it needs a lease whose successor waits for the VIP to expire.
+    /// The agent manages a VIP without a gate, the packet filter that silences it when the lease ends. It therefore
+    /// needs a lease whose successor waits for the VIP to expire.
     pub vip_ungated: bool,
     pub units_healthy: bool,
     /// The PBX or the virtual IP does not come up on this node.
@@ -26,11 +29,13 @@ pub struct AgentFacts {
     pub cannot_mount: bool,
     /// Set with `gives_up` when a critical unit has used up its restarts, so there is nothing more to wait for.
     pub pbx_failed: bool,
-    /// This standby has other software than the active node, or lacks what the PBX needs. It serves only if no other node can.
+    /// This standby has other software than the active node, or lacks what the PBX needs. It serves only if no other
+    /// node can.
     pub software_differs: bool,
     /// An operator has drained this node. It gives the role away and does not take it.
     pub drained: bool,
-    /// The revision of `holdfast pbx stop` if that is in force, and otherwise 0. The node only passes it on to its peers.
+    /// The revision of `holdfast pbx stop` if that is in force, and otherwise 0. The node only passes it on to its
+    /// peers.
     pub stop_order: u64,
     /// The sum of the units' stop timeouts, which a reload may have raised since the daemon started. 0: not reported.
     pub units_stop_ms: u64,
@@ -42,9 +47,10 @@ pub struct AgentFacts {
     pub ends_hold: bool,
     /// This node's priority. 0 counts as the default, because only `Config::never_serves` keeps a node from serving.
     pub priority: u32,
-    /// Allows a failback to a node that has been ready for so long, whatever `orders` and `calls` say.
+    /// Allows a failback to a node that has been ready for this long, regardless of `orders` and `calls`.
     pub failback_after_ms: Option<u64>,
-    /// What the agent has found. `None` means that it is of an older release, for which the flags above count.
+    /// The faults that the agent has found. An agent of an older release reports none, and the flags above count
+    /// instead.
     pub findings: Option<Findings>,
     /// What the daemon has found by comparing this node with the active one.
     pub differences: Findings,
@@ -58,7 +64,8 @@ pub struct AgentFacts {
 }
 
 impl AgentFacts {
-    /// `report` is `None` while the agent is not connected. The caller adds `software_differs` and the orders.
+    /// Extracts the facts from a report, which is `None` while the agent is not connected. The caller adds
+    /// `software_differs` and the orders.
     pub fn of(report: Option<&AgentReport>, can_mount: bool) -> Self {
         let Some(report) = report else {
             return Self {
@@ -104,6 +111,7 @@ impl AgentFacts {
             .with_if(self.drained, Finding::Drained)
     }
 
+    /// Derives the findings for an agent of an older release.
     fn findings_from_flags(&self) -> Findings {
         Findings::NONE
             .with_if(self.pbx_failed, Finding::PbxFailed)
@@ -130,6 +138,7 @@ impl View {
             gated_lease_until_ms: self.lease_until_ms,
             vip_not_before_ms: self.vip_not_before_ms,
             writable: self.role.accepts(),
+            // The role's deadline includes the hold, but the agent gets the two times separately.
             grace_until_ms: match self.role {
                 Role::Suspended { grace_until_ms, .. } => grace_until_ms.saturating_sub(self.hold_ms),
                 _ => 0,

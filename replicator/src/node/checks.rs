@@ -1,4 +1,7 @@
 //! Sequences check entries, at which each replica hashes one part of its state, and routes the results to the caller.
+//!
+//! A *check* compares the three replicas. Its entry has a place in the log, so every node hashes the same state when it
+//! applies that entry, and then sends the result to the node that asked.
 
 use super::{Node, ReplyTo};
 use crate::id::NodeId;
@@ -30,6 +33,7 @@ pub enum CheckError {
 #[derive(Default)]
 pub(super) struct Checks {
     running: BTreeMap<u64, ReplyTo<(NodeId, Part)>>,
+    /// The number of checks since the start.
     count: u64,
 }
 
@@ -38,6 +42,7 @@ impl Checks {
         !self.running.is_empty()
     }
 
+    /// Forgets the checks whose callers no longer wait.
     pub(super) fn forget_abandoned(&mut self) {
         self.running.retain(|_, caller| !caller.is_gone());
     }
@@ -108,16 +113,19 @@ fn encode_result(part: Part) -> stream::CheckPart {
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
+    /// Appends a check entry and returns its index. `results` gets the result of each node as it arrives.
     pub(super) fn begin_check(
         &mut self,
         part: CheckPart,
         results: ReplyTo<(NodeId, Part)>,
     ) -> Result<LogIndex, CheckError> {
+        // A leader that does not serve can still resync a peer, so it may append the end mark.
         if !(self.role.accepts() || (part == end_mark() && self.leads_without_role())) {
             return Err(CheckError::NotActive);
         }
         if part == end_mark() {
-            // The receiver awaits this section, which a leader that is reverted to an earlier point lacks.
+            // Begin a new section of the term for the mark (see `raft::core::sections`). The resynced node awaits that
+            // section, which a leader that is reverted to an earlier point lacks.
             self.core.end_section();
         }
         self.checks.count += 1;
@@ -136,6 +144,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         Ok(index)
     }
 
+    /// Passes this node's result for a check entry to the node that asked for the check.
     pub(super) fn on_own_check_result(&mut self, part: Part) {
         let asker = NodeId(part.id >> ASKER_SHIFT);
         if asker == self.config.id {

@@ -11,13 +11,14 @@ pub struct Config {
     pub id: NodeId,
     /// The names of all three nodes.
     pub names: BTreeMap<NodeId, String>,
+    /// The interval of `Event::Tick`.
     pub tick_ms: u64,
     pub heartbeat_ticks: u32,
     pub election_ticks: u32,
     pub lease_ms: u64,
     /// How long a role stays suspended without a lease before it is held or lost.
     pub grace_ms: u64,
-    /// How long it is then held, with the PBX frozen.
+    /// How long the role is held after the grace period, with the PBX frozen. Zero disables the hold.
     pub hold_ms: u64,
     /// How long two nodes wait for the third after an unclean shutdown.
     pub unclean_wait_ms: u64,
@@ -36,6 +37,7 @@ pub struct Config {
     pub was_member: bool,
     /// Seeds the election timeouts, and tells the starts of this node apart.
     pub seed: u64,
+    /// The amounts of free space below which snapshots, logs and new recordings give way.
     pub floors: Floors,
     pub limits: Limits,
     /// True if the driver wants `Action::Observe`.
@@ -53,7 +55,7 @@ pub struct Limits {
     pub checkpoint_room_bytes: u64,
     /// The number of polls between two checkpoints of an idle node.
     pub idle_checkpoint_polls: u32,
-    /// Which writes go directly to their files.
+    /// Decides which writes bypass the log and go directly to their files.
     pub placement: Thresholds,
 }
 

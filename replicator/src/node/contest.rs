@@ -1,25 +1,33 @@
-//! Decides which side goes on when a recovered node meets a node with other data. It does no I/O.
+//! Decides which side continues when a recovered node meets a node with other data (docs/adr/0044-one-history.md). It
+//! does no I/O.
 //!
-//! Where a lone node is involved, only it decides, and of two lone nodes only the one with the lower id. It either stands
-//! down, or announces that it supersedes the other history, whose nodes then stand down. Both sides therefore never yield
-//! to each other, whatever their clocks say. The first rule that applies decides:
+//! A forced recovery begins a new *history* of the file system, and the nodes of one history are a *side*. A *lone
+//! node* serves without a quorum after `holdfast recover --alone`. The loser *yields*, or *stands down*: its store
+//! never takes part again. A side's *service record* has the periods in which it held the lease (see `service`).
+//!
+//! Where a lone node is involved, only that node decides, and of two lone nodes only the one with the lower id. It
+//! either stands down, or announces that it supersedes the other history, whose nodes then stand down. The two sides
+//! therefore never yield to each other, whatever their clocks show. The first rule that applies decides:
 //!
 //! 1. A lone node yields to any node that has recorded the end of its time alone. Its store is a restored copy.
 //! 2. Of two lone nodes, the one that has served longer without a break wins.
-//! 3. A quorum wins if it was serving when the recovery was confirmed, and for most of the time since.
+//! 3. A quorum wins if it was serving when the operator confirmed the recovery, and for most of the time since.
 //! 4. The side that has served longer since that confirmation wins.
-//! 5. If neither has served, the quorum wins if its log contains the lone node's and more. Otherwise the lone node wins.
+//! 5. If neither has served, the quorum wins if its log contains the lone node's and more. Otherwise the lone node
+//!    wins.
 //!
-//! Rules 3 to 5 need the service records of both sides. `Recovered::judge_without_records` has the rules for older releases.
+//! Rules 3 to 5 need the service records of both sides. `Recovered::judge_without_records` has the rules for older
+//! releases.
 //!
-//! Rules 2 to 5 stop nobody in favour of a side that does not serve. The decision then stays open. Nor do they stop a
-//! node on its record alone, if the lone node has served for less than half the time since the confirmation: the third node
-//! may have served for longer without it.
+//! Rules 2 to 5 stop no node in favour of a side that does not serve. The decision then stays open. If the lone node
+//! has served for less than half the time since the confirmation, one peer's record is not enough to stop a side that
+//! is down. The third node may have served for longer without that peer.
 //!
-//! A lone node whose machine the other side has replaced or removed can tell that side nothing, so it yields if that serves.
+//! If the other side has replaced or removed the lone node's machine, the lone node cannot tell that side to stand
+//! down. It therefore yields if that side serves.
 //!
-//! If the recovered side has a quorum again and both sides serve, rules 3 and 4 decide as well. The two serving nodes of the
-//! old side call only one further address, so again only one node decides.
+//! If the recovered side has a quorum again and both sides serve, rules 3 and 4 decide as well. The two serving nodes
+//! of the old side call only one further address, so again only one node decides.
 
 use super::service::Service;
 use super::span;
@@ -31,17 +39,18 @@ use holdfast_storage::types::LogIndex;
 
 /// Less service than this may be an error of measurement, and counts as none.
 const SERVED_MIN_MS: u64 = 1_000;
-/// A quorum yields only to a side whose clock differs by less. Machines that resume with a stopped clock seem to have
-/// served throughout.
+/// A quorum yields only to a side whose wall clock differs from its own by less than this. Machines that resume with a
+/// stopped clock seem to have served throughout.
 const SKEW_MAX_MS: u64 = 60_000;
 
 /// Where a recovered store comes from.
 #[derive(Debug, Default)]
 pub(super) struct Origin {
+    /// What the store recorded about the history that the recovery replaced.
     pub(super) replaced: Replaced,
-    /// The `joined` index of the recovered store.
+    /// The last log index before the recovery, which the recovered store has as its `joined` index.
     pub(super) joined: u64,
-    /// Its entries from before the recovery.
+    /// The store's entries from before the recovery.
     ancestry: Ancestry,
 }
 
@@ -60,14 +69,14 @@ impl Origin {
 pub(super) struct Recovered<'a> {
     pub(super) id: u64,
     pub(super) history: u64,
-    /// All histories from which its own descends.
+    /// All histories from which this node's history descends.
     pub(super) ancestors: &'a [u64],
     pub(super) origin: &'a Origin,
-    /// How long it has had the active role without a break. It is zero while it does not serve.
+    /// How long this node has had the active role without a break. It is zero while the node does not serve.
     pub(super) served_ms: u64,
     pub(super) service: &'a Service,
     pub(super) committed: &'a Ancestry,
-    /// Its wall clock.
+    /// This node's wall clock, in Unix milliseconds.
     pub(super) now_ms: u64,
 }
 
@@ -76,25 +85,28 @@ pub(super) struct Other<'a> {
     pub(super) id: u64,
     pub(super) history: u64,
     pub(super) standing: &'a Standing,
-    /// An older release sends none.
+    /// The peer's description of its store. An older release sends none.
     pub(super) summary: Option<&'a Summary>,
-    /// Its side has replaced or removed this machine.
+    /// True if the peer's side has replaced or removed this machine.
     pub(super) has_replaced_this_node: bool,
-    /// The age of that handshake.
+    /// The age of the handshake.
     pub(super) heard_ago_ms: u64,
 }
 
-/// If two peers of one history give different verdicts, the greater one counts.
+/// A lone node's decision about one peer. If two peers of one history get different verdicts, the later variant counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
+    /// The peer does not compete with the lone node.
     NoConflict,
     /// The lone node wins if the other node of that history shows no better record.
     SupersedeIfBoth,
+    /// The lone node wins, and the peer's side must stand down.
     Supersede,
     /// The other side would win if it served. The lone node may serve until it does.
     Defer,
     /// The decision is open, and the lone node does not begin to serve.
     Open,
+    /// The lone node stands down.
     Yield,
 }
 
@@ -108,8 +120,8 @@ enum Winner {
     },
 }
 
-/// Returns how long ago the recovery that began a history was confirmed. A clock that is behind cannot make that less than
-/// the service since.
+/// Returns how long ago the recovery that began a history was confirmed. A clock that is behind cannot make that less
+/// than the service since.
 fn age_ms(service: &Service, now_ms: u64) -> Option<u64> {
     (service.confirmed_ms != 0).then(|| now_ms.saturating_sub(service.confirmed_ms).max(service.total_ms()))
 }
@@ -123,7 +135,8 @@ fn served_within_ms(service: &Service, now_ms: u64, window_ms: u64) -> u64 {
 }
 
 impl Recovered<'_> {
-    /// Returns the ancestors whose time alone had ended, or that never had one, when they were replaced.
+    /// Returns the ancestors that this history supersedes without a contest: those that had no lone node any more, or
+    /// never had one, when they were replaced.
     pub(super) fn supersedes(&self) -> impl Iterator<Item = u64> {
         let contested = self
             .origin
@@ -139,11 +152,13 @@ impl Recovered<'_> {
         let (standing, is_ancestor) = (other.standing, self.ancestors.contains(&other.history));
         let is_superseded = self.supersedes().any(|history| history == other.history);
         match standing.stage() {
+            // Rule 1: the peer has seen the quorum return, so this store is a restored copy.
             Stage::Quorum if other.history == self.history => Verdict::Yield,
             _ if other.history == self.history || other.history == 0 || standing.obsolete => Verdict::NoConflict,
+            // The other lone node's recovery has replaced this history.
             Stage::Alone if standing.supersedes.contains(&self.history) => Verdict::Yield,
             Stage::Alone if !is_superseded => self.judge_lone_node(other),
-            // It cannot serve, and shares the fate of its own lone node.
+            // The peer was resynced from another lone node. It cannot serve, and wins or loses together with that node.
             Stage::Joining if !is_superseded => Verdict::NoConflict,
             Stage::Quorum if other.has_replaced_this_node && standing.quorum_serves => Verdict::Yield,
             Stage::Quorum => match self.winner(other) {
@@ -162,13 +177,14 @@ impl Recovered<'_> {
         }
     }
 
+    /// Returns true if this side has served for more than half the time since the confirmation.
     fn has_mostly_served(&self) -> bool {
         let served_ms = self.service.total_ms();
         served_ms >= SERVED_MIN_MS && age_ms(self.service, self.now_ms).is_some_and(|age_ms| served_ms > age_ms / 2)
     }
 
-    /// Returns true if a serving quorum that descends from the caller's history must stand down. This takes a fourth
-    /// machine, as after a rehearsal that included `holdfast node replace`.
+    /// Returns true if this node's serving quorum must stand down in favour of `other`, from whose history it descends.
+    /// Two serving quorums need a fourth machine, as after a rehearsal that included `holdfast node replace`.
     pub(super) fn concedes(&self, other: &Other<'_>) -> bool {
         let record = other.summary.and_then(|summary| summary.service.as_ref());
         self.ancestors.contains(&other.history)
@@ -179,8 +195,8 @@ impl Recovered<'_> {
             && matches!(self.winner(other), Some(Winner::Other { .. }))
     }
 
-    /// Returns true if a node whose quorum has returned, and has not conceded, tells this peer to stand down. `serves` is
-    /// about that quorum.
+    /// Returns true if this node, whose quorum has returned and has not conceded, tells the peer to stand down.
+    /// `serves` is true if this node's quorum serves.
     pub(super) fn replaces(&self, other: &Other<'_>, serves: bool) -> bool {
         let decides_itself = other.standing.stage() == Stage::Alone && other.summary.is_some();
         let wins = match other.standing.quorum_serves {
@@ -192,7 +208,8 @@ impl Recovered<'_> {
 
     /// Applies rules 3 to 5. Returns `None` without the records of both sides.
     ///
-    /// Each side's times are taken relative to its own clock, so a constant difference between the clocks has no effect.
+    /// Each side's times are taken relative to its own clock, so a constant difference between the clocks has no
+    /// effect.
     fn winner(&self, other: &Other<'_>) -> Option<Winner> {
         let summary = other.summary?;
         let record = summary.service.as_ref()?;
@@ -228,8 +245,8 @@ impl Recovered<'_> {
 
     /// Judges a quorum if a release without service records has recovered this node, or runs on the other side.
     ///
-    /// The quorum that the recovery replaced wins if it has existed without a break since the lone node was its member, or
-    /// knows the node by a later store. Any other quorum wins, unless the lone node serves and meets it in a break.
+    /// The quorum that the recovery replaced wins if it has existed without a break since the lone node was its member,
+    /// or knows the node by a later store. Any other quorum wins, unless the lone node serves and meets it in a break.
     fn judge_without_records(&self, other: &Other<'_>) -> Verdict {
         let other_wins = match self.ancestors.contains(&other.history) {
             true => self.was_mistaken(other),
@@ -242,7 +259,11 @@ impl Recovered<'_> {
         }
     }
 
-    /// Nodes that were restored from backups use old terms again, so the quorum's first entry must fit this node's.
+    /// Returns true if the recovery was a mistake, because the quorum that it replaced has continued without a break or
+    /// has resynced this node since.
+    ///
+    /// Nodes that were restored from backups use old terms again, so the quorum's first entry must also fit this node's
+    /// ancestry.
     fn was_mistaken(&self, other: &Other<'_>) -> bool {
         let (standing, origin) = (other.standing, self.origin);
         let start = standing.quorum_start.as_ref().map(span::decode);

@@ -2,6 +2,9 @@
 //!
 //! One stalled, slow or unreadable disk does not stop a cluster of three, because the two other nodes have all durable
 //! data. However, programs on the active node read from its disk and fill its memory, so that node hands over the role.
+//!
+//! Each thread records when its current work began, and the node compares those times with the limits at each tick. All
+//! times in `DiskHealth` are running time, which advances only while the node ticks.
 
 use crate::raft::memory_log::is_the_disks_fault;
 use holdfast_storage::error::{StoreError, chain};
@@ -15,7 +18,7 @@ const SLOW: Duration = Duration::from_millis(250);
 /// The disk is slow if slow writes took `SLOW_PERCENT` of the last window of this length.
 const WINDOW_MS: u64 = 10_000;
 const SLOW_PERCENT: u64 = 75;
-/// One tick plus its possible delay.
+/// The most by which the running time is behind: one tick plus its possible delay.
 const STALE_MS: u64 = 300;
 /// Applying and reading get this multiple of the stall limit. One apply step may delete files or read data for a check.
 /// One store read may need several disk reads, and may retry data that is being written.
@@ -23,6 +26,7 @@ const APPLY_TIMES: u64 = 3;
 /// The extra time for a scan. It also visits recently removed keys, which takes seconds for ten million files.
 const SCAN_MS: u64 = 60_000;
 
+/// The kinds of work that count as a stall if they take too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     /// One write and sync of the log.
@@ -36,6 +40,7 @@ pub(crate) enum Work {
 /// The most concurrent reads that are timed. Fewer threads than this read at once.
 const READS: usize = 32;
 
+/// The measurements of the disk, which the node shares with all threads that use it.
 #[derive(Debug, Default)]
 pub struct DiskHealth {
     /// The running time of this process in milliseconds, advanced at each tick. A paused process must not blame its
@@ -46,11 +51,12 @@ pub struct DiskHealth {
     room_began: AtomicU64,
     apply_began: AtomicU64,
     reads_began: [AtomicU64; READS],
-    /// The total time spent in slow writes. The next fields are its value at the start of the window, that start, and
-    /// the percentage for the previous window.
+    /// The total time spent in slow writes.
     slow_ms: AtomicU64,
+    /// The value of `slow_ms` at the start of the current window.
     slow_ms_then: AtomicU64,
     window_began: AtomicU64,
+    /// The percentage of the previous window that was spent in slow writes.
     slow_percent: AtomicU64,
     /// The time since which applying has waited for free space.
     full_since: AtomicU64,
@@ -145,7 +151,8 @@ impl DiskHealth {
         Stopwatch { boot_ms, running_ms }
     }
 
-    /// Only log writes count towards a slow disk. Applying takes processor time too, so its duration says little.
+    /// Records the duration of a log write. Only log writes count towards a slow disk. Applying takes processor time
+    /// too, so its duration says little about the disk.
     pub(crate) fn end_log_write(&self, began: Stopwatch, boot_ms: u64) {
         // The running time stands still while the process is frozen, and lags by up to one late tick.
         let ran_ms = self.running_ms().saturating_sub(began.running_ms) + STALE_MS;
@@ -157,13 +164,16 @@ impl DiskHealth {
         self.end(Work::Log);
     }
 
+    /// Discards the slow writes so far, after a stall that was not this disk's fault.
     pub(crate) fn forget_slow_writes(&self) {
         self.slow_ms_then
             .store(self.slow_ms.load(Ordering::Relaxed), Ordering::Relaxed);
         self.slow_percent.store(0, Ordering::Relaxed);
     }
 
+    /// Returns true if a read has been running for `age_ms`.
     pub(crate) fn has_read_older_than(&self, age_ms: u64) -> bool {
+        // `mute_since` multiplies its argument by the same factor.
         self.mute_since(age_ms / APPLY_TIMES).is_some()
     }
 
@@ -177,6 +187,7 @@ impl DiskHealth {
         self.reading_from(self.running_ms() + SCAN_MS, scan)
     }
 
+    /// Runs a read with its start time in a free slot. If there is no free slot, the read is not timed.
     fn reading_from<T>(&self, began: u64, read: impl FnOnce() -> T) -> T {
         let free = |slot: &&AtomicU64| {
             slot.compare_exchange(0, began, Ordering::Relaxed, Ordering::Relaxed)
@@ -190,6 +201,7 @@ impl DiskHealth {
         result
     }
 
+    /// Returns the running time. It is at least 1, because a start time of zero means that nothing is running.
     pub(crate) fn running_ms(&self) -> u64 {
         self.running_ms.load(Ordering::Relaxed).max(1)
     }
@@ -199,7 +211,7 @@ impl DiskHealth {
         self.began(work).store(self.running_ms(), Ordering::Relaxed);
     }
 
-    /// Keeps the start time of work that is already under way.
+    /// Starts the timer of this work, unless it is already running.
     pub(crate) fn continue_or_begin(&self, work: Work) {
         self.set_once(self.began(work));
     }
@@ -221,6 +233,7 @@ impl DiskHealth {
         let _ = since.compare_exchange(0, self.running_ms(), Ordering::Relaxed, Ordering::Relaxed);
     }
 
+    /// Records that a write, a sync or a checkpoint has failed.
     pub(crate) fn fail(&self) {
         self.failed.store(true, Ordering::SeqCst);
     }
@@ -241,6 +254,7 @@ impl DiskHealth {
         }
     }
 
+    /// Marks the disk as unreadable until the daemon restarts. Only the first reason is kept.
     pub(crate) fn unreadable(&self, why: String) {
         let _the_first_says_enough = self.unreadable.set((why, self.running_ms()));
     }
@@ -254,6 +268,7 @@ impl DiskHealth {
             .min()
     }
 
+    /// Returns the disk's current fault. If there are several, the last line gives their precedence.
     pub(crate) fn trouble(&self, stall_ms: u64) -> Option<DiskTrouble> {
         let now = self.running_ms();
         let since = |moment: u64, fault| DiskTrouble {

@@ -1,5 +1,5 @@
-//! Isolates the active node on purpose. To the peers this is a failure like any other, so it needs no rule of its own to
-//! be safe.
+//! Runs a failover drill: the active node drops all messages to and from its peers on purpose. To the peers this is a
+//! failure like any other, so it needs no rule of its own to be safe.
 
 use super::Node;
 use super::role::Role;
@@ -27,7 +27,8 @@ pub enum DrillError {
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
-    /// Returns the longest duration of the isolation, in milliseconds.
+    /// Starts the isolation if the standbys could take over, and returns its longest duration in milliseconds. With
+    /// `dry_run`, it only checks.
     pub(super) fn begin_drill(&mut self, dry_run: bool) -> Result<u64, DrillError> {
         let now_ms = self.now.boot_ms;
         if self.is_isolated() {
@@ -54,8 +55,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.now.boot_ms < self.isolated_until_ms
     }
 
-    /// Returns true if a drill drops this message. The first heartbeat of a new leader ends the isolation, unless that
-    /// never serves and so might hand the role back.
+    /// Returns true if a drill drops this message. The first heartbeat of a new leader ends the isolation. A leader
+    /// with priority 0 does not count, because it never serves and might hand the role back.
     pub(super) fn drill_drops(&mut self, from: u64, message: &PeerMessage) -> bool {
         if let PeerMessage::Raft(raft) = message
             && raft.message.msg_type == MessageType::MsgHeartbeat

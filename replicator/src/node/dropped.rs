@@ -23,6 +23,7 @@ pub struct Dropped {
     pub for_a_copy: bool,
 }
 
+/// The record of discarded entries, which the log worker writes and status reads.
 #[derive(Default)]
 pub(crate) struct Drops(Mutex<Option<Dropped>>);
 
@@ -37,8 +38,8 @@ impl Drops {
         known.get_or_insert(dropped);
     }
 
-    /// Records that the entries starting at `from` are about to be replaced. It reads the log, so the loop must not
-    /// call it.
+    /// Records that the entries starting at `from` are about to be replaced. `for_a_copy` is true if a resync replaces
+    /// them. This reads the log, so the node's loop must not call it.
     pub(crate) fn note<D: Disk>(&self, log: &LogReader<D>, from: LogIndex, for_a_copy: bool, unix_ms: u64) {
         let to = log.last_index();
         if from > to {
@@ -47,7 +48,7 @@ impl Drops {
         let changed = changed_between(log, from, to, BYTES);
         let changes = changed.entries;
         tracing::warn!(%from, %to, changes, files = changed.files.len(), "discarding uncommitted entries at the end of this node's log; the active node's log replaces them");
-        // A leader's first entry changes nothing.
+        // Entries without changes, such as a leader's first one, are not worth recording.
         if changes == 0 {
             return;
         }

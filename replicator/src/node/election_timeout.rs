@@ -11,8 +11,8 @@ const FILE: &str = "promise-ms";
 /// No valid configuration has a longer election timeout.
 const LONGEST_MS: u64 = 1_000_000;
 
-/// Returns `None` for a store that has made no promise yet. An unreadable value is an error, because it may have been
-/// a long one.
+/// Returns the recorded timeout, or `None` for a store that has made no promise yet. An unreadable value is an error,
+/// because it may have been a long one.
 pub(crate) fn recorded_ms(disk: &impl Disk) -> Result<Option<u64>, StoreError> {
     let Some(text) = state_file::read_plain(disk, FILE)? else {
         return Ok(None);
@@ -30,7 +30,8 @@ fn record(disk: &impl Disk, election_ms: u64) -> Result<(), StoreError> {
     state_file::write_plain(disk, FILE, &format!("{election_ms}\n"))
 }
 
-/// Returns how long a node that starts now must stay out of elections.
+/// Returns how long a node that starts now must stay out of elections. A longer timeout than the recorded one is
+/// recorded here, before the node makes any promise with it.
 pub(super) fn on_start(disk: &impl Disk, election_ms: u64) -> Result<u64, StoreError> {
     match recorded_ms(disk)? {
         Some(before_ms) if before_ms >= election_ms => Ok(before_ms),

@@ -18,6 +18,7 @@ use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::{LogIndex, Term};
 use std::sync::Arc;
 
+/// An input to the node.
 pub enum Event {
     /// One tick has passed. After a stall there is one tick, not as many as were missed.
     Tick {
@@ -25,6 +26,7 @@ pub enum Event {
         slew_ppm: i64,
     },
     Peer(NodeId, PeerEvent),
+    /// A worker has finished a piece of disk I/O.
     Worker(Report),
     Command(Command),
     Round(Phase),
@@ -35,19 +37,22 @@ impl Event {
     pub const ROUND: Self = Self::Round(Phase::Output);
 }
 
+/// The phases of a round, in the order in which they run.
+///
 /// A round acts on the events that came before it. Each phase is a step of its own, so that the clock is read again
-/// before requests are admitted and before they are answered: a process that was frozen in between must not rely on a
+/// before requests are admitted and before they are answered. A process that was frozen in between must not rely on a
 /// lease that has expired since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Hands out the core's output, and advances the role and a switchover.
+    /// Distributes the output of the Raft core, and advances the active role and a running switchover.
     Output,
-    /// Sequences the requests that waited, and asks for a sync if somebody waits for one.
+    /// Sequences the requests that waited, and asks for a sync if a caller waits for one.
     Admit,
     /// Answers the requests whose entries are received or committed, and publishes the view.
     Reply,
 }
 
+/// Something that has happened on the connections to one peer.
 pub enum PeerEvent {
     /// A connection in either direction has completed its handshake.
     Handshake(Handshake),
@@ -63,16 +68,16 @@ pub enum PeerEvent {
 #[derive(Clone, Debug)]
 pub struct Handshake {
     pub store_id: String,
-    /// The index at which its last resync ended, or zero.
+    /// The log index at which the peer's last resync ended, or zero.
     pub joined: LogIndex,
-    /// Identifies its file system; zero if it has none yet.
+    /// Identifies the peer's file system. It is zero if the peer has none yet.
     pub history: u64,
-    /// The histories that its own replaced in forced recoveries.
+    /// The histories that the peer's history has replaced in forced recoveries.
     pub succeeds: Vec<u64>,
-    /// The newest entries whose changes it has. An older release does not report them.
+    /// The newest entries whose changes the peer has. An older release does not report them.
     pub tip: Option<holdfast_proto::history::Span>,
     pub timing: Timing,
-    /// The feature level of its release.
+    /// The feature level of the peer's release (see `FEATURES`).
     pub features: u64,
 }
 
@@ -80,8 +85,9 @@ pub struct Handshake {
 /// frames that arrive in parts.
 pub const FEATURES: u64 = 3;
 
-/// A request from the rest of the daemon. Those with an epoch fail if that role has ended.
+/// A request from the rest of the daemon. A command that names a role epoch fails if that active role has ended.
 pub enum Command {
+    /// Submits a change to the file system.
     Submit(Request, RoleEpoch),
     /// Answers when everything in the scope is committed.
     Sync {
@@ -97,20 +103,14 @@ pub enum Command {
         done: Done<()>,
     },
     /// The file system of a new role is mounted.
-    Mounted {
-        epoch: RoleEpoch,
-        term: u64,
-    },
-    /// Something else has unmounted or aborted the file system.
-    MountEnded {
-        term: u64,
-    },
-    /// Nothing uses the lost role of this term any more.
-    Fenced {
-        term: u64,
-    },
+    Mounted { epoch: RoleEpoch, term: u64 },
+    /// Another program has unmounted or aborted the file system.
+    MountEnded { term: u64 },
+    /// The lost role of this term is fenced: nothing uses it any more.
+    Fenced { term: u64 },
     /// Names the node whose replica differs from the other two, if there is one.
     Divergent(Option<NodeId>),
+    /// Replaces what the node knows about its vip-agent and the operator's orders.
     Agent(AgentFacts),
     /// Sets whether writes to recordings return as soon as they are sequenced.
     WriteBehind(bool),
@@ -146,22 +146,23 @@ pub enum Command {
     },
     /// Passes work to the apply worker. Work that the leader of a term has ordered is dropped unless this node is a
     /// standby in that term, because it may change what an active node has already served.
-    Repair {
-        work: RepairWork,
-        ordered_in: Option<Term>,
-    },
+    Repair { work: RepairWork, ordered_in: Option<Term> },
 }
 
-/// A driver carries these out in order.
+/// The actions of one step. A driver carries them out in order.
 pub type Actions = Vec<Action>;
 
+/// Something that the node asks its driver to do.
 pub enum Action {
-    /// The message may be lost, as on any network.
+    /// Sends a message to a peer. The message may be lost, as on any network.
     Send(NodeId, PeerMessage),
+    /// Passes work to the log worker.
     Log(LogWork),
+    /// Passes work to the apply worker.
     Apply(ApplyWork),
-    /// The log is full and needs a checkpoint.
+    /// Makes a checkpoint due, usually because the log is full.
     RequestCheckpoint,
+    /// Loads the metadata that a request needs into memory.
     ReadKeys(KeysWanted),
     /// Reads old entries for these peers. A driver whose link to one of them is congested reports an empty result
     /// instead, because the entries would be dropped. They are requested again with the peer's next answer.
@@ -171,14 +172,17 @@ pub enum Action {
     },
     /// Measures the free space. A driver skips this while the previous probe is still running.
     Probe,
+    /// Shows the node's new state to the rest of the daemon.
     Publish(Arc<View>),
     /// The driver must feed `Event::Round` with this phase next.
     Continue(Phase),
     Observe(Observation),
 }
 
-/// What a checker needs in order to follow the log. It is produced only with `Config::observe`.
+/// What a checker, such as the simulator's, needs in order to follow the log. It is produced only with
+/// `Config::observe`.
 pub enum Observation {
+    /// This operation has become the log entry with this index and term.
     Sequenced {
         op: Op,
         index: LogIndex,

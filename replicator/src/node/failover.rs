@@ -1,4 +1,8 @@
-//! Carries out what `holdfast_placement::place` decides, and withdraws a node whose disk has failed.
+//! Carries out what `holdfast_placement::place` decides about where the PBX runs: a leader takes the active role,
+//! passes the leadership on, or moves the role to a standby. This module also withdraws a node from the cluster.
+//!
+//! `findings` collects the facts for that decision. A *finding* is one fault or drawback of a node, and the worst one
+//! determines the node's *grade*. A lower grade is better. docs/placement.md has the rules.
 
 use super::role::Role;
 use super::{Node, SwitchoverError};
@@ -10,21 +14,25 @@ use holdfast_storage::meta::Meta;
 
 /// The pause after a switchover that has failed.
 const RETRY_MS: u64 = 30_000;
-/// A node that has yielded to a higher priority does not do so again for this long. It exceeds a failed transfer and the
-/// next election.
+/// A node that has yielded to a higher priority does not do so again for this long. It exceeds a failed transfer and
+/// the next election.
 const YIELD_AGAIN_MS: u64 = 60_000;
 
-/// The moves in which this node has taken part, with their times.
+/// The recent moves of the active role in which this node has taken part. They keep the role from moving in circles.
 #[derive(Default)]
 pub(super) struct Moves {
-    /// The finding for which the role came here.
+    /// The previous active node's finding for which the role came here, and when it came.
     pub(super) came_for: Option<(Finding, u64)>,
+    /// When this node last began to give the role back to a node with a higher priority.
     failback_ms: Option<u64>,
+    /// After an election, this node does not pass the leadership to a node of the same grade before this time.
     next_yield_ms: u64,
+    /// No automatic switchover begins before this time.
     retry_ms: u64,
 }
 
 impl Moves {
+    /// Returns the recent moves as `place` expects them, with ages in place of times.
     pub(super) fn history(&self, now_ms: u64) -> History {
         History {
             last_move: self
@@ -47,13 +55,15 @@ impl Moves {
         self.retry_ms = self.retry_ms.max(until_ms);
     }
 
+    /// Starts the pause after a switchover that has failed, or clears it after one that has succeeded.
     pub(super) fn note_outcome(&mut self, has_moved: bool, now_ms: u64) {
         self.retry_ms = if has_moved { 0 } else { now_ms + RETRY_MS };
     }
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
-    /// Applies the decision for a leader without the role. Returns the facts if this node is to take it.
+    /// Decides who takes the active role while this node leads without it. Returns the facts of the decision if this
+    /// node is to take it. If a peer is to take it, the leadership is transferred there.
     ///
     /// This also runs while a lost role is being fenced, which a stalled disk can delay indefinitely.
     pub(super) fn fill_vacancy(&mut self) -> Option<Facts> {
@@ -68,9 +78,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if on.id() == self.config.id.0 {
             return Some(facts);
         }
-        // A node that has just died still seems present.
+        // Transfer only to a peer that has reported that it follows this node. One that has just died still seems
+        // present.
         if self.core.is_followed_by(on.id()) {
             let own = self.own_findings();
+            // With equal grades, this node yields only because of its priority.
             if own.grade() == facts.findings(on).grade() {
                 self.moves.next_yield_ms = self.now.boot_ms + YIELD_AGAIN_MS;
             }
@@ -82,7 +94,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         None
     }
 
-    /// Applies the decision for the node that has the role. The node calls it at each tick.
+    /// Decides whether the active role stays on this node, and starts the move if it does not. The node calls this at
+    /// each tick.
     pub(super) fn keep_or_move_role(&mut self) {
         if !self.has_role() || !self.core.is_leader() || self.core.is_transferring() || self.switchover.is_some() {
             return;
@@ -100,7 +113,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Reason::Fault(finding) => self.describe(finding),
             _ => released::sentence(reason).to_owned(),
         };
-        // A graceful switchover needs a mount and a stable lease. Without them there is no service that it could preserve.
+        // A graceful switchover needs a mount and a stable lease. Without them there is no service that it could
+        // preserve.
         let is_abrupt = match self.role {
             Role::Promoting { .. } => reason != Reason::Failback,
             _ => reason == Reason::Fault(Finding::LateAnswers),
@@ -113,6 +127,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.moves.failback_ms = (reason == Reason::Failback)
                 .then_some(now_ms)
                 .or(self.moves.failback_ms);
+            // Count the switchover as failed until it succeeds, so that the pause applies however it ends.
             self.moves.note_outcome(false, now_ms);
             self.begin_switchover(to, why, facts, None);
         }
@@ -130,15 +145,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
         details.unwrap_or_else(|| released::sentence(Reason::Fault(finding)).to_owned())
     }
 
-    /// Returns the standby that would take over, if it is better than this grade.
+    /// Returns the standby that would take over, if its grade is better than this one.
     pub(super) fn successor(&self, better_than: Grade) -> Option<placement::Node> {
         let decision = place(&self.placement_facts());
         let is_wanted = |to: &placement::Node| to.id() != self.config.id.0 && decision.grades[to.index()] < better_than;
         decision.successors.iter().copied().find(is_wanted)
     }
 
-    /// Transfers the leadership without a confirmation that the virtual IP is released. A winner that has not
-    /// served lets its successor continue the same failover.
+    /// Transfers the leadership without a switchover, and so without a confirmation that the virtual IP is released. If
+    /// this node has just won an election and has not served, the message lets its successor continue the same failover
+    /// (see `raft::core::relay`).
     fn transfer_leadership(&mut self, to: placement::Node, reason: String, facts: &Facts) {
         let (now_ms, heard_ms) = (self.now.boot_ms, self.previous_leader_heard_ms);
         let relay = self.core.relay(now_ms, self.config.vip_wait_ms);
@@ -158,8 +174,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.send(messages);
     }
 
-    /// Leaves the cluster until the next start, because this node can no longer keep promises about its disk. To the
-    /// peers it is dead from here on. It stays reachable for status.
+    /// Leaves the cluster until the next start, because this node's disk has failed or its store is obsolete. To the
+    /// peers the node is dead from here on. It stays reachable for status.
     pub(super) fn withdraw(&mut self, why: String) {
         if self.withdrawn {
             return;
@@ -167,6 +183,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
         tracing::error!(why, "this node has left the cluster; the other nodes continue");
         self.halted = Some(why.clone());
         self.observe_nodes();
+
+        // Transfer the leadership first, which saves the peers the election timeout. The core's messages are sent here,
+        // because a withdrawn node runs no more rounds.
         if self.core.is_leader()
             && let Some(to) = self.successor(Grade::Unable)
         {
@@ -175,10 +194,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
             let last_messages = self.core.output().send;
             self.send(last_messages);
         }
+
+        // The switchover is ended before the role, so that its caller learns the real reason.
         self.withdrawn = true;
         if let Some(switchover) = self.switchover.take() {
             switchover.finish(Err(SwitchoverError::Withdrawn(why)));
         }
+        // Stop answering now. A successor may serve soon, and no later round would update the gate.
         self.shared.gate.set_lease(0);
         self.lose_role();
         self.publish_now();

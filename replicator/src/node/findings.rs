@@ -1,4 +1,7 @@
-//! Collects the facts on which `holdfast_placement::place` decides. Nothing here decides anything.
+//! Collects the facts on which `holdfast_placement::place` decides where the PBX runs. Nothing here decides anything;
+//! `failover` acts on the decision.
+//!
+//! Most facts are *findings*: faults or drawbacks of a node, such as a slow disk. docs/placement.md lists them.
 
 use super::Node;
 use super::disk_health::Fault;
@@ -15,19 +18,22 @@ pub const UNAPPLIED_MAX: u64 = 128 << 20;
 /// congested link or a paused machine has recovered by then.
 const LATE_MAX_MS: u64 = 10_000;
 
+/// The observations that must be remembered from one tick to the next.
 #[derive(Default)]
 pub(super) struct Observed {
+    /// For each node, its findings and since when it has had them.
     timelines: [Timeline; 3],
     /// True if a finding has changed since the view was last published.
     pub(super) has_changed: bool,
     /// Since when this leader has lacked the lease or the VIP.
     late_since_ms: Option<u64>,
-    /// True if it has lacked the lease at any time since then.
+    /// True if this leader has lacked the lease at any time since `late_since_ms`.
     has_lacked_lease: bool,
     /// The term in which this node has been the leader without the role, and since when.
     vacant_since: Option<(u64, u64)>,
 }
 
+/// Converts a Raft id to the node type of `holdfast_placement`.
 pub(super) fn member(id: u64) -> placement::Node {
     id.try_into()
         .expect("the configuration has three nodes, and the core knows no others")
@@ -55,7 +61,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.observed.vacant_since = is_vacant.then(|| since.filter(|it| it.0 == term).unwrap_or((term, now_ms)));
     }
 
-    /// Returns true if the only standby that is left answers late. As the active node, it would need the same link.
+    /// Returns true if the lease is running short while one standby is gone. Moving the role would not help: as the
+    /// active node, the remaining standby would depend on the same link.
     fn waits_for_only_standby(&self) -> bool {
         let (core, now_ms) = (&self.core, self.now.boot_ms);
         let is_gone = |NodeId(id)| {
@@ -65,6 +72,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         core.lease_until_ms() < now_ms + self.config.lease_ms / 2 && self.config.peers().any(is_gone)
     }
 
+    /// Tracks for how long this leader has lacked the lease, or the VIP that it should hold.
     fn observe_lease(&mut self) {
         let waits_for_standby = self.waits_for_only_standby();
         let (now_ms, observed) = (self.now.boot_ms, &mut self.observed);
@@ -80,6 +88,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         observed.has_lacked_lease = is_late && (observed.has_lacked_lease || lacks_lease);
     }
 
+    /// Returns true from the promotion until the active role is lost.
     pub(super) fn has_role(&self) -> bool {
         !matches!(self.role, Role::None | Role::Lost { .. })
     }
@@ -113,6 +122,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             .with_if(is_late, late)
             // A node that has just started cannot vote yet, so no leader could transfer the role to it.
             .with_if(!self.core.has_settled() && !self.core.is_leader(), Finding::Starting);
+        // Some findings only predict whether a standby would work, and do not count against the active node.
         if self.has_role() {
             let is_left_alone = findings.contains(Finding::LeftAlone);
             findings.while_active().with_if(is_left_alone, Finding::LeftAlone)
@@ -146,7 +156,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Returns the facts that this node publishes. A follower's only serve to explain, when the leader cannot be asked.
+    /// Returns the facts that this node publishes in its view. A follower decides nothing. Its facts only serve to
+    /// explain the placement when the leader cannot be asked.
     pub(super) fn published_facts(&self) -> Facts {
         let mut facts = self.placement_facts();
         if let Some(leader) = self.core.leader().filter(|_| self.core.follows_other()).map(member) {
@@ -159,6 +170,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         facts
     }
 
+    /// Returns the pairs of nodes between which replication does not work, as far as this node knows.
     fn cut_links(&self, own: placement::Node) -> Vec<[placement::Node; 2]> {
         let peers = own.others();
         let own_links = peers.into_iter().filter(|peer| !self.core.is_connected_to(peer.id()));
@@ -167,6 +179,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         own_links.map(|peer| [own, peer]).chain(third_link).collect()
     }
 
+    /// Describes the placement's role while this node does not have the active role. If this node leads, the claim
+    /// tells how readily it yields to a peer.
     fn vacancy(&self, leader: placement::Node) -> placement::Role {
         let Some((_, since_ms)) = self.observed.vacant_since else {
             return placement::Role::NoLeader;
@@ -185,6 +199,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     fn facts_about(&self, node: placement::Node) -> NodeFacts {
         let (core, id, timeline) = (&self.core, node.id(), &self.observed.timelines[node.index()]);
         if id != self.config.id.0 {
+            // For a peer that this node cannot reach, the third node's report is added.
             let facts = timeline.facts(self.now.boot_ms);
             let is_unreachable = facts.findings.contains_key(&Finding::Unreachable);
             let relayed = core.relayed(id).filter(|it| it.connected && is_unreachable);

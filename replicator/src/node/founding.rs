@@ -1,11 +1,12 @@
-//! Decides whether nodes with empty stores may create a file system.
+//! Decides whether nodes with empty stores may create a file system, which is called *founding*
+//! (docs/adr/0044-one-history.md).
 //!
-//! 1. They do so unasked only if none of them has ever known one.
+//! 1. They do so without a confirmation only if none of them has ever known a file system.
 //! 2. Otherwise an operator must confirm it on one of them. The confirmation is only in that daemon's memory, so it is
 //!    used once, and no copy of a disk repeats it.
 //! 3. No confirmation counts while a peer that has the data is connected.
-//! 4. An empty store has nothing that its peers' store ids could protect. It accepts a peer's new store if that peer leads,
-//!    or if both are empty and the confirmation is in force.
+//! 4. A node normally ignores a peer that returns with a new store (see `store_ids`), but an empty store has nothing to
+//!    protect. It accepts a peer's new store if that peer leads, or if both are empty and the confirmation is in force.
 
 use super::Node;
 use crate::id::NodeId;
@@ -26,6 +27,7 @@ pub enum FoundingError {
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
+    /// Returns the reason why no confirmation can count on this node, if there is one.
     fn founding_obstacle(&self) -> Option<FoundingError> {
         let has_data = self.peers.iter().find(|(_, peer)| peer.up && peer.has_data);
         match has_data {
@@ -35,6 +37,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Records the operator's confirmation (rule 2). With `dry_run`, it only checks.
     pub(super) fn confirm_founding(&mut self, dry_run: bool) -> Result<(), FoundingError> {
         self.founding_obstacle().map_or(Ok(()), Err)?;
         self.core.founding_confirmed |= !dry_run;
@@ -56,7 +59,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// The node calls this at each tick, and when a peer connects.
+    /// Applies rule 3, and discards a confirmation that no longer counts. The node calls this at each tick, and when a
+    /// peer connects.
     pub(super) fn update_founding(&mut self) {
         self.core.may_found = self.core.last() == 0 && self.founding_obstacle().is_none();
         self.core.founding_confirmed &= self.core.may_found;

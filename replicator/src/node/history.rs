@@ -1,5 +1,9 @@
-//! Keeps this node within one history: it reports its standing, stands down when it is obsolete, and ignores peers that
-//! have other data.
+//! Keeps this node within one history of the file system (docs/adr/0044-one-history.md). It connects the node to
+//! `Lineage`, which has the state.
+//!
+//! - The node reports its *standing*: its stage after a forced recovery, its newest entries and whether it serves.
+//! - It *stands down*, which means that it leaves the cluster, when another history has superseded its own.
+//! - It ignores a peer whose store conflicts with its own, for example after a fork (see `relation`).
 
 use super::Node;
 use super::lineage::Update;
@@ -24,9 +28,11 @@ const GREETING_MS: u64 = 2_500;
 const CHANGE_BYTES_MIN: u64 = 128;
 
 impl<D: Disk, M: Meta> Node<D, M> {
-    /// The node calls this at its start and at each tick.
+    /// Passes this node's current state to the core and to `Lineage`, which report it to the peers. The node calls this
+    /// at its start and at each tick.
     pub(super) fn update_standing(&mut self) {
         let (now_ms, lineage) = (self.now.boot_ms, &self.shared.lineage);
+        // The stage follows from the recovery mark and the record of `holdfast recover --alone`.
         let stage = match (
             self.shared.is_recovering(),
             self.shared.names_survivor.load(Ordering::Relaxed),
@@ -77,11 +83,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
             },
             served_ago_ms: serves.then(|| now_ms.saturating_sub(heard_ms)),
         });
+        // This comes after `update`, in which a lone node judges its peers.
         core.has_rival = lineage.has_rival(now_ms) || now_ms < self.started_ms + GREETING_MS;
     }
 
-    /// Forgets the hashes of entries at which no peer's log can end. An absent peer cannot have received more than one log
-    /// of entries without reaching a new section.
+    /// Forgets the hashes of old entries at which no peer's log can end, because no comparison needs them. An absent
+    /// peer cannot have received more than one log of entries without reaching a new section of the term.
     pub(super) fn trim_hashes(&self) {
         let (log, count) = (&self.shared.log, self.shared.log_bytes / CHANGE_BYTES_MIN);
         if log.is_whole() {
@@ -90,6 +97,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Withdraws this node if another history has superseded its store.
     pub(super) fn stand_down_if_obsolete(&mut self) {
         if let Some(peer) = self.shared.lineage.outlived() {
             self.withdraw(format!("{peer} has continued without this node's data"));
@@ -102,6 +110,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let is_same = own != 0 && state.history == own;
         // An older release reports no stage, but it elects another leader only after the quorum has returned.
         let has_quorum = state.stage() == Stage::Quorum || ![0, self.config.id.0].contains(&state.leader);
+        // This node is alone, but the peer has seen the quorum return. This store is therefore a restored copy.
         if is_same && has_quorum && self.core.is_alone() && self.shared.is_recovering() {
             lineage.is_outlived_by(&self.name(from));
         }
@@ -118,12 +127,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.shared.lineage.prove_fork(from.0, proof);
     }
 
-    /// Acts on the relations, which the handshakes and the status exchange change too, and copies them into the view.
+    /// Acts on the relation with each peer, and copies it into the view. Other threads change the relations too, in
+    /// handshakes and in the exchange of status.
     pub(super) fn follow_relations(&mut self) {
         let stores = self.store_ids.prints();
         for peer in Vec::from_iter(self.peers.keys().copied()) {
             let record = self.shared.lineage.record(peer);
             let is_apart = record.relation.is_lasting_conflict();
+            // The log indexes of the other side mean nothing here, so they must not make a later resync look outdated.
             if is_apart && stores.get(&peer) == Some(&record.store) {
                 self.store_ids.discount(peer);
             }
@@ -139,10 +150,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Returns false for a message that this peer must not get.
+    /// Returns false for a message that this peer must not get. In a state message, it also fills in the fields that
+    /// depend on the receiver.
     ///
-    /// A peer that is ignored still gets this node's state, unless its store is an older one of the same file system. The
-    /// state proves a fork, tells a lone node that the quorum is back, and lets an empty node accept this node's store.
+    /// A peer that is ignored still gets this node's state, unless its store is an older one of the same file system.
+    /// The state proves a fork, tells a lone node that the quorum is back, and lets an empty node accept this node's
+    /// store.
     pub(super) fn may_send(&self, to: u64, message: &mut PeerMessage) -> bool {
         let (record, is_strange) = (self.shared.lineage.record(to), self.store_ids.is_strange(to));
         let PeerMessage::State(state) = message else {

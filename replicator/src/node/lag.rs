@@ -1,8 +1,10 @@
 //! Tracks how far this node is behind the active node, whether the lag shrinks, and when it will be gone.
+//!
+//! The node also uses a `Lag` for how far applying is behind its own log.
 
 /// A lack of progress for this long is reported.
 const STILL_MS: u64 = 5_000;
-/// The bounds of `Lag::doubt_ms`.
+/// The lower and the upper bound of `Lag::doubt_ms`.
 const DOUBT_MS: (u64, u64) = (3_000, 30_000);
 /// A lag of up to this many bytes is normal under load.
 const NEAR: u64 = 4 << 20;
@@ -19,7 +21,8 @@ pub struct Lag {
     most: (u64, u64),
     /// The smallest lag since the peak, and the time at which the lag last shrank.
     least: (u64, u64),
-    /// The lag has dipped and then reached a new peak. Another dip is progress only when that peak is this old.
+    /// Nonzero if the lag has dipped and then reached a new peak, so that it seems to fluctuate. Another dip then
+    /// counts as progress only when that peak is this old.
     doubt_ms: u64,
     /// The end of this node's log, and the time at which it last changed.
     came: (u64, u64),
@@ -49,6 +52,7 @@ impl Lag {
             self.came = (last, now_ms);
         }
         self.bytes = bytes;
+        // A new peak restarts the estimate. If the lag had dipped before, that dip was no real progress.
         if bytes >= self.most.0 {
             if self.least.0 < self.most.0 {
                 self.doubt_ms = (2 * now_ms.saturating_sub(self.most.1)).clamp(DOUBT_MS.0, DOUBT_MS.1);
@@ -68,8 +72,8 @@ impl Lag {
 
     /// Records the last index of the leader's log. Call this after `look`.
     ///
-    /// When writes stop, as in a hold, the catch-up has the line to itself. Its earlier speed then says nothing, so the
-    /// estimate restarts from that moment.
+    /// When writes stop, as they do while the PBX is frozen, the catch-up gets the whole bandwidth. Its earlier speed
+    /// is then no guide, so the estimate restarts from that moment.
     pub(crate) fn note_leader_end(&mut self, now_ms: u64, index: u64) {
         let end = self.leader_end;
         if index != end.index {
@@ -111,6 +115,8 @@ impl Lag {
         self.long_since(self.came.1, now_ms)
     }
 
+    /// Returns the time since `moment_ms` if the node is behind and that time is long enough to report. Otherwise it
+    /// returns zero.
     fn long_since(&self, moment_ms: u64, now_ms: u64) -> u64 {
         let long = now_ms.saturating_sub(moment_ms);
         if self.since_ms.is_some() && long >= STILL_MS {

@@ -14,6 +14,7 @@ use std::sync::OnceLock;
 
 /// The most entries to examine. A busy PBX, which writes each recording five times a second, makes fewer in a second.
 const ENTRIES: u64 = 8192;
+/// The most bytes of the log to examine after a crash.
 const BYTES: usize = 64 << 20;
 /// The entries per read. Each is at most a MiB, so they all fit in `BYTES`.
 const STEP: u64 = 60;
@@ -50,6 +51,7 @@ impl<D: Disk> BeforeCrash<D> {
         }
     }
 
+    /// Returns the files, newest first. The first call reads the log.
     pub(crate) fn files(&self) -> &[Ino] {
         // The reader is cloned because it caches the batch that it read last.
         self.files
@@ -65,12 +67,13 @@ impl<D: Disk> BeforeCrash<D> {
     }
 }
 
+/// Summarizes the newest entries up to `last`.
 pub fn last_changed<D: Disk>(log: &LogReader<D>, last: LogIndex) -> Changed {
     changed_between(log, LogIndex::ZERO, last, BYTES)
 }
 
-/// Summarizes up to the last `ENTRIES` entries in `from..=last`. Unreadable entries are skipped; they are reported
-/// elsewhere.
+/// Summarizes the entries in `from..=last`, from the newest backwards. It stops after about `ENTRIES` entries or `most`
+/// bytes, or where the log cannot be read. Unreadable entries are reported elsewhere.
 pub(crate) fn changed_between<D: Disk>(log: &LogReader<D>, from: LogIndex, last: LogIndex, most: usize) -> Changed {
     let (mut found, mut seen, mut bytes) = (Changed::default(), HashSet::new(), 0);
     let first = log.first_index().max(from).0.max(last.0.saturating_sub(ENTRIES));
@@ -87,6 +90,7 @@ pub(crate) fn changed_between<D: Disk>(log: &LogReader<D>, from: LogIndex, last:
             };
             found.entries += u64::from(!entry.effects.is_empty());
             for effect in &entry.effects {
+                // The key of a directory entry is `d`, the 8 bytes of the parent's inode number, and the name.
                 if let Effect::Put { key, value } = effect
                     && key.first() == Some(&b'd')
                     && let Ok(entry) = Dirent::decode(value)
@@ -96,6 +100,7 @@ pub(crate) fn changed_between<D: Disk>(log: &LogReader<D>, from: LogIndex, last:
                         .entry(entry.ino)
                         .or_insert_with(|| key.slice(9.min(key.len())..));
                 }
+                // A key that starts with `i` is an inode's record.
                 let ino = match effect {
                     Effect::Put { key, .. } if key.first() == Some(&b'i') => key::owner(key),
                     Effect::Write { ino, .. } => Some(*ino),

@@ -1,8 +1,12 @@
-//! Tracks which history this node's store belongs to, when it has served, and how the peers' stores relate to it.
+//! Tracks which history this node's store belongs to, when it has served, and how the peers' stores relate to it
+//! (docs/adr/0044-one-history.md).
 //!
-//! A history begins when a file system is created or recovered by force. If a node then serves alone, the return of the
-//! quorum begins the next one: it keeps the number, and its stage tells it from every copy of the time alone. A store
-//! whose history was superseded is obsolete and never takes part again. `contest` has the rules.
+//! A *history* identifies a file system. It begins when the file system is created or recovered by force. If a node
+//! then serves alone, the return of the quorum begins the next history. That one keeps the number, and only its *stage*
+//! distinguishes it from a backup of the time alone.
+//!
+//! The nodes of one history are a *side*. When two sides meet, `contest` decides which one supersedes the other. The
+//! nodes of the losing side *stand down*: their stores are *obsolete*, or *outlived*, and never take part again.
 
 use super::contest::{Origin, Other, Recovered, Verdict};
 use super::relation::{Own, Relation, Report};
@@ -28,20 +32,23 @@ const GONE_MS: u64 = 2_000;
 const STAND_DOWN_MS: u64 = 3_000;
 /// If both nodes of a side that would win are present, a lone node gives them this long to elect a leader.
 const ELECTION_MS: u64 = 30_000;
-/// Service records are shared only between nodes whose clocks differ by less.
+/// Service records are shared only between nodes whose wall clocks differ by no more than this.
 const CLOCKS_AGREE_MS: u64 = 2_000;
 /// The most spans in a summary. With the service record, they must fit into a handshake of 16 KiB.
 const SPANS_MAX: usize = 300;
 
+/// The history of this node's store. The node updates it at each tick, and the connections use it for their handshakes.
+/// `lineage_files` stores what must outlast a restart.
 #[derive(Debug, Default)]
 pub struct Lineage {
-    /// The store's `resync::history`. It is zero if nothing was ever applied here.
+    /// The number of the store's history (`resync::history`). It is zero if nothing was ever applied here.
     history: AtomicU64,
     /// The history that an empty store will have once it has applied its committed entries.
     coming_history: AtomicU64,
-    /// The store's `resync::succeeds`.
+    /// The histories that forced recoveries have replaced with this one (`resync::succeeds`).
     ancestors: Vec<u64>,
     pub(super) origin: Origin,
+    /// The name of the peer whose history has superseded this one.
     outlived: OnceLock<String>,
     /// The peer that had a file system while this store was empty.
     elsewhere: OnceLock<String>,
@@ -50,6 +57,7 @@ pub struct Lineage {
     pub(crate) reconnect: Notify,
 }
 
+/// The part of `Lineage` that changes.
 #[derive(Debug, Default)]
 struct State {
     own: Own,
@@ -67,17 +75,21 @@ struct State {
     has_conceded: bool,
     /// The last handshake of each peer that was refused for its history, by Raft id.
     refused: BTreeMap<u64, Refusal>,
+    /// True if this node serves alone, and the contest with another side is not decided yet.
     is_open: bool,
     /// The stranded writes that each node's former machine has reported last, and when.
     former_members: BTreeMap<u64, (Period, u64)>,
-    /// The peer that has last said that this machine was replaced or removed, and when.
+    /// The peer that has last reported that this machine was replaced or removed, and when.
     replaced: Option<(String, u64)>,
 }
 
+/// A peer that was refused for its history.
 #[derive(Debug)]
 struct Refusal {
     name: String,
+    /// The peer's last handshake.
     theirs: Introduction,
+    /// When the current series of refused handshakes began.
     first_ms: u64,
     last_ms: u64,
 }
@@ -88,9 +100,9 @@ pub struct Introduction {
     pub history: u64,
     /// A node with one of these histories must stand down.
     pub succeeds: Vec<u64>,
-    /// An older release sends none, which gives the default.
+    /// The sender's stage and service. An older release sends none, which gives the default.
     pub standing: Standing,
-    /// An older release sends none.
+    /// The sender's description of its store. An older release sends none.
     #[doc(hidden)]
     pub summary: Option<Summary>,
     /// The sender's side has replaced or removed the receiver's machine. Only a refusal says this.
@@ -99,6 +111,7 @@ pub struct Introduction {
 }
 
 impl Introduction {
+    /// Returns the sender as `contest` sees it.
     fn as_other(&self, id: u64, heard_ago_ms: u64) -> Other<'_> {
         Other {
             id,
@@ -121,6 +134,7 @@ pub(super) struct Update {
 }
 
 impl Lineage {
+    /// Creates the lineage of a store with this history. `succeeds` has the histories that it has replaced.
     pub fn new(history: u64, succeeds: Vec<u64>) -> Self {
         let lineage = Self {
             history: AtomicU64::new(history),
@@ -141,6 +155,7 @@ impl Lineage {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the number of this store's history, or zero if it has none yet.
     pub fn history(&self) -> u64 {
         self.history.load(Ordering::Relaxed)
     }
@@ -154,6 +169,7 @@ impl Lineage {
         self.state().own.store
     }
 
+    /// Records the history of a new file system whose root directory is committed but not applied yet.
     pub(super) fn root_is_committed(&self, history: u64) {
         self.coming_history.store(history, Ordering::Relaxed);
     }
@@ -172,8 +188,8 @@ impl Lineage {
         self.state().own.history = history;
     }
 
-    /// Returns the ancestors that may have to stand down. A recovery fences nobody by default until a quorum has adopted
-    /// it.
+    /// Returns the ancestors whose nodes may have to stand down. The result is empty until a quorum has adopted this
+    /// history, and once this store is obsolete.
     pub fn succeeds(&self) -> &[u64] {
         match self.stage() {
             Stage::Quorum if self.outlived().is_none() => &self.ancestors,
@@ -189,6 +205,7 @@ impl Lineage {
         let announced = defeated.filter_map(|(history, ended_ms)| ended_ms.is_none().then_some(*history));
         Introduction {
             history: self.history(),
+            // A node that has conceded names its own history, which makes the other nodes of its quorum stand down too.
             succeeds: announced.chain(state.has_conceded.then(|| self.history())).collect(),
             standing: Standing {
                 obsolete,
@@ -279,7 +296,8 @@ impl Lineage {
         (now_ms <= heard_ms + HEARD_MS).then_some(peer)
     }
 
-    /// Notes the stranded writes that a replaced or removed machine reports. Its node's relation is that of its successor.
+    /// Records the stranded writes that a replaced or removed machine reports, which are writes that only it has. They
+    /// are kept apart from the relations, where its Raft id stands for the machine that replaced it.
     pub(crate) fn hear_former_member(&self, id: u64, summary: &Summary) {
         let state = &mut *self.state();
         let stranded = summary.stranded.iter().find(|it| it.store == state.own.store);
@@ -288,7 +306,7 @@ impl Lineage {
         }
     }
 
-    /// Returns the stranded writes of this node's former machine, while that keeps calling.
+    /// Returns the stranded writes on the former machine of the node `id`, as long as that machine keeps connecting.
     pub(crate) fn stranded_on_former(&self, id: u64, now_ms: u64) -> Option<Period> {
         let (period, heard_ms) = *self.state().former_members.get(&id)?;
         (now_ms <= heard_ms + HEARD_MS).then_some(period)
@@ -346,10 +364,11 @@ impl Lineage {
         relation
     }
 
-    /// Does what `hear_summary` does, and returns true if this node may adopt the peer's orders, configuration and addresses.
+    /// Does what `hear_summary` does, and returns true if this node may adopt the peer's orders, configuration and
+    /// addresses.
     ///
-    /// A store that is empty or older than a fork fits both sides, and would carry these from one to the other. It therefore
-    /// takes them from neither until it follows one.
+    /// A store that is empty or older than a fork fits both sides, and would carry these from one to the other. It
+    /// therefore takes them from neither until it follows one.
     pub(crate) fn may_adopt(&self, id: u64, summary: &Summary) -> bool {
         let is_conflict = self.hear_summary(id, summary).is_conflict();
         let state = self.state();
@@ -363,13 +382,15 @@ impl Lineage {
         state.relations.hear(&state.own, report)
     }
 
-    /// Handles a report that names the peer's store but not its stage. It counts only if the store is news.
+    /// Handles a report that names the peer's store but not its stage. It counts only if the store is not the recorded
+    /// one.
     pub(super) fn hear_store(&self, report: &Report) {
         if self.record(report.id).store != report.store {
             self.hear_report(report);
         }
     }
 
+    /// Records that the peer's log has forked from this node's.
     pub(crate) fn prove_fork(&self, peer: u64, proof: Option<EntryHash>) {
         self.state().relations.prove_fork(peer, proof);
     }
@@ -413,6 +434,8 @@ impl Lineage {
         state.relations.heard.iter().filter_map(of).collect()
     }
 
+    /// Records the period of this store's writes that the peer lacks, if the two are still in conflict or this store is
+    /// obsolete.
     pub(super) fn set_stranded(&self, peer: u64, writes: Option<Period>) {
         let mut state = self.state();
         let record = state.relations.records.get_mut(&peer);
@@ -421,13 +444,15 @@ impl Lineage {
         }
     }
 
-    /// Returns the service record if it must be written.
+    /// Returns the service record if it must be written. `saved` is the record on disk, and `is_final` is true when the
+    /// node stops.
     pub(super) fn service_to_save(&self, saved: &Service, is_final: bool) -> Option<Service> {
         let state = self.state();
         let is_due = state.recorder.is_due(saved, state.own.leader != 0 && !is_final);
         is_due.then(|| state.recorder.service.clone())
     }
 
+    /// Returns this node as `contest` sees it.
     fn as_recovered<'a>(&'a self, state: &'a State) -> Recovered<'a> {
         Recovered {
             id: state.own.id,
@@ -441,7 +466,7 @@ impl Lineage {
         }
     }
 
-    /// Publishes this node's state. If it serves alone, it also judges the peers that it has refused.
+    /// Takes the node's state at a tick. If the node serves alone, this also judges the peers that it has refused.
     pub(super) fn update(&self, update: Update) {
         let (state, now) = (&mut *self.state(), update.now);
         state.own = Own {
@@ -465,6 +490,8 @@ impl Lineage {
                 .values_mut()
                 .for_each(|it| it.own_stranded = None);
         }
+
+        // Drop old handshakes and verdicts first, so that only peers that are still there are judged.
         state.refused.retain(|_, it| now.boot_ms <= it.last_ms + HEARD_MS);
         state.expire_verdicts();
         state.is_open = false;
@@ -482,7 +509,7 @@ impl Lineage {
         }
     }
 
-    /// Handles a member's report of the histories that it supersedes.
+    /// Handles a member's report of the histories that it supersedes. If this store's is among them, it is obsolete.
     pub(crate) fn hear(&self, peer: &str, succeeds: &[u64]) {
         let own = self.history();
         if own != 0 && succeeds.contains(&own) {
@@ -490,10 +517,12 @@ impl Lineage {
         }
     }
 
+    /// Marks this store as obsolete, because this peer's history has superseded it. The first peer is kept.
     pub(crate) fn is_outlived_by(&self, peer: &str) {
         self.outlived.get_or_init(|| peer.to_owned());
     }
 
+    /// Records that this peer has a file system. The first peer is kept.
     pub(crate) fn is_at(&self, peer: &str) {
         self.elsewhere.get_or_init(|| peer.to_owned());
     }
@@ -525,8 +554,8 @@ impl Lineage {
 }
 
 impl State {
-    /// Stops announcing a verdict when the nodes that were judged have stood down or gone, because they may have been mere
-    /// copies. A node of that history that comes later is judged on its own record.
+    /// Stops announcing a verdict when the nodes that were judged have stood down or gone, because they may have been
+    /// mere copies. A node of that history that comes later is judged on its own record.
     fn expire_verdicts(&mut self) {
         let now_ms = self.now.boot_ms;
         self.defeated.retain(|history, ended_ms| {
@@ -540,8 +569,11 @@ impl State {
         });
     }
 
-    /// Returns the peer to which the lone node must yield. A history that it has just superseded is not judged again,
-    /// because its nodes may have stood down already.
+    /// Acts on a lone node's verdicts, each of which comes with the id of its peer. Returns the name of the peer to
+    /// which the lone node must yield. Otherwise it records which histories are superseded, and whether a contest is
+    /// still open.
+    ///
+    /// A history that was just superseded is not judged again, because its nodes may have stood down already.
     fn decide(&mut self, verdicts: Vec<(Verdict, u64)>) -> Option<String> {
         let now_ms = self.now.boot_ms;
         let judged = verdicts.into_iter().map(|(verdict, id)| (verdict, &self.refused[&id]));
@@ -555,6 +587,7 @@ impl State {
             let side = judged
                 .iter()
                 .filter(|(_, other)| other.theirs.history == it.theirs.history);
+            // The second node of a side may get a different verdict, so the lone node waits a moment for it.
             let is_due =
                 has_heard_both || it.theirs.standing.stage() == Stage::Alone || now_ms >= it.first_ms + SECOND_PEER_MS;
             match side.clone().map(|(verdict, _)| *verdict).max() {

@@ -1,4 +1,5 @@
-//! Stores what `Lineage` must know after a restart without a peer. docs/formats.md describes the files.
+//! Stores what `Lineage` must know after a restart, even if no peer is reachable: whether this store is obsolete, its
+//! relation with each peer, and when its history has served. docs/formats.md describes the files.
 //!
 //! A file that is lost or corrupt is not an error, because the peers report the same facts again.
 
@@ -39,14 +40,17 @@ struct StoredRelations {
     peers: BTreeMap<u64, PeerRecord>,
 }
 
+/// An operator's confirmation of a forced recovery. Times are Unix milliseconds.
 #[derive(Serialize, Deserialize)]
 struct Confirmation {
     /// The fingerprint of the id that the recovery gives the store.
     store: u64,
     confirmed_ms: u64,
+    /// The time of the last change before the recovery.
     separated_ms: u64,
 }
 
+/// Returns `None` if the file is absent, corrupt or of another version.
 fn read<T: DeserializeOwned>(disk: &impl Disk, path: &str) -> Result<Option<T>, StoreError> {
     let stored = match state_file::read(disk, path)? {
         Contents::Absent => return Ok(None),
@@ -90,8 +94,8 @@ pub(crate) fn stored_relations(disk: &impl Disk, store_id: &str) -> Result<BTree
     Ok(stored.unwrap_or_default().peers)
 }
 
-/// Returns true if a store that is not open was recovered, or has lost against another side. No leader can then replace the
-/// end of its log, so all of it counts.
+/// Returns true if a store that is not open was recovered, or has lost against another side. No leader can then replace
+/// the end of its log, so all of it counts.
 pub fn never_rejoins(disk: &impl Disk, identity: &Identity) -> Result<bool, StoreError> {
     let relations = stored_relations(disk, &hex(&identity.store))?;
     let is_left_out = |peer: &PeerRecord| peer.relation.is_lasting_conflict() && peer.own_stranded.is_some();
@@ -99,10 +103,11 @@ pub fn never_rejoins(disk: &impl Disk, identity: &Identity) -> Result<bool, Stor
     Ok(has_lost || recover::is_recovering(disk)?)
 }
 
-/// What is on the disk, so that only changes are written.
+/// Remembers what is on the disk, so that only changes are written.
 #[derive(Default)]
 pub(super) struct LineageFiles {
     is_obsolete: bool,
+    /// True once the store has recorded which peer has the file system.
     is_elsewhere: bool,
     relations: BTreeMap<u64, PeerRecord>,
     service: Service,
@@ -111,6 +116,7 @@ pub(super) struct LineageFiles {
 }
 
 impl LineageFiles {
+    /// Reads the files, and builds the `Lineage` from them and from the store's metadata.
     pub(super) fn load<D: Disk, M: Meta>(opened: &Opened<D, M>) -> Result<(Self, Lineage), StoreError> {
         let (store, store_id) = (&opened.store, hex(&opened.identity.store));
         let (meta, disk) = (&store.meta, store.data.disk());
@@ -121,6 +127,7 @@ impl LineageFiles {
         };
         let mut lineage = Lineage::new(resync::history(meta)?, resync::succeeds(meta)?);
         lineage.origin = Origin::new(recover::replaced(disk)?, opened.identity.joined, store.ancestry());
+        // At the first start after a forced recovery, the service record begins with the operator's confirmation.
         let mut service = files.service.clone();
         if let Some(confirmation) = read::<Confirmation>(disk, CONFIRMED)?.filter(|it| it.store == print(&store_id))
             && service.history != lineage.history()
@@ -142,7 +149,7 @@ impl LineageFiles {
         Ok((files, lineage))
     }
 
-    /// Writes what has changed. With `is_final`, that includes service that could otherwise wait.
+    /// Writes what has changed. The service record is normally written at intervals; `is_final` writes it now.
     pub(super) fn save<D: Disk>(
         &mut self,
         disk: &D,
@@ -175,6 +182,7 @@ impl LineageFiles {
         Ok(())
     }
 
+    /// Searches the log for the writes that each winning peer lacks. A range that was searched last time is skipped.
     fn find_stranded_writes<D: Disk>(&mut self, log: &LogReader<D>, lineage: &Lineage) {
         // Until the older segments are indexed, the log seems to start later than it does.
         let unshared = lineage.unshared().into_iter().filter(|_| log.is_whole());

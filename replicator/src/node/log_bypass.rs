@@ -1,4 +1,6 @@
 //! Decides when the log may write large appends directly to their files (docs/adr/0028-write-large-data-once.md).
+//!
+//! The log then has only the checksums of those blocks, and a peer that needs the entries gets the data from the files.
 
 use super::Node;
 use crate::id::NodeId;
@@ -13,6 +15,7 @@ const LOG_BYPASS_LEVEL: u64 = 2;
 const BEHIND_MAX: u64 = 64 << 20;
 
 impl<D: Disk, M: Meta> Node<D, M> {
+    /// Records whether a peer's release can read a log with bypass entries.
     pub(super) fn note_features(&mut self, peer: NodeId, features: u64) {
         if features >= LOG_BYPASS_LEVEL {
             self.upgraded.insert(peer);
@@ -21,9 +24,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Bypassed blocks must be copied for a peer that lacks them at a checkpoint, so the log keeps everything
-    /// while a peer is away or catching up. It does so too until all nodes are upgraded, which leaves a way back, and
-    /// on a nearly full disk, where uncommitted data must not take the space that applying needs.
+    /// Allows or forbids the bypass, and tells the store for which entries it must retain copies of bypassed blocks.
+    ///
+    /// All data goes through the log in these cases:
+    ///
+    /// - A peer is away or catching up. Bypassed blocks would have to be copied for it at a checkpoint.
+    /// - A node is not upgraded yet. This leaves a way back to the older release.
+    /// - The disk is nearly full. Uncommitted data must not take the space that applying needs.
     pub(super) fn update_log_bypass(&mut self) {
         let is_near =
             |last: LogIndex| last.next() >= self.shared.log.first_index() && self.core.bytes_after(last) <= BEHIND_MAX;
@@ -34,7 +41,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             && self.room >= self.shared.log_bytes
             && self.halted.is_none();
         self.shared.may_bypass_log.store(may_bypass_log, Ordering::Relaxed);
-        // On a full disk the copies give way to applying.
+        // On a full disk no copies are retained for the peers, because applying needs the space.
         let after = if self.has_room() {
             self.core.needed_after()
         } else {

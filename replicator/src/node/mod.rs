@@ -6,6 +6,15 @@
 //!
 //! A driver feeds all events that are ready and then starts a round with [`Event::ROUND`], so that one write and one
 //! sync serve all of them.
+//!
+//! This file has the state. The methods of `Node` are spread over the submodules, by subject:
+//!
+//! - The main loop: `event`, `tick`, `round`, `requests`, `peers`, `publish`, `start` and `stop`.
+//! - The active role: `role`, `promotion`, `findings`, `failover`, `switchover`, `switchover_driver` and `hold`.
+//! - Peers with other data: `history`, `lineage`, `relation`, `contest` and `store_ids`.
+//!
+//! docs/glossary.md defines the terms. Points in time are milliseconds of CLOCK_BOOTTIME, unless they are said to be
+//! wall clock times.
 
 mod agent;
 pub(crate) mod checks;
@@ -88,45 +97,54 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use view::{Failover, PeerView, View};
 
+/// One of the three nodes of a cluster.
 pub struct Node<D: Disk, M: Meta> {
     config: Config,
     shared: Arc<Shared<D, M>>,
+    /// Runs Raft and keeps the lease.
     core: Core<LogReader<D>>,
+    /// Turns requests into log entries, and answers them when the entries are safe enough.
     sequencer: Sequencer<D, M>,
+    /// Batches the entries on their way to the standbys.
     fanout: Fanout,
+    /// Batches the writes to this node's log.
     group_commit: GroupCommit,
+    /// Batches the committed entries for the apply worker.
     apply_buffer: ApplyBuffer,
     store_ids: store_ids::StoreIds,
     /// The bytes of the log that entries may use. The rest is kept for votes.
     log_capacity: u64,
 
-    /// The time of the current step, and the actions that it has produced so far.
+    /// The time of the current step.
     now: Now,
+    /// The actions that the current step has produced so far.
     actions: Actions,
     started_ms: u64,
     ticks: u64,
 
     role: Role,
+    /// The role epoch of the current active role, or of the next one. A request with another epoch fails.
     epoch: RoleEpoch,
     /// The timeline of this node's last promotion.
     failover: Option<Failover>,
-    /// The previous holder of the virtual IP may keep it until then.
+    /// This node must not add the virtual IP before this time, because the previous holder may still have it.
     vip_not_before_ms: u64,
     /// When another node was last heard as the leader. A failover to this node begins there.
     previous_leader_heard_ms: u64,
     switchover: Option<switchover_driver::Running>,
-    /// A drill drops all messages to and from the peers until then.
+    /// A failover drill drops all messages to and from the peers until this time.
     isolated_until_ms: u64,
     /// True once the root directory is in the store or in a committed entry.
     has_root: bool,
-    /// The last term in which this node has proposed to delete the survivor's record.
+    /// The last term in which this node has proposed to delete the record that names a lone survivor (see `survivor`).
     survivor_deleted_in: u64,
 
+    /// The last report of this node's vip-agent.
     agent: AgentFacts,
     observed: findings::Observed,
     moves: failover::Moves,
     stall: hold::Stall,
-    /// When this node last served the phones. A switchover reports its time without service from there.
+    /// When this node last served the phones. A switchover reports the time without service from then on.
     served_ms: u64,
     /// Since when this node has had an active role without a break.
     serving_since_ms: Option<u64>,
@@ -137,13 +155,15 @@ pub struct Node<D: Disk, M: Meta> {
     disk_trusted_ms: u64,
     /// The latest measurement of the store's free space.
     probe: worker::Probe,
-    /// The bytes that this node and the better standby can still take.
+    /// The bytes that both this node and the standby with more space can still store.
     room: u64,
     /// Why this node cannot serve. It still keeps the log and votes, unless it is `withdrawn` as well.
     halted: Option<String>,
-    /// True after a failed write: the node ignores its peers and sends them nothing.
+    /// True once this node has left the cluster, because its disk has failed or its store is obsolete. It then ignores
+    /// its peers and sends them nothing.
     withdrawn: bool,
 
+    /// What the view shows about each peer, by Raft id.
     peers: BTreeMap<u64, PeerView>,
     /// The peers whose release reads logs with bypass entries.
     upgraded: BTreeSet<NodeId>,
@@ -159,9 +179,11 @@ pub struct Node<D: Disk, M: Meta> {
     /// The tick at which an unreadable log was last reported.
     unreadable_logged_at: u64,
 
-    /// How far this node is behind the leader, and how far applying is behind its own log.
+    /// How far this node's log is behind the leader's.
     lag: lag::Lag,
+    /// How far applying is behind this node's own log.
     backlog: lag::Lag,
+    /// The view that was published last.
     view: Arc<View>,
 }
 
@@ -181,6 +203,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         std::mem::take(&mut self.actions)
     }
 
+    /// Returns the state that the node shares with its workers and the rest of the daemon.
     pub fn shared(&self) -> &Arc<Shared<D, M>> {
         &self.shared
     }
@@ -203,6 +226,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.halted.as_deref()
     }
 
+    /// Returns the role epoch of the current active role, or of the next one.
     pub fn epoch(&self) -> RoleEpoch {
         self.epoch
     }
@@ -217,11 +241,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         name.unwrap_or_else(|| format!("node {id}"))
     }
 
+    /// Returns true if this node is active and its lease is valid at the time of the current step.
     fn may_answer(&self) -> bool {
         self.shared.gate.may_answer(self.now.boot_ms)
     }
 
-    /// Sends messages, except to a peer that is ignored.
+    /// Sends messages, except to a peer that is ignored and during a drill. Appends and sync requests stay in the
+    /// fanout until `release_entries` sends them.
     fn send(&mut self, messages: impl IntoIterator<Item = (u64, PeerMessage)>) {
         for (to, mut message) in messages {
             if self.may_send(to, &mut message)

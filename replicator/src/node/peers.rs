@@ -1,4 +1,5 @@
-//! Handles what comes from the peers, and ignores a peer whose store is not the known one.
+//! Handles the handshakes, connections and messages of the peers. It ignores a peer whose store is not the known one
+//! (see `store_ids`), or whose data conflicts with this node's (see `history`).
 
 use super::relation::Report;
 use super::view::PeerView;
@@ -30,6 +31,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.peers.entry(peer.0).or_default()
     }
 
+    /// Records what a peer reports about itself when a connection opens, and checks its store id.
     fn on_handshake(&mut self, peer: NodeId, handshake: Handshake) {
         let (store_id, joined) = (handshake.store_id.as_str(), handshake.joined.0);
         if handshake.history != 0 {
@@ -38,7 +40,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         self.note_features(peer, handshake.features);
         self.core.greeted(peer.0, handshake.timing, joined);
-        // A leader has every committed entry, so a store that was resynced beyond its log belongs to another side.
+        // A leader has every committed entry, so a known store whose resync ended beyond its log comes from another
+        // history or fork. Its index is forgotten before the check below, so that any resynced store may replace it.
         let is_ahead = |(id, joined)| id == peer.0 && joined > self.core.last();
         if self.core.is_leader() && self.store_ids.joined().any(is_ahead) {
             self.store_ids.discount(peer.0);
@@ -64,6 +67,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         });
     }
 
+    /// Records a lost or failed connection. Only the first failure in a series is logged, and its time is kept.
     fn on_disconnected(&mut self, peer: NodeId, why: String) {
         let (name, now_ms) = (self.name(peer), self.now.boot_ms);
         let view = self.peer_view(peer);
@@ -78,11 +82,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.core.lost(peer.0);
     }
 
+    /// Passes a peer's message on, unless the peer is ignored.
     fn on_message(&mut self, from: NodeId, message: PeerMessage) {
         let state = match &message {
             PeerMessage::State(state) => Some(state),
             _ => None,
         };
+
+        // Drop the messages of a peer with other data. Its state is examined before the relation, because the state can
+        // reveal a conflict or end one.
         if self.withdrawn
             || self.drill_drops(from.0, &message)
             || state.is_some_and(|state| self.hear_history(from, state))
@@ -91,12 +99,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
         {
             return;
         }
+
+        // Drop the messages of a peer with an unknown store. An empty node may first accept that store.
         if let Some(state) = state {
             self.accept_store_while_empty(from, state);
         }
         if !self.store_ids.is_heard(from.0) {
             return;
         }
+
+        // Only a peer that has passed both checks is trusted about the third node.
         if let Some(state) = state {
             self.learn_third_store(from, state);
         }
@@ -116,6 +128,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             return;
         }
         let fingerprint = state.third_store;
+        // Take the leader's word if this node has never met the third node, or has met only a different store.
         if state.leader == from.0 {
             if let Some(third) = self.core.third(from.0) {
                 self.store_ids.told(third, fingerprint);
@@ -128,6 +141,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 );
             }
         }
+        // The current leader can confirm any store that the third node has shown here.
         if self.is_from_current_leader(from, state)
             && let Some(third) = self.core.third(from.0)
             && self.store_ids.accept_leaders_store(third, fingerprint)
@@ -138,6 +152,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 "the leader replicates to this peer's store; the peer is no longer ignored"
             );
         }
+        // Any peer can confirm a store, unless it comes from an earlier resync than the known one.
         if let Some(peer) = self.store_ids.vouched(from.0, fingerprint).map(NodeId) {
             tracing::warn!(
                 peer = self.name(peer),

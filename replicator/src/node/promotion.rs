@@ -1,4 +1,8 @@
 //! Begins and ends the active role on this node, as `Role::step` decides.
+//!
+//! A *promotion* is the step from leader to active node. The daemon sees `Role::Promoting` in the view, mounts the file
+//! system and reports `Command::Mounted`. When it sees `Role::Lost`, it *fences* the role by aborting the mount and
+//! killing the PBX, and reports `Command::Fenced`.
 
 use super::role::{Facts, Role};
 use super::view::Failover;
@@ -39,7 +43,9 @@ impl<O: OldEntries> Core<O> {
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
+    /// Advances the active role by one step, and acts on the change.
     pub(super) fn step_role(&mut self) {
+        // Ask first whether this node should take the role. A leader that should not may pass the leadership on here.
         let start = self.fill_vacancy();
         let was = self.role;
         let facts = self.core.facts_for(was, self.now.boot_ms, start.is_some());
@@ -50,9 +56,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
         };
         let role = was.step(&facts, self.suspension_ms());
         self.role = role;
+        // A leader that has had a role in this term may have had the VIP, so it must not relay (see
+        // `raft::core::relay`).
         if (was, role) != (Role::None, Role::None) {
             self.core.note_role();
         }
+
+        // The FUSE threads read the gate before each reply. It is updated in every round, because the lease changes
+        // even if the role does not.
         self.update_deadline_clock(facts.lease_until_ms);
         let gate = &self.shared.gate;
         gate.set_lease(if role == Role::None { 0 } else { facts.lease_until_ms });
@@ -63,6 +74,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         match role {
             Role::Promoting { term } => self.promote(term, start),
+            // The suspended role has only moved into a new term.
             Role::Suspended { .. } if matches!(was, Role::Suspended { .. }) => {}
             Role::Suspended { .. } if facts.stalled => {
                 tracing::warn!(
@@ -82,12 +94,19 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Begins the active role in this term. `start` has the facts on which this node decided to take it.
     fn promote(&mut self, term: u64, start: Option<placement::Facts>) {
         let (now_ms, given) = (self.now.boot_ms, self.core.given_by());
         self.vip_not_before_ms = now_ms.saturating_add(self.core.address_wait_ms(self.config.vip_wait_ms));
+
+        // For status, the outage began when the previous leader reported the end of its service, or else when that
+        // leader was last heard.
         let outage = self.core.handover_outage();
         let (began_ms, detected_ms) = outage.unwrap_or((self.previous_leader_heard_ms, self.core.campaign_ms));
         let relay = given.and_then(|(_, handover)| handover.relay);
+
+        // Find out whether a fault has brought the role here. `place` takes that into account before the next move. An
+        // older release sends only a sentence instead of its facts.
         let role = start.as_ref().map(|facts| facts.role);
         let is_chosen = matches!(
             role,
@@ -104,6 +123,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             None => handover.and_then(|handover| released::cause(&handover.reason)),
         };
         self.moves.came_for = cause.map(|finding| (finding, now_ms));
+
+        // A leader that only relayed the leadership never served, so status does not name it as the previous active
+        // node.
         let given = given.filter(|_| relay.is_none());
         self.served_ms = now_ms;
         self.failover = Some(Failover {
@@ -119,10 +141,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
             facts: decided.or(start).map(Arc::new),
             ..Failover::default()
         });
+
+        // Reset the sequencer, and tie the cache of synced files to this role epoch.
         self.sequencer.end();
         self.sequencer.synced.begin(self.epoch);
         self.sync_requested_up_to = 0;
         tracing::info!(term, "elected; mounting the file system");
+        // The first active node of a new cluster creates the root directory, and has it synced at once.
         if !self.has_root && self.sequence_own(plan::root(self.now.wall)).is_some() {
             self.sequencer.urgency.now();
         }
@@ -152,21 +177,24 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.role == Role::None && self.halted.is_none() && self.core.has_applied_own_term()
     }
 
-    /// Appends an entry that no client asked for.
+    /// Appends an entry that no client asked for. Returns `None` if the entry is refused, the log has no room, or this
+    /// node does not lead.
     pub(super) fn sequence_own(&mut self, effects: Vec<Effect>) -> Option<LogIndex> {
         let term = Term(self.core.term());
         let entry = Entry { term, effects };
         let encoded =
             admission::admit(&entry).inspect_err(|why| tracing::error!(%why, "refused an internal log entry"));
         let index = self.core.propose(encoded.ok()?)?;
-        // Only the end of a role clears the overlay of entries that were never committed.
+        // Without a role the entry stays out of the overlay, because only the end of a role would remove it from there
+        // if it were never committed.
         if self.role != Role::None {
             self.shared.store.overlay.sequence(index, &entry.effects);
         }
         Some(index)
     }
 
-    /// Records the time of a phase of the current promotion, the first time that it is reached.
+    /// Records the time of a phase of the current promotion, the first time that it is reached. `phase` selects the
+    /// field.
     pub(super) fn mark_failover(&mut self, phase: impl FnOnce(&mut Failover) -> &mut u64) {
         if let Some(failover) = &mut self.failover
             && failover.term == self.core.term()
@@ -178,6 +206,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Completes the promotion. A report about the mount of an earlier role is ignored.
     pub(super) fn on_mounted(&mut self, epoch: RoleEpoch, term: u64) {
         if epoch == self.epoch && self.role == (Role::Promoting { term }) {
             self.role = Role::Active { term };
@@ -186,6 +215,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Ends the role because another program has removed its mount.
     pub(super) fn on_mount_ended(&mut self, term: u64) {
         if self.role.accepts() && self.role.term() == term {
             tracing::error!(
@@ -196,6 +226,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Lets this node take a role again, once nothing uses the lost one.
     pub(super) fn on_fenced(&mut self, term: u64) {
         if self.role == (Role::Lost { term }) {
             self.role = Role::None;
@@ -211,11 +242,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.end_role();
     }
 
-    /// Fails everything that waits under the current role.
+    /// Fails everything that waits under the current role, and begins the next role epoch.
     pub(super) fn end_role(&mut self) {
+        // Close the gate first, so that no FUSE thread answers from the overlay after `end` has cleared it.
         self.shared.gate.set_serving(false);
         self.sequencer.end();
         self.core.role_ended();
+        // Requests that are still on their way from the old mount fail from here on.
         self.epoch = self.epoch.next();
         self.parked.fail_all();
         self.cancel_switchover(SwitchoverError::RoleLost);

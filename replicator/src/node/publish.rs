@@ -14,6 +14,7 @@ const PUBLISH_EVERY_MS: u64 = 50;
 const IDLE_PUBLISH_EVERY_MS: u64 = 400;
 
 impl<D: Disk, M: Meta> Node<D, M> {
+    /// Publishes a new view if something important has changed, or if the last one is too old.
     pub(super) fn publish(&mut self) {
         if self.core.follows_other() {
             self.previous_leader_heard_ms = self.core.leader_heard_ms;
@@ -58,11 +59,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
             && !(shown.forgetful || self.sequencer.full || self.disk_trouble.is_some() || self.halted.is_some())
     }
 
-    /// A withdrawn node does not listen, so it cannot know who leads.
+    /// Returns the leader to show. A withdrawn node ignores its peers, so it cannot know who leads.
     fn known_leader(&self) -> Option<u64> {
         self.core.leader().filter(|_| !self.withdrawn)
     }
 
+    /// Measures how far this node is behind the leader, and how far applying is behind this node's log.
     fn update_lag(&mut self) {
         let (now_ms, last) = (self.now.boot_ms, self.core.last());
         let leader = self.core.leader().and_then(|id| self.core.peer(id)?.state);
@@ -78,6 +80,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.backlog.look(now_ms, self.core.unapplied(), self.core.applied);
     }
 
+    /// Copies what the core and `Lineage` know about each peer into its `PeerView`.
     fn update_peers(&mut self) {
         self.follow_relations();
         for (id, view) in &mut self.peers {
@@ -91,6 +94,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Builds and publishes a new view, whether or not anything has changed.
     pub(super) fn publish_now(&mut self) {
         self.update_lag();
         self.update_peers();

@@ -16,4 +16,5 @@ impl<T, F: FnMut(T) + Send> Recipient<T> for F {
     }
 }
 
+/// The place to which the node sends the results of one command.
 pub type ReplyTo<T> = Box<dyn Recipient<T>>;

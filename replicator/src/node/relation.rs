@@ -1,7 +1,10 @@
-//! Compares this node's store with a peer's. It does no I/O.
+//! Compares this node's store with a peer's (docs/adr/0044-one-history.md). It does no I/O.
 //!
-//! The result is the one answer to the question whether the two may share data. Raft, resyncs, the register, the
-//! membership, the trust in replicas and the status all follow it.
+//! The resulting `Relation` alone decides whether the two nodes may share data. Raft, resyncs, the register (the values
+//! that the nodes share outside the log), the membership, the trust in replicas and the status all follow it.
+//!
+//! A *history* identifies a file system, and a *stage* tells how far a store has come since a forced recovery. An
+//! *ancestry* lists the ranges of log entries, called spans, that each term has committed.
 
 use super::span;
 use holdfast_proto::control::NodeStatus;
@@ -52,11 +55,11 @@ pub(super) struct Own {
     pub(super) stage: Stage,
     /// See `NodeState::alone`.
     pub(super) is_alone: bool,
-    /// The store has lost against another side, for good.
+    /// True if another history has superseded this store permanently.
     pub(super) is_obsolete: bool,
     /// The node that holds the lease, or zero.
     pub(super) leader: u64,
-    /// All entries of the log and before it.
+    /// All entries in the log, committed or not, and the entries before the log.
     pub(super) logged: Ancestry,
     /// The committed entries, and those whose changes a resync has brought.
     pub(super) committed: Ancestry,
@@ -74,8 +77,8 @@ impl Own {
             || theirs.0.iter().any(|span| self.logged.has_other_use_of_term(span))
     }
 
-    /// Returns true if both nodes follow the third, and have committed entries of the same section. Any entries in which
-    /// they differed were then never committed, and that leader has replaced them.
+    /// Returns true if both nodes follow the third, and have committed entries of the same section. Any entries in
+    /// which they differed were then never committed, and that leader has replaced them.
     fn has_converged_with(&self, theirs: &Report) -> bool {
         let tips = self.committed.tip().zip(theirs.ancestry.tip());
         let is_same_section = |(own, theirs): (Span, Span)| {
@@ -102,9 +105,9 @@ pub(crate) struct Report {
     pub(crate) stage: Stage,
     pub(crate) is_alone: bool,
     pub(crate) leader: u64,
-    /// Its newest committed entries. An older release reports one span or none.
+    /// The sender's newest committed entries. An older release reports one span or none.
     pub(crate) ancestry: Ancestry,
-    /// The stores of whose fork from its own the sender has proof.
+    /// The fingerprints of the stores that the sender has proven to be forked from its own.
     pub(crate) forked: Vec<u64>,
 }
 
@@ -163,10 +166,12 @@ pub(super) fn relate(own: &Own, theirs: &Report, known: Relation) -> Relation {
     if own.history != 0 && !is_same && (!is_unapplied || was_given_up) {
         return Relation::Unrelated;
     }
+    // A fork counts if the ancestries show it, or if either node has proven it before.
     let is_proven = known == Relation::Forked || theirs.forked.contains(&own.store);
     if (is_same && own.contradicts(&theirs.ancestry)) || (is_proven && !own.has_converged_with(theirs)) {
         return Relation::Forked;
     }
+    // If one node is alone and the other has seen the quorum return, the lone one was restored from a backup.
     let is_their_copy = theirs.is_alone && own.stage == Stage::Quorum;
     let is_own_copy = own.stage == Stage::Alone && theirs.stage == Stage::Quorum;
     if is_same && (is_their_copy || is_own_copy) {

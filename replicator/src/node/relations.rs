@@ -1,5 +1,7 @@
-//! Keeps one relation for each peer, together with the store that it concerns. A relation ends when either store is
+//! Keeps the `Relation` with each peer, together with the store that it concerns. A relation ends when either store is
 //! replaced. This module does no I/O; `lineage_files` stores the table.
+//!
+//! *Stranded* writes are those that only the losing side of a conflict has (see `stranded`).
 
 use super::relation::{Own, Relation, Report, relate};
 use super::service::Period;
@@ -35,6 +37,7 @@ pub(super) struct Heard {
     pub(super) separated_ms: u64,
 }
 
+/// What this node knows about each peer's store, by Raft id. Only `records` is stored on disk.
 #[derive(Debug, Default)]
 pub(super) struct Relations {
     pub(super) records: BTreeMap<u64, PeerRecord>,
@@ -46,10 +49,12 @@ impl Relations {
         self.records.get(&peer).copied().unwrap_or_default()
     }
 
+    /// Updates the relation with the sender of a report, and returns it.
     pub(super) fn hear(&mut self, own: &Own, theirs: &Report) -> Relation {
         let mut record = self.of(theirs.id);
         if theirs.store != 0 && theirs.store != record.store {
-            // A proof that an older release gave before it named its store still holds.
+            // The peer has a new store, so the old record ends. If no store was known, the record stays: a proof that
+            // an older release gave before it named its store still holds.
             if record.store != 0 {
                 record = PeerRecord::default();
                 self.heard.remove(&theirs.id);
@@ -57,6 +62,7 @@ impl Relations {
             record.store = theirs.store;
         }
         let relation = relate(own, theirs, record.relation);
+        // The details of a conflict end with it. Only an obsolete store keeps its stranded writes.
         if !relation.is_conflict() {
             record = PeerRecord {
                 store: record.store,
@@ -69,6 +75,7 @@ impl Relations {
         relation
     }
 
+    /// Does what `hear` does, and also records the details that only a summary has.
     pub(super) fn hear_summary(&mut self, own: &Own, id: u64, summary: &Summary) -> Relation {
         let report = Report::of_summary(id, summary);
         let relation = self.hear(own, &report);
@@ -96,6 +103,7 @@ impl Relations {
         forked.map(|record| record.store).collect()
     }
 
+    /// Returns this store's stranded writes for each peer that lacks some.
     pub(super) fn stranded(&self) -> Vec<StrandedWrites> {
         let of = |record: &PeerRecord| {
             Some(StrandedWrites {

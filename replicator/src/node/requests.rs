@@ -1,4 +1,7 @@
 //! Handles commands, and admits file system requests while this node holds the role and the lease.
+//!
+//! A change goes to the sequencer, which makes a log entry of it. A request that cannot go there yet is *parked*: it
+//! waits in the node for the mount, for the lease, or for metadata from the disk.
 
 use super::role::Role;
 use super::worker::{ApplyWork, KeysWanted};
@@ -18,19 +21,22 @@ use holdfast_storage::plan::op::Op;
 use holdfast_storage::types::{LogIndex, Term};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The requests that have not reached the sequencer. The node keeps them, so that each ends by its deadline whatever the
-/// disk does.
+/// The requests that have not reached the sequencer. The node keeps them, so that each ends by its deadline whatever
+/// the disk does.
 #[derive(Default)]
 pub(super) struct Parked {
-    /// Reads and changes that wait for the lease.
+    /// The reads that wait for the lease.
     reads: Waiting,
+    /// The changes that wait for the mount or for the lease.
     changes: VecDeque<Request>,
     /// Changes whose keys are being read from the disk, by request number.
     fetching: BTreeMap<u64, Request>,
+    /// The number of the request that was last added to `fetching`.
     last_number: u64,
 }
 
 impl Parked {
+    /// Fails the requests whose deadline has passed. `now_ms` is a time of the deadline clock.
     pub(super) fn expire(&mut self, now_ms: u64) {
         self.reads.expire(now_ms);
         for request in std::mem::take(&mut self.changes) {
@@ -42,7 +48,8 @@ impl Parked {
         }
         for (number, request) in std::mem::take(&mut self.fetching) {
             if request.deadline_ms <= now_ms {
-                // Nothing of the change was done, so what the kernel has cached stays true.
+                // This is not reported as `Deadline`, because nothing of the change was done and the kernel's caches
+                // stay valid.
                 (request.done)(Err(Failure::Unreadable));
             } else {
                 self.fetching.insert(number, request);
@@ -50,6 +57,7 @@ impl Parked {
         }
     }
 
+    /// Fails all requests, because the role has ended.
     pub(super) fn fail_all(&mut self) {
         self.reads.fail_all(Failure::Lost);
         let fetching = std::mem::take(&mut self.fetching).into_values();
@@ -102,6 +110,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 deadline_ms,
                 done,
             } => match self.check_role(epoch) {
+                // The index is a placeholder: `admit_waiting` releases all of these requests together.
                 Ok(()) if !self.may_answer() => self.parked.reads.push(0, deadline_ms, done),
                 outcome => done(outcome),
             },
@@ -132,6 +141,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Fails unless this node has the active role of this role epoch. It does not check the lease.
     fn check_role(&self, epoch: RoleEpoch) -> Result<(), Failure> {
         match self.role {
             _ if epoch != self.epoch => Err(Failure::Lost),
@@ -141,8 +151,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Takes a new report about vip-agent and the operator's orders.
     fn on_agent(&mut self, facts: AgentFacts) {
         self.core.stop_order = facts.stop_order;
+
+        // A node that started without a VIP and units has taken them from its configuration file.
         if let Some(wait_ms) = facts.adopted_vip_wait_ms {
             if let Some(failover) = self.failover.as_mut().filter(|_| !self.config.has_vip) {
                 failover.precedes_pbx = true;
@@ -150,6 +163,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             (self.config.needs_agent, self.config.has_vip, self.config.vip_wait_ms) = (true, true, wait_ms);
             self.core.set_vip_after_lease(wait_ms);
         }
+
+        // Record when the VIP and the PBX came up. This compares with the previous report, which is replaced last.
         let is_timed = self.failover.as_ref().is_some_and(|failover| !failover.precedes_pbx);
         if is_timed && facts.vip_held && !self.agent.vip_held {
             self.mark_failover(|failover| &mut failover.vip_ms);
@@ -165,6 +180,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.agent = facts;
     }
 
+    /// Passes a change to the sequencer, parks it, or fails it, depending on the role and the lease.
     fn submit(&mut self, request: Request) {
         match self.role {
             Role::None | Role::Lost { .. } => (request.done)(Err(Failure::NotActive)),
@@ -185,12 +201,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Lets the requests that waited for the lease or for room go on. The caller has checked the lease.
+    /// Lets the requests that waited for the lease or for room continue. The caller has checked the lease.
     pub(super) fn admit_waiting(&mut self) {
         self.parked.reads.reached(u64::MAX);
         for request in std::mem::take(&mut self.parked.changes) {
             self.submit(request);
         }
+        // The sequencer has its own queue of requests that wait for room.
         let (term, mut unread) = (Term(self.core.term()), Vec::new());
         let mut proposer = Proposer {
             core: &mut self.core,
@@ -202,6 +219,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Parks a change while the reader loads the metadata that it needs.
     fn read_keys(&mut self, request: Request, keys: Vec<Key>) {
         self.parked.last_number += 1;
         let number = self.parked.last_number;
@@ -210,6 +228,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             .push(Action::ReadKeys(KeysWanted { request: number, keys }));
     }
 
+    /// Submits a parked change again once its metadata is in memory.
     pub(super) fn on_keys_read(&mut self, number: u64, read: Result<(), StoreError>) {
         // The request is gone if its deadline has passed or the role has ended.
         let Some(request) = self.parked.fetching.remove(&number) else {

@@ -1,4 +1,8 @@
-//! Keeps the source's log from the checkpoint at which a resync began, until the receiver has fetched it.
+//! Keeps this node's log for the nodes that resync from it.
+//!
+//! In a resync, the *receiver* reads the store of the *source* while that keeps changing. To become consistent, the
+//! receiver must then apply all entries from the checkpoint at which the *pass* began. The source keeps those entries
+//! until the receiver has had time to fetch them. If it cannot, the receiver needs another pass.
 
 use holdfast_storage::disk::Disk;
 use holdfast_storage::error::chain;
@@ -18,6 +22,7 @@ const STARTS_WITHIN_MS: u64 = 60_000;
 #[derive(Default)]
 pub struct Kept(Mutex<BTreeMap<u64, Keep>>);
 
+/// Keeps the entries after `after` for one receiver until `until_ms`.
 #[derive(Clone, Copy)]
 struct Keep {
     after: LogIndex,
@@ -44,31 +49,32 @@ impl Kept {
         })
     }
 
-    /// The receiver has sent another request.
+    /// Keeps the entries for longer, because the receiver has sent another request.
     pub fn go_on(&self, node: u64, basis: &Basis, now_ms: u64) {
         self.extend(node, basis, now_ms + ASKS_WITHIN_MS);
     }
 
-    /// The receiver has read everything and will start next. Returns false if the log was not kept all that time; its
-    /// entries may then be overwritten before the receiver asks for them.
+    /// Records that the receiver has read everything and will start next. Returns false if the log was not kept all
+    /// that time; its entries may then be overwritten before the receiver asks for them.
     pub fn has_read(&self, node: u64, basis: &Basis, now_ms: u64) -> bool {
         self.extend(node, basis, now_ms + STARTS_WITHIN_MS)
     }
 
+    /// Sets a new expiry time. Returns false if the entries of this pass are no longer kept.
     fn extend(&self, node: u64, basis: &Basis, until_ms: u64) -> bool {
         let mut all = self.all();
         let keep = all.get_mut(&node).filter(|keep| keep.after == basis.checkpoint);
         keep.map(|keep| keep.until_ms = until_ms).is_some()
     }
 
-    /// How far the log may be trimmed when `index` is checkpointed.
+    /// Returns how far the log may be trimmed when `index` is checkpointed.
     pub fn trim_to(&self, index: LogIndex, now_ms: u64) -> LogIndex {
         let mut all = self.all();
         all.retain(|_, keep| keep.until_ms > now_ms);
         all.values().map(|keep| keep.after).fold(index, Ord::min)
     }
 
-    /// The log needs its room, so the receivers need another pass.
+    /// Stops keeping any entries, because the log needs the room. The receivers then need another pass.
     pub fn give_up(&self) {
         let mut all = self.all();
         if !all.is_empty() {
@@ -88,8 +94,8 @@ pub struct Basis {
 }
 
 impl Basis {
-    /// Where the receiver continues after a pass that ended at entry `joined` of this leader's term. Returns `None` if
-    /// the log no longer reaches back to the checkpoint, so that another pass is needed.
+    /// Returns where the receiver continues after a pass that ended at entry `joined` of this leader's term. Returns
+    /// `None` if the log no longer reaches back to the checkpoint, so that another pass is needed.
     pub fn joint<D: Disk>(&self, log: &LogReader<D>, joined: u64, term: u64, leader: u64) -> Option<Joint> {
         (log.first_index() <= self.checkpoint.next()).then_some(Joint {
             checkpoint: self.checkpoint,
@@ -102,8 +108,8 @@ impl Basis {
         })
     }
 
-    /// The blocks that a crash may have torn on a source that has not finished redo: those that its log writes up to
-    /// `last`.
+    /// Returns the blocks that a crash may have torn on a source that has not finished redo. These are the blocks that
+    /// its log writes between the checkpoint and `last`.
     pub fn torn<D: Disk>(&self, log: &LogReader<D>, last: LogIndex) -> Since {
         let why = match Since::read(log, self.checkpoint, last.max(self.checkpoint)) {
             Ok(Some(since)) => return since,

@@ -1,13 +1,18 @@
-//! The pure state machine of the active role: promoting, active, suspended, lost and handing over.
+//! The pure state machine of the active role: promoting, active, suspended, lost and handing over. docs/architecture.md
+//! has a diagram.
+//!
+//! `Role::step` makes the transitions that follow from elections, the lease and time. The node makes those that follow
+//! from a mount, a fence or a switchover (see `promotion` and `switchover_driver`).
 //!
 //! A role belongs to a term. It survives a change of term only if this node won the new term and no other leader's
 //! entry lies in between. No other node can have served in that case.
 
-/// The part of the core's state that the role depends on.
+/// The state of the Raft core and the node that the role depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     pub now_ms: u64,
     pub term: u64,
+    /// True if this node is the Raft leader.
     pub leader: bool,
     /// True if an entry of this leader's own term is committed and applied.
     pub own_term_applied: bool,
@@ -16,6 +21,7 @@ pub struct Facts {
     /// The term of the entry before this leader's first entry.
     pub before_own_term: u64,
     pub lease_until_ms: u64,
+    /// True if this node is to take the role. It matters only while the node has none.
     pub eligible: bool,
     /// True if the disks stall and no switchover could cure that.
     pub stalled: bool,
@@ -23,35 +29,27 @@ pub struct Facts {
     pub pbx_abandoned: bool,
 }
 
+/// The state of this node's active role. `term` is the Raft term to which the role belongs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// This node has no role.
     #[default]
     None,
     /// This node was elected and is mounting the file system.
-    Promoting {
-        term: u64,
-    },
-    Active {
-        term: u64,
-    },
+    Promoting { term: u64 },
+    /// The file system is mounted, and requests are answered.
+    Active { term: u64 },
     /// The lease has expired or the disks stall, but no other node is known to be elected. Requests wait and the PBX is
     /// kept until `grace_until_ms`, which includes a configured hold.
-    Suspended {
-        term: u64,
-        grace_until_ms: u64,
-    },
+    Suspended { term: u64, grace_until_ms: u64 },
     /// The role of `term` has ended. The mount is being aborted and the PBX killed.
-    Lost {
-        term: u64,
-    },
+    Lost { term: u64 },
     /// A switchover is in progress.
-    HandOver {
-        term: u64,
-    },
+    HandOver { term: u64 },
 }
 
 impl Role {
+    /// Returns the term of the role, or zero if there is no role.
     pub fn term(self) -> u64 {
         match self {
             Self::None => 0,
@@ -68,15 +66,18 @@ impl Role {
         matches!(self, Self::Active { .. } | Self::HandOver { .. })
     }
 
-    /// Returns the next state of the role.
+    /// Returns the next state of the role. `grace_ms` is how long a suspension lasts, including a configured hold.
     pub fn step(self, facts: &Facts, grace_ms: u64) -> Self {
         let leased = facts.leader && facts.now_ms < facts.lease_until_ms && !facts.stalled;
         match self {
+            // A role begins only when every change that was ever acknowledged is applied on this node.
             Self::None if leased && facts.own_term_applied && facts.eligible && !facts.other_elected => {
                 Self::Promoting { term: facts.term }
             }
             Self::None => self,
+            // Only the daemon's report that the role is fenced ends this state.
             Self::Lost { .. } => self,
+            // This precedes all the arms below, so that no role continues after another node may have served.
             _ if self.is_lost(facts) => Self::Lost { term: self.term() },
             // The file system is not mounted yet, so a grace period would preserve nothing.
             Self::Promoting { term } if !leased => Self::Lost { term },
@@ -87,13 +88,15 @@ impl Role {
                 grace_until_ms: facts.now_ms + grace_ms,
             },
             Self::HandOver { .. } => self,
-            // A process that waits for the mount dies only when the mount is aborted.
+            // The agent is killing the PBX. A process that waits for the mount dies only when the mount is aborted.
             Self::Suspended { term, .. } if facts.pbx_abandoned => Self::Lost { term },
+            // The role resumes, possibly in a later term that this node has won.
             Self::Suspended { .. } | Self::Active { .. } if leased && facts.own_term_applied => {
                 Self::Active { term: facts.term }
             }
             Self::Suspended { term, grace_until_ms } if facts.now_ms >= grace_until_ms => Self::Lost { term },
-            // The role follows into each term that this node wins, so it also survives a network that fails again at once.
+            // The role moves into each term that this node wins, so that it also survives a network that fails again at
+            // once.
             Self::Suspended { grace_until_ms, .. } if facts.leader => Self::Suspended {
                 term: facts.term,
                 grace_until_ms,
@@ -102,6 +105,8 @@ impl Role {
         }
     }
 
+    /// Returns true if another node may have served since this role began: one was elected, or this node leads a later
+    /// term and the log has entries of another term in between.
     fn is_lost(self, facts: &Facts) -> bool {
         facts.other_elected || (facts.leader && facts.term != self.term() && facts.before_own_term != self.term())
     }

@@ -1,4 +1,8 @@
 //! Collects the free space of all three nodes for the rules in `write::space`.
+//!
+//! The *reserve* is free space of the size of the log, which is kept for applying entries. A node's *headroom* is its
+//! free space above the reserve, or less if inodes are scarcer. A *floor* is the headroom below which snapshots, logs
+//! or new recordings give way (docs/configuration.md).
 
 use super::Node;
 use crate::id::NodeId;
@@ -7,7 +11,7 @@ use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 
 impl<D: Disk, M: Meta> Node<D, M> {
-    /// Decides which changes still fit on this node and on the better standby.
+    /// Decides which changes still fit on this node and on the standby with more space. A write needs both disks.
     pub(super) fn update_room(&mut self) {
         let Some(space) = self.probe.space else { return };
         let reserve = self.shared.log_bytes;
@@ -45,8 +49,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         known.is_some_and(|(own, standbys)| self.floors().is_full_alone(own, standbys, self.shared.log_bytes))
     }
 
-    /// Returns true if kept versions must give up their space. A deletion cannot be undone, so one standby below the floor
-    /// is no reason, even while the other one is away.
+    /// Returns true if the kept versions of recordings must be deleted to free space. A deletion cannot be undone, so
+    /// one standby below the floor is no reason, even while the other one is away.
     pub(super) fn must_release_versions(&self) -> bool {
         let is_short = |headroom| headroom < self.floors().snapshots_bytes;
         self.room == 0
@@ -56,7 +60,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 .is_some_and(|both| both.into_iter().all(is_short))
     }
 
-    /// The smallest volume counts, so that a failover does not change what is refused or deleted.
+    /// Returns the floors, fitted to the smallest volume of the three nodes, so that a failover does not change what is
+    /// refused or deleted.
     pub(super) fn floors(&self) -> Floors {
         let peers = self
             .config

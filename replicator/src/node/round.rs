@@ -1,4 +1,7 @@
 //! The phases of a round, which hand entries to the workers, messages to the peers and answers to the callers.
+//!
+//! Events mostly just change the node's state. The driver runs a *round* after each group of events, so that one write,
+//! one sync and one message per peer serve all of them. `Phase` describes the three phases.
 
 use super::role::Role;
 use super::worker::{ApplyWork, LogWork, queued_bytes};
@@ -10,7 +13,7 @@ use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 use std::sync::atomic::{Ordering, fence};
 
-/// With fewer free inodes than this, entries are applied at once, so that the count stays accurate.
+/// With fewer free inodes than this, entries are applied at once, so that the count of free inodes stays accurate.
 const FEW_FILES: u64 = 16_384;
 
 impl<D: Disk, M: Meta> Node<D, M> {
@@ -19,6 +22,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if self.withdrawn {
             return None;
         }
+        // Each of these delays some work in order to batch it.
         let due = [
             self.has_more_output.then_some(0),
             self.fanout.left_ms(now_ms),
@@ -34,18 +38,22 @@ impl<D: Disk, M: Meta> Node<D, M> {
         phase != Phase::Output && self.role != Role::None
     }
 
+    /// Runs one phase of a round, and asks the driver for the next one.
     pub(super) fn run_phase(&mut self, phase: Phase) {
         if self.withdrawn {
             return;
         }
         let next = match phase {
             Phase::Output => {
+                // Pass on the workers' progress first, because the core and the role depend on it.
                 self.update_log_room();
                 self.note_applied();
                 self.take_output();
+                // `take_output` withdraws the node if the log cannot be read.
                 if self.withdrawn {
                     return;
                 }
+                // The role is updated before the next two phases, because it sets the gate that `may_answer` reads.
                 self.step_role();
                 self.step_switchover();
                 Some(Phase::Admit)
@@ -54,13 +62,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 if self.may_answer() {
                     self.admit_waiting();
                 }
-                // What was sequenced just now goes out in the same round.
+                // The entries that were just sequenced go to the log and to the peers in this same round.
                 self.take_output();
                 self.flush_group_commit();
+                // This comes last, so that the fanout already has the sync requests that `flush_group_commit` adds.
                 self.release_entries(self.switchover.is_some() || self.checks.are_running());
                 Some(Phase::Reply)
             }
             Phase::Reply => {
+                // The lease is checked again with a new reading of the clock. It may have expired since the last phase.
                 if self.may_answer() {
                     self.acknowledge();
                 }
@@ -71,6 +81,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.actions.extend(next.map(Action::Continue));
     }
 
+    /// Answers the requests whose entries are received or committed. The caller has checked the lease.
     fn acknowledge(&mut self) {
         let before = self.sequencer.acknowledged;
         self.sequencer.progress(self.core.received(), self.core.committed());
@@ -79,6 +90,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Tells the core how much room the log has, and asks for a checkpoint if the core has refused entries.
     fn update_log_room(&mut self) {
         let used = self.shared.log_used.load(Ordering::Relaxed);
         self.core.log_room = self.log_capacity.saturating_sub(used);
@@ -87,6 +99,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Tells the core how far the apply worker has come.
     pub(super) fn note_applied(&mut self) {
         let applied = self.shared.store.applied();
         if applied.0 > self.core.applied {
@@ -94,12 +107,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Returns true if there are new changes, and nobody waits for them to leave this node.
+    /// Returns true if there are new changes that may *linger*: no caller waits for them to leave this node, so they
+    /// may be delayed for a moment and batched with later ones.
     pub(super) fn may_linger(&self, now_ms: u64) -> bool {
         self.sequencer.may_linger(now_ms) && !self.checks.are_running()
     }
 
-    /// Distributes the core's output, unless nobody waits for it and it may gather for a moment.
+    /// Distributes the core's output to the log, the peers, the apply worker and the reader, unless it may linger.
     pub(super) fn take_output(&mut self) {
         let now_ms = self.now.boot_ms;
         if self.may_linger(now_ms) {
@@ -136,6 +150,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Confirmed { received, durable }
         };
         let send = |to, message| actions.push(Action::Send(to, message));
+        // Only a leader batches entries. A node that has lost the leadership sends the rest, so that it can reset the
+        // fanout.
         self.fanout.committed = core.committed();
         self.fanout
             .release(self.now.boot_ms, at_once || !core.is_leader(), confirmed, send);
@@ -144,8 +160,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Has the log synced now, on all nodes, if somebody waits for that. Otherwise it follows within milliseconds.
+    /// Passes the pending writes to the log worker if they are due. If a caller waits for a commit, they are due at
+    /// once, and the leader asks both peers to sync too. Otherwise the sync follows within milliseconds.
     fn flush_group_commit(&mut self) {
+        // On a follower, the leader may have asked for the sync.
         let mut is_urgent = std::mem::take(&mut self.is_sync_requested);
         let is_awaited = self.sequencer.urgency.take() || self.switchover.is_some();
         if is_awaited && self.core.is_leader() && self.core.last() > self.sync_requested_up_to {
@@ -163,21 +181,24 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Hands over the entries that are due, and returns true if the round must be repeated because awaited entries were
-    /// applied meanwhile.
+    /// Passes the committed entries that are due to the apply worker. Returns true if the round must be repeated,
+    /// because entries that the node waits for were applied meanwhile.
     ///
-    /// The apply worker reports a batch only while something here waits for it. A wake-up for every batch would cost
-    /// more than applying it.
+    /// The apply worker reports a batch only while the node waits for it. A wake-up for every batch would cost more
+    /// than applying it.
     fn dispatch_apply(&mut self) -> bool {
+        // Requests wait for the memory that applying frees, and a new leader must apply its log before it serves.
         let is_awaited = self.sequencer.is_full() || (self.core.is_leader() && !self.core.has_applied_own_term());
         let has_few_files = self.probe.space.is_none_or(|space| space.free_files < FEW_FILES);
         self.hand_to_apply(is_awaited || has_few_files || self.room < self.shared.log_bytes);
         self.shared.apply_awaited.store(is_awaited, Ordering::Relaxed);
-        // This pairs with the fence in the apply worker: either it sees the flag, or this sees its progress.
+        // This pairs with the fence in the apply worker. Either the worker sees the flag and reports, or the line below
+        // sees the worker's progress. No wake-up is lost.
         fence(Ordering::SeqCst);
         is_awaited && self.shared.store.applied().0 > self.core.applied
     }
 
+    /// Passes the buffered entries to the apply worker if they are due, or if `at_once` is set.
     pub(super) fn hand_to_apply(&mut self, at_once: bool) {
         let Some(entries) = self.apply_buffer.due(self.now.boot_ms, at_once) else {
             return;
@@ -186,6 +207,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             return;
         };
         let (bytes, queued) = (queued_bytes(&entries), &self.shared.apply_queued);
+        // If the worker's queue is full, the entries are dropped from memory, and the worker reads them from the log.
         let work = if queued.load(Ordering::Acquire) + bytes > self.config.limits.apply_queue_bytes {
             ApplyWork::UpTo(last)
         } else {

@@ -1,7 +1,10 @@
 //! Records when a history has served, which means that one of its nodes held the lease. It does no I/O.
 //!
-//! Each node records the periods that it has witnessed, and adds those of the peers that share its data. A node that was
-//! away, or was resynced, therefore knows them all.
+//! Each node records the periods that it has witnessed, and adds those of the peers that share its data. A node that
+//! was away, or was resynced, therefore knows them all.
+//!
+//! When nodes with different histories of the file system meet, `contest` compares their records to decide which side
+//! continues.
 
 use holdfast_proto::internal::relation as proto;
 use serde::{Deserialize, Serialize};
@@ -46,11 +49,12 @@ pub(super) struct Service {
     pub(super) confirmed_ms: u64,
     /// The last change before that recovery.
     pub(super) separated_ms: u64,
-    /// They are in order, and do not overlap.
+    /// The periods of service. They are sorted, and do not overlap.
     pub(super) periods: Vec<Period>,
 }
 
 impl Service {
+    /// Converts a peer's record.
     pub(super) fn decode(history: u64, theirs: &proto::Service) -> Self {
         let mut service = Self {
             history,
@@ -76,6 +80,7 @@ impl Service {
         self.add(theirs.periods.iter().take(PERIODS_MAX).map(|period| (*period).into()));
     }
 
+    /// Adds periods, merges those that overlap, and keeps their number within `PERIODS_MAX`.
     fn add(&mut self, periods: impl IntoIterator<Item = Period>) {
         let periods = periods.into_iter().filter(|period| period.length_ms() > 0);
         self.periods.extend(periods);
@@ -111,6 +116,7 @@ impl Service {
         self.served_ms(0, u64::MAX)
     }
 
+    /// Returns how much of this range of time was service.
     pub(super) fn served_ms(&self, from_ms: u64, until_ms: u64) -> u64 {
         let part = |period: &Period| {
             period

@@ -21,6 +21,7 @@ use holdfast_storage::types::LogIndex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// The state that several threads use. Each part that changes is atomic or has its own lock.
 pub struct Shared<D: Disk, M: Meta> {
     pub store: Arc<Store<D, M>>,
     /// The id of the store, in hexadecimal digits.
@@ -28,7 +29,9 @@ pub struct Shared<D: Disk, M: Meta> {
     pub log: LogReader<D>,
     /// The size of the log on disk. As many bytes are kept free on the store's file system.
     pub log_bytes: u64,
+    /// Tells the FUSE threads whether this node may answer requests.
     pub gate: Arc<Gate>,
+    /// The history of this store, and how the peers' stores relate to it.
     pub lineage: Arc<Lineage>,
     pub health: DiskHealth,
     /// The entries that are kept for nodes that resync from this one.
@@ -44,12 +47,15 @@ pub struct Shared<D: Disk, M: Meta> {
     /// True while the metadata has the record of `holdfast recover --alone`.
     pub(super) names_survivor: AtomicBool,
     pub(super) lineage_files: Mutex<LineageFiles>,
+    /// The uncommitted entries that were discarded from the end of the log.
     pub(crate) drops: Drops,
+    /// The files that were changed last before a crash.
     pub(crate) before_crash: BeforeCrash<D>,
     pub(super) fsync_cache: Arc<FsyncCache>,
     /// The bytes of the log that are in use.
     pub(super) log_used: AtomicU64,
-    /// The space that all batches since the start would have taken without the log bypass, which ends when a peer is away.
+    /// The space that all log batches since the start would have taken without the log bypass. Bypassed data counts
+    /// because the bypass ends when a peer is away.
     pub(crate) log_written: AtomicU64,
     /// The bytes that were handed to the apply worker and are not applied yet.
     pub(super) apply_queued: AtomicU64,
@@ -81,8 +87,8 @@ impl<D: Disk, M: Meta> Shared<D, M> {
         Ok(())
     }
 
-    /// Writes what the next start must know without a peer: that this store is obsolete, that another node has the data,
-    /// the relations and the service. The driver calls this once a second, on a thread that may wait for the disk.
+    /// Writes what the next start must know even if no peer is reachable (see `lineage_files`). The driver calls this
+    /// once a second, on a thread that may wait for the disk.
     pub fn record_lineage(&self) -> Result<(), StoreError> {
         self.save_lineage(false)
     }
@@ -109,7 +115,7 @@ impl<D: Disk, M: Meta> Shared<D, M> {
         self.store.applied() >= self.interrupted_until.min(last)
     }
 
-    /// Returns true if the checksums of a stopped node, whose last view this is, are sure to match its files.
+    /// Returns true if the checksums of a stopped node are sure to match its files. `view` is the node's last view.
     pub fn is_intact_after_stop(&self, view: &View) -> bool {
         self.has_redone_crash(LogIndex(view.sequenced)) && view.halted.is_none()
     }

@@ -1,4 +1,7 @@
 //! Converts a span of the ancestry between its stored form and its message.
+//!
+//! A span is a range of log entries of one term. A store's ancestry is its list of spans, by which the nodes detect
+//! forks.
 
 use holdfast_proto::history as proto;
 use holdfast_storage::store::ancestry::Span;

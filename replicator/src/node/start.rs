@@ -40,8 +40,8 @@ pub struct Started<D: Disk, M: Meta> {
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
-    /// This call reads and writes the disk; the node takes part in consensus only afterwards. `slew_ppm` is as in
-    /// `Event::Tick`.
+    /// Builds the node and its workers. This call reads and writes the disk; the node takes part in consensus only
+    /// afterwards. `slew_ppm` is as in `Event::Tick`.
     pub fn start(
         config: Config,
         opened: Opened<D, M>,
@@ -49,11 +49,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
         now: Now,
         slew_ppm: i64,
     ) -> Result<Started<D, M>, ReplicaError> {
+        // After `holdfast recover --alone`, the metadata names the node that may serve without a quorum.
         let survivor = recover::survivor(&opened.store.meta)?;
-        // This loads the store's ancestry, which `share` needs.
+        // Creating the applier loads the store's ancestry, which `begin_ancestry` and `share` need.
         let applier = Applier::new(opened.store.clone(), opened.redo)?;
         opened.store.begin_ancestry(&opened.log.reader())?;
         let shared = Arc::new(share(&opened, survivor.is_some())?);
+
+        // Build the Raft core from what recovery has found.
         let core_config = core_config(&config, &shared, slew_ppm)?;
         let recovered = &opened.recovered;
         let core_start = CoreStart {
@@ -64,12 +67,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
             clean: opened.clean,
         };
         let mut core = Core::new(core_config, core_start, opened.log.reader(), now.boot_ms)?;
+        // The store's ancestry covers only applied entries. Fork detection needs the rest of the log too.
         let logged = opened.store.ancestry().with_log(&opened.log.reader());
         core.fingerprints = Fingerprints {
             ancestry: logged.map_err(StoreError::from)?,
             hashes: opened.store.hashes.clone(),
         };
         core.set_vip_after_lease(config.vip_wait_ms);
+        // A node that has ever known a file system must not create an empty one unasked (see `founding`).
         core.data_elsewhere = config.was_member || shared.lineage.elsewhere().is_some();
         core.grace_ms = config.grace_ms;
         core.hold_ms = config.hold_ms;
@@ -81,7 +86,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if let Some(survivor) = survivor {
             core.start_with_survivor(survivor, shared.is_recovering(), config.vip_wait_ticks());
         }
+        // Keep the bypassed blocks that a peer may still ask for (see `log_bypass`). This must be set before the
+        // workers run.
         shared.store.placements.retain_after(core.needed_after());
+
+        // The rest of the daemon sees this view until the node publishes its first one.
         let view = View {
             boot: config.seed,
             term: recovered.hard_state.term.0,
@@ -106,6 +115,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             upgraded: BTreeSet::new(),
             group_commit: GroupCommit::new(&recovered.hard_state),
             apply_buffer: ApplyBuffer::new(shared.log_bytes),
+            // One segment stays free, so that the node can always record a vote.
             log_capacity: shared.log_bytes - opened.log.geometry().segment_bytes,
             has_root: shared.lineage.history() != 0,
             probe: reader.probe(),
@@ -149,7 +159,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             view: Arc::new(view),
         };
         let apply = ApplyWorker::new(shared.clone(), applier);
-        // This cannot wait for the first tick, because a peer may connect before it.
+        // The handshake needs this node's standing. That cannot wait for the first tick, because a peer may connect
+        // before it.
         node.update_standing();
         Ok(Started {
             node,
@@ -161,6 +172,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 }
 
+/// Builds the state that the node shares with its workers. `names_survivor` is true if the metadata has the record of
+/// `holdfast recover --alone`.
 fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Result<Shared<D, M>, StoreError> {
     let last = opened.recovered.last;
     let interrupted_until = if opened.clean { LogIndex::ZERO } else { last };
@@ -197,8 +210,9 @@ fn core_config<D: Disk, M: Meta>(
     shared: &Shared<D, M>,
     slew_ppm: i64,
 ) -> Result<CoreConfig, StoreError> {
+    // The node must not vote until the promises that it made before this start have expired.
     let silent_ms = election_timeout::on_start(shared.store.data.disk(), config.election_ms())?;
-    // The silence must last that long in true time, also while the kernel runs the clocks fast.
+    // That time must pass in real time, also while the kernel runs the clocks fast.
     let silent_ms = silent_ms + silent_ms * slew_ppm.max(0).cast_unsigned() / 1_000_000;
     Ok(CoreConfig {
         id: config.id.0,

@@ -1,4 +1,7 @@
 //! Stops a node gracefully, and decides whether its store may be marked as cleanly stopped.
+//!
+//! The clean-stop mark tells the next start that the log has everything that this node has confirmed. Without the mark,
+//! that start follows the election rules of `raft::unclean_start`.
 
 use super::worker::LogWork;
 use super::{Action, Actions, Node, Shared, election_timeout};
@@ -12,6 +15,7 @@ use holdfast_storage::store::checkpoint;
 use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
 
+/// What the driver must do after `Node::stop`.
 pub enum Stopped<D: Disk, M: Meta> {
     /// The driver lets the workers finish their queues and then calls `Shutdown::finish`.
     Draining(Shutdown<D, M>),
@@ -21,6 +25,7 @@ pub enum Stopped<D: Disk, M: Meta> {
     Superseded,
 }
 
+/// The last steps of a graceful stop, which run after the workers have ended.
 pub struct Shutdown<D: Disk, M: Meta> {
     shared: Arc<Shared<D, M>>,
     /// The end of the log, unless this node may still lack entries that it confirmed before a crash.
@@ -40,11 +45,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
             };
             return (Vec::new(), stopped);
         }
+
+        // End the role first. That fails the waiting requests and ends the delay of new changes, so that `take_output`
+        // gets all of them.
         self.end_role();
         self.note_applied();
         self.take_output();
         self.release_entries(true);
         self.publish_now();
+
+        // Write every buffered entry before the log worker ends. The clean-stop mark may claim only what the log has.
         self.actions
             .push(Action::Log(LogWork::Persist(self.group_commit.rest())));
         self.actions.push(Action::Log(LogWork::End));
@@ -62,12 +72,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
 impl<D: Disk, M: Meta> Shutdown<D, M> {
     /// Writes the last checkpoint and the clean-stop mark. The workers must have ended.
     pub fn finish(self, now_ms: u64) -> Result<(), ReplicaError> {
+        // A write may have failed while the workers finished. A later sync proves nothing, so only redo is safe.
         if self.shared.health.has_failed() {
             return Err(ReplicaError::DiskFailed);
         }
         let disk = self.shared.store.data.disk();
         checkpoint::run(&self.shared.store)?;
-        // On a full disk the redo of an earlier crash may be incomplete, and the next start must know that.
+        // The mark follows the checkpoint. It is left out if the redo of an earlier crash is incomplete, as it may be
+        // on a full disk, because the next start must know that.
         match self.clean_end.filter(|last| self.shared.has_redone_crash(*last)) {
             Some(last) => open::mark_clean(disk, last)?,
             None => tracing::warn!(

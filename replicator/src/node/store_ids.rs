@@ -1,6 +1,12 @@
-//! Tracks each peer's store id. A peer that returns with a different store has lost what it had confirmed, so it must
-//! not count as the same member. It is ignored until its store comes from a later resync than the known one, or the
-//! third node confirms it. Only the current leader can confirm a store from an earlier resync.
+//! Tracks each peer's store id.
+//!
+//! A peer that returns with a different store has lost what it had confirmed, so it must not count as the same member.
+//! This module therefore distinguishes the *known* store of a peer, which is saved, from the store that the peer has
+//! *shown* in its last handshake. While the two differ, the peer is *strange* and is ignored.
+//!
+//! The shown store becomes the known one if it comes from a later resync, or if the third node *vouches* for it. Only
+//! the current leader can confirm a store from an earlier resync. State messages name a store by its *fingerprint*, or
+//! "print", which is a hash of its id.
 
 use std::collections::BTreeMap;
 
@@ -16,22 +22,26 @@ pub trait Saver: Send {
     fn close(&mut self) {}
 }
 
-/// Without a saver, the ids are kept in memory only.
+/// The store ids of both peers, by Raft id. Without a saver, they are kept in memory only.
 #[derive(Default)]
 pub struct StoreIds {
+    /// The store that counts as each peer's.
     known: BTreeMap<u64, Known>,
     /// The store that each peer reported last.
     shown: BTreeMap<u64, Known>,
     /// The revision that first had each peer's known store.
     since: BTreeMap<u64, u64>,
+    /// Counts the changes of `known` that were passed to the saver.
     revision: u64,
     /// The text of the current revision.
     text: String,
     saver: Option<Box<dyn Saver>>,
 }
 
+/// One store of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Known {
+    /// The store's id, or a placeholder such as `DISPUTED`.
     store: String,
     /// The log index at which the store's last resync ended, or zero if it was never resynced.
     joined: u64,
@@ -43,9 +53,9 @@ pub fn print(store: &str) -> u64 {
     u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash is longer"))
 }
 
-/// Replaces a store id that the leader knows and this node does not.
+/// Replaces the known store id if the leader knows the peer with a different store.
 const DISPUTED: &str = "?";
-/// Replaces a store id that a peer has shown. No store has it.
+/// Replaces the shown store id in order to ignore a peer. No store has this id.
 const NONE: &str = "-";
 /// Marks a fingerprint that stands in for a store id. A leader reported it, but this node has not seen the store.
 const TOLD: char = '#';
@@ -69,8 +79,8 @@ impl Known {
 }
 
 impl StoreIds {
-    /// Parses saved text, which has one line per peer: its number, its store's id and the index at which its last resync
-    /// ended. The error is the line that is malformed.
+    /// Parses saved text, which has one line per peer: its number, its store's id and the index at which its last
+    /// resync ended. The error is the line that is malformed.
     pub fn restore(text: &str, saver: Box<dyn Saver>) -> Result<Self, &str> {
         let known = Self::parse(text)?;
         Ok(Self {
@@ -90,6 +100,7 @@ impl StoreIds {
         text.lines().map(|line| parse(line).ok_or(line)).collect()
     }
 
+    /// Formats the known stores as the text that `parse` reads.
     pub(crate) fn text(known: &BTreeMap<u64, Known>) -> String {
         known
             .iter()
@@ -97,7 +108,8 @@ impl StoreIds {
             .collect()
     }
 
-    /// Records a peer's store on first contact or after a later resync. Returns true if it is the known store.
+    /// Handles the store that a peer shows in its handshake. That becomes the known one on first contact or after a
+    /// later resync. Returns true if it is the known store.
     pub fn accepts(&mut self, peer: u64, store_id: &str, joined: u64) -> bool {
         let shown = Known {
             store: store_id.to_owned(),
@@ -113,9 +125,10 @@ impl StoreIds {
     }
 
     /// Handles the fingerprint that the accepted peer `by` has for the third node's store. If it matches the store that
-    /// the third node reported here, that store becomes the known one and the third node is returned. The previous
-    /// store confirmed nothing that the two rely on, or `by` would know it too. A leader must not call this: it may
-    /// have relied on the previous store in its term, so it resyncs the new one.
+    /// the third node has shown here, that store becomes the known one and the third node is returned.
+    ///
+    /// The previous store confirmed nothing that the two nodes rely on, or `by` would know it too. A leader must not
+    /// call this: it may have relied on the previous store in its term, so it resyncs the new one.
     pub fn vouched(&mut self, by: u64, print: u64) -> Option<u64> {
         let is_older =
             |peer: &u64, shown: &Known| self.known.get(peer).is_some_and(|known| known.joined > shown.joined);
@@ -149,8 +162,9 @@ impl StoreIds {
         true
     }
 
-    /// Adopts the leader's fingerprint of the third node's store if this node has never seen that node. If its disk is
-    /// replaced before they meet, it has lost entries that the leader relied on.
+    /// Adopts the leader's fingerprint of the third node's store if this node has never seen that node. If the third
+    /// node's disk is replaced before they meet, this node then notices that it has lost entries that the leader relied
+    /// on.
     pub fn told(&mut self, third: u64, print: u64) {
         if print != 0 && !self.known.contains_key(&third) {
             let store = format!("{TOLD}{print}");
@@ -161,7 +175,7 @@ impl StoreIds {
 
     /// Handles a leader that knows the third node with a different store than the only one that this node has seen. The
     /// leader relies on what the earlier store confirmed, so the new one must not form a quorum with this node. Returns
-    /// the third node.
+    /// the third node if it is ignored from now on.
     pub fn disputed(&mut self, leader: u64, print: u64) -> Option<u64> {
         let differs = |(peer, known): &(&u64, &mut Known)| {
             **peer != leader && known.joined == 0 && known.store != DISPUTED && known.print() != print
@@ -194,6 +208,7 @@ impl StoreIds {
         self.known.iter().map(|(peer, known)| (*peer, known.joined))
     }
 
+    /// Starts to save the known stores if they have changed, and records that this peer waits for the new revision.
     fn write_down(&mut self, peer: u64) {
         let text = Self::text(&self.known);
         if let Some(saver) = &mut self.saver
@@ -206,6 +221,7 @@ impl StoreIds {
         }
     }
 
+    /// Returns true if the peer's known store is on stable storage.
     fn is_written(&self, peer: u64) -> bool {
         let since = self.since.get(&peer).copied().unwrap_or(0);
         self.saver.as_ref().is_none_or(|saver| saver.saved() >= since)
@@ -223,8 +239,8 @@ impl StoreIds {
         self.shown.insert(peer, Known { store, joined });
     }
 
-    /// Makes the store that a peer has shown the known one, if it has this fingerprint. An older release reports 0. Returns
-    /// true if that is a change.
+    /// Makes the store that a peer has shown the known one, if it has this fingerprint. An older release reports 0.
+    /// Returns true if that is a change.
     ///
     /// The known store belonged to data that is gone, so the log index of the third node's resync means nothing either.
     pub(super) fn accept_shown(&mut self, peer: u64, print: u64) -> bool {
@@ -244,7 +260,8 @@ impl StoreIds {
         }
     }
 
-    /// Lets any later resync replace the known store, whose log indexes mean nothing in this node's log.
+    /// Forgets the index at which the known store's resync ended, so that any resynced store may replace it. That is
+    /// needed when the store's log indexes mean nothing in this node's log.
     pub(super) fn discount(&mut self, peer: u64) {
         if let Some(known) = self.known.get_mut(&peer) {
             known.joined = 0;
@@ -262,6 +279,7 @@ impl StoreIds {
         })
     }
 
+    /// Returns true if the peer has shown another store than its known one.
     pub fn is_strange(&self, peer: u64) -> bool {
         let is_other = |shown: &Known| self.known.get(&peer).is_none_or(|known| shown.store != known.store);
         self.shown.get(&peer).is_some_and(is_other)

@@ -1,6 +1,8 @@
-//! Finds the writes that only the losing side has, so that an operator can save them before its store is emptied.
+//! Finds *stranded* writes. When two sides with different data meet, these are the writes that only the losing side
+//! has. An operator can save them before its store is emptied (docs/adr/0044-one-history.md).
 //!
-//! Where the records do not reach back far enough, the store is assumed to have such writes.
+//! The search compares the two ancestries, which list the range of entries in each section of a term. Where the
+//! ancestries or the log do not reach back far enough, the store is assumed to have such writes.
 
 use super::relation::Relation;
 use super::relations::{Heard, PeerRecord};
@@ -21,6 +23,7 @@ const STEP: u64 = 60;
 pub(super) struct Unshared {
     /// The last entry that both are known to have.
     after: u64,
+    /// The last entry of this node's log.
     last: u64,
     /// No unshared write is older than this. It is zero if that is unknown.
     since_ms: u64,
@@ -38,7 +41,7 @@ impl Unshared {
     ) -> Self {
         let last = own.tip().map_or(0, |tip| tip.last.0);
         let mut after = last_shared(own, &theirs.ancestry).unwrap_or(recovered_at);
-        // The spans do not show a fork inside a section.
+        // The spans do not show where a fork inside a section begins, so the whole section counts as unshared.
         if record.proof.is_some() || (record.relation == Relation::Forked && after >= last) {
             let inside = record.proof.map_or(after, |proof| proof.index.min(after));
             let section = own.0.iter().rfind(|span| span.first.0 <= inside);
@@ -57,6 +60,7 @@ impl Unshared {
         let (first, end) = (log.first_index().0, self.last.min(log.last_index().0) + 1);
         let starts = || Vec::from_iter(((self.after + 1).max(first)..end).step_by(STEP as usize));
         let times_from = |start: u64| write_times(log, start, end.min(start + STEP));
+        // Search from both ends, so that the entries between the first and the last write need not be read.
         let earliest = starts()
             .into_iter()
             .find_map(|at| times_from(at).map(|all| all.first().copied()).transpose());
@@ -65,6 +69,7 @@ impl Unshared {
             .rev()
             .find_map(|at| times_from(at).map(|all| all.last().copied()).transpose());
         let (earliest, until_ms) = (earliest.transpose()?, latest.transpose()?.unwrap_or(0));
+        // If the log no longer has the first unshared entries, they may have been writes.
         let is_trimmed = self.after + 1 < first;
         let from_ms = if is_trimmed { Some(self.since_ms) } else { earliest };
         Ok(from_ms.map(|from_ms| Period { from_ms, until_ms }))
@@ -85,6 +90,7 @@ fn write_times<D: Disk>(log: &LogReader<D>, from: u64, end: u64) -> Result<Vec<u
     Ok(decoded.filter_map(latest_of).collect())
 }
 
+/// Converts a time to Unix milliseconds. A time before 1970 gives zero.
 pub(super) fn unix_ms(time: Time) -> u64 {
     u64::try_from(time.secs).map_or(0, |secs| secs.saturating_mul(1000) + u64::from(time.nanos / 1_000_000))
 }

@@ -1,9 +1,19 @@
-//! The pure state machine of a switchover. The agent stops the PBX and releases the VIP, the sequenced changes are
-//! committed, the lease ends, and the leadership is transferred.
+//! The pure state machine of a switchover, which moves the active role to a standby gracefully. `switchover_driver`
+//! carries out what it decides.
+//!
+//! The steps come in this order:
+//!
+//! 1. vip-agent stops the PBX and releases the VIP. The file system still works, because the PBX needs it to stop.
+//! 2. The recordings that the PBX has closed are *sealed*, which stores a hash of each. That needs the file system too.
+//! 3. New requests are refused, and the sequenced changes are committed, so that the successor has all of them.
+//! 4. The lease ends, and the leadership is transferred.
+//!
+//! Each step has a time limit. The first two are then skipped. If the third does not finish, this node stays active.
 
 use crate::node::AgentFacts;
 use holdfast_proto::stream;
 
+/// The step that a switchover has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// vip-agent stops the units gracefully and removes the VIP.
@@ -12,6 +22,7 @@ pub enum Step {
     Sealing,
     /// New requests are not accepted, and those in progress are committed.
     Flushing,
+    /// The role has ended, and the node waits for the successor's election.
     Transferring,
 }
 
@@ -30,6 +41,7 @@ pub struct Facts<'a> {
     pub is_sealed: bool,
     /// True if all sequenced changes are committed.
     pub is_flushed: bool,
+    /// The Raft id of the leader, if one is known.
     pub leader: Option<u64>,
     /// True if this node leads and no transfer is in progress.
     pub still_leads: bool,
@@ -45,18 +57,23 @@ pub enum Next {
     Transfer(stream::Handover),
     /// Keep the role, for this reason.
     Stay(&'static str),
+    /// The transfer is over. `taken` is true if the chosen node has become the leader.
     Ended {
         taken: bool,
     },
 }
 
+/// One switchover, on the node that gives the role away.
 #[derive(Clone, Debug)]
 pub struct Switchover {
     /// The term of the role that is handed over.
     term: u64,
+    /// The Raft id of the successor.
     pub to: u64,
     pub step: Step,
+    /// When the current step began.
     since_ms: u64,
+    /// True if the VIP is known to be gone from all nodes, so that the successor need not wait for it.
     vip_released: bool,
     /// The time since which no agent has been connected.
     alone_since_ms: Option<u64>,
@@ -81,6 +98,7 @@ const SEAL_MAX_MS: u64 = 3000;
 /// The time limit for pending changes to become durable on two nodes. If they do not, the PBX is better off here.
 const FLUSH_MAX_MS: u64 = 10_000;
 
+/// The time limit for the successor's election.
 const TRANSFER_MAX_MS: u64 = 10_000;
 
 impl Switchover {
@@ -98,6 +116,7 @@ impl Switchover {
         }
     }
 
+    /// Advances the switchover, and returns what the node must do next.
     pub fn step(&mut self, facts: &Facts<'_>) -> Next {
         match self.step {
             Step::Releasing => self.release(facts),
@@ -127,13 +146,17 @@ impl Switchover {
         }
     }
 
+    /// Waits until the agent has stopped the PBX and released the VIP, or until that can no longer be expected.
     fn release(&mut self, facts: &Facts<'_>) -> Next {
         let agent = facts.agent;
         let released = agent.connected && agent.released_term >= self.term;
-        // By then every unit has been killed, and what remains cannot be. Keeping the role would serve no clients.
+        // After this time the agent has killed every unit, and what still runs cannot be killed. Keeping the role would
+        // serve no clients.
         let all_patience = facts.units_stop_ms.max(agent.units_stop_ms) + RELEASE_SLACK_MS;
         let patience = if facts.is_mute { MUTE_MAX_MS } else { all_patience };
         let is_stuck = facts.now_ms >= self.since_ms + patience;
+
+        // An agent that was connected during this switchover may be restarting, and gets time to return.
         if agent.connected {
             (self.agent_seen, self.alone_since_ms) = (true, None);
         } else {
@@ -151,6 +174,7 @@ impl Switchover {
         }
     }
 
+    /// Waits until the closed files are sealed. Sealing reads them, so it is skipped if the disk does not respond.
     fn seal(&mut self, facts: &Facts<'_>) -> Next {
         if facts.is_sealed || facts.is_mute || facts.now_ms >= self.since_ms + SEAL_MAX_MS {
             self.enter(Step::Flushing, facts);

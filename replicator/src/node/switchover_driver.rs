@@ -1,4 +1,7 @@
 //! Starts a switchover, carries out the steps that `Switchover` decides, and reports its outcome.
+//!
+//! An operator orders a switchover with `Command::Switchover`, and `failover` starts one automatically. The header of
+//! `switchover` lists the steps.
 
 use super::findings::member;
 use super::role::Role;
@@ -12,6 +15,7 @@ use holdfast_storage::disk::Disk;
 use holdfast_storage::meta::Meta;
 use std::sync::atomic::Ordering;
 
+/// The reason why a switchover was refused or has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SwitchoverError {
     #[error("a switchover to {0} is already running; `holdfast status --watch` shows its progress")]
@@ -52,13 +56,15 @@ fn describe(why: Unfit) -> String {
     }
 }
 
+/// The name of the new active node, or the reason for the failure.
 type Outcome = Result<String, SwitchoverError>;
 
+/// A switchover in progress.
 pub(super) struct Running {
     pub(super) state: Switchover,
-    /// The facts on which it was decided.
+    /// The facts on which the switchover was decided.
     pub(super) facts: placement::Facts,
-    /// Absent if the node started the switchover itself.
+    /// The caller that waits for the outcome. It is `None` if the node started the switchover itself.
     done: Option<ReplyTo<Outcome>>,
 }
 
@@ -74,7 +80,7 @@ impl Running {
 }
 
 impl<D: Disk, M: Meta> Node<D, M> {
-    /// `reason` goes to the next active node, which shows it in status.
+    /// Starts a switchover. `reason` goes to the next active node, which shows it in status.
     pub(super) fn begin_switchover(
         &mut self,
         to: placement::Node,
@@ -84,11 +90,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
     ) {
         tracing::info!(to = self.name(NodeId(to.id())), "starting a switchover");
         let term = self.role.term();
+        // vip-agent sees this role in the view, and stops the PBX.
         self.role = Role::HandOver { term };
         let state = Switchover::new(term, to.id(), reason, self.now.boot_ms);
         self.switchover = Some(Running { state, facts, done });
     }
 
+    /// Starts the switchover that an operator has ordered, or tells the caller why it is refused.
     pub(super) fn order_switchover(&mut self, to: Option<&str>, force: bool, mut done: ReplyTo<Outcome>) {
         match self.decide_switchover(to, force) {
             Ok((to, facts)) => self.begin_switchover(to, PLANNED.into(), facts, Some(done)),
@@ -114,6 +122,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Some((id, _)) => Ok(member(id.0)),
         };
         let to = name.map(find).transpose()?;
+        // Ask `place` with current findings and with the order added, as for any other move.
         self.observe_nodes();
         let mut facts = self.placement_facts();
         facts.orders.switchover = Some(placement::Switchover { to, force });
@@ -127,6 +136,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Returns the reason to report when `place` has rejected this peer as the target.
     fn refusal(&self, id: u64, findings: Findings) -> Unfit {
         let lag = || self.core.has_all(id, &self.core.peer(id)?.state?).err();
         match () {
@@ -137,7 +147,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// The PBX needs its files while it stops, and closed recordings need their seals.
+    /// Returns false once a switchover has begun to flush. Until then the PBX needs its files in order to stop, and
+    /// closed recordings need their seals.
     pub(super) fn switchover_allows_requests(&self) -> bool {
         let allows = |running: &Running| matches!(running.state.step, Step::Releasing | Step::Sealing);
         self.switchover.as_ref().is_none_or(allows)
@@ -153,6 +164,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Advances the running switchover, if there is one.
     pub(super) fn step_switchover(&mut self) {
         let Some(mut running) = self.switchover.take() else {
             return;
@@ -176,6 +188,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let to = NodeId(running.state.to);
         match next {
             Next::Wait => self.switchover = Some(running),
+            // Close the gate, so that the log stops growing and all of it can be committed.
             Next::Flush => {
                 self.switchover = Some(running);
                 self.shared.gate.set_serving(false);
@@ -183,8 +196,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 self.step_switchover();
             }
             Next::Transfer(mut handover) => {
+                // Zero would mean "not reported".
                 handover.outage_ms = self.now.boot_ms.saturating_sub(self.served_ms).max(1);
                 handover.facts = serde_json::json!(running.facts).to_string();
+                // Put the switchover back, so that it learns the outcome. In `Step::Transferring`, `lose_role` does not
+                // cancel it.
                 self.switchover = Some(running);
                 let messages = self.core.transfer(to.0, &handover);
                 self.send(messages);

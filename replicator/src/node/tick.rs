@@ -1,4 +1,4 @@
-//! Handles the passing of time and the reports of the workers.
+//! Handles the passing of time, and the reports of the workers that do the disk I/O.
 
 use super::disk_health::{DiskTrouble, Fault};
 use super::worker::{Probe, Report};
@@ -17,40 +17,56 @@ const LOG_EVERY_TICKS: u64 = 100;
 const IDLE_PROBE_TICKS: u64 = 10;
 
 impl<D: Disk, M: Meta> Node<D, M> {
+    /// Does the periodic work. `slew_ppm` is as in `Event::Tick`.
     pub(super) fn tick(&mut self, slew_ppm: i64) {
         let now_ms = self.now.boot_ms;
         self.ticks += 1;
+
+        // The history comes first, because a node whose store is obsolete must withdraw and do none of the rest.
         self.update_standing();
         self.stand_down_if_obsolete();
         if self.withdrawn {
             return self.publish();
         }
-        // Far less than the reserve can be sequenced between two ticks. On an idle node only other programs change the
-        // free space.
+
+        // Measure the free space at each tick while entries are written. Far less than the reserve can be sequenced
+        // between two ticks. On an idle node only other programs change the free space.
         let is_idle = self.probe.applied.0 == self.core.last() && self.room >= self.shared.log_bytes;
         if !is_idle || self.ticks.is_multiple_of(IDLE_PROBE_TICKS) {
             self.actions.push(Action::Probe);
         }
+
+        // Update what this node knows about itself. `update_log_bypass` depends on the room, and `update_stall` can
+        // clear a fault before `update_disk_trouble` reads it.
         self.return_to_quorum();
         self.update_founding();
         self.update_room();
         self.update_log_bypass();
         self.update_stall();
         self.update_disk_trouble();
+        // The findings are derived from the room and the disk's state, so they follow those updates.
         self.observe_nodes();
         self.trim_hashes();
         self.checks.forget_abandoned();
+        // A check waits until the followers apply its entry, so they must learn of each commit at once.
         self.core.tell_commits(self.checks.are_running());
-        // A campaign scans the entries that are not applied yet, and memory no longer has those that are.
+
+        // Pass on the applied index before the core's tick, which may start a campaign. A campaign scans the entries
+        // that raft-rs takes for unapplied, and the applied ones may have left memory.
         self.note_applied();
         self.core.clocks_run(slew_ppm);
         self.core.tick(now_ms);
+
+        // Fail the requests that are overdue. Their clock stands still during a hold (see `hold`).
         let deadline_clock_ms = self.shared.gate.deadline_clock_ms(now_ms);
         self.sequencer.expire(deadline_clock_ms);
         self.parked.expire(deadline_clock_ms);
+
+        // Decide last where the PBX should run, so that the decision sees the facts of this tick.
         self.keep_or_move_role();
     }
 
+    /// Handles the result of a worker's disk I/O.
     pub(super) fn on_report(&mut self, report: Report) {
         match report {
             // A withdrawn node confirms nothing, not even what was written before its disk failed.
@@ -88,13 +104,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Takes a measurement of the free space. The probe also reports when an empty store has got its file system.
     fn on_probe(&mut self, probe: Probe) {
         if let Some(history) = probe.history {
             self.shared.lineage.begins(history);
             self.core.history = history;
-            // The peers' stores may have been met in another file system, whose log indexes mean nothing in this one.
+            // This node may know the peers' stores from another file system, whose log indexes mean nothing in this
+            // one.
             self.store_ids.discount_both();
-            // The peers' handshakes came before this node could tell whether they concern its file system.
+            // Check again whether a peer supersedes this history. Its handshake came before this node had a history.
             for (peer, view) in &self.peers {
                 self.shared.lineage.hear(&self.name(NodeId(*peer)), &view.succeeds);
             }
@@ -105,10 +123,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Updates `disk_trouble` with the disk's current fault, or with `Fault::Mending` for a while after the last one.
     fn update_disk_trouble(&mut self) {
+        // The disk's clock counts ticks, so that a paused machine does not blame its disk.
         self.shared.health.tick(self.ticks * self.config.tick_ms);
         let found = self.shared.health.trouble(self.config.disk_stall_ms);
         let known = self.disk_trouble.as_ref().map(|trouble| &trouble.fault);
+        // A fault is logged only when its kind changes.
         if let Some(trouble) = &found
             && known.map(std::mem::discriminant) != Some(std::mem::discriminant(&trouble.fault))
         {

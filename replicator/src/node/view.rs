@@ -13,29 +13,35 @@ use holdfast_proto::control as proto;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The node's state at one moment. Points in time are milliseconds of CLOCK_BOOTTIME, and docs/glossary.md defines the
+/// states of a log entry.
 #[derive(Clone, Debug, Default)]
 pub struct View {
+    /// When the view was built. It is zero before the node's first step.
     pub at_ms: u64,
     /// The random number of this start, by which the peers know it.
     pub boot: u64,
     pub role: Role,
-    /// The last so many milliseconds of a suspension are a hold, during which the PBX is frozen.
+    /// The length of the hold, which is the last part of a suspension. The PBX is frozen during it.
     pub hold_ms: u64,
     /// True if the role is suspended because the disks stall, although the lease is valid.
     pub stalled: bool,
-    /// The epoch of the current role, or of the next one.
+    /// The role epoch of the current active role, or of the next one.
     pub reign: RoleEpoch,
     pub term: u64,
     /// The Raft id of the leader, which may be this node.
     pub leader: Option<u64>,
     /// True during an election, while no leader is known.
     pub candidate: bool,
+    /// This field and the next four are the last log index that has reached each state.
     pub sequenced: u64,
     pub durable: u64,
     pub committed: u64,
     pub applied: u64,
     pub checkpointed: u64,
+    /// The first index that the log still has.
     pub first: u64,
+    /// The end of the lease, or zero if this node has no lease or no active role.
     pub lease_until_ms: u64,
     /// The end of the lease of a leader that does not serve. It can still resync the node that would.
     pub idle_lease_until_ms: u64,
@@ -43,19 +49,23 @@ pub struct View {
     pub ungated_lease_until_ms: u64,
     /// True if no lease in which this node took part can have left a VIP without a gate.
     pub knows_only_gated_vips: bool,
+    /// This node must not add the VIP before this time, because the previous holder may still have it.
     pub vip_not_before_ms: u64,
     /// False for one election timeout after the start, during which no leader gives this node the role.
     pub has_settled: bool,
+    /// True from a start after an unclean shutdown until this node has caught up or is elected.
     pub forgetful: bool,
     /// True while this node commits without a quorum, after `holdfast recover --alone`.
     pub alone: bool,
-    /// The node on which that command was run, until this replica has recorded that the quorum is back.
+    /// The node on which `holdfast recover --alone` was run, until this replica has recorded that the quorum is back.
     pub survivor: Option<u64>,
     /// True if this node is alone and a peer has caught up. The driver then calls `Shared::end_recovery`.
     pub has_second_replica: bool,
     /// True while this store is empty and no file system may be created without an operator's confirmation.
     pub awaits_founding: bool,
+    /// When this node took part in an election that the durable logs alone decided. Received entries may be missing.
     pub durable_alone_ms: Option<u64>,
+    /// When this node took part in an election after both it and a peer had crashed.
     pub crashed_together_ms: Option<u64>,
     pub peers: BTreeMap<u64, PeerView>,
     /// The fingerprint of each peer's known store; see `StoreIds::prints`.
@@ -64,13 +74,18 @@ pub struct View {
     pub lag: Lag,
     /// The peers that are behind the retained log.
     pub left_behind: Vec<u64>,
+    /// The reason why this node cannot serve, if it has halted.
     pub halted: Option<String>,
-    /// True if this node has left the cluster after a fatal disk error. It sends nothing more to its peers.
+    /// True if this node has left the cluster after a fatal disk error, or because its store is obsolete. It sends
+    /// nothing more to its peers.
     pub out: bool,
     pub disk: Option<DiskTrouble>,
+    /// True if this node, or the standby with more space, has no room for more data.
     pub full: bool,
     pub failover: Option<Failover>,
+    /// The step and the target of the running switchover, as text.
     pub handover: Option<String>,
+    /// The number of requests that wait for room or for a peer.
     pub waiting: usize,
     /// False if the free disk space is known to be below the reserve.
     pub has_room: bool,
@@ -87,8 +102,8 @@ pub struct View {
     pub growth: Growth,
     /// What counts against this node in its present role.
     pub findings: Findings,
-    /// The facts on which this node decides, or has decided on a running switchover. A follower reports
-    /// what it knows. `None` after a halt.
+    /// The facts on which this node decides where the PBX runs, or on which it has decided the running switchover. A
+    /// follower reports what it knows. It is `None` once the node has left the cluster.
     pub placement: Option<Arc<Facts>>,
 }
 
@@ -119,17 +134,20 @@ impl View {
         }
     }
 
-    /// Returns the node that serves, as far as node `own`, whose view this is, knows.
+    /// Returns the active node if it is this one, and otherwise the known leader. `own` is this node's id.
     pub fn active(&self, own: NodeId) -> Option<NodeId> {
         self.role.accepts().then_some(own).or(self.leader.map(NodeId))
     }
 }
 
+/// What the view shows about one peer.
 #[derive(Clone, Debug, Default)]
 pub struct PeerView {
+    /// True while this node's connection to the peer is up.
     pub up: bool,
     /// Why there is no connection, and since when, in CLOCK_BOOTTIME.
     pub down: Option<(String, u64)>,
+    /// When the peer's last state message arrived.
     pub heard_ms: u64,
     /// Set if this node leads and its entries do not reach the peer.
     pub stall: Option<crate::raft::core::Stall>,
@@ -137,6 +155,7 @@ pub struct PeerView {
     /// See `AgentFacts::stop_order`.
     pub stop_order: u64,
     pub eligible: bool,
+    /// True if the peer has not caught up after an unclean shutdown.
     pub forgetful: bool,
     /// How many entries the peer had confirmed as durable but lacked after a restart, and the CLOCK_BOOTTIME at which
     /// that was detected.
@@ -159,6 +178,7 @@ pub struct PeerView {
 }
 
 impl PeerView {
+    /// Sets the fields that describe the peer's store.
     pub(super) fn show(&mut self, record: &PeerRecord, has_new_store: bool) {
         self.other_history = record.relation.is_lasting_conflict();
         self.strange = has_new_store || self.other_history;
@@ -173,13 +193,18 @@ impl PeerView {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Failover {
     pub term: u64,
+    /// When the previous leader stopped serving, or was last heard.
     pub began_ms: u64,
+    /// When this node began to campaign, or received the handover.
     pub detected_ms: u64,
+    /// When this node had the lease and began to mount.
     pub lease_ms: u64,
     pub mounted_ms: u64,
     pub vip_ms: u64,
+    /// When the units of the PBX were healthy.
     pub units_ms: u64,
     pub first_write_ms: u64,
+    /// The Raft id of the node that handed the role over.
     pub from: Option<u64>,
     /// The reason that the previous active node gave for its handover. It is `planned` if an operator requested it.
     pub given_away: Option<String>,

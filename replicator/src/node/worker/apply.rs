@@ -1,4 +1,5 @@
-//! Applies committed entries. When it falls behind, it reads them back from the log instead of keeping them in memory.
+//! The worker that applies committed entries to the metadata database and the data files. It also runs repairs between
+//! two batches. When it falls behind, it reads the entries back from the log instead of keeping them in memory.
 
 use super::{RepairWork, Report, repair};
 use crate::node::Shared;
@@ -16,21 +17,25 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
-/// The most bytes of large entries, and the most entries other than writes, in one batch.
+/// The most bytes of large entries in one batch.
 const BATCH_BYTES: usize = 4 << 20;
+/// The most entries other than writes in one batch.
 const BATCH_ENTRIES: usize = 4096;
-/// A batch may have more writes, because those to one file are joined.
+/// The most entries in one batch, including writes. It is higher because the writes to one file are merged.
 const BATCH_WRITES: usize = 16_384;
 /// An entry of at least this length counts as a write.
 const WRITE: usize = 1024;
 
+/// The work that the node passes to the apply worker.
 pub enum ApplyWork {
+    /// These committed entries are applied from memory.
     Entries(Vec<Committed>),
     /// All entries up to this index are committed and must be read from the log.
     UpTo(LogIndex),
     Repair(RepairWork),
 }
 
+/// The result of one step of the apply worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplyProgress {
     Worked,
@@ -44,8 +49,9 @@ pub struct ApplyWorker<D: Disk, M: Meta> {
     applier: Applier<D, M>,
     log: LogReader<D>,
     queue: VecDeque<ApplyWork>,
-    /// The entries that are applied next, and how much of `Shared::apply_queued` they account for.
+    /// The entries that are applied next.
     loaded: VecDeque<Committed>,
+    /// How much of `Shared::apply_queued` the loaded entries account for.
     loaded_bytes: u64,
     has_failed: bool,
 }
@@ -63,8 +69,8 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         }
     }
 
-    /// A worker that has failed drops the work. Committed entries stay in the log, and whoever waits for a repair learns
-    /// that no answer will come.
+    /// Queues work. A worker that has failed drops it: committed entries stay in the log, and a caller that waits for a
+    /// repair learns that no answer will come.
     pub fn push(&mut self, work: ApplyWork) {
         if !self.has_failed {
             self.queue.push_back(work);
@@ -104,6 +110,7 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         report: &mut dyn FnMut(Report),
         pause: &mut dyn FnMut(),
     ) -> Result<ApplyProgress, StoreError> {
+        // Take new work only when the loaded entries are all applied, so that entries and repairs keep their order.
         if self.loaded.is_empty() {
             match self.queue.pop_front() {
                 Some(ApplyWork::Entries(entries)) => self.load(entries),
@@ -125,9 +132,11 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         Ok(ApplyProgress::Worked)
     }
 
-    /// Merges the entries with those queued behind them, so that one write to the metadata store serves many.
+    /// Makes these entries the next ones to apply, and merges them with those queued behind them, so that one write to
+    /// the metadata database serves many.
     fn load(&mut self, mut entries: Vec<Committed>) {
         let applied = self.shared.store.applied();
+        // Entries must be applied without a gap. Put these back, and read the missing ones from the log first.
         if let Some(first) = entries.first().map(|entry| entry.index)
             && first > applied.next()
         {
@@ -149,14 +158,17 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         // Some of them may have been read from the log already.
         entries.retain(|entry| entry.index > applied);
         self.loaded = entries.into();
+        // The results of the check entries among them are reported.
         self.applier.answers = true;
     }
 
-    /// A backlog is applied in batches as large as a healthy node's, because only the writes within one are joined.
+    /// Returns the most bytes to load at once. A backlog is applied in batches as large as a healthy node's, because
+    /// only the writes within one batch are merged.
     fn bytes_max(&self) -> usize {
         batch_bytes(self.shared.log_bytes).max(BATCH_BYTES)
     }
 
+    /// Loads the next unapplied entries up to `last` from the log. If they do not all fit, the rest is queued again.
     fn load_from_log(&mut self, last: LogIndex) -> Result<(), StoreError> {
         let applied = self.shared.store.applied();
         if applied >= last {
@@ -165,7 +177,7 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         let committed = |LogEntry { index, term, data, .. }| Committed { index, term, data };
         let read = self.log.read_to_apply(applied.next(), last.next(), self.bytes_max())?;
         self.loaded = read.into_iter().map(committed).collect();
-        // Checks far behind the end are not answered, because nobody waits for them any more.
+        // Check entries far before `last` are not answered, because no caller waits for them any more.
         self.applier.answers = self.loaded.back().is_some_and(|entry| entry.index == last);
         if !self.applier.answers {
             self.queue.push_front(ApplyWork::UpTo(last));
@@ -173,12 +185,12 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         Ok(())
     }
 
-    /// Returns false if there is no room for even one entry.
+    /// Applies one batch of the loaded entries. Returns false if the disk has no room for even one entry.
     fn apply_batch(&mut self, report: &mut dyn FnMut(Report), pause: &mut dyn FnMut()) -> Result<bool, StoreError> {
         let Shared { store, health, .. } = &*self.shared;
         make_room_for_redo(store)?;
-        // A metadata store that runs out of space has to be reopened, so applying stops well before that. If the free
-        // space cannot be read, the next write reports what is wrong.
+        // A metadata database that runs out of space has to be reopened, so applying stops well before that. If the
+        // free space cannot be read, the next write reports what is wrong.
         let floor = self.shared.log_bytes / 4;
         let room = store.space().map_or(u64::MAX, |space| space.entries_to_apply(floor));
         health.set_full(room == 0);
@@ -188,12 +200,14 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
         let entries = self.loaded.make_contiguous();
         let count = limit_zeros(&entries[..limit_count(entries)]).min(usize::try_from(room).unwrap_or(usize::MAX));
         let answer = |part| {
+            // The result of a check is progress, so the timer for a stalled disk starts again.
             health.begin(Work::Apply);
             report(Report::CheckResult(part));
         };
         let (shared, own_bytes, is_last) = (&self.shared, self.loaded_bytes, self.queue.is_empty());
         let pause = &mut || {
-            // Entries that were read back from the log count as no bytes, and are always a backlog.
+            // The worker pauses only if nothing waits for it. Entries that were read back from the log count as no
+            // bytes, and are always a backlog.
             let has_backlog = !is_last || own_bytes == 0 || shared.apply_queued.load(Ordering::Relaxed) > own_bytes;
             if !has_backlog && !shared.apply_awaited.load(Ordering::Relaxed) {
                 pause();
@@ -203,7 +217,8 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
             self.applier.apply_paced(&entries[..count], answer, pause)
         })?;
         self.loaded.drain(..count);
-        // This pairs with the fence in the node's round: either this sees the flag, or the node sees the progress.
+        // This pairs with the fence in `Node::dispatch_apply`. Either the line below sees the flag, or the node sees
+        // the progress. No wake-up is lost.
         fence(Ordering::SeqCst);
         if self.shared.apply_awaited.load(Ordering::Relaxed) {
             report(Report::Applied);
@@ -212,6 +227,7 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
     }
 }
 
+/// Returns the total size of the entries that are at least `LARGE`.
 fn large_bytes(entries: &[Committed]) -> usize {
     entries
         .iter()
@@ -291,7 +307,7 @@ mod tests {
         assert_eq!(limit_count(&entries([write].repeat(BATCH_WRITES + 1))), BATCH_WRITES);
         assert_eq!(limit_count(&entries([other].repeat(BATCH_ENTRIES + 1))), BATCH_ENTRIES);
         assert_eq!(limit_count(&entries([1 << 20; 16])), 4);
-        // Every second one is a write: they don't count.
+        // Every second entry is a write, and writes do not count towards `BATCH_ENTRIES`.
         let both = entries([write, other].repeat(BATCH_ENTRIES + 1));
         assert_eq!(limit_count(&both), 2 * BATCH_ENTRIES);
     }

@@ -1,4 +1,6 @@
 //! Publishes checkpoints when the schedule calls for one, and decides how far the log may be trimmed.
+//!
+//! A checkpoint syncs the applied state. Crash recovery starts after it, so the log before it can be reused.
 
 use super::checkpoint_schedule::{CheckpointSchedule, Due, Look};
 use crate::node::{Limits, Shared};
@@ -10,8 +12,9 @@ use holdfast_storage::types::LogIndex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+/// The result of a checkpoint.
 pub struct Checkpointed {
-    /// The driver passes this to the log worker.
+    /// The entries up to this index are no longer needed. The driver passes it to the log worker.
     pub trim_to: LogIndex,
     /// False if nothing was applied since the last checkpoint. The driver then waits `POLL_EVERY_MS` before it trims,
     /// or a full log would keep two workers spinning.
@@ -21,6 +24,7 @@ pub struct Checkpointed {
 pub struct CheckpointWorker<D: Disk, M: Meta> {
     shared: Arc<Shared<D, M>>,
     schedule: CheckpointSchedule,
+    /// The free space that a checkpoint needs.
     room_bytes: u64,
 }
 
@@ -40,9 +44,11 @@ impl<D: Disk, M: Meta> CheckpointWorker<D, M> {
 
     /// Returns the checkpoint that is due, if there is one.
     pub fn poll(&mut self) -> Option<Due> {
+        // The poll also serves as the timer that frees unused I/O buffers.
         buffer::release_idle();
         let store = &self.shared.store;
-        // A metadata store that runs out of space during a flush has to be reopened.
+        // Skip the checkpoint on a full disk. A metadata database that runs out of space during a flush has to be
+        // reopened.
         if store.space().is_ok_and(|space| space.free < self.room_bytes) {
             return None;
         }
@@ -53,12 +59,16 @@ impl<D: Disk, M: Meta> CheckpointWorker<D, M> {
         })
     }
 
+    /// Writes a checkpoint.
+    ///
     /// After an error the driver reports `Report::CheckpointFailed` and must not call this again. The kernel may have
-    /// dropped the pages that it could not write, and reports that only once; only redo at the next start restores them.
+    /// dropped the pages that it could not write, and reports that only once. Only redo at the next start restores
+    /// them.
     pub fn run(&mut self, due: Due, now_ms: u64) -> Result<Checkpointed, StoreError> {
         let Shared { store, kept, .. } = &*self.shared;
         let before = store.checkpointed();
         let index = checkpoint::run(store).inspect_err(|_| self.shared.health.fail())?;
+        // The log is nearly full, so it no longer keeps entries for nodes that resync from this one.
         if due.needs_room {
             kept.give_up();
         }

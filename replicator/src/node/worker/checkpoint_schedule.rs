@@ -1,4 +1,7 @@
 //! Decides when the next checkpoint is due. It uses no clock and no I/O.
+//!
+//! *Redo* is the replay of the log from the last checkpoint after a start. The schedule keeps it short, and frees log
+//! space in time (docs/adr/0024-when-to-checkpoint.md).
 
 /// A checkpoint is due when more files than this need a sync.
 const DIRTY_FILES: usize = 4096;
@@ -8,9 +11,11 @@ const REDO_BYTES: u64 = 128 << 20;
 /// The state at one poll. Sizes are bytes of the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Look {
+    /// The bytes of the log that are in use.
     pub used: u64,
     /// The bytes that are applied but not checkpointed. A checkpoint that starts now removes them from the next redo.
     pub to_redo: u64,
+    /// The number of data files that the next checkpoint must sync.
     pub dirty_files: usize,
 }
 
@@ -23,8 +28,11 @@ pub struct Due {
 
 pub struct CheckpointSchedule {
     log_total: u64,
+    /// The number of polls between two checkpoints of an idle node.
     quiet_looks: u32,
+    /// The number of polls since a checkpoint was last due.
     looks: u32,
+    /// True if a write waits for room in the log.
     is_starved: bool,
 }
 
@@ -44,6 +52,7 @@ impl CheckpointSchedule {
         self.is_starved = true;
     }
 
+    /// Counts one poll, and returns `Some` if a checkpoint is due.
     pub fn look(&mut self, look: Look) -> Option<Due> {
         self.looks += 1;
         // These limits keep redo and the catch-up after a resync short, and free log space in time.

@@ -1,4 +1,4 @@
-//! Writes and syncs the log. What arrives during one sync goes into the next batch.
+//! The worker that writes and syncs the log. Everything that arrives during one sync goes into the next batch.
 
 use super::Report;
 use super::log_batch::Batch;
@@ -21,6 +21,7 @@ const BATCH_BYTES: u64 = 6 << 20;
 /// While the node stops, this many checkpoints may try to make room before the worker gives up.
 const CHECKPOINTS_AT_END: u32 = 2;
 
+/// The work that the node and the driver pass to the log worker.
 pub enum LogWork {
     /// These are written in order, in as few syncs as possible.
     Persist(Vec<Persist>),
@@ -30,25 +31,31 @@ pub enum LogWork {
     End,
 }
 
+/// The result of `LogWorker::write`.
 pub enum LogOutcome {
     Report(Report),
     /// The log is full. The batch waits, and with it all acknowledgements, until a checkpoint has made room.
     NeedsCheckpoint,
 }
 
-/// A driver calls `begin`, `write` and `finish` in turn.
+/// Owns the log's writer. For each batch, a driver calls `begin`, `write` and `finish` in turn. The worker has no
+/// clock, so the first and the last call give it the time.
 pub struct LogWorker<D: Disk, M: Meta> {
     shared: Arc<Shared<D, M>>,
     log: Log<D>,
+    /// Decides which appends may bypass the log and go directly to their files.
     thresholds: Thresholds,
     /// True once the store is marked with the format that has bypass entries.
     is_upgraded: bool,
     waiting: VecDeque<Persist>,
+    /// The batch that `begin` has prepared. It stays here while the log is full.
     batch: Option<Batch>,
     stopwatch: Stopwatch,
+    /// True from a write that found the log full until the next trim.
     is_blocked: bool,
     has_failed: bool,
     is_ending: bool,
+    /// How often the log was full since `LogWork::End`.
     checkpoints_at_end: u32,
 }
 
@@ -69,6 +76,7 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
         }
     }
 
+    /// Takes work. A trim happens at once, and writes wait for `begin`.
     pub fn push(&mut self, work: LogWork) {
         match work {
             LogWork::Persist(persists) if !self.has_failed => self.waiting.extend(persists),
@@ -92,6 +100,7 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
         if self.has_failed || self.is_blocked {
             return false;
         }
+        // A batch that found the log full is tried again before any later one.
         if self.batch.is_none() {
             let most = BATCH_BYTES.min(self.shared.log_bytes / 8);
             let Some(batch) = Batch::next(&mut self.waiting, most as usize) else {
@@ -124,6 +133,7 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
             Ok(synced) => {
                 health.end(Work::Room);
                 self.shared.log_used.store(self.log.used(), Ordering::Relaxed);
+                // Bypassed data counts too, as `Shared::log_written` requires.
                 let data_bytes = batch.entries.iter().map(|entry| entry.data.len() as u64).sum();
                 let bytes = (self.log.written() - written_before).max(data_bytes);
                 self.shared.log_written.fetch_add(bytes, Ordering::Relaxed);
@@ -136,7 +146,7 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
                 LogOutcome::NeedsCheckpoint
             }
             Err(error) => {
-                // Nothing more is written, so nothing more is ever called durable. The peers are the recovery.
+                // Nothing more is written, so no further entry is ever reported as durable. The peers have the data.
                 health.fail();
                 self.has_failed = true;
                 LogOutcome::Report(Report::LogFailed(error))
@@ -144,10 +154,12 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
         }
     }
 
+    /// Returns true if large appends may bypass the log. The store is first marked with the format that has bypass
+    /// entries, so that an older release does not open it.
     fn may_bypass_log(&mut self) -> bool {
         let is_allowed = self.shared.may_bypass_log.load(Ordering::Relaxed);
         if is_allowed && !self.is_upgraded {
-            // After a failure all data goes through the log, whose own writes report a failing disk.
+            // If the mark cannot be written, all data goes through the log, whose own writes report a failing disk.
             self.is_upgraded = Identity::upgrade_to(self.shared.store.data.disk(), FORMAT).is_ok();
         }
         is_allowed && self.is_upgraded

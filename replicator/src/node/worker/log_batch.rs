@@ -4,17 +4,19 @@ use crate::raft::core::Persist;
 use holdfast_storage::log::{HardState, LogEntry};
 use std::collections::VecDeque;
 
+/// One or more `Persist` requests of the Raft core, merged into one write.
 #[derive(Default)]
 pub struct Batch {
     /// The number of the last `Persist` in the batch, or zero if it is empty.
     pub number: u64,
+    /// The newest hard state among them.
     pub hard_state: Option<HardState>,
     pub entries: Vec<LogEntry>,
     bytes: usize,
 }
 
 impl Batch {
-    /// Takes the next batch from `waiting`. It ends at a conflict or at about `most` bytes.
+    /// Takes the next batch from `waiting`. It ends at about `most` bytes, or before entries that replace earlier ones.
     pub fn next(waiting: &mut VecDeque<Persist>, most: usize) -> Option<Self> {
         let mut batch = Self::default();
         while let Some(persist) = waiting.pop_front() {

@@ -28,15 +28,21 @@ use raft::eraftpb::Entry;
 /// A driver polls the checkpoint worker, and an apply worker that waits for free space, at this interval.
 pub const POLL_EVERY_MS: u64 = 500;
 
+/// What a worker tells the node. The driver passes it on as `Event::Worker`.
 pub enum Report {
+    /// A batch of the log is synced.
     Persisted(Persisted),
     /// A batch that the node waits for was applied.
     Applied,
+    /// The apply worker has reached a check entry, and this is the local result.
     CheckResult(Part),
-    /// The node cannot serve any more, but goes on as a voter that keeps the log.
+    /// Applying has failed. The node cannot serve any more, but continues as a voter that keeps the log.
     ApplyFailed(StoreError),
+    /// Writing the log has failed. The node leaves the cluster.
     LogFailed(LogError),
+    /// A checkpoint has failed. The node leaves the cluster.
     CheckpointFailed(StoreError),
+    /// The old entries that a lagging peer needs were read, or could not be read.
     EntriesRead(Wanted, Result<Vec<Entry>, Unread>),
     /// The keys for the request with this number are in memory now, or could not be read.
     KeysRead(u64, Result<(), StoreError>),

@@ -1,4 +1,5 @@
-//! The reads that a node must not wait for: keys for a request, old entries for a peer, and the free space.
+//! The worker for the reads that a node must not wait for: metadata keys for a request, old entries for a peer, and the
+//! free space.
 
 use super::Report;
 use crate::node::Shared;
@@ -20,11 +21,12 @@ pub struct KeysWanted {
     pub(in crate::node) keys: Vec<Key>,
 }
 
+/// A measurement of the store's free space.
 #[derive(Clone, Copy, Debug)]
 pub struct Probe {
     /// The free space accounts for all entries up to this index.
     pub(in crate::node) applied: LogIndex,
-    /// Absent if it could not be read.
+    /// The free space, or `None` if it could not be read.
     pub(in crate::node) space: Option<Space>,
     /// The history of a store that was empty and now has a file system.
     pub(in crate::node) history: Option<u64>,
@@ -32,7 +34,7 @@ pub struct Probe {
 
 pub struct Reader<D: Disk, M: Meta> {
     shared: Arc<Shared<D, M>>,
-    /// Each reader has its own, because it caches the batch that it read last.
+    /// Each `Reader` has its own log reader, because that caches the batch that it read last.
     log: LogReader<D>,
 }
 
@@ -54,11 +56,13 @@ impl<D: Disk, M: Meta> Reader<D, M> {
         health.reading(read).inspect_err(|error| health.read_failed(error))
     }
 
+    /// Loads the keys into memory, where the sequencer finds them.
     pub fn read_keys(&self, wanted: &KeysWanted) -> Report {
         Report::KeysRead(wanted.request, self.watched(|| self.shared.store.bring(&wanted.keys)))
     }
 
-    /// The driver first waits for `wanted.portion.rest_ms`, which leaves the disk to the clients.
+    /// Reads old entries for a peer. The driver first waits for `wanted.portion.rest_ms`, which leaves the disk to the
+    /// clients.
     pub fn read_entries(&self, wanted: Wanted) -> Report {
         let read = self.shared.health.reading(|| wanted.read(&self.log));
         if let Err(Unread::Failed(why)) = &read {
@@ -67,8 +71,11 @@ impl<D: Disk, M: Meta> Reader<D, M> {
         Report::EntriesRead(wanted, read)
     }
 
+    /// Measures the free space. It also notices two changes of the metadata that the node cannot read itself: that an
+    /// empty store has got a file system, and that the record of `holdfast recover --alone` is deleted.
     pub fn probe(&self) -> Probe {
         let Shared { store, lineage, .. } = &*self.shared;
+        // Read the index before the space, so that the space accounts for at least these entries.
         let applied = store.applied();
         let is_new = lineage.history() == 0 && applied > LogIndex::ZERO;
         // A failed read is not an empty store: it marks the disk as unreadable, and the next probe tries again.
@@ -90,7 +97,8 @@ impl<D: Disk, M: Meta> Reader<D, M> {
         self.shared.before_crash.files();
     }
 
-    /// Indexes the older part of the log, for peers that are far behind. A start does not wait for this either.
+    /// Returns a job that indexes the older part of the log, for peers that are far behind. A start does not wait for
+    /// it.
     pub fn into_older_log(self) -> impl FnOnce() + Send {
         let log = self.log;
         move || log.read_older(|| {})

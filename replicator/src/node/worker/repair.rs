@@ -16,18 +16,22 @@ use std::sync::Arc;
 /// that entries can be applied in between.
 const INSPECT_MAX_MS: u64 = 5000;
 
+/// Work that must not run concurrently with applying. The last field of each variant receives the result.
 pub enum RepairWork {
-    /// Compares blocks on the disk with their checksums.
+    /// Compares blocks on the disk with their checksums. Each block is given by its inode and its number.
     Inspect(Vec<(Ino, u64)>, ReplyTo<Vec<State>>),
-    /// Writes blocks that were right at this index, unless they have changed since. Without an index, a block is written
-    /// only if it matches its stored checksum.
+    /// Writes blocks that were correct at this log index, unless they have changed since. Without an index, a block is
+    /// written only if it matches its stored checksum.
     Blocks(Option<LogIndex>, Vec<repair::Block>, ReplyTo<Vec<Mended>>),
+    /// Writes metadata keys that were correct at this log index, unless they have changed since.
     Keys(LogIndex, Vec<repair::Key>, ReplyTo<Vec<Mended>>),
+    /// Corrects the stored digest of the replica.
     Digest(Mismatch, ReplyTo<()>),
     /// Calls `Applier::snapshot` with this directory. The type of the snapshot depends on the driver's disk.
     Snapshot(String, ReplyTo<Option<Arc<dyn Any + Send + Sync>>>),
 }
 
+/// Does one piece of work, and sends the result to its caller.
 pub(super) fn run<D: Disk, M: Meta>(
     work: RepairWork,
     applier: &mut Applier<D, M>,
@@ -43,6 +47,7 @@ pub(super) fn run<D: Disk, M: Meta>(
                 if caller.is_gone() {
                     return Ok(());
                 }
+                // At least one block is inspected, so that repeated requests make progress.
                 let is_late = !states.is_empty() && shared.health.running_ms() > until_ms;
                 states.push(if is_late {
                     State::NotYet
@@ -75,7 +80,8 @@ pub(super) fn run<D: Disk, M: Meta>(
     Ok(())
 }
 
-/// Returns `None` if too much has changed, or if the log no longer tells. That is no reason to stop applying.
+/// Returns what the entries after `as_of` have changed. Returns `None` if that is too much, or if the log cannot be
+/// read. A read error is no reason to stop applying, so it is only logged.
 fn changes_between<D: Disk>(log: &LogReader<D>, as_of: LogIndex, applied: LogIndex) -> Option<Since> {
     Since::read(log, as_of, applied).unwrap_or_else(|error| {
         tracing::warn!(%as_of, error = chain(&error), "cannot read the later changes from the log; the repair is postponed");
