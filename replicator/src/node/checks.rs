@@ -133,7 +133,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let id =
             self.config.id.0 << ASKER_SHIFT | (self.now.boot_ms & 0xffff_ffff) << 20 | self.checks.count & 0xf_ffff;
         let is_data = matches!(part, CheckPart::Data { .. });
-        let index = self.sequence_own(vec![Effect::Check { id, part }]);
+        let index = self.sequence_internal(vec![Effect::Check { id, part }]);
         let index = index.ok_or(CheckError::LogFull)?;
         // Many parts of the data are in flight at once, and a sync for each would delay reading the others.
         if !is_data {

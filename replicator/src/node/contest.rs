@@ -191,7 +191,7 @@ impl Recovered<'_> {
             && other.standing.stage() == Stage::Quorum
             && other.standing.quorum_serves
             && !other.standing.obsolete
-            && record.is_some_and(|it| it.now_ms.abs_diff(self.now_ms) < SKEW_MAX_MS)
+            && record.is_some_and(|record| record.now_ms.abs_diff(self.now_ms) < SKEW_MAX_MS)
             && matches!(self.winner(other), Some(Winner::Other { .. }))
     }
 
@@ -595,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_of_another_recovery_wins_unless_it_boots_beside_a_serving_node() {
+    fn a_quorum_of_another_recovery_wins_unless_it_starts_while_the_lone_node_serves() {
         assert_eq!(verdict(SIBLING, &quorum(9, true)), Verdict::Yield);
         let standing = &quorum(0, false);
         assert_eq!(verdict(SIBLING, standing), Verdict::Supersede);

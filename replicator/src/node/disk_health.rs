@@ -22,7 +22,7 @@ const SLOW_PERCENT: u64 = 75;
 const STALE_MS: u64 = 300;
 /// Applying and reading get this multiple of the stall limit. One apply step may delete files or read data for a check.
 /// One store read may need several disk reads, and may retry data that is being written.
-const APPLY_TIMES: u64 = 3;
+const LONG_STALL_FACTOR: u64 = 3;
 /// The extra time for a scan. It also visits recently removed keys, which takes seconds for ten million files.
 const SCAN_MS: u64 = 60_000;
 
@@ -38,7 +38,7 @@ pub(crate) enum Work {
 }
 
 /// The most concurrent reads that are timed. Fewer threads than this read at once.
-const READS: usize = 32;
+const TIMED_READS_MAX: usize = 32;
 
 /// The measurements of the disk, which the node shares with all threads that use it.
 #[derive(Debug, Default)]
@@ -50,11 +50,11 @@ pub struct DiskHealth {
     log_began: AtomicU64,
     room_began: AtomicU64,
     apply_began: AtomicU64,
-    reads_began: [AtomicU64; READS],
+    reads_began: [AtomicU64; TIMED_READS_MAX],
     /// The total time spent in slow writes.
     slow_ms: AtomicU64,
     /// The value of `slow_ms` at the start of the current window.
-    slow_ms_then: AtomicU64,
+    slow_ms_at_window_start: AtomicU64,
     window_began: AtomicU64,
     /// The percentage of the previous window that was spent in slow writes.
     slow_percent: AtomicU64,
@@ -130,7 +130,7 @@ impl DiskHealth {
         let window = running_ms - self.window_began.load(Ordering::Relaxed).min(running_ms);
         if window >= WINDOW_MS {
             let slow = self.slow_ms.load(Ordering::Relaxed);
-            let before = self.slow_ms_then.swap(slow, Ordering::Relaxed);
+            let before = self.slow_ms_at_window_start.swap(slow, Ordering::Relaxed);
             self.slow_percent
                 .store(((slow - before) * 100 / window).min(100), Ordering::Relaxed);
             self.window_began.store(running_ms, Ordering::Relaxed);
@@ -166,15 +166,15 @@ impl DiskHealth {
 
     /// Discards the slow writes so far, after a stall that was not this disk's fault.
     pub(crate) fn forget_slow_writes(&self) {
-        self.slow_ms_then
+        self.slow_ms_at_window_start
             .store(self.slow_ms.load(Ordering::Relaxed), Ordering::Relaxed);
         self.slow_percent.store(0, Ordering::Relaxed);
     }
 
     /// Returns true if a read has been running for `age_ms`.
     pub(crate) fn has_read_older_than(&self, age_ms: u64) -> bool {
-        // `mute_since` multiplies its argument by the same factor.
-        self.mute_since(age_ms / APPLY_TIMES).is_some()
+        // `overdue_read_since` multiplies its argument by the same factor.
+        self.overdue_read_since(age_ms / LONG_STALL_FACTOR).is_some()
     }
 
     /// Runs a read and tracks its duration.
@@ -244,27 +244,27 @@ impl DiskHealth {
 
     /// Records a failed read if the disk is at fault. Corrupt blocks are not counted here, but where they are detected.
     pub fn read_failed(&self, error: &StoreError) {
-        let refused = match error {
+        let is_disk_fault = match error {
             StoreError::Meta { .. } => true,
             StoreError::Disk { source, .. } => is_the_disks_fault(source),
             _ => false,
         };
-        if refused {
+        if is_disk_fault {
             self.unreadable(chain(error));
         }
     }
 
     /// Marks the disk as unreadable until the daemon restarts. Only the first reason is kept.
     pub(crate) fn unreadable(&self, why: String) {
-        let _the_first_says_enough = self.unreadable.set((why, self.running_ms()));
+        let _ = self.unreadable.set((why, self.running_ms()));
     }
 
     /// Returns the start time of the oldest overdue read. A program that waits for it cannot be stopped.
-    pub(crate) fn mute_since(&self, stall_ms: u64) -> Option<u64> {
+    pub(crate) fn overdue_read_since(&self, stall_ms: u64) -> Option<u64> {
         let now = self.running_ms();
         let began = self.reads_began.iter().map(|slot| slot.load(Ordering::Relaxed));
         began
-            .filter(|began| *began > 0 && now >= began + stall_ms * APPLY_TIMES)
+            .filter(|began| *began > 0 && now >= began + stall_ms * LONG_STALL_FACTOR)
             .min()
     }
 
@@ -281,7 +281,7 @@ impl DiskHealth {
                 .map(|(why, at)| since(*at, Fault::Unreadable(why.clone())))
         };
         let stalled = || {
-            let long_ms = stall_ms * APPLY_TIMES;
+            let long_ms = stall_ms * LONG_STALL_FACTOR;
             let mut all = [
                 (&self.log_began, stall_ms),
                 (&self.room_began, long_ms),
@@ -302,8 +302,12 @@ impl DiskHealth {
             let began = self.full_since.load(Ordering::Relaxed);
             (began > 0).then(|| since(began, Fault::Full))
         };
-        let mute = || self.mute_since(stall_ms).map(|began| since(began, Fault::Mute));
-        unreadable().or_else(full).or_else(stalled).or_else(mute).or_else(slow)
+        let overdue_read = || self.overdue_read_since(stall_ms).map(|began| since(began, Fault::Mute));
+        unreadable()
+            .or_else(full)
+            .or_else(stalled)
+            .or_else(overdue_read)
+            .or_else(slow)
     }
 }
 
@@ -322,14 +326,14 @@ mod tests {
     fn overdue_work_is_a_stall_until_it_completes() {
         let health = DiskHealth::default();
         health.tick(1000);
-        let read_limit = 1000 + STALL_MS * APPLY_TIMES;
+        let read_limit = 1000 + STALL_MS * LONG_STALL_FACTOR;
         health.reading(|| {
             health.reading(|| assert_eq!(fault(&health, read_limit - 1), None));
             assert_eq!(fault(&health, read_limit), Some(Fault::Mute));
         });
         assert_eq!(fault(&health, read_limit), None);
         health.scanning(|| assert_eq!(fault(&health, read_limit + SCAN_MS), None));
-        let long_ms = STALL_MS * APPLY_TIMES;
+        let long_ms = STALL_MS * LONG_STALL_FACTOR;
         for (work, limit_ms) in [(Work::Log, STALL_MS), (Work::Room, long_ms), (Work::Apply, long_ms)] {
             let health = DiskHealth::default();
             health.tick(1000);

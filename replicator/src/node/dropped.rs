@@ -8,7 +8,7 @@ use holdfast_storage::types::LogIndex;
 use std::sync::{Mutex, PoisonError};
 
 /// The most bytes of the log to examine. An active node that cannot replicate accepts little more than this.
-const BYTES: usize = 8 << 20;
+const BYTES_MAX: usize = 8 << 20;
 
 /// The entries that were discarded since the daemon started.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Drops {
         if from > to {
             return;
         }
-        let changed = changed_between(log, from, to, BYTES);
+        let changed = changed_between(log, from, to, BYTES_MAX);
         let changes = changed.entries;
         tracing::warn!(%from, %to, changes, files = changed.files.len(), "discarding uncommitted entries at the end of this node's log; the active node's log replaces them");
         // Entries without changes, such as a leader's first one, are not worth recording.

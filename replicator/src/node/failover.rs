@@ -28,7 +28,7 @@ pub(super) struct Moves {
     /// After an election, this node does not pass the leadership to a node of the same grade before this time.
     next_yield_ms: u64,
     /// No automatic switchover begins before this time.
-    retry_ms: u64,
+    retry_at_ms: u64,
 }
 
 impl Moves {
@@ -47,17 +47,17 @@ impl Moves {
     }
 
     pub(super) fn retry_in_ms(&self, now_ms: u64) -> u64 {
-        self.retry_ms.saturating_sub(now_ms)
+        self.retry_at_ms.saturating_sub(now_ms)
     }
 
     /// Prevents an automatic switchover before this time.
     pub(super) fn postpone(&mut self, until_ms: u64) {
-        self.retry_ms = self.retry_ms.max(until_ms);
+        self.retry_at_ms = self.retry_at_ms.max(until_ms);
     }
 
     /// Starts the pause after a switchover that has failed, or clears it after one that has succeeded.
     pub(super) fn note_outcome(&mut self, has_moved: bool, now_ms: u64) {
-        self.retry_ms = if has_moved { 0 } else { now_ms + RETRY_MS };
+        self.retry_at_ms = if has_moved { 0 } else { now_ms + RETRY_MS };
     }
 }
 
@@ -81,14 +81,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
         // Transfer only to a peer that has reported that it follows this node. One that has just died still seems
         // present.
         if self.core.is_followed_by(on.id()) {
-            let own = self.own_findings();
+            let own_findings = self.own_findings();
             // With equal grades, this node yields only because of its priority.
-            if own.grade() == facts.findings(on).grade() {
+            if own_findings.grade() == facts.findings(on).grade() {
                 self.moves.next_yield_ms = self.now.boot_ms + YIELD_AGAIN_MS;
             }
-            let why = own
+            let why = own_findings
                 .worst()
-                .map_or("its priority is lower".into(), |it| self.describe(it));
+                .map_or("its priority is lower".into(), |finding| self.describe(finding));
             self.transfer_leadership(on, why, &facts);
         }
         None

@@ -34,7 +34,7 @@ pub(super) struct Observed {
 }
 
 /// Converts a Raft id to the node type of `holdfast_placement`.
-pub(super) fn member(id: u64) -> placement::Node {
+pub(super) fn placement_node(id: u64) -> placement::Node {
     id.try_into()
         .expect("the configuration has three nodes, and the core knows no others")
 }
@@ -58,7 +58,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         let (term, since) = (self.core.term(), self.observed.vacant_since);
         let is_vacant = self.core.is_leader() && !self.has_role();
-        self.observed.vacant_since = is_vacant.then(|| since.filter(|it| it.0 == term).unwrap_or((term, now_ms)));
+        self.observed.vacant_since = is_vacant.then(|| {
+            since
+                .filter(|(since_term, _)| *since_term == term)
+                .unwrap_or((term, now_ms))
+        });
     }
 
     /// Returns true if the lease is running short while one standby is gone. Moving the role would not help: as the
@@ -67,7 +71,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let (core, now_ms) = (&self.core, self.now.boot_ms);
         let is_gone = |NodeId(id)| {
             core.findings_of(id, now_ms).contains(Finding::Unreachable)
-                && !core.relayed(id).is_some_and(|it| it.connected)
+                && !core.relayed(id).is_some_and(|report| report.connected)
         };
         core.lease_until_ms() < now_ms + self.config.lease_ms / 2 && self.config.peers().any(is_gone)
     }
@@ -133,7 +137,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Returns the facts as of the last `observe_nodes`.
     pub(super) fn placement_facts(&self) -> Facts {
-        let (now_ms, own) = (self.now.boot_ms, member(self.config.id.0));
+        let (now_ms, own) = (self.now.boot_ms, placement_node(self.config.id.0));
         let mut orders = self.agent.orders;
         orders.failback_after_ms = self.agent.failback_after_ms.or(orders.failback_after_ms);
         orders.drain = self.agent.drained.then(|| orders.drain.unwrap_or(u64::MAX));
@@ -160,7 +164,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// explain the placement when the leader cannot be asked.
     pub(super) fn published_facts(&self) -> Facts {
         let mut facts = self.placement_facts();
-        if let Some(leader) = self.core.leader().filter(|_| self.core.follows_other()).map(member) {
+        if let Some(leader) = self
+            .core
+            .leader()
+            .filter(|_| self.core.follows_other())
+            .map(placement_node)
+        {
             (facts.orders.drain, facts.vetoes, facts.history) = Default::default();
             facts.role = match facts.node(leader).findings.contains_key(&Finding::Unreachable) {
                 true => placement::Role::NoLeader,
@@ -175,7 +184,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let peers = own.others();
         let own_links = peers.into_iter().filter(|peer| !self.core.is_connected_to(peer.id()));
         let mut relayed = peers.into_iter().filter_map(|peer| self.core.relayed(peer.id()));
-        let third_link = relayed.any(|it| !it.connected).then_some(peers);
+        let third_link = relayed.any(|report| !report.connected).then_some(peers);
         own_links.map(|peer| [own, peer]).chain(third_link).collect()
     }
 
@@ -202,10 +211,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
             // For a peer that this node cannot reach, the third node's report is added.
             let facts = timeline.facts(self.now.boot_ms);
             let is_unreachable = facts.findings.contains_key(&Finding::Unreachable);
-            let relayed = core.relayed(id).filter(|it| it.connected && is_unreachable);
+            let relayed = core.relayed(id).filter(|report| report.connected && is_unreachable);
             return NodeFacts {
-                priority: relayed.map_or(core.priority_of(id), |it| it.priority),
-                relayed: relayed.map(|it| Findings::from_bits(it.findings)),
+                priority: relayed.map_or(core.priority_of(id), |report| report.priority),
+                relayed: relayed.map(|report| Findings::from_bits(report.findings)),
                 is_suspect: core.is_leader() && (core.has_replaced(id) || !core.is_followed_by(id)),
                 last_index: core
                     .peer(id)
@@ -240,7 +249,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     fn incurable(&self) -> Findings {
         let fault = self.disk_trouble.as_ref().map(|trouble| &trouble.fault);
         let lacks_disks = matches!(fault, Some(Fault::Stalled | Fault::Slow(_))) && !self.do_peer_disks_suffice();
-        let lacks_room = !self.is_full_alone();
+        let lacks_room = !self.is_only_full_node();
         Findings::NONE
             .with_if(lacks_disks, Finding::SlowDisk)
             .with_if(lacks_disks, Finding::DiskStalled)

@@ -51,7 +51,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
         let is_confirmed = state.founding_confirmed || self.core.is_founding_confirmed();
         let may_found = state.last_index == 0 && self.core.may_found && is_confirmed;
-        if (may_found || state.leader == from.0) && self.store_ids.accept_shown(from.0, state.store) {
+        if (may_found || state.leader == from.0) && self.store_ids.accept_shown_store(from.0, state.store) {
             tracing::info!(
                 peer = self.name(from),
                 "this node's store is empty, so it accepts this peer's new store"

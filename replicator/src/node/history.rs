@@ -23,7 +23,7 @@ use holdfast_storage::types::{LogIndex, Term};
 use std::sync::atomic::Ordering;
 
 /// A lone node first gives its peers this long to answer, which covers one handshake that times out and the next.
-const GREETING_MS: u64 = 2_500;
+const HANDSHAKE_WAIT_MS: u64 = 2_500;
 /// A change to a file takes at least this much of the log.
 const CHANGE_BYTES_MIN: u64 = 128;
 
@@ -84,7 +84,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             served_ago_ms: serves.then(|| now_ms.saturating_sub(heard_ms)),
         });
         // This comes after `update`, in which a lone node judges its peers.
-        core.has_rival = lineage.has_rival(now_ms) || now_ms < self.started_ms + GREETING_MS;
+        core.has_rival = lineage.has_rival(now_ms) || now_ms < self.started_ms + HANDSHAKE_WAIT_MS;
     }
 
     /// Forgets the hashes of old entries at which no peer's log can end, because no comparison needs them. An absent
@@ -105,7 +105,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     /// Updates the relation with the peer that sent this state. Returns true if the state proves a fork.
-    pub(super) fn hear_history(&mut self, from: NodeId, state: &NodeState) -> bool {
+    pub(super) fn check_peer_history(&mut self, from: NodeId, state: &NodeState) -> bool {
         let (lineage, own) = (&self.shared.lineage, self.core.history);
         let is_same = own != 0 && state.history == own;
         // An older release reports no stage, but it elects another leader only after the quorum has returned.
@@ -129,16 +129,16 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Acts on the relation with each peer, and copies it into the view. Other threads change the relations too, in
     /// handshakes and in the exchange of status.
-    pub(super) fn follow_relations(&mut self) {
+    pub(super) fn act_on_relations(&mut self) {
         let stores = self.store_ids.prints();
         for peer in Vec::from_iter(self.peers.keys().copied()) {
             let record = self.shared.lineage.record(peer);
-            let is_apart = record.relation.is_lasting_conflict();
+            let is_lasting_conflict = record.relation.is_lasting_conflict();
             // The log indexes of the other side mean nothing here, so they must not make a later resync look outdated.
-            if is_apart && stores.get(&peer) == Some(&record.store) {
+            if is_lasting_conflict && stores.get(&peer) == Some(&record.store) {
                 self.store_ids.discount(peer);
             }
-            if is_apart && !self.peers[&peer].other_history {
+            if is_lasting_conflict && !self.peers[&peer].other_history {
                 tracing::error!(
                     peer = self.name(NodeId(peer)),
                     relation = ?record.relation,

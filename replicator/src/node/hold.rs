@@ -27,7 +27,7 @@ const COMMIT_WAIT_MAX_MS: u64 = 3000;
 /// After this long without a commit, a switchover is not expected to finish.
 const COMMIT_LATE_MS: u64 = 500;
 /// How long after `disk_stall_ms` a peer whose disk shares the stall is sure to have reported it.
-const REPORT_MS: u64 = 1000;
+const PEER_REPORT_MS: u64 = 1000;
 /// Rule 5 waits at least this long, also without a hold.
 const GIVE_UP_MIN_MS: u64 = 30_000;
 
@@ -74,12 +74,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
         // Rules 4 and 5: step down if this node's disk keeps the cluster from committing.
         let is_blocked = is_waiting && is_stalled_here;
-        stall.blocked_alone_ms = match is_blocked && core.could_peers_go_on() {
+        stall.blocked_alone_ms = match is_blocked && core.could_peers_continue() {
             true => stall.blocked_alone_ms + self.config.tick_ms,
             false => 0,
         };
         let hold_is_over = stall.waited_ms >= GIVE_UP_MIN_MS.max(self.config.grace_ms + self.config.hold_ms + stall_ms);
-        if stall.blocked_alone_ms >= stall_ms + REPORT_MS || (is_blocked && hold_is_over && core.survivor().is_none()) {
+        if stall.blocked_alone_ms >= stall_ms + PEER_REPORT_MS
+            || (is_blocked && hold_is_over && core.survivor().is_none())
+        {
             tracing::warn!(
                 "this node's disk does not respond; it gives up the leadership so that the others can go on"
             );
@@ -111,7 +113,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             stall.is_shared |= stall.holds_role || core.is_peer_stalled();
         } else if std::mem::take(&mut stall.is_shared) {
             health.forget_slow_writes();
-            self.disk_trusted_ms = 0;
+            self.disk_distrusted_until_ms = 0;
         }
     }
 

@@ -3,11 +3,11 @@
 //! The node also uses a `Lag` for how far applying is behind its own log.
 
 /// A lack of progress for this long is reported.
-const STILL_MS: u64 = 5_000;
-/// The lower and the upper bound of `Lag::doubt_ms`.
-const DOUBT_MS: (u64, u64) = (3_000, 30_000);
+const NO_PROGRESS_MS: u64 = 5_000;
+/// The lower and the upper bound of `Lag::fluctuation_ms`.
+const FLUCTUATION_MS: (u64, u64) = (3_000, 30_000);
 /// A lag of up to this many bytes is normal under load.
-const NEAR: u64 = 4 << 20;
+const NEAR_BYTES: u64 = 4 << 20;
 /// Writes count as stopped once the leader's log has not grown for this long.
 const STOPPED_MS: u64 = 2_000;
 
@@ -18,14 +18,14 @@ pub struct Lag {
     /// The time at which the node fell behind, or `None` if it is not behind.
     pub since_ms: Option<u64>,
     /// The peak of the lag, and its time.
-    most: (u64, u64),
+    peak: (u64, u64),
     /// The smallest lag since the peak, and the time at which the lag last shrank.
-    least: (u64, u64),
+    low: (u64, u64),
     /// Nonzero if the lag has dipped and then reached a new peak, so that it seems to fluctuate. Another dip then
     /// counts as progress only when that peak is this old.
-    doubt_ms: u64,
+    fluctuation_ms: u64,
     /// The end of this node's log, and the time at which it last changed.
-    came: (u64, u64),
+    own_end: (u64, u64),
     leader_end: LeaderEnd,
 }
 
@@ -39,38 +39,39 @@ struct LeaderEnd {
 
 impl Lag {
     /// Records the current lag. `last` is the last index of this node's log.
-    pub(crate) fn look(&mut self, now_ms: u64, bytes: u64, last: u64) {
+    pub(crate) fn observe(&mut self, now_ms: u64, bytes: u64, last: u64) {
         if bytes == 0 {
             *self = Self::default();
             return;
         }
         if self.since_ms.is_none() {
-            (self.since_ms, self.least.1) = (Some(now_ms), now_ms);
-            self.came = (last, now_ms);
+            (self.since_ms, self.low.1) = (Some(now_ms), now_ms);
+            self.own_end = (last, now_ms);
         }
-        if last != self.came.0 {
-            self.came = (last, now_ms);
+        if last != self.own_end.0 {
+            self.own_end = (last, now_ms);
         }
         self.bytes = bytes;
         // A new peak restarts the estimate. If the lag had dipped before, that dip was no real progress.
-        if bytes >= self.most.0 {
-            if self.least.0 < self.most.0 {
-                self.doubt_ms = (2 * now_ms.saturating_sub(self.most.1)).clamp(DOUBT_MS.0, DOUBT_MS.1);
+        if bytes >= self.peak.0 {
+            if self.low.0 < self.peak.0 {
+                self.fluctuation_ms =
+                    (2 * now_ms.saturating_sub(self.peak.1)).clamp(FLUCTUATION_MS.0, FLUCTUATION_MS.1);
             }
-            (self.most, self.least.0) = ((bytes, now_ms), bytes);
-        } else if bytes < self.least.0 {
-            self.least.0 = bytes;
+            (self.peak, self.low.0) = ((bytes, now_ms), bytes);
+        } else if bytes < self.low.0 {
+            self.low.0 = bytes;
             // No mere fluctuation halves a large lag.
-            if now_ms >= self.most.1 + self.doubt_ms || bytes < self.most.0 / 2 {
-                (self.doubt_ms, self.least.1) = (0, now_ms);
+            if now_ms >= self.peak.1 + self.fluctuation_ms || bytes < self.peak.0 / 2 {
+                (self.fluctuation_ms, self.low.1) = (0, now_ms);
             }
-        } else if bytes > self.least.0.saturating_mul(2) {
+        } else if bytes > self.low.0.saturating_mul(2) {
             // Much has been written in the meantime, so the estimate restarts from here.
-            (self.most, self.least.0) = ((bytes, now_ms), bytes);
+            (self.peak, self.low.0) = ((bytes, now_ms), bytes);
         }
     }
 
-    /// Records the last index of the leader's log. Call this after `look`.
+    /// Records the last index of the leader's log. Call this after `observe`.
     ///
     /// When writes stop, as they do while the PBX is frozen, the catch-up gets the whole bandwidth. Its earlier speed
     /// is then no guide, so the estimate restarts from that moment.
@@ -82,45 +83,45 @@ impl Lag {
                 since_ms: now_ms,
                 lag_bytes: self.bytes,
             };
-        } else if now_ms >= end.since_ms + STOPPED_MS && self.most.1 <= end.since_ms {
-            self.most = (end.lag_bytes, end.since_ms);
-            self.least.0 = self.bytes;
-            self.doubt_ms = 0;
+        } else if now_ms >= end.since_ms + STOPPED_MS && self.peak.1 <= end.since_ms {
+            self.peak = (end.lag_bytes, end.since_ms);
+            self.low.0 = self.bytes;
+            self.fluctuation_ms = 0;
         }
     }
 
     /// Returns true if the lag is large enough to count as catching up.
     pub fn is_far(&self) -> bool {
-        self.bytes > NEAR
+        self.bytes > NEAR_BYTES
     }
 
     /// Estimates the time until the lag is gone. Returns zero if there is no estimate yet.
     pub fn left_ms(&self, now_ms: u64) -> u64 {
-        let (most, since_ms) = self.most;
-        let (came, took) = (most.saturating_sub(self.bytes), now_ms.saturating_sub(since_ms));
-        if came == 0 || self.doubt_ms > 0 {
+        let (peak, since_ms) = self.peak;
+        let (gained, took_ms) = (peak.saturating_sub(self.bytes), now_ms.saturating_sub(since_ms));
+        if gained == 0 || self.fluctuation_ms > 0 {
             return 0;
         }
-        let left = u128::from(self.bytes) * u128::from(took) / u128::from(came);
+        let left = u128::from(self.bytes) * u128::from(took_ms) / u128::from(gained);
         u64::try_from(left).unwrap_or(u64::MAX).max(1)
     }
 
     /// Returns for how long the lag has not shrunk, or zero if it shrank recently.
     pub fn still_ms(&self, now_ms: u64) -> u64 {
-        self.long_since(self.least.1, now_ms)
+        self.reportable_ms_since(self.low.1, now_ms)
     }
 
     /// Returns for how long no entries have arrived, or zero if some arrived recently.
     pub fn silent_ms(&self, now_ms: u64) -> u64 {
-        self.long_since(self.came.1, now_ms)
+        self.reportable_ms_since(self.own_end.1, now_ms)
     }
 
     /// Returns the time since `moment_ms` if the node is behind and that time is long enough to report. Otherwise it
     /// returns zero.
-    fn long_since(&self, moment_ms: u64, now_ms: u64) -> u64 {
-        let long = now_ms.saturating_sub(moment_ms);
-        if self.since_ms.is_some() && long >= STILL_MS {
-            long
+    fn reportable_ms_since(&self, moment_ms: u64, now_ms: u64) -> u64 {
+        let elapsed_ms = now_ms.saturating_sub(moment_ms);
+        if self.since_ms.is_some() && elapsed_ms >= NO_PROGRESS_MS {
+            elapsed_ms
         } else {
             0
         }
@@ -135,26 +136,26 @@ mod tests {
     fn the_remaining_time_is_estimated() {
         let mut lag = Lag::default();
         assert_eq!((lag.left_ms(5), lag.still_ms(50_000)), (0, 0));
-        lag.look(1000, 400, 5);
+        lag.observe(1000, 400, 5);
         assert_eq!((lag.since_ms, lag.left_ms(1500)), (Some(1000), 0));
-        lag.look(2000, 300, 5);
+        lag.observe(2000, 300, 5);
         assert_eq!((lag.left_ms(2000), lag.still_ms(2000)), (3000, 0));
-        lag.look(3000, 0, 5);
+        lag.observe(3000, 0, 5);
         assert_eq!(lag, Lag::default());
     }
 
     #[test]
     fn the_estimate_restarts_when_writes_stop() {
         let mut lag = Lag::default();
-        let mut look = |second: u64, bytes, leader_end| {
-            lag.look(second * 1000, bytes, second);
+        let mut observe = |second: u64, bytes, leader_end| {
+            lag.observe(second * 1000, bytes, second);
             lag.note_leader_end(second * 1000, leader_end);
             lag.left_ms(second * 1000) / 1000
         };
         // The line carries 60 bytes a second, of which new writes take 50 during the first minute.
-        let under_load = (0..=60).map(|second| look(second, 1800 - 10 * second, 100 + second));
+        let under_load = (0..=60).map(|second| observe(second, 1800 - 10 * second, 100 + second));
         assert_eq!(under_load.max(), Some(179));
-        let in_a_hold = [61, 62, 63, 70].map(|second| look(second, 1200 - 60 * (second - 60), 160));
+        let in_a_hold = [61, 62, 63, 70].map(|second| observe(second, 1200 - 60 * (second - 60), 160));
         assert_eq!(in_a_hold[1..], [18, 17, 10]);
     }
 
@@ -164,12 +165,12 @@ mod tests {
             let mut lag = Lag::default();
             for now_ms in (0..60_000).step_by(100) {
                 let dip = (now_ms % period_ms) * 3 / 2;
-                lag.look(now_ms, 100_000 + now_ms - dip, now_ms);
+                lag.observe(now_ms, 100_000 + now_ms - dip, now_ms);
                 assert!(now_ms < period_ms || lag.left_ms(now_ms) == 0, "{period_ms} {now_ms}");
             }
             assert!(lag.still_ms(60_000) > 50_000, "{period_ms}");
             for now_ms in (60_000..80_000).step_by(100) {
-                lag.look(now_ms, 200_000 - now_ms, now_ms);
+                lag.observe(now_ms, 200_000 - now_ms, now_ms);
             }
             assert!(lag.left_ms(80_000) > 0 && lag.still_ms(80_000) == 0, "{period_ms}");
         }
@@ -178,27 +179,27 @@ mod tests {
     #[test]
     fn a_lack_of_progress_is_reported() {
         let mut lag = Lag::default();
-        lag.look(1000, 400, 5);
-        lag.look(2000, 300, 6);
-        lag.look(9000, 300, 6);
+        lag.observe(1000, 400, 5);
+        lag.observe(2000, 300, 6);
+        lag.observe(9000, 300, 6);
         assert_eq!((lag.still_ms(9000), lag.silent_ms(9000)), (7000, 7000));
-        lag.look(9000, 300, 7);
+        lag.observe(9000, 300, 7);
         assert_eq!((lag.still_ms(9000), lag.silent_ms(9000)), (7000, 0));
         // More is written than arrives, so the lag does not shrink either.
         for second in 10..20 {
-            lag.look(second * 1000, 300 + second, 5);
+            lag.observe(second * 1000, 300 + second, 5);
         }
         assert_eq!(lag.still_ms(19_000), 17_000);
-        lag.look(20_000, 299, 5);
+        lag.observe(20_000, 299, 5);
         assert_eq!(lag.still_ms(20_000), 0);
-        lag.look(21_000, 50, 5);
-        lag.look(22_000, 300, 5);
-        lag.look(23_000, 200, 5);
+        lag.observe(21_000, 50, 5);
+        lag.observe(22_000, 300, 5);
+        lag.observe(23_000, 200, 5);
         assert_eq!((lag.still_ms(29_000), lag.left_ms(23_000)), (6000, 2000));
-        lag.look(23_000, 0, 5);
-        lag.look(20_000, 299, 5);
+        lag.observe(23_000, 0, 5);
+        lag.observe(20_000, 299, 5);
         for second in 21..30 {
-            lag.look(second * 1000, 100 * second, 5);
+            lag.observe(second * 1000, 100 * second, 5);
         }
         assert_eq!((lag.still_ms(29_000), lag.left_ms(29_000)), (9000, 0));
     }

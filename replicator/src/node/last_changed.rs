@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::OnceLock;
 
 /// The most entries to examine. A busy PBX, which writes each recording five times a second, makes fewer in a second.
-const ENTRIES: u64 = 8192;
+const ENTRIES_MAX: u64 = 8192;
 /// The most bytes of the log to examine after a crash.
-const BYTES: usize = 64 << 20;
-/// The entries per read. Each is at most a MiB, so they all fit in `BYTES`.
-const STEP: u64 = 60;
+const BYTES_MAX: usize = 64 << 20;
+/// The entries per read. Each is at most a MiB, so they all fit in `BYTES_MAX`.
+const ENTRIES_PER_READ: u64 = 60;
 
 /// A summary of what some log entries change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(crate) struct BeforeCrash<D: Disk> {
     /// The end of the log at the crash, or zero after a graceful stop.
     last: LogIndex,
     /// The value of `Log::written` from which new entries may overwrite those last entries.
-    comes_round: u64,
+    wraps_at: u64,
     files: OnceLock<Vec<Ino>>,
 }
 
@@ -46,7 +46,7 @@ impl<D: Disk> BeforeCrash<D> {
         Self {
             log: log.reader(),
             last,
-            comes_round: log.written() + (log.geometry().total_bytes() / 2).saturating_sub(BYTES as u64),
+            wraps_at: log.written() + (log.geometry().total_bytes() / 2).saturating_sub(BYTES_MAX as u64),
             files: OnceLock::new(),
         }
     }
@@ -60,8 +60,8 @@ impl<D: Disk> BeforeCrash<D> {
 
     /// Call this before entries from `index` on are written. If they may overwrite the last entries before the crash,
     /// by index or because the log wraps around, those are read first. That may take longer than a write is allowed to.
-    pub(crate) fn keep_from(&self, index: LogIndex, log: &Log<D>, health: &DiskHealth) {
-        if self.files.get().is_none() && (index <= self.last || log.written() >= self.comes_round) {
+    pub(crate) fn read_before_overwrite(&self, index: LogIndex, log: &Log<D>, health: &DiskHealth) {
+        if self.files.get().is_none() && (index <= self.last || log.written() >= self.wraps_at) {
             health.scanning(|| self.files());
         }
     }
@@ -69,18 +69,23 @@ impl<D: Disk> BeforeCrash<D> {
 
 /// Summarizes the newest entries up to `last`.
 pub fn last_changed<D: Disk>(log: &LogReader<D>, last: LogIndex) -> Changed {
-    changed_between(log, LogIndex::ZERO, last, BYTES)
+    changed_between(log, LogIndex::ZERO, last, BYTES_MAX)
 }
 
-/// Summarizes the entries in `from..=last`, from the newest backwards. It stops after about `ENTRIES` entries or `most`
-/// bytes, or where the log cannot be read. Unreadable entries are reported elsewhere.
-pub(crate) fn changed_between<D: Disk>(log: &LogReader<D>, from: LogIndex, last: LogIndex, most: usize) -> Changed {
+/// Summarizes the entries in `from..=last`, from the newest backwards. It stops after about `ENTRIES_MAX` entries or
+/// `max_bytes`, or where the log cannot be read. Unreadable entries are reported elsewhere.
+pub(crate) fn changed_between<D: Disk>(
+    log: &LogReader<D>,
+    from: LogIndex,
+    last: LogIndex,
+    max_bytes: usize,
+) -> Changed {
     let (mut found, mut seen, mut bytes) = (Changed::default(), HashSet::new(), 0);
-    let first = log.first_index().max(from).0.max(last.0.saturating_sub(ENTRIES));
+    let first = log.first_index().max(from).0.max(last.0.saturating_sub(ENTRIES_MAX));
     let mut high = last.0 + 1;
-    while high > first && bytes < most {
-        let low = first.max(high.saturating_sub(STEP));
-        let Ok(entries) = log.read_outlines(LogIndex(low), LogIndex(high), most) else {
+    while high > first && bytes < max_bytes {
+        let low = first.max(high.saturating_sub(ENTRIES_PER_READ));
+        let Ok(entries) = log.read_outlines(LogIndex(low), LogIndex(high), max_bytes) else {
             break;
         };
         for entry in entries.iter().rev() {
@@ -151,12 +156,12 @@ mod tests {
     #[test]
     fn files_changed_before_a_crash_are_known_after_their_entries_are_replaced() {
         // The log is long enough not to wrap around.
-        let mut log = log_of_two_writes(BYTES as u64 * 5 / 8);
+        let mut log = log_of_two_writes(BYTES_MAX as u64 * 5 / 8);
         let crashed = BeforeCrash::new(&log, LogIndex(2));
         let stopped = BeforeCrash::new(&log, LogIndex::ZERO);
         for entry in [write(3, 1, 9), write(2, 2, 10)] {
             assert!(crashed.files.get().is_none(), "nothing has waited for it");
-            crashed.keep_from(entry.index, &log, &DiskHealth::default());
+            crashed.read_before_overwrite(entry.index, &log, &DiskHealth::default());
             log.append(None, &[entry]).unwrap();
         }
         assert_eq!(crashed.files(), [Ino(8), Ino(7)]);
@@ -168,7 +173,7 @@ mod tests {
         let mut log = log_of_two_writes(512 << 10);
         let crashed = BeforeCrash::new(&log, LogIndex(2));
         for index in 3..1000 {
-            crashed.keep_from(LogIndex(index), &log, &DiskHealth::default());
+            crashed.read_before_overwrite(LogIndex(index), &log, &DiskHealth::default());
             log.append(None, &[write(index, 1, 9)]).unwrap();
             log.trim(LogIndex(index));
         }

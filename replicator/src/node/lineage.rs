@@ -76,7 +76,7 @@ struct State {
     /// The last handshake of each peer that was refused for its history, by Raft id.
     refused: BTreeMap<u64, Refusal>,
     /// True if this node serves alone, and the contest with another side is not decided yet.
-    is_open: bool,
+    is_contest_open: bool,
     /// The stranded writes that each node's former machine has reported last, and when.
     former_members: BTreeMap<u64, (Period, u64)>,
     /// The peer that has last reported that this machine was replaced or removed, and when.
@@ -170,7 +170,7 @@ impl Lineage {
     }
 
     /// Records the history of a new file system whose root directory is committed but not applied yet.
-    pub(super) fn root_is_committed(&self, history: u64) {
+    pub(super) fn note_committed_root(&self, history: u64) {
         self.coming_history.store(history, Ordering::Relaxed);
     }
 
@@ -277,11 +277,12 @@ impl Lineage {
         }
         let earlier = state.refused.remove(&id);
         if !is_admitted {
-            let earlier = earlier.filter(|it| it.theirs.history == theirs.history && now_ms <= it.last_ms + HEARD_MS);
+            let earlier = earlier
+                .filter(|earlier| earlier.theirs.history == theirs.history && now_ms <= earlier.last_ms + HEARD_MS);
             let refusal = Refusal {
                 name: name.to_owned(),
                 theirs: theirs.clone(),
-                first_ms: earlier.map_or(now_ms, |it| it.first_ms),
+                first_ms: earlier.map_or(now_ms, |earlier| earlier.first_ms),
                 last_ms: now_ms,
             };
             state.refused.insert(id, refusal);
@@ -300,8 +301,8 @@ impl Lineage {
     /// are kept apart from the relations, where its Raft id stands for the machine that replaced it.
     pub(crate) fn hear_former_member(&self, id: u64, summary: &Summary) {
         let state = &mut *self.state();
-        let stranded = summary.stranded.iter().find(|it| it.store == state.own.store);
-        if let Some(period) = stranded.and_then(|it| it.period) {
+        let stranded = summary.stranded.iter().find(|writes| writes.store == state.own.store);
+        if let Some(period) = stranded.and_then(|writes| writes.period) {
             state.former_members.insert(id, (period.into(), state.now.boot_ms));
         }
     }
@@ -315,8 +316,13 @@ impl Lineage {
     /// Returns a peer that has another history, and whose side serves.
     #[doc(hidden)]
     pub fn serving_rival(&self) -> Option<String> {
-        let serves = |it: &&Refusal| it.theirs.standing.quorum_serves || it.theirs.standing.served_ms > 0;
-        self.state().refused.values().find(serves).map(|it| it.name.clone())
+        let serves =
+            |refusal: &&Refusal| refusal.theirs.standing.quorum_serves || refusal.theirs.standing.served_ms > 0;
+        self.state()
+            .refused
+            .values()
+            .find(serves)
+            .map(|refusal| refusal.name.clone())
     }
 
     /// Returns true if both this node and one with this history have a file system, and not the same one.
@@ -417,7 +423,7 @@ impl Lineage {
         } else {
             self.origin.joined
         };
-        let of = |(peer, theirs): (&u64, _)| {
+        let unshared_with = |(peer, theirs): (&u64, _)| {
             let record = state.relations.of(*peer);
             let has_lost = match is_obsolete {
                 // An obsolete store never rejoins, not even a side that was restored to a prefix of its log.
@@ -431,7 +437,7 @@ impl Lineage {
                 )
             })
         };
-        state.relations.heard.iter().filter_map(of).collect()
+        state.relations.heard.iter().filter_map(unshared_with).collect()
     }
 
     /// Records the period of this store's writes that the peer lacks, if the two are still in conflict or this store is
@@ -439,7 +445,7 @@ impl Lineage {
     pub(super) fn set_stranded(&self, peer: u64, writes: Option<Period>) {
         let mut state = self.state();
         let record = state.relations.records.get_mut(&peer);
-        if let Some(record) = record.filter(|it| it.relation.is_conflict() || self.outlived().is_some()) {
+        if let Some(record) = record.filter(|record| record.relation.is_conflict() || self.outlived().is_some()) {
             record.own_stranded = writes;
         }
     }
@@ -488,18 +494,20 @@ impl Lineage {
                 .relations
                 .records
                 .values_mut()
-                .for_each(|it| it.own_stranded = None);
+                .for_each(|record| record.own_stranded = None);
         }
 
         // Drop old handshakes and verdicts first, so that only peers that are still there are judged.
-        state.refused.retain(|_, it| now.boot_ms <= it.last_ms + HEARD_MS);
+        state
+            .refused
+            .retain(|_, refusal| now.boot_ms <= refusal.last_ms + HEARD_MS);
         state.expire_verdicts();
-        state.is_open = false;
+        state.is_contest_open = false;
         if state.own.stage == Stage::Alone && self.outlived().is_none() {
             let lone = self.as_recovered(state);
-            let judge = |(id, it): (&u64, &Refusal)| {
-                let heard_ago_ms = now.boot_ms.saturating_sub(it.last_ms);
-                (lone.judge(&it.theirs.as_other(*id, heard_ago_ms)), *id)
+            let judge = |(id, refusal): (&u64, &Refusal)| {
+                let heard_ago_ms = now.boot_ms.saturating_sub(refusal.last_ms);
+                (lone.judge(&refusal.theirs.as_other(*id, heard_ago_ms)), *id)
             };
             let verdicts = state.refused.iter().map(judge).collect();
             state.standing.supersedes = lone.supersedes().collect();
@@ -539,12 +547,15 @@ impl Lineage {
 
     /// Returns true if this node serves alone, and it is still open whether it or another side goes on.
     pub fn has_rival(&self, _now_ms: u64) -> bool {
-        self.state().is_open
+        self.state().is_contest_open
     }
 
     /// Returns true if a member with a different file system connected recently.
     pub(crate) fn is_disputed(&self, now_ms: u64) -> bool {
-        self.state().refused.values().any(|it| now_ms <= it.last_ms + HEARD_MS)
+        self.state()
+            .refused
+            .values()
+            .any(|refusal| now_ms <= refusal.last_ms + HEARD_MS)
     }
 
     /// Returns the node whose history has superseded this node's.
@@ -559,9 +570,9 @@ impl State {
     fn expire_verdicts(&mut self) {
         let now_ms = self.now.boot_ms;
         self.defeated.retain(|history, ended_ms| {
-            let is_told = |it: &Refusal| it.theirs.history == *history && !it.theirs.standing.obsolete;
+            let is_told = |refusal: &Refusal| refusal.theirs.history == *history && !refusal.theirs.standing.obsolete;
             self.refused
-                .retain(|_, it| !is_told(it) || now_ms <= it.last_ms + GONE_MS);
+                .retain(|_, refusal| !is_told(refusal) || now_ms <= refusal.last_ms + GONE_MS);
             if !self.refused.values().any(is_told) {
                 ended_ms.get_or_insert(now_ms);
             }
@@ -577,27 +588,30 @@ impl State {
     fn decide(&mut self, verdicts: Vec<(Verdict, u64)>) -> Option<String> {
         let now_ms = self.now.boot_ms;
         let judged = verdicts.into_iter().map(|(verdict, id)| (verdict, &self.refused[&id]));
-        let judged = Vec::from_iter(judged.filter(|(_, it)| !self.defeated.contains_key(&it.theirs.history)));
+        let judged = Vec::from_iter(judged.filter(|(_, refusal)| !self.defeated.contains_key(&refusal.theirs.history)));
         let (verdict, refusal) = *judged.iter().max_by_key(|(verdict, _)| *verdict)?;
         if verdict == Verdict::Yield {
             return Some(refusal.name.clone());
         }
         let has_heard_both = self.refused.len() > 1;
-        for (_, it) in &judged {
+        for (_, refusal) in &judged {
             let side = judged
                 .iter()
-                .filter(|(_, other)| other.theirs.history == it.theirs.history);
+                .filter(|(_, other)| other.theirs.history == refusal.theirs.history);
             // The second node of a side may get a different verdict, so the lone node waits a moment for it.
-            let is_due =
-                has_heard_both || it.theirs.standing.stage() == Stage::Alone || now_ms >= it.first_ms + SECOND_PEER_MS;
+            let is_due = has_heard_both
+                || refusal.theirs.standing.stage() == Stage::Alone
+                || now_ms >= refusal.first_ms + SECOND_PEER_MS;
             match side.clone().map(|(verdict, _)| *verdict).max() {
-                Some(Verdict::Supersede) if is_due => drop(self.defeated.insert(it.theirs.history, None)),
+                Some(Verdict::Supersede) if is_due => drop(self.defeated.insert(refusal.theirs.history, None)),
                 Some(Verdict::SupersedeIfBoth) if side.clone().count() > 1 => {
-                    self.defeated.insert(it.theirs.history, None);
+                    self.defeated.insert(refusal.theirs.history, None);
                 }
-                Some(Verdict::SupersedeIfBoth) => self.is_open |= !is_due,
-                Some(Verdict::Defer) => self.is_open |= side.count() > 1 && now_ms < it.first_ms + ELECTION_MS,
-                verdict => self.is_open |= verdict != Some(Verdict::NoConflict),
+                Some(Verdict::SupersedeIfBoth) => self.is_contest_open |= !is_due,
+                Some(Verdict::Defer) => {
+                    self.is_contest_open |= side.count() > 1 && now_ms < refusal.first_ms + ELECTION_MS;
+                }
+                verdict => self.is_contest_open |= verdict != Some(Verdict::NoConflict),
             }
         }
         None

@@ -57,7 +57,7 @@ fn read<T: DeserializeOwned>(disk: &impl Disk, path: &str) -> Result<Option<T>, 
         Contents::Corrupt => None,
         Contents::Text(text) => serde_json::from_str::<Versioned<T>>(&text).ok(),
     };
-    let data = stored.filter(|it| it.version == VERSION).map(|it| it.data);
+    let data = stored.filter(|file| file.version == VERSION).map(|file| file.data);
     if data.is_none() {
         tracing::warn!(
             file = path,
@@ -90,7 +90,7 @@ pub fn record_confirmation<D: Disk, M: Meta>(
 
 /// Reads the relations of a store that is not open, by the peers' Raft ids.
 pub(crate) fn stored_relations(disk: &impl Disk, store_id: &str) -> Result<BTreeMap<u64, PeerRecord>, StoreError> {
-    let stored = read::<StoredRelations>(disk, RELATIONS)?.filter(|it| it.store == print(store_id));
+    let stored = read::<StoredRelations>(disk, RELATIONS)?.filter(|stored| stored.store == print(store_id));
     Ok(stored.unwrap_or_default().peers)
 }
 
@@ -129,7 +129,8 @@ impl LineageFiles {
         lineage.origin = Origin::new(recover::replaced(disk)?, opened.identity.joined, store.ancestry());
         // At the first start after a forced recovery, the service record begins with the operator's confirmation.
         let mut service = files.service.clone();
-        if let Some(confirmation) = read::<Confirmation>(disk, CONFIRMED)?.filter(|it| it.store == print(&store_id))
+        if let Some(confirmation) =
+            read::<Confirmation>(disk, CONFIRMED)?.filter(|confirmation| confirmation.store == print(&store_id))
             && service.history != lineage.history()
         {
             service = Service {
@@ -187,7 +188,11 @@ impl LineageFiles {
         // Until the older segments are indexed, the log seems to start later than it does.
         let unshared = lineage.unshared().into_iter().filter(|_| log.is_whole());
         let searched = std::mem::replace(&mut self.searched, unshared.collect());
-        for (peer, unshared) in self.searched.iter().filter(|(peer, it)| searched.get(peer) != Some(it)) {
+        for (peer, unshared) in self
+            .searched
+            .iter()
+            .filter(|(peer, unshared)| searched.get(peer) != Some(unshared))
+        {
             // A log that cannot be read may have any writes. The reader is cloned because it caches a batch.
             let writes = unshared
                 .writes(&log.clone())

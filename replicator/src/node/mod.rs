@@ -137,7 +137,7 @@ pub struct Node<D: Disk, M: Meta> {
     /// True once the root directory is in the store or in a committed entry.
     has_root: bool,
     /// The last term in which this node has proposed to delete the record that names a lone survivor (see `survivor`).
-    survivor_deleted_in: u64,
+    survivor_deletion_term: u64,
 
     /// The last report of this node's vip-agent.
     agent: AgentFacts,
@@ -152,7 +152,7 @@ pub struct Node<D: Disk, M: Meta> {
     divergent: Option<NodeId>,
     disk_trouble: Option<disk_health::DiskTrouble>,
     /// A disk that has had a fault is not trusted before this time.
-    disk_trusted_ms: u64,
+    disk_distrusted_until_ms: u64,
     /// The latest measurement of the store's free space.
     probe: worker::Probe,
     /// The bytes that both this node and the standby with more space can still store.
@@ -177,7 +177,7 @@ pub struct Node<D: Disk, M: Meta> {
     /// As the leader, this node has asked for a sync up to this index.
     sync_requested_up_to: u64,
     /// The tick at which an unreadable log was last reported.
-    unreadable_logged_at: u64,
+    unreadable_logged_at_tick: u64,
 
     /// How far this node's log is behind the leader's.
     lag: lag::Lag,

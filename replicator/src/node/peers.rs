@@ -93,7 +93,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         // reveal a conflict or end one.
         if self.withdrawn
             || self.drill_drops(from.0, &message)
-            || state.is_some_and(|state| self.hear_history(from, state))
+            || state.is_some_and(|state| self.check_peer_history(from, state))
             || self.shared.lineage.relation(from.0).is_conflict()
             || self.contradicts_resync(&message)
         {

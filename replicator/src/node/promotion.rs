@@ -46,19 +46,19 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Advances the active role by one step, and acts on the change.
     pub(super) fn step_role(&mut self) {
         // Ask first whether this node should take the role. A leader that should not may pass the leadership on here.
-        let start = self.fill_vacancy();
-        let was = self.role;
-        let facts = self.core.facts_for(was, self.now.boot_ms, start.is_some());
+        let start_facts = self.fill_vacancy();
+        let previous = self.role;
+        let facts = self.core.facts_for(previous, self.now.boot_ms, start_facts.is_some());
         let facts = Facts {
             stalled: self.stall.holds_role,
             pbx_abandoned: self.agent.ends_hold,
             ..facts
         };
-        let role = was.step(&facts, self.suspension_ms());
+        let role = previous.step(&facts, self.suspension_ms());
         self.role = role;
         // A leader that has had a role in this term may have had the VIP, so it must not relay (see
         // `raft::core::relay`).
-        if (was, role) != (Role::None, Role::None) {
+        if (previous, role) != (Role::None, Role::None) {
             self.core.note_role();
         }
 
@@ -69,13 +69,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         gate.set_lease(if role == Role::None { 0 } else { facts.lease_until_ms });
         gate.set_serving(role.accepts() && self.switchover_allows_requests());
         self.core.suspended = matches!(role, Role::Suspended { .. });
-        if role == was {
+        if role == previous {
             return;
         }
         match role {
-            Role::Promoting { term } => self.promote(term, start),
+            Role::Promoting { term } => self.promote(term, start_facts),
             // The suspended role has only moved into a new term.
-            Role::Suspended { .. } if matches!(was, Role::Suspended { .. }) => {}
+            Role::Suspended { .. } if matches!(previous, Role::Suspended { .. }) => {}
             Role::Suspended { .. } if facts.stalled => {
                 tracing::warn!(
                     "suspended: nothing is committed, because disks stall or a peer must catch up; requests wait"
@@ -94,20 +94,20 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
-    /// Begins the active role in this term. `start` has the facts on which this node decided to take it.
-    fn promote(&mut self, term: u64, start: Option<placement::Facts>) {
-        let (now_ms, given) = (self.now.boot_ms, self.core.given_by());
+    /// Begins the active role in this term. `start_facts` has the facts on which this node decided to take it.
+    fn promote(&mut self, term: u64, start_facts: Option<placement::Facts>) {
+        let (now_ms, given_by) = (self.now.boot_ms, self.core.given_by());
         self.vip_not_before_ms = now_ms.saturating_add(self.core.address_wait_ms(self.config.vip_wait_ms));
 
         // For status, the outage began when the previous leader reported the end of its service, or else when that
         // leader was last heard.
         let outage = self.core.handover_outage();
         let (began_ms, detected_ms) = outage.unwrap_or((self.previous_leader_heard_ms, self.core.campaign_ms));
-        let relay = given.and_then(|(_, handover)| handover.relay);
+        let relay = given_by.and_then(|(_, handover)| handover.relay);
 
         // Find out whether a fault has brought the role here. `place` takes that into account before the next move. An
         // older release sends only a sentence instead of its facts.
-        let role = start.as_ref().map(|facts| facts.role);
+        let role = start_facts.as_ref().map(|facts| facts.role);
         let is_chosen = matches!(
             role,
             Some(placement::Role::Vacant {
@@ -115,9 +115,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 ..
             })
         );
-        let handover = given.map(|(_, handover)| handover).filter(|_| is_chosen);
-        let decided = handover.and_then(|handover| serde_json::from_str::<placement::Facts>(&handover.facts).ok());
-        let cause = match decided.as_ref().map(|facts| placement::place(facts).reason) {
+        let handover = given_by.map(|(_, handover)| handover).filter(|_| is_chosen);
+        let handover_facts =
+            handover.and_then(|handover| serde_json::from_str::<placement::Facts>(&handover.facts).ok());
+        let cause = match handover_facts.as_ref().map(|facts| placement::place(facts).reason) {
             Some(Reason::Fault(finding)) => Some(finding),
             Some(_) => None,
             None => handover.and_then(|handover| released::cause(&handover.reason)),
@@ -126,7 +127,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
         // A leader that only relayed the leadership never served, so status does not name it as the previous active
         // node.
-        let given = given.filter(|_| relay.is_none());
+        let given_by = given_by.filter(|_| relay.is_none());
         self.served_ms = now_ms;
         self.failover = Some(Failover {
             term,
@@ -134,11 +135,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
             detected_ms,
             is_begin_reported: outage.is_some(),
             lease_ms: now_ms,
-            from: given.map(|(id, _)| id),
-            given_away: given.map(|(_, handover)| handover.reason.clone()),
+            from: given_by.map(|(id, _)| id),
+            given_away: given_by.map(|(_, handover)| handover.reason.clone()),
             after_exit: relay.map_or(self.core.succeeds_exited_leader(), |relay| relay.after_exit),
             is_relayed: relay.is_some(),
-            facts: decided.or(start).map(Arc::new),
+            facts: handover_facts.or(start_facts).map(Arc::new),
             ..Failover::default()
         });
 
@@ -148,14 +149,14 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.sync_requested_up_to = 0;
         tracing::info!(term, "elected; mounting the file system");
         // The first active node of a new cluster creates the root directory, and has it synced at once.
-        if !self.has_root && self.sequence_own(plan::root(self.now.wall)).is_some() {
+        if !self.has_root && self.sequence_internal(plan::root(self.now.wall)).is_some() {
             self.sequencer.urgency.now();
         }
     }
 
     /// Watches the committed entries for the creation of the root directory, so that a promotion need not ask the disk.
     /// A node is promoted only after all earlier entries have passed here or were in its store at the start.
-    pub(super) fn look_for_root(&mut self, committed: &[Committed]) {
+    pub(super) fn watch_for_root(&mut self, committed: &[Committed]) {
         if self.has_root {
             return;
         }
@@ -168,7 +169,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         });
         self.has_root = root.is_some();
         if let Some(root) = root.and_then(|value| Inode::decode(&value).ok()) {
-            self.shared.lineage.root_is_committed(history_of_new_root(&root));
+            self.shared.lineage.note_committed_root(history_of_new_root(&root));
         }
     }
 
@@ -179,7 +180,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Appends an entry that no client asked for. Returns `None` if the entry is refused, the log has no room, or this
     /// node does not lead.
-    pub(super) fn sequence_own(&mut self, effects: Vec<Effect>) -> Option<LogIndex> {
+    pub(super) fn sequence_internal(&mut self, effects: Vec<Effect>) -> Option<LogIndex> {
         let term = Term(self.core.term());
         let entry = Entry { term, effects };
         let encoded =
@@ -195,7 +196,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Records the time of a phase of the current promotion, the first time that it is reached. `phase` selects the
     /// field.
-    pub(super) fn mark_failover(&mut self, phase: impl FnOnce(&mut Failover) -> &mut u64) {
+    pub(super) fn record_failover_time(&mut self, phase: impl FnOnce(&mut Failover) -> &mut u64) {
         if let Some(failover) = &mut self.failover
             && failover.term == self.core.term()
         {
@@ -210,7 +211,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     pub(super) fn on_mounted(&mut self, epoch: RoleEpoch, term: u64) {
         if epoch == self.epoch && self.role == (Role::Promoting { term }) {
             self.role = Role::Active { term };
-            self.mark_failover(|failover| &mut failover.mounted_ms);
+            self.record_failover_time(|failover| &mut failover.mounted_ms);
             tracing::info!(term, "active");
         }
     }

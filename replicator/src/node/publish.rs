@@ -70,19 +70,19 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let leader = self.core.leader().and_then(|id| self.core.peer(id)?.state);
         let ahead = leader.filter(|leader| leader.last_index > last);
         self.lag
-            .look(now_ms, ahead.map_or(0, |leader| leader.lag_bytes.max(1)), last);
+            .observe(now_ms, ahead.map_or(0, |leader| leader.lag_bytes.max(1)), last);
         if let Some(leader) = ahead {
             self.lag.note_leader_end(now_ms, leader.last_index);
         }
         if let Some(leader) = leader.filter(|_| self.lag.is_far()) {
             self.apply_buffer.missed_up_to(LogIndex(leader.last_index));
         }
-        self.backlog.look(now_ms, self.core.unapplied(), self.core.applied);
+        self.backlog.observe(now_ms, self.core.unapplied(), self.core.applied);
     }
 
     /// Copies what the core and `Lineage` know about each peer into its `PeerView`.
     fn update_peers(&mut self) {
-        self.follow_relations();
+        self.act_on_relations();
         for (id, view) in &mut self.peers {
             let Some(peer) = self.core.peer(*id) else { continue };
             (view.heard_ms, view.forgot) = (peer.heard_ms, peer.forgot);

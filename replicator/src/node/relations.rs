@@ -82,8 +82,10 @@ impl Relations {
         let heard = self.heard.entry(id).or_default();
         heard.ancestry = report.ancestry;
         heard.separated_ms = summary.service.as_ref().map_or(0, |service| service.separated_ms);
-        let stranded = summary.stranded.iter().find(|it| it.store == own.store);
-        let period = stranded.and_then(|it| it.period).filter(|_| relation.is_conflict());
+        let stranded = summary.stranded.iter().find(|writes| writes.store == own.store);
+        let period = stranded
+            .and_then(|writes| writes.period)
+            .filter(|_| relation.is_conflict());
         self.records.entry(id).or_default().their_stranded = period.map(Period::from);
         relation
     }
@@ -99,19 +101,22 @@ impl Relations {
 
     /// Returns the stores that have forked from this node's.
     pub(super) fn forked(&self) -> Vec<u64> {
-        let forked = self.records.values().filter(|it| it.relation == Relation::Forked);
+        let forked = self
+            .records
+            .values()
+            .filter(|record| record.relation == Relation::Forked);
         forked.map(|record| record.store).collect()
     }
 
     /// Returns this store's stranded writes for each peer that lacks some.
     pub(super) fn stranded(&self) -> Vec<StrandedWrites> {
-        let of = |record: &PeerRecord| {
+        let stranded_of = |record: &PeerRecord| {
             Some(StrandedWrites {
                 store: record.store,
                 period: Some(record.own_stranded?.into()),
             })
         };
-        self.records.values().filter_map(of).collect()
+        self.records.values().filter_map(stranded_of).collect()
     }
 }
 
@@ -121,7 +126,7 @@ mod proof {
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 
     pub(super) fn serialize<S: Serializer>(proof: &Option<EntryHash>, to: S) -> Result<S::Ok, S::Error> {
-        proof.map(|it| (it.index, it.term, it.hash)).serialize(to)
+        proof.map(|hash| (hash.index, hash.term, hash.hash)).serialize(to)
     }
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Option<EntryHash>, D::Error> {

@@ -119,8 +119,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Command::Fenced { term } => self.on_fenced(term),
             Command::Divergent(id) => self.divergent = id,
             Command::Agent(facts) => self.on_agent(facts),
-            Command::KeepCtime(is_on) => self.sequencer.keeps_ctime = is_on,
-            Command::WriteBehind(is_on) => self.sequencer.write_behind = is_on,
+            Command::KeepCtime(is_enabled) => self.sequencer.keeps_ctime = is_enabled,
+            Command::WriteBehind(is_enabled) => self.sequencer.write_behind = is_enabled,
             Command::Switchover { to, done } => self.order_switchover(to.as_deref(), false, done),
             Command::ForcedSwitchover { to, done } => self.order_switchover(to.as_deref(), true, done),
             Command::PeerExited(peer, ended) => self.core.leader_exited(peer.0, ended, self.now.boot_ms),
@@ -165,12 +165,12 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
 
         // Record when the VIP and the PBX came up. This compares with the previous report, which is replaced last.
-        let is_timed = self.failover.as_ref().is_some_and(|failover| !failover.precedes_pbx);
-        if is_timed && facts.vip_held && !self.agent.vip_held {
-            self.mark_failover(|failover| &mut failover.vip_ms);
+        let times_pbx_start = self.failover.as_ref().is_some_and(|failover| !failover.precedes_pbx);
+        if times_pbx_start && facts.vip_held && !self.agent.vip_held {
+            self.record_failover_time(|failover| &mut failover.vip_ms);
         }
-        if is_timed && facts.units_healthy && !self.agent.units_healthy {
-            self.mark_failover(|failover| &mut failover.units_ms);
+        if times_pbx_start && facts.units_healthy && !self.agent.units_healthy {
+            self.record_failover_time(|failover| &mut failover.units_ms);
         }
         if !self.config.never_serves {
             self.core.priority = facts.priority.max(DEFAULT_PRIORITY);
@@ -208,13 +208,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.submit(request);
         }
         // The sequencer has its own queue of requests that wait for room.
-        let (term, mut unread) = (Term(self.core.term()), Vec::new());
+        let (term, mut needing_keys) = (Term(self.core.term()), Vec::new());
         let mut proposer = Proposer {
             core: &mut self.core,
             observer: self.config.observe.then_some(&mut self.actions),
         };
-        self.sequencer.drain(&mut proposer, term, self.now, &mut unread);
-        for (request, keys) in unread {
+        self.sequencer.drain(&mut proposer, term, self.now, &mut needing_keys);
+        for (request, keys) in needing_keys {
             self.read_keys(request, keys);
         }
     }

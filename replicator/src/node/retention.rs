@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A receiver that sends no request for this long is gone.
-const ASKS_WITHIN_MS: u64 = 30_000;
+const REQUEST_TIMEOUT_MS: u64 = 30_000;
 /// After the resync, the receiver has this long to start and fetch the entries.
-const STARTS_WITHIN_MS: u64 = 60_000;
+const START_TIMEOUT_MS: u64 = 60_000;
 
 /// The entries that receivers will need, by their Raft ids. They are kept as long as the log has room.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Kept {
 
     /// Keeps the entries after `checkpoint` for this node. Returns `None` if some of them are already gone.
     pub fn begin<D: Disk>(&self, node: u64, checkpoint: LogIndex, log: &LogReader<D>, now_ms: u64) -> Option<Basis> {
-        self.keep(node, checkpoint, now_ms + ASKS_WITHIN_MS);
+        self.keep(node, checkpoint, now_ms + REQUEST_TIMEOUT_MS);
         let is_held = log.first_index() <= checkpoint.next();
         let checkpoint_term = log.term(checkpoint).filter(|_| is_held)?;
         Some(Basis {
@@ -51,13 +51,13 @@ impl Kept {
 
     /// Keeps the entries for longer, because the receiver has sent another request.
     pub fn go_on(&self, node: u64, basis: &Basis, now_ms: u64) {
-        self.extend(node, basis, now_ms + ASKS_WITHIN_MS);
+        self.extend(node, basis, now_ms + REQUEST_TIMEOUT_MS);
     }
 
     /// Records that the receiver has read everything and will start next. Returns false if the log was not kept all
     /// that time; its entries may then be overwritten before the receiver asks for them.
     pub fn has_read(&self, node: u64, basis: &Basis, now_ms: u64) -> bool {
-        self.extend(node, basis, now_ms + STARTS_WITHIN_MS)
+        self.extend(node, basis, now_ms + START_TIMEOUT_MS)
     }
 
     /// Sets a new expiry time. Returns false if the entries of this pass are no longer kept.
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_is_kept_for_whoever_is_there_and_no_longer() {
+    fn the_log_is_kept_for_each_receiver_until_its_time_expires() {
         let kept = Kept::default();
         assert_eq!(kept.trim_to(LogIndex(9), 0), LogIndex(9));
         kept.keep(2, LogIndex(5), 100);

@@ -68,10 +68,10 @@ impl Role {
 
     /// Returns the next state of the role. `grace_ms` is how long a suspension lasts, including a configured hold.
     pub fn step(self, facts: &Facts, grace_ms: u64) -> Self {
-        let leased = facts.leader && facts.now_ms < facts.lease_until_ms && !facts.stalled;
+        let may_serve = facts.leader && facts.now_ms < facts.lease_until_ms && !facts.stalled;
         match self {
             // A role begins only when every change that was ever acknowledged is applied on this node.
-            Self::None if leased && facts.own_term_applied && facts.eligible && !facts.other_elected => {
+            Self::None if may_serve && facts.own_term_applied && facts.eligible && !facts.other_elected => {
                 Self::Promoting { term: facts.term }
             }
             Self::None => self,
@@ -80,10 +80,10 @@ impl Role {
             // This precedes all the arms below, so that no role continues after another node may have served.
             _ if self.is_lost(facts) => Self::Lost { term: self.term() },
             // The file system is not mounted yet, so a grace period would preserve nothing.
-            Self::Promoting { term } if !leased => Self::Lost { term },
+            Self::Promoting { term } if !may_serve => Self::Lost { term },
             Self::Promoting { .. } => self,
-            Self::Active { term } if leased && facts.term == term => self,
-            Self::Active { term } | Self::HandOver { term } if !leased => Self::Suspended {
+            Self::Active { term } if may_serve && facts.term == term => self,
+            Self::Active { term } | Self::HandOver { term } if !may_serve => Self::Suspended {
                 term,
                 grace_until_ms: facts.now_ms + grace_ms,
             },
@@ -91,7 +91,7 @@ impl Role {
             // The agent is killing the PBX. A process that waits for the mount dies only when the mount is aborted.
             Self::Suspended { term, .. } if facts.pbx_abandoned => Self::Lost { term },
             // The role resumes, possibly in a later term that this node has won.
-            Self::Suspended { .. } | Self::Active { .. } if leased && facts.own_term_applied => {
+            Self::Suspended { .. } | Self::Active { .. } if may_serve && facts.own_term_applied => {
                 Self::Active { term: facts.term }
             }
             Self::Suspended { term, grace_until_ms } if facts.now_ms >= grace_until_ms => Self::Lost { term },

@@ -44,7 +44,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     /// Returns true if this node is out of room and a handover would restore the writes.
-    pub(super) fn is_full_alone(&self) -> bool {
+    pub(super) fn is_only_full_node(&self) -> bool {
         let known = self.core.store_headroom.zip(self.standby_headrooms());
         known.is_some_and(|(own, standbys)| self.floors().is_full_alone(own, standbys, self.shared.log_bytes))
     }

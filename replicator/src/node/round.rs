@@ -14,7 +14,7 @@ use holdfast_storage::meta::Meta;
 use std::sync::atomic::{Ordering, fence};
 
 /// With fewer free inodes than this, entries are applied at once, so that the count of free inodes stays accurate.
-const FEW_FILES: u64 = 16_384;
+const FEW_FREE_INODES: u64 = 16_384;
 
 impl<D: Disk, M: Meta> Node<D, M> {
     /// Returns in how many milliseconds the node needs a round, even if no event comes.
@@ -86,7 +86,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let before = self.sequencer.acknowledged;
         self.sequencer.progress(self.core.received(), self.core.committed());
         if before == 0 && self.sequencer.acknowledged > 0 {
-            self.mark_failover(|failover| &mut failover.first_write_ms);
+            self.record_failover_time(|failover| &mut failover.first_write_ms);
         }
     }
 
@@ -126,7 +126,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.group_commit.push(persist, now_ms);
         }
         self.send(output.send);
-        self.look_for_root(&output.committed);
+        self.watch_for_root(&output.committed);
         if self.config.observe && !output.committed.is_empty() {
             let committed = Observation::Committed(output.committed.clone());
             self.actions.push(Action::Observe(committed));
@@ -189,8 +189,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
     fn dispatch_apply(&mut self) -> bool {
         // Requests wait for the memory that applying frees, and a new leader must apply its log before it serves.
         let is_awaited = self.sequencer.is_full() || (self.core.is_leader() && !self.core.has_applied_own_term());
-        let has_few_files = self.probe.space.is_none_or(|space| space.free_files < FEW_FILES);
-        self.hand_to_apply(is_awaited || has_few_files || self.room < self.shared.log_bytes);
+        let has_few_inodes = self.probe.space.is_none_or(|space| space.free_files < FEW_FREE_INODES);
+        self.hand_to_apply(is_awaited || has_few_inodes || self.room < self.shared.log_bytes);
         self.shared.apply_awaited.store(is_awaited, Ordering::Relaxed);
         // This pairs with the fence in the apply worker. Either the worker sees the flag and reports, or the line below
         // sees the worker's progress. No wake-up is lost.

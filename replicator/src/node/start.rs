@@ -51,10 +51,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
     ) -> Result<Started<D, M>, ReplicaError> {
         // After `holdfast recover --alone`, the metadata names the node that may serve without a quorum.
         let survivor = recover::survivor(&opened.store.meta)?;
-        // Creating the applier loads the store's ancestry, which `begin_ancestry` and `share` need.
+        // Creating the applier loads the store's ancestry, which `begin_ancestry` and `build_shared` need.
         let applier = Applier::new(opened.store.clone(), opened.redo)?;
         opened.store.begin_ancestry(&opened.log.reader())?;
-        let shared = Arc::new(share(&opened, survivor.is_some())?);
+        let shared = Arc::new(build_shared(&opened, survivor.is_some())?);
 
         // Build the Raft core from what recovery has found.
         let core_config = core_config(&config, &shared, slew_ppm)?;
@@ -137,13 +137,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
             agent: AgentFacts::default(),
             observed: Default::default(),
             moves: Default::default(),
-            survivor_deleted_in: 0,
+            survivor_deletion_term: 0,
             stall: Default::default(),
             served_ms: 0,
             serving_since_ms: None,
             divergent: None,
             disk_trouble: None,
-            disk_trusted_ms: 0,
+            disk_distrusted_until_ms: 0,
             room: 0,
             halted: None,
             withdrawn: false,
@@ -153,7 +153,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             has_more_output: false,
             is_sync_requested: false,
             sync_requested_up_to: 0,
-            unreadable_logged_at: 0,
+            unreadable_logged_at_tick: 0,
             lag: Default::default(),
             backlog: Default::default(),
             view: Arc::new(view),
@@ -174,7 +174,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
 /// Builds the state that the node shares with its workers. `names_survivor` is true if the metadata has the record of
 /// `holdfast recover --alone`.
-fn share<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Result<Shared<D, M>, StoreError> {
+fn build_shared<D: Disk, M: Meta>(opened: &Opened<D, M>, names_survivor: bool) -> Result<Shared<D, M>, StoreError> {
     let last = opened.recovered.last;
     let interrupted_until = if opened.clean { LogIndex::ZERO } else { last };
     let is_recovering = recover::is_recovering(opened.store.data.disk())?;

@@ -30,7 +30,7 @@ pub struct StoreIds {
     /// The store that each peer reported last.
     shown: BTreeMap<u64, Known>,
     /// The revision that first had each peer's known store.
-    since: BTreeMap<u64, u64>,
+    first_revision: BTreeMap<u64, u64>,
     /// Counts the changes of `known` that were passed to the saver.
     revision: u64,
     /// The text of the current revision.
@@ -58,12 +58,12 @@ const DISPUTED: &str = "?";
 /// Replaces the shown store id in order to ignore a peer. No store has this id.
 const NONE: &str = "-";
 /// Marks a fingerprint that stands in for a store id. A leader reported it, but this node has not seen the store.
-const TOLD: char = '#';
+const FROM_LEADER: char = '#';
 
 impl Known {
-    fn print(&self) -> u64 {
-        match self.store.strip_prefix(TOLD) {
-            Some(print) => print.parse().unwrap_or(0),
+    fn fingerprint(&self) -> u64 {
+        match self.store.strip_prefix(FROM_LEADER) {
+            Some(fingerprint) => fingerprint.parse().unwrap_or(0),
             None if self.store == DISPUTED => 0,
             None => print(&self.store),
         }
@@ -116,11 +116,12 @@ impl StoreIds {
             joined,
         };
         let known = self.known.entry(peer).or_insert_with(|| shown.clone());
-        if joined > known.joined || (known.store.starts_with(TOLD) && known.print() == shown.print()) {
+        if joined > known.joined || (known.store.starts_with(FROM_LEADER) && known.fingerprint() == shown.fingerprint())
+        {
             *known = shown.clone();
         }
         self.shown.insert(peer, shown);
-        self.write_down(peer);
+        self.save_if_changed(peer);
         !self.is_strange(peer)
     }
 
@@ -129,11 +130,11 @@ impl StoreIds {
     ///
     /// The previous store confirmed nothing that the two nodes rely on, or `by` would know it too. A leader must not
     /// call this: it may have relied on the previous store in its term, so it resyncs the new one.
-    pub fn vouched(&mut self, by: u64, print: u64) -> Option<u64> {
+    pub fn vouched(&mut self, by: u64, fingerprint: u64) -> Option<u64> {
         let is_older =
             |peer: &u64, shown: &Known| self.known.get(peer).is_some_and(|known| known.joined > shown.joined);
         let fits = |(peer, shown): &(&u64, &Known)| {
-            **peer != by && self.is_strange(**peer) && shown.print() == print && !is_older(peer, shown)
+            **peer != by && self.is_strange(**peer) && shown.fingerprint() == fingerprint && !is_older(peer, shown)
         };
         let (peer, shown) = self
             .shown
@@ -141,7 +142,7 @@ impl StoreIds {
             .find(fits)
             .map(|(peer, shown)| (*peer, shown.clone()))?;
         self.known.insert(peer, shown);
-        self.write_down(peer);
+        self.save_if_changed(peer);
         (!self.is_strange(peer)).then_some(peer)
     }
 
@@ -152,54 +153,54 @@ impl StoreIds {
     /// The leader has every committed entry and counts that store as a member, so it never resyncs it. The later store
     /// was lost before the leader met it, or the leader was restored too. To ignore the third node would protect
     /// nothing, and would prevent every failover.
-    pub(super) fn accept_leaders_store(&mut self, third: u64, print: u64) -> bool {
-        let is_confirmed = |shown: &&Known| self.is_strange(third) && shown.print() == print;
+    pub(super) fn accept_leaders_store(&mut self, third: u64, fingerprint: u64) -> bool {
+        let is_confirmed = |shown: &&Known| self.is_strange(third) && shown.fingerprint() == fingerprint;
         let Some(shown) = self.shown.get(&third).filter(is_confirmed).cloned() else {
             return false;
         };
         self.known.insert(third, shown);
-        self.write_down(third);
+        self.save_if_changed(third);
         true
     }
 
     /// Adopts the leader's fingerprint of the third node's store if this node has never seen that node. If the third
     /// node's disk is replaced before they meet, this node then notices that it has lost entries that the leader relied
     /// on.
-    pub fn told(&mut self, third: u64, print: u64) {
-        if print != 0 && !self.known.contains_key(&third) {
-            let store = format!("{TOLD}{print}");
+    pub fn told(&mut self, third: u64, fingerprint: u64) {
+        if fingerprint != 0 && !self.known.contains_key(&third) {
+            let store = format!("{FROM_LEADER}{fingerprint}");
             self.known.insert(third, Known { store, joined: 0 });
-            self.write_down(third);
+            self.save_if_changed(third);
         }
     }
 
     /// Handles a leader that knows the third node with a different store than the only one that this node has seen. The
     /// leader relies on what the earlier store confirmed, so the new one must not form a quorum with this node. Returns
     /// the third node if it is ignored from now on.
-    pub fn disputed(&mut self, leader: u64, print: u64) -> Option<u64> {
+    pub fn disputed(&mut self, leader: u64, fingerprint: u64) -> Option<u64> {
         let differs = |(peer, known): &(&u64, &mut Known)| {
-            **peer != leader && known.joined == 0 && known.store != DISPUTED && known.print() != print
+            **peer != leader && known.joined == 0 && known.store != DISPUTED && known.fingerprint() != fingerprint
         };
-        if print == 0 {
+        if fingerprint == 0 {
             return None;
         }
         let (peer, known) = self.known.iter_mut().find(differs)?;
         known.store = DISPUTED.to_owned();
         let peer = *peer;
-        self.write_down(peer);
+        self.save_if_changed(peer);
         Some(peer)
     }
 
     /// Returns the fingerprint of the saved store id of the node that is neither this one nor `to`, or zero.
     pub fn vouches(&self, to: u64) -> u64 {
         let third = self.known.iter().find(|(peer, _)| **peer != to);
-        let met = third.filter(|(peer, known)| self.is_written(**peer) && !known.store.starts_with(TOLD));
-        met.map_or(0, |(_, known)| known.print())
+        let met = third.filter(|(peer, known)| self.is_saved(**peer) && !known.store.starts_with(FROM_LEADER));
+        met.map_or(0, |(_, known)| known.fingerprint())
     }
 
     /// Returns the fingerprint of each peer's known store.
     pub fn prints(&self) -> BTreeMap<u64, u64> {
-        let prints = self.known.iter().map(|(peer, known)| (*peer, known.print()));
+        let prints = self.known.iter().map(|(peer, known)| (*peer, known.fingerprint()));
         prints.collect()
     }
 
@@ -209,7 +210,7 @@ impl StoreIds {
     }
 
     /// Starts to save the known stores if they have changed, and records that this peer waits for the new revision.
-    fn write_down(&mut self, peer: u64) {
+    fn save_if_changed(&mut self, peer: u64) {
         let text = Self::text(&self.known);
         if let Some(saver) = &mut self.saver
             && text != self.text
@@ -217,20 +218,20 @@ impl StoreIds {
             self.revision += 1;
             saver.save(self.revision, &text);
             self.text = text;
-            self.since.insert(peer, self.revision);
+            self.first_revision.insert(peer, self.revision);
         }
     }
 
     /// Returns true if the peer's known store is on stable storage.
-    fn is_written(&self, peer: u64) -> bool {
-        let since = self.since.get(&peer).copied().unwrap_or(0);
+    fn is_saved(&self, peer: u64) -> bool {
+        let since = self.first_revision.get(&peer).copied().unwrap_or(0);
         self.saver.as_ref().is_none_or(|saver| saver.saved() >= since)
     }
 
     /// Returns true if the peer's messages may count. Its store id must be saved first. Otherwise, after a crash this
     /// node would again accept the previous store, which confirmed different entries.
     pub fn is_heard(&self, peer: u64) -> bool {
-        !self.is_strange(peer) && self.is_written(peer)
+        !self.is_strange(peer) && self.is_saved(peer)
     }
 
     /// Forgets which store the peer has shown, and ignores it until its next handshake.
@@ -243,14 +244,15 @@ impl StoreIds {
     /// Returns true if that is a change.
     ///
     /// The known store belonged to data that is gone, so the log index of the third node's resync means nothing either.
-    pub(super) fn accept_shown(&mut self, peer: u64, print: u64) -> bool {
-        let is_sender = |shown: &&Known| self.is_strange(peer) && (print == 0 || shown.print() == print);
+    pub(super) fn accept_shown_store(&mut self, peer: u64, fingerprint: u64) -> bool {
+        let is_sender =
+            |shown: &&Known| self.is_strange(peer) && (fingerprint == 0 || shown.fingerprint() == fingerprint);
         let Some(shown) = self.shown.get(&peer).filter(is_sender).cloned() else {
             return false;
         };
         self.discount_both();
         self.known.insert(peer, shown);
-        self.write_down(peer);
+        self.save_if_changed(peer);
         true
     }
 
@@ -266,7 +268,7 @@ impl StoreIds {
         if let Some(known) = self.known.get_mut(&peer) {
             known.joined = 0;
         }
-        self.write_down(peer);
+        self.save_if_changed(peer);
     }
 
     /// Does what `discount` does for both peers, and waits for the disk. Returns false if the result was not saved.
@@ -293,22 +295,22 @@ mod tests {
 
     #[test]
     fn only_a_later_resync_replaces_a_known_store() {
-        let folder = tempfile::tempdir().unwrap();
-        let load = || StoreIds::load(folder.path()).unwrap();
-        let mut pins = load();
-        assert!(pins.accepts(2, "aa", 0));
-        assert!(!pins.accepts(2, "bb", 0) && pins.is_strange(2));
-        drop(pins);
-        let mut pins = load();
-        assert!(!pins.accepts(2, "bb", 0));
-        assert!(pins.accepts(2, "bb", 70) && !pins.is_strange(2));
-        drop(pins);
-        let mut pins = load();
-        assert!(pins.accepts(2, "bb", 70));
+        let directory = tempfile::tempdir().unwrap();
+        let load = || StoreIds::load(directory.path()).unwrap();
+        let mut ids = load();
+        assert!(ids.accepts(2, "aa", 0));
+        assert!(!ids.accepts(2, "bb", 0) && ids.is_strange(2));
+        drop(ids);
+        let mut ids = load();
+        assert!(!ids.accepts(2, "bb", 0));
+        assert!(ids.accepts(2, "bb", 70) && !ids.is_strange(2));
+        drop(ids);
+        let mut ids = load();
+        assert!(ids.accepts(2, "bb", 70));
         for (store, joined) in [("aa", 0), ("cc", 69), ("cc", 70)] {
-            assert!(!pins.accepts(2, store, joined), "{store} {joined}");
+            assert!(!ids.accepts(2, store, joined), "{store} {joined}");
         }
-        assert!(pins.accepts(2, "dd", 71));
+        assert!(ids.accepts(2, "dd", 71));
     }
 
     #[test]
@@ -330,8 +332,8 @@ mod tests {
         let mut ids = StoreIds::default();
         assert!(ids.accepts(2, "aa", 70) && ids.accepts(3, "bb", 80));
         assert!(!ids.accepts(2, "cc", 0) && !ids.accepts(3, "dd", 0));
-        assert!(!ids.accept_shown(2, print("aa")), "a delayed message");
-        assert!(ids.accept_shown(2, print("cc")) && ids.is_heard(2));
+        assert!(!ids.accept_shown_store(2, print("aa")), "a delayed message");
+        assert!(ids.accept_shown_store(2, print("cc")) && ids.is_heard(2));
         assert_eq!(ids.vouched(2, print("dd")), Some(3));
     }
 
@@ -352,103 +354,99 @@ mod tests {
 
     #[test]
     fn lines_without_a_resync_index_are_parsed() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("peers"), "2 aa\n").unwrap();
-        let mut pins = StoreIds::load(folder.path()).unwrap();
-        assert!(pins.accepts(2, "aa", 0) && !pins.accepts(2, "bb", 0));
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("peers"), "2 aa\n").unwrap();
+        let mut ids = StoreIds::load(directory.path()).unwrap();
+        assert!(ids.accepts(2, "aa", 0) && !ids.accepts(2, "bb", 0));
     }
 
-    fn is_heard_soon(pins: &StoreIds, peer: u64) -> bool {
+    fn is_heard_soon(ids: &StoreIds, peer: u64) -> bool {
         (0..1000).any(|_| {
             std::thread::park_timeout(Duration::from_millis(10));
-            pins.is_heard(peer)
+            ids.is_heard(peer)
         })
     }
 
     #[test]
     fn a_peer_is_ignored_until_its_store_id_is_saved() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut pins = StoreIds::load(folder.path()).unwrap();
-        assert!(pins.accepts(2, "aa", 0) && is_heard_soon(&pins, 2));
+        let directory = tempfile::tempdir().unwrap();
+        let mut ids = StoreIds::load(directory.path()).unwrap();
+        assert!(ids.accepts(2, "aa", 0) && is_heard_soon(&ids, 2));
         assert_eq!(
-            std::fs::read_to_string(folder.path().join("peers")).unwrap(),
+            std::fs::read_to_string(directory.path().join("peers")).unwrap(),
             "2 aa 0\n"
         );
-        let in_the_way = folder.path().join("peers.new");
+        let in_the_way = directory.path().join("peers.new");
         std::fs::create_dir(&in_the_way).unwrap();
-        assert!(pins.accepts(2, "aa", 0) && pins.is_heard(2), "nothing new");
-        assert!(pins.accepts(3, "cc", 0) && pins.accepts(2, "bb", 7));
-        assert!(!pins.is_heard(2) && !pins.is_heard(3));
+        assert!(ids.accepts(2, "aa", 0) && ids.is_heard(2), "nothing new");
+        assert!(ids.accepts(3, "cc", 0) && ids.accepts(2, "bb", 7));
+        assert!(!ids.is_heard(2) && !ids.is_heard(3));
         std::fs::remove_dir(&in_the_way).unwrap();
-        assert!(is_heard_soon(&pins, 2) && pins.is_heard(3));
-        assert!(!pins.accepts(2, "dd", 0) && !pins.is_heard(2), "strange");
+        assert!(is_heard_soon(&ids, 2) && ids.is_heard(3));
+        assert!(!ids.accepts(2, "dd", 0) && !ids.is_heard(2), "strange");
     }
 
     #[test]
     fn the_third_node_vouches_for_a_store() {
-        let mut pins = StoreIds::default();
-        assert_eq!(pins.vouches(3), 0);
+        let mut ids = StoreIds::default();
+        assert_eq!(ids.vouches(3), 0);
         let other = {
-            let mut pins = StoreIds::default();
-            pins.accepts(2, "bb", 0);
-            pins
+            let mut ids = StoreIds::default();
+            ids.accepts(2, "bb", 0);
+            ids
         };
-        assert!(pins.accepts(2, "aa", 0) && pins.accepts(3, "cc", 0));
-        assert_eq!(pins.vouched(3, other.vouches(1)), None, "what it has isn't strange");
-        assert!(!pins.accepts(2, "bb", 0));
-        assert_eq!(pins.vouched(3, 0), None);
-        assert_eq!(pins.vouched(3, pins.vouches(3)), None, "for the store that it had");
-        assert_eq!(pins.vouched(2, other.vouches(1)), None, "nobody vouches for itself");
-        assert!(pins.is_strange(2));
-        assert_eq!(pins.vouched(3, other.vouches(1)), Some(2));
-        assert!(!pins.is_strange(2) && pins.is_heard(2));
-        assert!(!pins.accepts(2, "aa", 0), "the old one is the strange one now");
-        assert!(pins.accepts(2, "dd", 9) && !pins.accepts(2, "bb", 0));
-        assert_eq!(pins.vouched(3, other.vouches(1)), None, "a copy is later");
-        pins.accepts(2, "bb", 0);
-        pins.set_apart(2);
-        assert_eq!(pins.vouched(3, other.vouches(1)), None, "another file system stays one");
-        assert!(pins.is_strange(2));
+        assert!(ids.accepts(2, "aa", 0) && ids.accepts(3, "cc", 0));
+        assert_eq!(ids.vouched(3, other.vouches(1)), None, "what it has isn't strange");
+        assert!(!ids.accepts(2, "bb", 0));
+        assert_eq!(ids.vouched(3, 0), None);
+        assert_eq!(ids.vouched(3, ids.vouches(3)), None, "for the store that it had");
+        assert_eq!(ids.vouched(2, other.vouches(1)), None, "nobody vouches for itself");
+        assert!(ids.is_strange(2));
+        assert_eq!(ids.vouched(3, other.vouches(1)), Some(2));
+        assert!(!ids.is_strange(2) && ids.is_heard(2));
+        assert!(!ids.accepts(2, "aa", 0), "the old one is the strange one now");
+        assert!(ids.accepts(2, "dd", 9) && !ids.accepts(2, "bb", 0));
+        assert_eq!(ids.vouched(3, other.vouches(1)), None, "a copy is later");
+        ids.accepts(2, "bb", 0);
+        ids.set_apart(2);
+        assert_eq!(ids.vouched(3, other.vouches(1)), None, "another file system stays one");
+        assert!(ids.is_strange(2));
     }
 
     #[test]
     fn a_store_reported_by_the_leader_is_known_too() {
-        let folder = tempfile::tempdir().unwrap();
-        let load = || StoreIds::load(folder.path()).unwrap();
-        let mut pins = load();
-        pins.told(2, 0);
-        pins.told(2, print("old"));
-        pins.told(2, print("new"));
-        drop(pins);
-        let mut pins = load();
-        assert_eq!(pins.vouches(3), 0, "hearsay");
-        assert!(!pins.accepts(2, "new", 0), "it has forgotten what it confirmed");
-        assert!(pins.accepts(2, "old", 0) && !pins.accepts(2, "new", 0));
-        pins.told(3, print("old"));
-        assert!(pins.accepts(3, "new", 5), "copied");
+        let directory = tempfile::tempdir().unwrap();
+        let load = || StoreIds::load(directory.path()).unwrap();
+        let mut ids = load();
+        ids.told(2, 0);
+        ids.told(2, print("old"));
+        ids.told(2, print("new"));
+        drop(ids);
+        let mut ids = load();
+        assert_eq!(ids.vouches(3), 0, "hearsay");
+        assert!(!ids.accepts(2, "new", 0), "it has forgotten what it confirmed");
+        assert!(ids.accepts(2, "old", 0) && !ids.accepts(2, "new", 0));
+        ids.told(3, print("old"));
+        assert!(ids.accepts(3, "new", 5), "copied");
     }
 
     #[test]
-    fn the_leader_has_seen_the_store_that_was_there_before() {
-        let folder = tempfile::tempdir().unwrap();
-        let load = || StoreIds::load(folder.path()).unwrap();
-        let mut pins = load();
-        assert!(pins.accepts(2, "new", 0) && pins.accepts(3, "cc", 0));
-        assert_eq!(pins.disputed(3, 0), None, "it knows of none");
-        assert_eq!(pins.disputed(3, print("new")), None);
-        assert_eq!(pins.disputed(3, print("old")), Some(2));
-        assert_eq!(pins.disputed(3, print("old")), None, "once is enough");
-        assert!(pins.is_strange(2) && !pins.is_strange(3) && pins.vouches(3) == 0);
-        drop(pins);
-        let mut pins = load();
-        assert!(!pins.accepts(2, "new", 0));
-        assert_eq!(pins.vouched(3, print("new")), Some(2), "the leader thinks better of it");
-        assert_eq!(pins.disputed(3, print("old")), Some(2));
-        assert!(!pins.accepts(2, "new", 0) && pins.accepts(2, "new", 5), "copied");
-        assert_eq!(
-            pins.disputed(3, print("old")),
-            None,
-            "the leader hasn't heard of it yet"
-        );
+    fn a_store_that_the_leader_disputes_is_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        let load = || StoreIds::load(directory.path()).unwrap();
+        let mut ids = load();
+        assert!(ids.accepts(2, "new", 0) && ids.accepts(3, "cc", 0));
+        assert_eq!(ids.disputed(3, 0), None, "it knows of none");
+        assert_eq!(ids.disputed(3, print("new")), None);
+        assert_eq!(ids.disputed(3, print("old")), Some(2));
+        assert_eq!(ids.disputed(3, print("old")), None, "once is enough");
+        assert!(ids.is_strange(2) && !ids.is_strange(3) && ids.vouches(3) == 0);
+        drop(ids);
+        let mut ids = load();
+        assert!(!ids.accepts(2, "new", 0));
+        assert_eq!(ids.vouched(3, print("new")), Some(2), "the leader thinks better of it");
+        assert_eq!(ids.disputed(3, print("old")), Some(2));
+        assert!(!ids.accepts(2, "new", 0) && ids.accepts(2, "new", 5), "copied");
+        assert_eq!(ids.disputed(3, print("old")), None, "the leader hasn't heard of it yet");
     }
 }

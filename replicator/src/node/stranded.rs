@@ -16,7 +16,7 @@ use holdfast_storage::store::ancestry::{Ancestry, Span};
 use holdfast_storage::types::{LogIndex, Time};
 
 /// The number of entries in one read of the log.
-const STEP: u64 = 60;
+const ENTRIES_PER_READ: u64 = 60;
 
 /// The part of this node's log that a peer lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,8 +58,8 @@ impl Unshared {
     /// Returns the period of the writes in this part, or `None` if it has none. A zero in the period means unknown.
     pub(super) fn writes<D: Disk>(self, log: &LogReader<D>) -> Result<Option<Period>, LogError> {
         let (first, end) = (log.first_index().0, self.last.min(log.last_index().0) + 1);
-        let starts = || Vec::from_iter(((self.after + 1).max(first)..end).step_by(STEP as usize));
-        let times_from = |start: u64| write_times(log, start, end.min(start + STEP));
+        let starts = || Vec::from_iter(((self.after + 1).max(first)..end).step_by(ENTRIES_PER_READ as usize));
+        let times_from = |start: u64| write_times(log, start, end.min(start + ENTRIES_PER_READ));
         // Search from both ends, so that the entries between the first and the last write need not be read.
         let earliest = starts()
             .into_iter()

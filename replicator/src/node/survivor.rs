@@ -27,7 +27,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
             // Make that durable. After a crash, this store must still show a restored copy of the survivor that its
             // time alone has ended.
             self.actions.push(Action::RequestCheckpoint);
-        } else if !core.reports_alone() && self.survivor_deleted_in != core.term() {
+        } else if !core.reports_alone() && self.survivor_deletion_term != core.term() {
             // Rule 5: delete the record, once in each term. Only a leader's proposal succeeds. No request reads this
             // key, so the entry needs neither an active role nor the overlay.
             let effects = vec![Effect::Delete {
@@ -43,7 +43,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 )
                 .is_some()
             {
-                self.survivor_deleted_in = core.term();
+                self.survivor_deletion_term = core.term();
             }
         }
     }

@@ -72,25 +72,25 @@ pub struct Switchover {
     pub to: u64,
     pub step: Step,
     /// When the current step began.
-    since_ms: u64,
+    step_since_ms: u64,
     /// True if the VIP is known to be gone from all nodes, so that the successor need not wait for it.
     vip_released: bool,
     /// The time since which no agent has been connected.
-    alone_since_ms: Option<u64>,
+    agent_absent_since_ms: Option<u64>,
     /// True if an agent was connected during this switchover, so that it may return.
     agent_seen: bool,
     reason: String,
 }
 
 /// A restarted agent reports its progress within this time. The PBX may still be stopping and need its files.
-const AGENT_BACK_MS: u64 = 3000;
+const AGENT_RETURN_MS: u64 = 3000;
 
 /// How long the switchover waits for the PBX beyond its units' own stop timeouts.
 const RELEASE_SLACK_MS: u64 = 30_000;
 
 /// How long the PBX may take to stop if the disk does not respond to reads. A process that waits for such a disk cannot
 /// be killed until its file system is gone, but the other processes get this time to stop.
-const MUTE_MAX_MS: u64 = 10_000;
+const STALLED_READS_MAX_MS: u64 = 10_000;
 
 /// The time limit for sealing, which reads the recordings again, usually from memory. The rest stay unsealed.
 const SEAL_MAX_MS: u64 = 3000;
@@ -108,9 +108,9 @@ impl Switchover {
             term,
             to,
             step: Step::Releasing,
-            since_ms: now_ms,
+            step_since_ms: now_ms,
             vip_released: false,
-            alone_since_ms: None,
+            agent_absent_since_ms: None,
             agent_seen: false,
             reason,
         }
@@ -130,13 +130,13 @@ impl Switchover {
                     ..stream::Handover::default()
                 })
             }
-            Step::Flushing if facts.now_ms >= self.since_ms + FLUSH_MAX_MS => {
+            Step::Flushing if facts.now_ms >= self.step_since_ms + FLUSH_MAX_MS => {
                 Next::Stay("the latest writes did not become durable on two nodes in time")
             }
             Step::Flushing => Next::Wait,
             Step::Transferring => {
                 let taken = facts.leader == Some(self.to);
-                let failed = facts.now_ms >= self.since_ms + TRANSFER_MAX_MS || facts.still_leads;
+                let failed = facts.now_ms >= self.step_since_ms + TRANSFER_MAX_MS || facts.still_leads;
                 if taken || failed {
                     Next::Ended { taken }
                 } else {
@@ -152,19 +152,25 @@ impl Switchover {
         let released = agent.connected && agent.released_term >= self.term;
         // After this time the agent has killed every unit, and what still runs cannot be killed. Keeping the role would
         // serve no clients.
-        let all_patience = facts.units_stop_ms.max(agent.units_stop_ms) + RELEASE_SLACK_MS;
-        let patience = if facts.is_mute { MUTE_MAX_MS } else { all_patience };
-        let is_stuck = facts.now_ms >= self.since_ms + patience;
+        let full_limit_ms = facts.units_stop_ms.max(agent.units_stop_ms) + RELEASE_SLACK_MS;
+        let limit_ms = if facts.is_mute {
+            STALLED_READS_MAX_MS
+        } else {
+            full_limit_ms
+        };
+        let is_overdue = facts.now_ms >= self.step_since_ms + limit_ms;
 
         // An agent that was connected during this switchover may be restarting, and gets time to return.
         if agent.connected {
-            (self.agent_seen, self.alone_since_ms) = (true, None);
+            (self.agent_seen, self.agent_absent_since_ms) = (true, None);
         } else {
-            self.alone_since_ms.get_or_insert(facts.now_ms);
+            self.agent_absent_since_ms.get_or_insert(facts.now_ms);
         }
-        let back = if self.agent_seen { AGENT_BACK_MS } else { 0 };
-        let is_alone = self.alone_since_ms.is_some_and(|since| facts.now_ms >= since + back);
-        if released || is_alone || is_stuck {
+        let return_wait_ms = if self.agent_seen { AGENT_RETURN_MS } else { 0 };
+        let is_agent_gone = self
+            .agent_absent_since_ms
+            .is_some_and(|since| facts.now_ms >= since + return_wait_ms);
+        if released || is_agent_gone || is_overdue {
             // A release does not count while the previous active node may still hold the VIP.
             self.vip_released = released && facts.now_ms >= facts.vip_not_before_ms;
             self.enter(Step::Sealing, facts);
@@ -176,7 +182,7 @@ impl Switchover {
 
     /// Waits until the closed files are sealed. Sealing reads them, so it is skipped if the disk does not respond.
     fn seal(&mut self, facts: &Facts<'_>) -> Next {
-        if facts.is_sealed || facts.is_mute || facts.now_ms >= self.since_ms + SEAL_MAX_MS {
+        if facts.is_sealed || facts.is_mute || facts.now_ms >= self.step_since_ms + SEAL_MAX_MS {
             self.enter(Step::Flushing, facts);
             Next::Flush
         } else {
@@ -185,7 +191,7 @@ impl Switchover {
     }
 
     fn enter(&mut self, step: Step, facts: &Facts<'_>) {
-        (self.step, self.since_ms) = (step, facts.now_ms);
+        (self.step, self.step_since_ms) = (step, facts.now_ms);
     }
 }
 

@@ -3,7 +3,7 @@
 //! An operator orders a switchover with `Command::Switchover`, and `failover` starts one automatically. The header of
 //! `switchover` lists the steps.
 
-use super::findings::member;
+use super::findings::placement_node;
 use super::role::Role;
 use super::switchover::{Facts, Next, Step, Switchover};
 use super::{Node, ReplyTo};
@@ -119,7 +119,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let find = |name: &str| match self.config.names.iter().find(|(_, known)| *known == name) {
             None => Err(SwitchoverError::UnknownNode(name.to_owned())),
             Some((id, _)) if *id == self.config.id => Err(SwitchoverError::AlreadyActive(name.to_owned())),
-            Some((id, _)) => Ok(member(id.0)),
+            Some((id, _)) => Ok(placement_node(id.0)),
         };
         let to = name.map(find).transpose()?;
         // Ask `place` with current findings and with the order added, as for any other move.
@@ -179,7 +179,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
             agent: &self.agent,
             vip_not_before_ms: self.vip_not_before_ms,
             units_stop_ms: self.config.units_stop_ms.max(self.agent.units_stop_ms),
-            is_mute: self.shared.health.mute_since(self.config.disk_stall_ms).is_some(),
+            is_mute: self
+                .shared
+                .health
+                .overdue_read_since(self.config.disk_stall_ms)
+                .is_some(),
             is_sealed: self.shared.gate.unsealed.load(Ordering::Relaxed) == 0,
             is_flushed: self.core.committed() == self.core.last(),
             leader: self.core.leader(),

@@ -206,7 +206,7 @@ fn any_resync_replaces_the_store_of_a_forked_peer() {
     assert!(connect(&mut node, 2, "aa", 70));
     assert!(connect(&mut node, 3, "bb", 70));
     node.note_fork(NodeId(2), None);
-    node.follow_relations();
+    node.act_on_relations();
     assert!(connect(&mut node, 2, "cc", 20));
     assert!(!connect(&mut node, 3, "dd", 20), "node 3 has not forked");
 }

@@ -88,9 +88,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Report::CheckpointFailed(error) => self.withdraw(format!("a checkpoint failed: {}", chain(&error))),
             Report::EntriesRead(wanted, read) => {
                 if let Err(Unread::Failed(why)) = &read
-                    && self.ticks >= self.unreadable_logged_at + LOG_EVERY_TICKS
+                    && self.ticks >= self.unreadable_logged_at_tick + LOG_EVERY_TICKS
                 {
-                    self.unreadable_logged_at = self.ticks;
+                    self.unreadable_logged_at_tick = self.ticks;
                     let from = wanted.low;
                     tracing::error!(
                         from,
@@ -127,22 +127,22 @@ impl<D: Disk, M: Meta> Node<D, M> {
     fn update_disk_trouble(&mut self) {
         // The disk's clock counts ticks, so that a paused machine does not blame its disk.
         self.shared.health.tick(self.ticks * self.config.tick_ms);
-        let found = self.shared.health.trouble(self.config.disk_stall_ms);
-        let known = self.disk_trouble.as_ref().map(|trouble| &trouble.fault);
+        let current = self.shared.health.trouble(self.config.disk_stall_ms);
+        let previous = self.disk_trouble.as_ref().map(|trouble| &trouble.fault);
         // A fault is logged only when its kind changes.
-        if let Some(trouble) = &found
-            && known.map(std::mem::discriminant) != Some(std::mem::discriminant(&trouble.fault))
+        if let Some(trouble) = &current
+            && previous.map(std::mem::discriminant) != Some(std::mem::discriminant(&trouble.fault))
         {
             tracing::warn!("{}", trouble.fault);
         }
         let now_ms = self.now.boot_ms;
-        if found.is_some() {
-            self.disk_trusted_ms = now_ms + DISTRUST_MS;
+        if current.is_some() {
+            self.disk_distrusted_until_ms = now_ms + DISTRUST_MS;
         }
-        let recovering = (now_ms < self.disk_trusted_ms).then(|| DiskTrouble {
-            for_ms: now_ms + DISTRUST_MS - self.disk_trusted_ms,
+        let recovering = (now_ms < self.disk_distrusted_until_ms).then(|| DiskTrouble {
+            for_ms: now_ms + DISTRUST_MS - self.disk_distrusted_until_ms,
             fault: Fault::Mending,
         });
-        self.disk_trouble = found.or(recovering);
+        self.disk_trouble = current.or(recovering);
     }
 }

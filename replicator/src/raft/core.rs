@@ -189,14 +189,14 @@ pub struct Core<O: OldEntries> {
     lease: Lease,
     vip_gate: vip_gate::VipGate,
     /// The election rules that apply after an unclean shutdown, until this node has caught up or is elected.
-    forgetful: Option<Forgetful>,
+    unclean_start: Option<Forgetful>,
     /// The BOOTTIME at which an election was decided by the durable logs alone. Some received entries may be missing.
     durable_alone_ms: Option<u64>,
     /// The BOOTTIME at which all three nodes held an election after more than one of them had crashed. Entries that
     /// were only in their memory are lost.
     crashed_together_ms: Option<u64>,
     /// The permission under which this node last started to ask for votes.
-    stands_by: Permission,
+    campaign_permission: Permission,
     /// The messages that wait for a sync of the log, oldest first.
     held: VecDeque<Held>,
     /// True if the leader needs no early `Received` message for the entries it sent. It is answered after the sync.
@@ -209,7 +209,7 @@ pub struct Core<O: OldEntries> {
     pub(crate) fingerprints: Fingerprints,
     section: sections::Section,
     /// A hard state that is not part of any `Persist` yet.
-    unsaved: Option<HardState>,
+    unsaved_hard_state: Option<HardState>,
     /// The newest term that is on stable storage.
     persisted_term: u64,
     /// The number and the term of each `Persist` that has a hard state and is not synced yet, oldest first.
@@ -230,25 +230,25 @@ pub struct Core<O: OldEntries> {
     /// How much the kernel speeds up this node's clocks, in parts per million.
     fast_ppm: u64,
     /// The term, role and leader for which the election timeout was drawn.
-    drawn_for: (u64, StateRole, u64),
+    timeout_drawn_for: (u64, StateRole, u64),
     /// The randomized election timeout, in ticks.
-    timeout: usize,
+    election_timeout_ticks: usize,
     /// The last state message, and when it was sent. Setting the time to zero makes the next message due.
     state_sent: (stream::NodeState, u64),
     /// The index of the first entry of the term that this node leads.
-    own_first: Option<u64>,
+    own_term_first_index: Option<u64>,
     /// The commit index at the last tick.
-    committed_then: u64,
+    committed_at_last_tick: u64,
     /// The time of the last tick at which the commit index had advanced.
     committed_at_ms: u64,
     /// The highest index at which reading the log for a peer failed. A peer that needs entries up to it is resynced.
     unreadable_at: u64,
     throttle: catch_up::Throttle,
     /// The last index when an active role of this leadership ended. The next role plans on top of those entries.
-    left_at: u64,
+    role_ended_at_index: u64,
     transfer: Option<Transfer>,
     /// A term in which this node campaigned because the previous leader asked it to.
-    asked_to_lead: u64,
+    asked_to_lead_term: u64,
     /// When this node last became the leader.
     elected_ms: u64,
     /// The last term during which this node had an active role.
@@ -327,13 +327,13 @@ impl<O: OldEntries> Core<O> {
         };
         let mut log = MemoryLog::new(old, hard_state, start.last, voters, config.sizes.kept_max as usize);
         log.handed_out = start.checkpoint.0;
-        let election = config.election_ticks as usize;
+        let election_ticks = config.election_ticks as usize;
         let raft_config = raft::Config {
             id: config.id,
-            election_tick: election,
+            election_tick: election_ticks,
             heartbeat_tick: config.heartbeat_ticks as usize,
-            min_election_tick: election,
-            max_election_tick: election + step::spread(election) + 1,
+            min_election_tick: election_ticks,
+            max_election_tick: election_ticks + step::timeout_spread_ticks(election_ticks) + 1,
             applied: start.checkpoint.0,
             max_size_per_msg: config.sizes.message_max,
             max_inflight_msgs: 1024,
@@ -348,7 +348,7 @@ impl<O: OldEntries> Core<O> {
         let node = RawNode::new(&raft_config, log, &slog::Logger::root(slog::Discard, slog::o!()))?;
 
         // After an unclean shutdown, the node may have lost entries that it had confirmed as received.
-        let forgetful = (!start.clean).then(|| Forgetful::new(config.forgetful_wait_ms));
+        let unclean_start = (!start.clean).then(|| Forgetful::new(config.forgetful_wait_ms));
         // At a restart raft-rs forgets which leader it followed, but that leader's lease may still be valid. A store
         // that has never seen a term has not followed any leader.
         let silent_until_tick = if hard_state.term.0 == 0 {
@@ -361,17 +361,17 @@ impl<O: OldEntries> Core<O> {
             random: config.seed | 1,
             lease: Lease::new(config.lease_ms),
             vip_gate: vip_gate::VipGate::new(silent_until_tick, now_ms),
-            forgetful,
+            unclean_start,
             durable_alone_ms: None,
             crashed_together_ms: None,
-            stands_by: Permission::All,
+            campaign_permission: Permission::All,
             held: VecDeque::new(),
             synced_only: false,
             matches_leader: (0, 0),
             compared_until: 0,
             fingerprints: Fingerprints::default(),
             section: sections::Section::Empty,
-            unsaved: None,
+            unsaved_hard_state: None,
             persisted_term: hard_state.term.0,
             saving_terms: VecDeque::new(),
             peers: config.peers.iter().map(|id| (*id, Peer::default())).collect(),
@@ -384,17 +384,17 @@ impl<O: OldEntries> Core<O> {
             led_term: 0,
             exited: None,
             fast_ppm: 0,
-            drawn_for: (u64::MAX, StateRole::Follower, 0),
-            timeout: election,
+            timeout_drawn_for: (u64::MAX, StateRole::Follower, 0),
+            election_timeout_ticks: election_ticks,
             state_sent: (stream::NodeState::default(), 0),
-            own_first: None,
-            committed_then: 0,
+            own_term_first_index: None,
+            committed_at_last_tick: 0,
             committed_at_ms: 0,
             unreadable_at: 0,
             throttle: catch_up::Throttle::default(),
-            left_at: 0,
+            role_ended_at_index: 0,
             transfer: None,
-            asked_to_lead: 0,
+            asked_to_lead_term: 0,
             elected_ms: 0,
             role_term: 0,
             quorum: survivor::Quorum::Normal,
@@ -438,14 +438,14 @@ impl<O: OldEntries> Core<O> {
         self.now_ms = now_ms;
         self.ticks += 1;
         self.vip_gate.tick(self.ticks, now_ms);
-        if self.committed() > self.committed_then {
-            (self.committed_then, self.committed_at_ms) = (self.committed(), now_ms);
+        if self.committed() > self.committed_at_last_tick {
+            (self.committed_at_last_tick, self.committed_at_ms) = (self.committed(), now_ms);
         }
 
         // Update the timers first, because `may_campaign` below depends on them.
-        let here = self.others_here().len();
-        if let Some(forgetful) = &mut self.forgetful {
-            forgetful.observe(now_ms, here);
+        let present_peers = self.present_peer_positions().len();
+        if let Some(unclean_start) = &mut self.unclean_start {
+            unclean_start.observe(now_ms, present_peers);
         }
         self.note_yielding();
         self.note_quorum();
@@ -465,7 +465,7 @@ impl<O: OldEntries> Core<O> {
             let before = self.role();
             self.node.tick();
             if self.role() != StateRole::Follower {
-                self.stands_by = self.permits(self.position());
+                self.campaign_permission = self.permits(self.position());
                 if before == StateRole::Follower {
                     self.campaign_ms = now_ms;
                 }
@@ -493,7 +493,7 @@ impl<O: OldEntries> Core<O> {
         self.note_quorum();
         self.note_contact();
         match message {
-            PeerMessage::Raft(raft) if raft.message.from == from => self.raft_message(raft),
+            PeerMessage::Raft(raft) if raft.message.from == from => self.on_raft_message(raft),
             // The message names another sender than the peer that the connection has verified.
             PeerMessage::Raft(_) => {}
             // The peer confirms entries that this node does not have, so they come from a forked log. The confirmation
@@ -506,7 +506,7 @@ impl<O: OldEntries> Core<O> {
             }
             PeerMessage::State(state) => {
                 if let Some(peer) = self.peers.get_mut(&from) {
-                    let again = peer.state.is_none_or(|known| known.boot != state.boot);
+                    let is_first_state = peer.state.is_none_or(|known| known.boot != state.boot);
                     peer.state = Some(state);
                     peer.stored = state.stored.max(state.applied);
                     peer.heard_ms = now_ms;
@@ -516,11 +516,11 @@ impl<O: OldEntries> Core<O> {
                         peer.led = peer.led.max(Some(Leadership { term, boot }));
                     }
                     // The peer may have lost entries while it was away, so its earlier confirmations are checked.
-                    if again {
+                    if is_first_state {
                         self.verify_progress(from, &state);
-                        self.came_back();
+                        self.on_peer_returned();
                     }
-                    self.go_on_within_log(from, state.last_index);
+                    self.skip_unavailable_entries(from, state.last_index);
                     if state.priority == Some(0) {
                         self.node.raft.max_msg_size = self.config.sizes.message_max.min(REMOTE_MESSAGE_MAX);
                     }
@@ -591,12 +591,16 @@ impl<O: OldEntries> Core<O> {
     /// Treats every `Persist` up to this number as being on stable storage, and returns the messages that waited for
     /// them.
     pub(crate) fn release_held(&mut self, number: u64) -> Vec<(u64, PeerMessage)> {
-        while self.saving_terms.front().is_some_and(|(of, _)| *of <= number) {
+        while self
+            .saving_terms
+            .front()
+            .is_some_and(|(saving_number, _)| *saving_number <= number)
+        {
             self.persisted_term = self.saving_terms.pop_front().map_or(0, |(_, term)| term);
         }
 
         // Release the messages in order. A `Ready` that needs no sync of its own still waits for the earlier ones.
-        let mut free = Vec::new();
+        let mut released = Vec::new();
         let mut last = None;
         while self
             .held
@@ -605,7 +609,7 @@ impl<O: OldEntries> Core<O> {
         {
             let Some(held) = self.held.pop_front() else { break };
             last = Some(held.number);
-            free.extend(held.messages);
+            released.extend(held.messages);
         }
         if let Some(last) = last {
             self.node.on_persist_ready(last);
@@ -613,28 +617,28 @@ impl<O: OldEntries> Core<O> {
 
         // This comes after `on_persist_ready`, which has advanced the durable index. The rules for an unclean shutdown
         // end once this node has durably caught up with its leader.
-        if let Some(forgetful) = &mut self.forgetful {
+        if let Some(unclean_start) = &mut self.unclean_start {
             // Only entries known to be the leader's count, because the end of this log may be from a term that lost.
             let (term, durable) = (self.node.raft.term, self.node.raft.raft_log.persisted);
-            forgetful.holds(term, durable.min(self.node.raft.raft_log.committed));
-            for message in free
+            unclean_start.holds(term, durable.min(self.node.raft.raft_log.committed));
+            for message in released
                 .iter()
                 .filter(|message| message.msg_type == MessageType::MsgAppendResponse && !message.reject)
             {
-                forgetful.holds(message.term, message.index.min(durable));
+                unclean_start.holds(message.term, message.index.min(durable));
             }
-            if forgetful.is_cured(term) {
-                self.forgetful = None;
+            if unclean_start.is_cured(term) {
+                self.unclean_start = None;
             }
         }
-        let free = Self::last_of_each_row(free);
-        free.into_iter().map(|message| self.outgoing(message)).collect()
+        let released = Self::merge_append_responses(released);
+        released.into_iter().map(|message| self.outgoing(message)).collect()
     }
 
     /// Records that the active role has ended. If this node stays leader, everything that the role sequenced is applied
     /// before the next role starts.
     pub fn role_ended(&mut self) {
-        self.left_at = self.last();
+        self.role_ended_at_index = self.last();
     }
 
     /// Records that the entries up to `index` are applied to the store.
@@ -643,15 +647,18 @@ impl<O: OldEntries> Core<O> {
         if index.0 > self.node.raft.raft_log.applied() {
             self.node.advance_apply_to(index.0);
         }
-        let (durable, spread) = (self.durable(), self.spread());
-        self.node.mut_store().release(index.0.min(durable), spread);
+        let (durable, replicated) = (self.durable(), self.replicated_to_near_peers());
+        self.node.mut_store().release(index.0.min(durable), replicated);
     }
 
     /// Frees unapplied entries when applying is stalled. The apply worker then reads them from the log.
     pub(super) fn release_unapplied(&mut self) {
         if self.node.store().bytes_after(self.applied) > UNAPPLIED_MAX {
-            let (handed_out, spread) = (self.node.store().handed_out.min(self.durable()), self.spread());
-            self.node.mut_store().release(handed_out, spread);
+            let (handed_out, replicated) = (
+                self.node.store().handed_out.min(self.durable()),
+                self.replicated_to_near_peers(),
+            );
+            self.node.mut_store().release(handed_out, replicated);
         }
     }
 

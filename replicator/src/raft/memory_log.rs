@@ -103,13 +103,13 @@ pub fn from_raft(entry: &Entry) -> LogEntry {
 const REDO_BYTES: usize = 1 << 20;
 /// The bytes of applied entries that stay in memory although no peer lacks them. The value is small because memory that
 /// is reused at once is still in the CPU cache.
-const KEEP: usize = 512 << 10;
+const KEPT_MIN_BYTES: usize = 512 << 10;
 /// The distance in bytes between two marks, with which a peer's lag is measured (see `MemoryLog::marks`).
-const MARK_EVERY: u64 = 256 << 10;
+const MARK_EVERY_BYTES: u64 = 256 << 10;
 /// The most marks that are kept, which limits how much of the log they cover.
-const MARKS: usize = 1 << 16;
+const MARKS_MAX: usize = 1 << 16;
 /// The assumed size of an entry whose size is unknown.
-const GUESSED: u64 = 4096;
+const UNKNOWN_ENTRY_BYTES: u64 = 4096;
 
 /// The `Storage` of raft-rs. Some fields are in a `RefCell`, because that trait's methods take `&self`.
 pub struct MemoryLog<O> {
@@ -123,15 +123,15 @@ pub struct MemoryLog<O> {
     first: u64,
     /// The term of the entry before `first`, which raft-rs needs for a peer that continues at `first`. Small entries
     /// take more space on disk than in memory, so the disk may have dropped that entry already.
-    before: Option<u64>,
+    term_before_first: Option<u64>,
     /// The size of `entries`.
     bytes: usize,
     /// The bytes of applied entries that stay in memory for peers that are slightly behind.
     kept_max: usize,
     /// The total size of the entries that were appended since the start and not replaced.
-    appended: Tally,
+    appended: ByteCounts,
     /// Samples of `appended`: the index of an entry, and the total just before that entry.
-    marks: VecDeque<(u64, Tally)>,
+    marks: VecDeque<(u64, ByteCounts)>,
     /// Entries that a lagging peer needs and that must be read from disk outside the loop.
     wanted: RefCell<Vec<Wanted>>,
     /// The first indexes of the reads in progress. raft-rs repeats its request at each proposal.
@@ -189,14 +189,14 @@ fn size(entry: &Entry) -> usize {
 
 /// The space that entries take, in bytes.
 #[derive(Clone, Copy, Default)]
-struct Tally {
+struct ByteCounts {
     /// The size in the log.
     log: u64,
     /// The disk space after applying. It can exceed the size in the log: an entry that writes a MiB of zeros is short.
     files: u64,
 }
 
-impl Tally {
+impl ByteCounts {
     /// Entries up to this size are decoded, because they may hold only the length of a run of zeros.
     const SHORT: usize = 1 << 10;
 
@@ -211,20 +211,20 @@ impl Tally {
     }
 
     fn add(&mut self, entry: &Entry) {
-        let of = Self::of(entry);
-        self.log += of.log;
-        self.files += of.files;
+        let counts = Self::of(entry);
+        self.log += counts.log;
+        self.files += counts.files;
     }
 
     fn remove(&mut self, entry: &Entry) {
-        let of = Self::of(entry);
-        self.log -= of.log;
-        self.files -= of.files;
+        let counts = Self::of(entry);
+        self.log -= counts.log;
+        self.files -= counts.files;
     }
 }
 
 /// Returns how many of the entries fit in a message of `max_bytes`. The first one always fits.
-fn fitting<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> usize {
+fn count_fitting<'a>(entries: impl Iterator<Item = &'a Entry>, max_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
         bytes += size(entry);
@@ -243,7 +243,7 @@ impl<O: OldEntries> MemoryLog<O> {
     /// peers.
     pub fn new(old: O, hard_state: HardState, last: LogIndex, voters: Vec<u64>, kept_max: usize) -> Self {
         Self {
-            before: term_of(&old, last.0),
+            term_before_first: term_of(&old, last.0),
             old,
             hard_state,
             voters,
@@ -251,7 +251,7 @@ impl<O: OldEntries> MemoryLog<O> {
             first: last.0 + 1,
             bytes: 0,
             kept_max,
-            appended: Tally::default(),
+            appended: ByteCounts::default(),
             marks: VecDeque::new(),
             wanted: RefCell::default(),
             reading: RefCell::default(),
@@ -281,7 +281,7 @@ impl<O: OldEntries> MemoryLog<O> {
             }
             self.bytes = 0;
             self.first = head.index;
-            self.before = term_of(&self.old, head.index - 1);
+            self.term_before_first = term_of(&self.old, head.index - 1);
         }
         // Remove the entries that the new ones replace, and their marks.
         while self.last() >= head.index && !self.entries.is_empty() {
@@ -301,14 +301,20 @@ impl<O: OldEntries> MemoryLog<O> {
     }
 
     /// Frees memory by dropping the oldest entries. Those up to `index` may go, because they can be read back from
-    /// disk. The peers that keep up have the entries up to `spread`; up to `kept_max` bytes of later ones stay for
+    /// disk. The peers that keep up have the entries up to `replicated`; up to `kept_max` bytes of later ones stay for
     /// them.
-    pub fn release(&mut self, index: u64, spread: u64) {
-        let most = |first| if first <= spread { KEEP } else { self.kept_max.max(KEEP) };
-        while self.first <= index && self.bytes > most(self.first) && !self.entries.is_empty() {
+    pub fn release(&mut self, index: u64, replicated: u64) {
+        let bytes_to_keep = |first| {
+            if first <= replicated {
+                KEPT_MIN_BYTES
+            } else {
+                self.kept_max.max(KEPT_MIN_BYTES)
+            }
+        };
+        while self.first <= index && self.bytes > bytes_to_keep(self.first) && !self.entries.is_empty() {
             let released = self.entries.pop_front();
             self.bytes -= released.as_ref().map_or(0, size);
-            self.before = released.map(|entry| entry.term);
+            self.term_before_first = released.map(|entry| entry.term);
             self.first += 1;
         }
     }
@@ -325,10 +331,11 @@ impl<O: OldEntries> MemoryLog<O> {
 
     /// Adds a mark for the entry that is about to be appended, if the last mark is far enough behind.
     fn mark(&mut self, index: u64) {
-        let is_far =
-            |at: &Tally| self.appended.log >= at.log + MARK_EVERY || self.appended.files >= at.files + MARK_EVERY;
+        let is_far = |at: &ByteCounts| {
+            self.appended.log >= at.log + MARK_EVERY_BYTES || self.appended.files >= at.files + MARK_EVERY_BYTES
+        };
         if self.marks.back().is_none_or(|(_, at)| is_far(at)) {
-            if self.marks.len() >= MARKS {
+            if self.marks.len() >= MARKS_MAX {
                 self.marks.pop_front();
             }
             self.marks.push_back((index, self.appended));
@@ -337,7 +344,7 @@ impl<O: OldEntries> MemoryLog<O> {
 
     /// Returns the approximate size of the entries after `index`. Entries from before the start are estimated.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        self.after(index, |tally| tally.log)
+        self.size_after(index, |counts| counts.log)
     }
 
     /// Returns about how many bytes of the entries from `index` on would have to be read from disk.
@@ -351,19 +358,21 @@ impl<O: OldEntries> MemoryLog<O> {
 
     /// Returns about how much disk space the entries after `index` take once they are applied.
     pub fn files_after(&self, index: u64) -> u64 {
-        self.after(index, |tally| tally.files)
+        self.size_after(index, |counts| counts.files)
     }
 
-    /// Estimates the size of the entries after `index` from the nearest earlier mark. `of` selects the measure.
-    fn after(&self, index: u64, of: impl Fn(&Tally) -> u64) -> u64 {
+    /// Estimates the size of the entries after `index` from the nearest earlier mark. `measure` selects the size.
+    fn size_after(&self, index: u64, measure: impl Fn(&ByteCounts) -> u64) -> u64 {
         if index >= self.last() {
             return 0;
         }
         let newer = self.marks.partition_point(|(first, _)| *first <= index + 1);
         match (newer.checked_sub(1), self.marks.front()) {
-            (Some(at), _) => of(&self.appended) - of(&self.marks[at].1),
-            (None, Some((first, at))) => of(&self.appended) - of(at) + (first - index - 1) * GUESSED,
-            (None, None) => (self.last() - index) * GUESSED,
+            (Some(at), _) => measure(&self.appended) - measure(&self.marks[at].1),
+            (None, Some((first, at))) => {
+                measure(&self.appended) - measure(at) + (first - index - 1) * UNKNOWN_ENTRY_BYTES
+            }
+            (None, None) => (self.last() - index) * UNKNOWN_ENTRY_BYTES,
         }
     }
 
@@ -455,7 +464,7 @@ impl<O: OldEntries> Storage for MemoryLog<O> {
             let mut fetched = self.fetched.borrow_mut();
             if fetched.first().is_some_and(|entry| entry.index == low) {
                 // The rest goes into later messages. raft-rs keeps asking while it may send.
-                let count = fitting(fetched.iter().take_while(|entry| entry.index < high), max);
+                let count = count_fitting(fetched.iter().take_while(|entry| entry.index < high), max);
                 return Ok(fetched.drain(..count).collect());
             }
             // Another peer that needs the same entries asks again with its next response.
@@ -471,7 +480,7 @@ impl<O: OldEntries> Storage for MemoryLog<O> {
         }
         let from = (low - self.first) as usize;
         let to = (high - self.first) as usize;
-        let count = fitting(self.entries.range(from..to), max);
+        let count = count_fitting(self.entries.range(from..to), max);
         Ok(self.entries.range(from..from + count).cloned().collect())
     }
 
@@ -485,7 +494,7 @@ impl<O: OldEntries> Storage for MemoryLog<O> {
                 .map(|entry| entry.term)
                 .ok_or(Error::Store(StorageError::Unavailable));
         }
-        let known = self.before.filter(|_| index + 1 == self.first);
+        let known = self.term_before_first.filter(|_| index + 1 == self.first);
         known
             .or_else(|| self.old.term(LogIndex(index)).map(|term| term.0))
             .ok_or(Error::Store(StorageError::Compacted))
@@ -533,7 +542,13 @@ mod tests {
     /// The log on disk has been overwritten beyond the first entry in memory.
     #[test]
     fn the_term_before_the_first_entry_is_known() {
-        let mut log = MemoryLog::new(Nothing, HardState::default(), LogIndex(0), vec![1, 2, 3], KEEP);
+        let mut log = MemoryLog::new(
+            Nothing,
+            HardState::default(),
+            LogIndex(0),
+            vec![1, 2, 3],
+            KEPT_MIN_BYTES,
+        );
         for index in 1..=20 {
             log.append(&[entry(index, 100_000)]);
         }
@@ -546,7 +561,13 @@ mod tests {
     /// A single read may be larger than the room in a follower's log.
     #[test]
     fn fetched_entries_are_split_into_messages_of_the_requested_size() {
-        let mut log = MemoryLog::new(Nothing, HardState::default(), LogIndex(100), vec![1, 2, 3], KEEP);
+        let mut log = MemoryLog::new(
+            Nothing,
+            HardState::default(),
+            LogIndex(100),
+            vec![1, 2, 3],
+            KEPT_MIN_BYTES,
+        );
         let read: Vec<Entry> = (11..=60)
             .map(|index| entry(index, if index == 30 { 5000 } else { 936 }))
             .collect();
@@ -563,7 +584,13 @@ mod tests {
     /// Otherwise, writes of zeros would fill the disk unnoticed.
     #[test]
     fn zeros_count_with_their_applied_size() {
-        let mut log = MemoryLog::new(Nothing, HardState::default(), LogIndex(0), vec![1, 2, 3], KEEP);
+        let mut log = MemoryLog::new(
+            Nothing,
+            HardState::default(),
+            LogIndex(0),
+            vec![1, 2, 3],
+            KEPT_MIN_BYTES,
+        );
         let zeros = |index| {
             let write = effects::Effect::Write {
                 ino: holdfast_storage::types::Ino(2),
@@ -589,22 +616,28 @@ mod tests {
 
     #[test]
     fn the_lag_of_a_peer_is_known_after_entries_leave_memory() {
-        let mut log = MemoryLog::new(Nothing, HardState::default(), LogIndex(0), vec![1, 2, 3], KEEP);
+        let mut log = MemoryLog::new(
+            Nothing,
+            HardState::default(),
+            LogIndex(0),
+            vec![1, 2, 3],
+            KEPT_MIN_BYTES,
+        );
         for index in 1..=1000 {
             log.append(&[entry(index, 100_000)]);
         }
         log.release(1000, u64::MAX);
-        assert!(log.bytes <= KEEP + 100_064);
+        assert!(log.bytes <= KEPT_MIN_BYTES + 100_064);
         for behind in [1, 10, 500, 999] {
             let told = log.bytes_after(1000 - behind);
             let real = behind * 100_064;
-            assert!(told >= real && told <= real + 2 * MARK_EVERY, "{behind}: {told}");
+            assert!(told >= real && told <= real + 2 * MARK_EVERY_BYTES, "{behind}: {told}");
         }
         assert_eq!(log.bytes_after(1000), 0);
         // Another leader's entries replace the last ones.
         log.append(&[entry(999, 10)]);
-        assert!(log.bytes_after(998) <= MARK_EVERY, "{}", log.bytes_after(998));
+        assert!(log.bytes_after(998) <= MARK_EVERY_BYTES, "{}", log.bytes_after(998));
         log.append(&[entry(990, 10)]);
-        assert!(log.bytes_after(989) <= 2 * MARK_EVERY, "{}", log.bytes_after(989));
+        assert!(log.bytes_after(989) <= 2 * MARK_EVERY_BYTES, "{}", log.bytes_after(989));
     }
 }

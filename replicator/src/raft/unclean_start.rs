@@ -27,9 +27,9 @@ pub struct Forgetful {
     /// The time since which at least one peer has been present without a leader.
     leaderless_since_ms: Option<u64>,
     /// The target of the catch-up: the leader's term, and its last index when it was first heard in that term.
-    cure: Option<(u64, u64)>,
+    catch_up_target: Option<(u64, u64)>,
     /// The index up to which that leader's entries are durable on this node.
-    held: u64,
+    durable_index: u64,
 }
 
 /// Whether, and why, a node may take part in an election after an unclean shutdown.
@@ -50,30 +50,31 @@ impl Forgetful {
             wait_ms,
             waiting_since_ms: None,
             leaderless_since_ms: None,
-            cure: None,
-            held: 0,
+            catch_up_target: None,
+            durable_index: 0,
         }
     }
 
     /// Records a message from the leader of `term`, whose log ends at `last_index`.
     pub fn leader_spoke(&mut self, term: u64, last_index: u64) {
         self.leaderless_since_ms = None;
-        if self.cure.is_none_or(|(known, _)| known != term) {
-            self.cure = Some((term, last_index));
-            self.held = 0;
+        if self.catch_up_target.is_none_or(|(known, _)| known != term) {
+            self.catch_up_target = Some((term, last_index));
+            self.durable_index = 0;
         }
     }
 
     /// Records that this log is durable and matches that of the leader of `term` up to `index`.
     pub fn holds(&mut self, term: u64, index: u64) {
-        if self.cure.is_some_and(|(of, _)| of == term) {
-            self.held = self.held.max(index);
+        if self.catch_up_target.is_some_and(|(target_term, _)| target_term == term) {
+            self.durable_index = self.durable_index.max(index);
         }
     }
 
     /// Returns true if this node has recovered every entry that it may have lost.
     pub fn is_cured(&self, term: u64) -> bool {
-        self.cure.is_some_and(|(of, index)| of == term && self.held >= index)
+        self.catch_up_target
+            .is_some_and(|(target_term, index)| target_term == term && self.durable_index >= index)
     }
 
     /// Updates the timers. `others` is the number of peers that are present.

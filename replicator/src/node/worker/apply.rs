@@ -24,7 +24,7 @@ const BATCH_ENTRIES: usize = 4096;
 /// The most entries in one batch, including writes. It is higher because the writes to one file are merged.
 const BATCH_WRITES: usize = 16_384;
 /// An entry of at least this length counts as a write.
-const WRITE: usize = 1024;
+const WRITE_MIN_BYTES: usize = 1024;
 
 /// The work that the node passes to the apply worker.
 pub enum ApplyWork {
@@ -198,17 +198,19 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
             return Ok(false);
         }
         let entries = self.loaded.make_contiguous();
-        let count = limit_zeros(&entries[..limit_count(entries)]).min(usize::try_from(room).unwrap_or(usize::MAX));
+        let count = batch_len_by_zeros(&entries[..batch_len_by_count(entries)])
+            .min(usize::try_from(room).unwrap_or(usize::MAX));
         let answer = |part| {
             // The result of a check is progress, so the timer for a stalled disk starts again.
             health.begin(Work::Apply);
             report(Report::CheckResult(part));
         };
-        let (shared, own_bytes, is_last) = (&self.shared, self.loaded_bytes, self.queue.is_empty());
+        let (shared, batch_queued_bytes, is_last) = (&self.shared, self.loaded_bytes, self.queue.is_empty());
         let pause = &mut || {
             // The worker pauses only if nothing waits for it. Entries that were read back from the log count as no
             // bytes, and are always a backlog.
-            let has_backlog = !is_last || own_bytes == 0 || shared.apply_queued.load(Ordering::Relaxed) > own_bytes;
+            let has_backlog =
+                !is_last || batch_queued_bytes == 0 || shared.apply_queued.load(Ordering::Relaxed) > batch_queued_bytes;
             if !has_backlog && !shared.apply_awaited.load(Ordering::Relaxed) {
                 pause();
             }
@@ -237,10 +239,10 @@ fn large_bytes(entries: &[Committed]) -> usize {
 }
 
 /// Returns how many of the entries fit into one batch by their number, and by the size of the large ones.
-fn limit_count(entries: &[Committed]) -> usize {
+fn batch_len_by_count(entries: &[Committed]) -> usize {
     let (mut others, mut large) = (0, 0);
     let is_last = |entry: &Committed| {
-        others += usize::from(entry.data.len() < WRITE);
+        others += usize::from(entry.data.len() < WRITE_MIN_BYTES);
         large += large_bytes(std::slice::from_ref(entry));
         others == BATCH_ENTRIES || large >= BATCH_BYTES
     };
@@ -250,7 +252,7 @@ fn limit_count(entries: &[Committed]) -> usize {
 
 /// Returns how many of the entries fit into one batch by the zeros that they write. Such entries are short, but take
 /// space and time like any other write.
-fn limit_zeros(entries: &[Committed]) -> usize {
+fn batch_len_by_zeros(entries: &[Committed]) -> usize {
     let mut zeros = 0;
     let is_too_much = |entry: &Committed| {
         zeros += effects::written(&entry.data).saturating_sub(entry.data.len());
@@ -295,20 +297,26 @@ mod tests {
     #[test]
     fn zeros_that_are_not_carried_count_for_a_batch() {
         let blank: Vec<_> = (1..20).map(|index| write(index, zeros::of(MAX_WRITE))).collect();
-        assert_eq!(limit_zeros(&blank), BATCH_BYTES / MAX_WRITE);
+        assert_eq!(batch_len_by_zeros(&blank), BATCH_BYTES / MAX_WRITE);
         let carried: Vec<_> = (1..20).map(|index| write(index, vec![1; MAX_WRITE].into())).collect();
-        assert_eq!(limit_zeros(&carried), carried.len());
+        assert_eq!(batch_len_by_zeros(&carried), carried.len());
     }
 
     #[test]
     fn a_batch_takes_more_writes_than_other_changes() {
-        let (write, other) = (WRITE, 100);
-        assert_eq!(limit_count(&entries([write, other])), 2);
-        assert_eq!(limit_count(&entries([write].repeat(BATCH_WRITES + 1))), BATCH_WRITES);
-        assert_eq!(limit_count(&entries([other].repeat(BATCH_ENTRIES + 1))), BATCH_ENTRIES);
-        assert_eq!(limit_count(&entries([1 << 20; 16])), 4);
+        let (write, other) = (WRITE_MIN_BYTES, 100);
+        assert_eq!(batch_len_by_count(&entries([write, other])), 2);
+        assert_eq!(
+            batch_len_by_count(&entries([write].repeat(BATCH_WRITES + 1))),
+            BATCH_WRITES
+        );
+        assert_eq!(
+            batch_len_by_count(&entries([other].repeat(BATCH_ENTRIES + 1))),
+            BATCH_ENTRIES
+        );
+        assert_eq!(batch_len_by_count(&entries([1 << 20; 16])), 4);
         // Every second entry is a write, and writes do not count towards `BATCH_ENTRIES`.
         let both = entries([write, other].repeat(BATCH_ENTRIES + 1));
-        assert_eq!(limit_count(&both), 2 * BATCH_ENTRIES);
+        assert_eq!(batch_len_by_count(&both), 2 * BATCH_ENTRIES);
     }
 }

@@ -4,7 +4,7 @@
 //! space in time (docs/adr/0024-when-to-checkpoint.md).
 
 /// A checkpoint is due when more files than this need a sync.
-const DIRTY_FILES: usize = 4096;
+const DIRTY_FILES_MAX: usize = 4096;
 /// A checkpoint is due at this many bytes to redo, whatever the log's size. Recovery redoes about 300 MiB a second.
 const REDO_BYTES: u64 = 128 << 20;
 
@@ -29,42 +29,42 @@ pub struct Due {
 pub struct CheckpointSchedule {
     log_total: u64,
     /// The number of polls between two checkpoints of an idle node.
-    quiet_looks: u32,
+    idle_polls: u32,
     /// The number of polls since a checkpoint was last due.
-    looks: u32,
+    polls: u32,
     /// True if a write waits for room in the log.
-    is_starved: bool,
+    is_log_full: bool,
 }
 
 impl CheckpointSchedule {
-    /// `quiet_looks` is the number of polls between two checkpoints of an idle node.
-    pub fn new(log_total: u64, quiet_looks: u32) -> Self {
+    /// `idle_polls` is the number of polls between two checkpoints of an idle node.
+    pub fn new(log_total: u64, idle_polls: u32) -> Self {
         Self {
             log_total,
-            quiet_looks,
-            looks: 0,
-            is_starved: false,
+            idle_polls,
+            polls: 0,
+            is_log_full: false,
         }
     }
 
     /// Records that a write waits for room in the log.
     pub fn starve(&mut self) {
-        self.is_starved = true;
+        self.is_log_full = true;
     }
 
     /// Counts one poll, and returns `Some` if a checkpoint is due.
     pub fn look(&mut self, look: Look) -> Option<Due> {
-        self.looks += 1;
+        self.polls += 1;
         // These limits keep redo and the catch-up after a resync short, and free log space in time.
         let is_busy = look.to_redo > (self.log_total / 4).min(REDO_BYTES)
             || look.used > self.log_total / 10 * 9
-            || look.dirty_files > DIRTY_FILES;
-        if !(self.is_starved || is_busy || self.looks >= self.quiet_looks) {
+            || look.dirty_files > DIRTY_FILES_MAX;
+        if !(self.is_log_full || is_busy || self.polls >= self.idle_polls) {
             return None;
         }
-        self.looks = 0;
+        self.polls = 0;
         Some(Due {
-            needs_room: std::mem::take(&mut self.is_starved) || look.used > self.log_total / 4 * 3,
+            needs_room: std::mem::take(&mut self.is_log_full) || look.used > self.log_total / 4 * 3,
         })
     }
 }
@@ -73,41 +73,41 @@ impl CheckpointSchedule {
 mod tests {
     use super::*;
 
-    fn due(pace: &mut CheckpointSchedule, used: u64, to_redo: u64) -> Option<bool> {
+    fn due(schedule: &mut CheckpointSchedule, used: u64, to_redo: u64) -> Option<bool> {
         let look = Look {
             used,
             to_redo,
             dirty_files: 0,
         };
-        pace.look(look).map(|due| due.needs_room)
+        schedule.look(look).map(|due| due.needs_room)
     }
 
     #[test]
     fn entries_left_by_a_checkpoint_during_redo_count_for_the_next_one() {
-        let mut pace = CheckpointSchedule::new(100, 120);
-        assert_eq!(due(&mut pace, 70, 25), None);
-        assert_eq!(due(&mut pace, 70, 30), Some(false));
+        let mut schedule = CheckpointSchedule::new(100, 120);
+        assert_eq!(due(&mut schedule, 70, 25), None);
+        assert_eq!(due(&mut schedule, 70, 30), Some(false));
         // Nothing has been appended to the log since.
-        assert_eq!(due(&mut pace, 40, 40), Some(false));
-        assert_eq!(due(&mut pace, 0, 0), None);
+        assert_eq!(due(&mut schedule, 40, 40), Some(false));
+        assert_eq!(due(&mut schedule, 0, 0), None);
     }
 
     #[test]
     fn a_larger_log_does_not_lengthen_redo() {
-        let mut pace = CheckpointSchedule::new(64 * REDO_BYTES, 120);
-        assert_eq!(due(&mut pace, REDO_BYTES, REDO_BYTES), None);
-        assert_eq!(due(&mut pace, REDO_BYTES + 1, REDO_BYTES + 1), Some(false));
+        let mut schedule = CheckpointSchedule::new(64 * REDO_BYTES, 120);
+        assert_eq!(due(&mut schedule, REDO_BYTES, REDO_BYTES), None);
+        assert_eq!(due(&mut schedule, REDO_BYTES + 1, REDO_BYTES + 1), Some(false));
     }
 
     #[test]
     fn the_log_is_retained_for_a_resync_until_its_space_is_needed() {
-        let mut pace = CheckpointSchedule::new(100, 3);
-        assert_eq!(due(&mut pace, 60, 60), Some(false));
-        let quiet = [(); 3].map(|()| due(&mut pace, 60, 0));
+        let mut schedule = CheckpointSchedule::new(100, 3);
+        assert_eq!(due(&mut schedule, 60, 60), Some(false));
+        let quiet = [(); 3].map(|()| due(&mut schedule, 60, 0));
         assert_eq!(quiet, [None, None, Some(false)]);
-        pace.starve();
-        assert_eq!(due(&mut pace, 60, 0), Some(true));
-        assert_eq!(due(&mut pace, 60, 0), None);
-        assert_eq!(due(&mut pace, 86, 26), Some(true));
+        schedule.starve();
+        assert_eq!(due(&mut schedule, 60, 0), Some(true));
+        assert_eq!(due(&mut schedule, 60, 0), None);
+        assert_eq!(due(&mut schedule, 86, 26), Some(true));
     }
 }

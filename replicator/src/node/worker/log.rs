@@ -102,8 +102,8 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
         }
         // A batch that found the log full is tried again before any later one.
         if self.batch.is_none() {
-            let most = BATCH_BYTES.min(self.shared.log_bytes / 8);
-            let Some(batch) = Batch::next(&mut self.waiting, most as usize) else {
+            let max_bytes = BATCH_BYTES.min(self.shared.log_bytes / 8);
+            let Some(batch) = Batch::next(&mut self.waiting, max_bytes as usize) else {
                 return false;
             };
             if let Some(first) = batch.entries.first() {
@@ -118,7 +118,7 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
     /// Reads what status reports about old entries, before new ones from `first` on replace them.
     fn note_overwritten(&self, first: LogIndex, now: Now) {
         let Shared { health, drops, .. } = &*self.shared;
-        self.shared.before_crash.keep_from(first, &self.log, health);
+        self.shared.before_crash.read_before_overwrite(first, &self.log, health);
         let unix_ms = now.wall.secs.max(0).cast_unsigned() * 1000 + u64::from(now.wall.nanos / 1_000_000);
         health.watch(Work::Log, || drops.note(&self.log.reader(), first, false, unix_ms));
     }

@@ -16,11 +16,11 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Takes the next batch from `waiting`. It ends at about `most` bytes, or before entries that replace earlier ones.
-    pub fn next(waiting: &mut VecDeque<Persist>, most: usize) -> Option<Self> {
+    /// Takes the next batch from `waiting`. It ends at about `max_bytes`, or before entries that replace earlier ones.
+    pub fn next(waiting: &mut VecDeque<Persist>, max_bytes: usize) -> Option<Self> {
         let mut batch = Self::default();
         while let Some(persist) = waiting.pop_front() {
-            if let Err(persist) = batch.join(persist, most) {
+            if let Err(persist) = batch.join(persist, max_bytes) {
                 waiting.push_front(persist);
                 break;
             }
@@ -29,13 +29,13 @@ impl Batch {
     }
 
     /// Adds `next` if it continues the batch and fits. Otherwise returns it.
-    fn join(&mut self, next: Persist, most: usize) -> Result<(), Persist> {
+    fn join(&mut self, next: Persist, max_bytes: usize) -> Result<(), Persist> {
         let follows = match (self.entries.last(), next.entries.first()) {
             (Some(last), Some(first)) => first.index == last.index.next(),
             _ => true,
         };
         let bytes: usize = next.entries.iter().map(|entry| entry.data.len()).sum();
-        if !follows || (self.bytes > 0 && self.bytes + bytes > most) {
+        if !follows || (self.bytes > 0 && self.bytes + bytes > max_bytes) {
             return Err(next);
         }
         self.number = next.number;

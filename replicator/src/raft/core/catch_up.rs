@@ -11,20 +11,20 @@ use raft::eraftpb::Entry;
 /// A leader that has committed nothing for this long is idle.
 const BUSY_FOR_MS: u64 = 250;
 /// The size of a read while changes are committed. Each change may have to wait until that much is encrypted and sent.
-const PIECE: u64 = 128 << 10;
+const BUSY_READ_BYTES: u64 = 128 << 10;
 /// The rate at which the peer may gain on the leader: half of a gigabit link.
 const BYTES_PER_MS: u64 = 56 << 10;
 /// The first bytes use nearly all of a gigabit link, so catching up after a short absence takes at most 0.7 s.
-const BURST: u64 = 64 << 20;
+const BURST_BYTES: u64 = 64 << 20;
 const BURST_BYTES_PER_MS: u64 = 96 << 10;
 /// The most unused allowance that is saved, for example while a slow disk delays the reads.
 const SAVED_MAX: u64 = 512 << 10;
 /// Newly written bytes are added to the allowance this many times, so that the peer gains at any write rate.
 const GAIN: u64 = 2;
 /// A peer that needs at most one more read from disk is about to be served from memory.
-const NEAR: u64 = Portion::FULL.bytes as u64;
+const NEAR_BYTES: u64 = Portion::FULL.bytes as u64;
 /// The allowance is reset after a pause of this length, so that writes from before a peer's return do not add to it.
-const ANEW_AFTER_MS: u64 = 1000;
+const RESET_AFTER_MS: u64 = 1000;
 
 /// A token bucket of bytes, which one read may overdraw.
 #[derive(Default)]
@@ -40,14 +40,14 @@ impl Throttle {
     /// Refills the bucket, and returns the size and the delay of the next read. `appended` is the total size of the
     /// entries that were appended to the log.
     fn next(&mut self, now_ms: u64, appended: u64) -> Portion {
-        if now_ms > self.filled.0 + ANEW_AFTER_MS {
+        if now_ms > self.filled.0 + RESET_AFTER_MS {
             *self = Self {
                 filled: (now_ms, appended),
                 ..Self::default()
             };
         }
         let (then_ms, appended_then) = std::mem::replace(&mut self.filled, (now_ms, appended));
-        let rate = if self.read < BURST {
+        let rate = if self.read < BURST_BYTES {
             BURST_BYTES_PER_MS
         } else {
             BYTES_PER_MS
@@ -57,7 +57,7 @@ impl Throttle {
         let by_changes = GAIN * appended.saturating_sub(appended_then);
         self.granted = (saved + by_changes).min(self.read + Portion::FULL.bytes as u64);
         Portion {
-            bytes: self.granted.saturating_sub(self.read).max(PIECE) as usize,
+            bytes: self.granted.saturating_sub(self.read).max(BUSY_READ_BYTES) as usize,
             rest_ms: self.read.saturating_sub(self.granted) / rate,
         }
     }
@@ -69,23 +69,24 @@ impl<O: OldEntries> Core<O> {
     ///
     /// A peer that is far behind is ignored. Otherwise memory would fill up and then drop one entry for each new one,
     /// so that the reads for that peer would never reach the entries in memory.
-    pub(super) fn spread(&self) -> u64 {
+    pub(super) fn replicated_to_near_peers(&self) -> u64 {
         if !self.is_leader() {
             return u64::MAX;
         }
-        let here = self
+        let present = self
             .peers
             .iter()
             .filter(|(_, peer)| peer.heard_ms + HERE_MS >= self.now_ms);
-        here.filter_map(|(id, _)| self.node.raft.prs().get(*id))
-            .filter(|progress| self.node.store().bytes_released_from(progress.next_idx) <= NEAR)
+        present
+            .filter_map(|(id, _)| self.node.raft.prs().get(*id))
+            .filter(|progress| self.node.store().bytes_released_from(progress.next_idx) <= NEAR_BYTES)
             .map(|progress| progress.matched)
             .min()
             .unwrap_or(u64::MAX)
     }
 
     /// Handles the first state message of a peer since its start or on this connection.
-    pub(super) fn came_back(&mut self) {
+    pub(super) fn on_peer_returned(&mut self) {
         if self.is_leader() {
             self.throttle = Throttle::default();
             // Send the state at once, because the peer reports itself as a standby until it learns how far behind it
@@ -98,8 +99,8 @@ impl<O: OldEntries> Core<O> {
     pub(super) fn take_wanted(&mut self) -> Vec<Wanted> {
         // A leader commits only with a peer that has an entry of its term, so never with one that is far behind.
         let is_busy = self.now_ms < self.committed_at_ms + BUSY_FOR_MS && !self.is_transferring();
-        let mut all = self.node.mut_store().take_wanted();
-        for wanted in &mut all {
+        let mut reads = self.node.mut_store().take_wanted();
+        for wanted in &mut reads {
             if is_busy {
                 wanted.portion = self.throttle.next(self.now_ms, self.node.store().appended_bytes());
             } else {
@@ -107,7 +108,7 @@ impl<O: OldEntries> Core<O> {
                 self.throttle = Throttle::default();
             }
         }
-        all
+        reads
     }
 
     /// Takes the result of a read that `Output::fetch` requested.
@@ -121,11 +122,11 @@ impl<O: OldEntries> Core<O> {
         if !entries.last().is_some_and(is_in_log) {
             entries.clear();
         }
-        let unread = entries.is_empty();
+        let has_failed = entries.is_empty();
         self.throttle.read += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         self.node.mut_store().put_fetched(wanted.low, entries);
         // A failed read is retried at the peer's next response, which avoids a busy loop.
-        if !unread {
+        if !has_failed {
             // raft-rs now asks for the entries again, and finds them in the in-memory log.
             self.node.on_entries_fetched(wanted.context);
             self.send_rest_of_fetched();

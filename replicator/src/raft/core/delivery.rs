@@ -49,8 +49,8 @@ impl<O: OldEntries> Core<O> {
         for (id, peer) in &mut self.peers {
             let matched = self.node.raft.prs().get(*id).map_or(0, |progress| progress.matched);
             let received = if peer.received.0 == term { peer.received.1 } else { 0 };
-            let stated = peer.state.filter(|state| state.last_term == term);
-            let confirmed = matched.max(received).max(stated.map_or(0, |state| state.last_index));
+            let reported = peer.state.filter(|state| state.last_term == term);
+            let confirmed = matched.max(received).max(reported.map_or(0, |state| state.last_index));
             peer.delivery.observe(self.now_ms, term, confirmed, last);
         }
     }
@@ -77,26 +77,30 @@ mod tests {
     #[test]
     fn only_new_confirmations_end_a_stall() {
         let mut delivery = Delivery::default();
-        let mut look = |now_ms, term, confirmed, last| {
+        let mut observe = |now_ms, term, confirmed, last| {
             delivery.observe(now_ms, term, confirmed, last);
             delivery.stalled_since_ms(now_ms, term)
         };
-        assert_eq!(look(1_000, 1, 5, 5), None);
-        assert_eq!(look(60_000, 1, 5, 5), None, "an idle peer lacks nothing");
-        assert_eq!(look(62_000, 1, 5, 9), None);
-        assert_eq!(look(63_000, 1, 5, 9), Some(60_000));
+        assert_eq!(observe(1_000, 1, 5, 5), None);
+        assert_eq!(observe(60_000, 1, 5, 5), None, "an idle peer lacks nothing");
+        assert_eq!(observe(62_000, 1, 5, 9), None);
+        assert_eq!(observe(63_000, 1, 5, 9), Some(60_000));
         assert_eq!(
-            look(64_000, 1, 3, 9),
+            observe(64_000, 1, 3, 9),
             Some(60_000),
             "a lost connection takes the peer's state with it"
         );
-        assert_eq!(look(65_000, 1, 5, 9), Some(60_000), "a new connection is no progress");
         assert_eq!(
-            look(66_000, 1, 6, 90),
+            observe(65_000, 1, 5, 9),
+            Some(60_000),
+            "a new connection is no progress"
+        );
+        assert_eq!(
+            observe(66_000, 1, 6, 90),
             None,
             "a peer that is behind and advances is not stalled"
         );
-        assert_eq!(look(70_000, 2, 0, 91), None, "a new term starts afresh");
-        assert_eq!(look(73_000, 2, 0, 91), Some(70_000));
+        assert_eq!(observe(70_000, 2, 0, 91), None, "a new term starts afresh");
+        assert_eq!(observe(73_000, 2, 0, 91), Some(70_000));
     }
 }

@@ -32,24 +32,24 @@ impl<O: OldEntries> Core<O> {
             index: request.index,
         };
         if request.msg_type == MessageType::MsgRequestVote {
-            self.note_what_decides(self.permits(candidate));
+            self.note_possible_loss(self.permits(candidate));
         }
         self.may_elect(candidate)
     }
 
     /// Records, before a vote is given or requested, whether the winner may lack entries that were received.
-    pub(super) fn note_what_decides(&mut self, permission: Permission) {
+    pub(super) fn note_possible_loss(&mut self, permission: Permission) {
         let another_crashed = || {
             let mut states = self.peers.values().filter_map(|peer| peer.state);
             // If the active node is still present, it has everything that it acknowledged.
             let is_suspended = |peer: &Peer| peer.state.is_some_and(|state| state.suspended);
-            states.any(|state| state.forgetful) && !self.peers_here().any(is_suspended)
+            states.any(|state| state.forgetful) && !self.present_peers().any(is_suspended)
         };
         match permission {
             Permission::DurableAlone => {
                 self.durable_alone_ms.get_or_insert(self.now_ms);
             }
-            Permission::All if self.forgetful.is_some() && another_crashed() => {
+            Permission::All if self.unclean_start.is_some() && another_crashed() => {
                 self.crashed_together_ms.get_or_insert(self.now_ms);
             }
             Permission::All | Permission::No => {}
@@ -59,7 +59,7 @@ impl<O: OldEntries> Core<O> {
     /// Returns true if no rule keeps this node from starting an election.
     pub(super) fn may_campaign(&self) -> bool {
         !self.abstains()
-            && !self.lets_another_stand()
+            && !self.yields_to_suspended_peer()
             && !self.would_end_hold_in_vain()
             && self.may_elect(self.position())
             && self.survivor_allows_campaign()
@@ -108,21 +108,21 @@ impl<O: OldEntries> Core<O> {
     /// Asks for pre-votes without waiting for the election timeout, if this node knows that the term has no leader any
     /// more. A pre-vote changes no term, and each peer still keeps its own promise.
     pub(super) fn campaign_early(&mut self) {
-        let is_due = self.is_hurrying() || self.wants_to_resume();
+        let is_due = self.is_in_fast_election() || self.wants_to_resume();
         if !is_due || self.role() == StateRole::Candidate || self.leader().is_some() || !self.may_campaign() {
             return;
         }
         if self.role() == StateRole::Follower {
             self.campaign_ms = self.now_ms;
         }
-        self.stands_by = self.permits(self.position());
+        self.campaign_permission = self.permits(self.position());
         self.node.raft.campaign(CAMPAIGN_PRE_ELECTION);
         self.after_step();
     }
 
     /// Returns true while this node leaves the election to a peer with a suspended role. If that peer is heard but
     /// cannot win, it delays the election by no more than one grace period, or one lease if that is longer.
-    fn lets_another_stand(&self) -> bool {
+    fn yields_to_suspended_peer(&self) -> bool {
         let patience_ms = self.grace_ms.max(self.config.lease_ms);
         self.knows_suspended_peer()
             && self
@@ -130,7 +130,7 @@ impl<O: OldEntries> Core<O> {
                 .is_none_or(|since| self.now_ms < since + patience_ms)
     }
 
-    /// Starts or clears the timer of `lets_another_stand`. The timer runs only while this node could otherwise
+    /// Starts or clears the timer of `yields_to_suspended_peer`. The timer runs only while this node could otherwise
     /// campaign.
     pub(super) fn note_yielding(&mut self) {
         let yields = self.knows_suspended_peer() && !self.abstains() && self.may_elect(self.position());
@@ -139,14 +139,14 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if a present peer reports a stalled disk, or a role that is suspended.
     pub(crate) fn is_peer_stalled(&self) -> bool {
-        self.peers_here()
+        self.present_peers()
             .filter_map(|peer| peer.state)
             .any(|state| state.disk_stalled || state.suspended)
     }
 
     /// Returns true if both peers are present with working disks, and one of them would serve.
-    pub(crate) fn could_peers_go_on(&self) -> bool {
-        let states = Vec::from_iter(self.peers_here().filter_map(|peer| peer.state));
+    pub(crate) fn could_peers_continue(&self) -> bool {
+        let states = Vec::from_iter(self.present_peers().filter_map(|peer| peer.state));
         states.len() == self.peers.len()
             && states.iter().all(|state| !state.disk_stalled)
             && states
@@ -159,7 +159,7 @@ impl<O: OldEntries> Core<O> {
     /// continues undisturbed.
     fn knows_suspended_peer(&self) -> bool {
         let own = self.position();
-        let first = |peer: &Peer| {
+        let should_resume = |peer: &Peer| {
             peer.reached
                 && peer.state.is_some_and(|state| {
                     state.suspended
@@ -167,11 +167,11 @@ impl<O: OldEntries> Core<O> {
                         && (state.last_term, state.last_index) >= (own.term, own.index)
                 })
         };
-        !self.suspended && self.peers_here().any(first)
+        !self.suspended && self.present_peers().any(should_resume)
     }
 
     /// Returns the peers whose last state message is recent.
-    fn peers_here(&self) -> impl Iterator<Item = &Peer> {
+    fn present_peers(&self) -> impl Iterator<Item = &Peer> {
         self.peers
             .values()
             .filter(|peer| peer.heard_ms + HERE_MS >= self.now_ms)
@@ -180,7 +180,7 @@ impl<O: OldEntries> Core<O> {
     /// Returns true if this node may help to elect a candidate whose log ends at this position. The candidate may be
     /// this node.
     fn may_elect(&self, candidate: Position) -> bool {
-        if (candidate.index == 0 && !self.permits_founding()) || self.is_stuck() {
+        if (candidate.index == 0 && !self.permits_founding()) || self.is_sync_backlog_full() {
             return false;
         }
         self.permits(candidate) != Permission::No
@@ -194,26 +194,28 @@ impl<O: OldEntries> Core<O> {
     /// Returns true if an operator has confirmed an empty file system on this node, or on a peer that is present.
     pub(crate) fn is_founding_confirmed(&self) -> bool {
         let is_confirmed = |peer: &Peer| peer.state.is_some_and(|state| state.founding_confirmed);
-        self.founding_confirmed || self.peers_here().any(is_confirmed)
+        self.founding_confirmed || self.present_peers().any(is_confirmed)
     }
 
     /// Applies the rules for an unclean shutdown. A node to which they do not apply gets `Permission::All`.
     pub(super) fn permits(&self, candidate: Position) -> Permission {
-        match &self.forgetful {
+        match &self.unclean_start {
             None => Permission::All,
-            Some(forgetful) => forgetful.permits(self.now_ms, candidate, self.position(), &self.others_here()),
+            Some(unclean_start) => {
+                unclean_start.permits(self.now_ms, candidate, self.position(), &self.present_peer_positions())
+            }
         }
     }
 
     /// Returns the end of the log of each present peer.
-    pub(super) fn others_here(&self) -> Vec<Position> {
+    pub(super) fn present_peer_positions(&self) -> Vec<Position> {
         let position = |peer: &Peer| {
             peer.state.map(|state| Position {
                 term: state.last_term,
                 index: state.last_index,
             })
         };
-        self.peers_here().filter_map(position).collect()
+        self.present_peers().filter_map(position).collect()
     }
 
     /// Returns the end of this node's log.

@@ -58,7 +58,7 @@ impl<O: OldEntries> Core<O> {
     }
     /// Returns true from a start after an unclean shutdown until this node has caught up or is elected.
     pub fn is_forgetful(&self) -> bool {
-        self.forgetful.is_some()
+        self.unclean_start.is_some()
     }
     /// Returns the end of the log for the clean-stop mark. Returns `None` if the node may still lack entries that it
     /// confirmed before an unclean shutdown, because a graceful stop does not restore them.
@@ -85,11 +85,11 @@ impl<O: OldEntries> Core<O> {
     pub fn behind(&self, id: u64) -> u64 {
         let term = self.term();
         let matched = self.node.raft.prs().get(id).map_or(0, |progress| progress.matched);
-        let told = self.peers.get(&id).map_or(0, |peer| {
+        let reported = self.peers.get(&id).map_or(0, |peer| {
             let received = if peer.received.0 == term { peer.received.1 } else { 0 };
             received.max(peer.state.map_or(0, |state| state.last_index))
         });
-        self.node.store().bytes_after(matched.max(told))
+        self.node.store().bytes_after(matched.max(reported))
     }
     /// Returns the bytes that this node has yet to apply. Entries from before its start are estimated.
     pub fn unapplied(&self) -> u64 {
@@ -138,8 +138,8 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns the end of a peer's log as it last reported it, if the peer is present.
     pub fn reported_end(&self, id: u64) -> Option<LogIndex> {
-        let is_here = |peer: &&Peer| peer.reached && peer.heard_ms + super::HERE_MS > self.now_ms;
-        Some(LogIndex(self.peers.get(&id).filter(is_here)?.state?.last_index))
+        let is_present = |peer: &&Peer| peer.reached && peer.heard_ms + super::HERE_MS > self.now_ms;
+        Some(LogIndex(self.peers.get(&id).filter(is_present)?.state?.last_index))
     }
 
     /// Returns the last entry that both peers have reported as stored since this node started.
@@ -165,8 +165,8 @@ impl<O: OldEntries> Core<O> {
     /// Returns true if this node leads and has applied an entry of its own term and everything that an earlier role in
     /// this term sequenced. Every change that was ever acknowledged is then visible here.
     pub fn has_applied_own_term(&self) -> bool {
-        let own_first = self.own_first.filter(|_| self.is_leader());
-        own_first.is_some_and(|first| self.applied >= first.max(self.left_at))
+        let own_term_first_index = self.own_term_first_index.filter(|_| self.is_leader());
+        own_term_first_index.is_some_and(|first| self.applied >= first.max(self.role_ended_at_index))
     }
 
     /// Returns the peer that handed over the leadership for this term, and its handover message.
@@ -189,9 +189,9 @@ impl<O: OldEntries> Core<O> {
     /// the previous holder may keep the VIP after its lease.
     pub fn address_wait_ms(&self, after_lease_ms: u64) -> u64 {
         // The timers of the nodes may differ, and the longest ones apply.
-        let theirs = || self.peers.values().map(|peer| peer.timing);
-        let after_ms = theirs().map(|timing| timing.after_lease_ms).max().unwrap_or(0);
-        let lease_ms = theirs().map(|timing| timing.lease_ms).max().unwrap_or(0);
+        let peer_timings = || self.peers.values().map(|peer| peer.timing);
+        let after_ms = peer_timings().map(|timing| timing.after_lease_ms).max().unwrap_or(0);
+        let lease_ms = peer_timings().map(|timing| timing.lease_ms).max().unwrap_or(0);
         let (after_ms, lease_ms) = (after_ms.max(after_lease_ms), lease_ms.max(self.config.lease_ms));
         // A VIP behind a gate does not outlast its lease (see `vip_gate`).
         let after_ms = if self.earlier_vips_are_gated() { 0 } else { after_ms };
@@ -203,7 +203,7 @@ impl<O: OldEntries> Core<O> {
             // The previous leader never served, and has passed on the rest of its own wait (see `relay`).
             Some(Handover { relay: Some(relay), .. }) => relay.vip_wait_ms,
             // An ordinary election happens only after the previous lease has expired.
-            None if self.asked_to_lead != self.term() => after_ms,
+            None if self.asked_to_lead_term != self.term() => after_ms,
             // A handover ends the lease early, but the previous leader's vip-agent may not know that.
             _ => lease_ms.saturating_add(after_ms),
         }
@@ -211,7 +211,7 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns the term of the entry just before the first entry of this leader's term.
     pub fn before_own_term(&self) -> u64 {
-        let before = self.own_first.map_or(0, |first| first - 1);
+        let before = self.own_term_first_index.map_or(0, |first| first - 1);
         self.node.raft.raft_log.term(before).unwrap_or(0)
     }
 
@@ -252,11 +252,11 @@ impl<O: OldEntries> Core<O> {
             let is_other = |term| before > 0 && term != before;
             let ends_before =
                 |last, term| last < first.saturating_sub(1) || term < before || (last < first && is_other(term));
-            let apart = |state: &NodeState| {
+            let cannot_catch_up = |state: &NodeState| {
                 let is_gone = matched.saturating_add(1) < first && ends_before(state.last_index, state.last_term);
                 is_gone || next <= self.unreadable_at
             };
-            self.is_leader() && peer.state.as_ref().is_some_and(apart)
+            self.is_leader() && peer.state.as_ref().is_some_and(cannot_catch_up)
         };
         self.peers
             .iter()

@@ -29,7 +29,10 @@ pub(crate) fn extend(before: &mut Message, next: &mut Message) -> bool {
         && next.msg_type == MessageType::MsgAppend
         && before.term == next.term
         && end == Some((next.log_term, next.index));
-    if !follows || before.entries.len() + next.entries.len() > ENTRIES_MAX || bytes(before) + bytes(next) > BYTES_MAX {
+    if !follows
+        || before.entries.len() + next.entries.len() > ENTRIES_MAX
+        || data_bytes(before) + data_bytes(next) > BYTES_MAX
+    {
         return false;
     }
     before.entries.extend(next.take_entries().into_vec());
@@ -38,7 +41,7 @@ pub(crate) fn extend(before: &mut Message, next: &mut Message) -> bool {
 }
 
 /// Returns the size of the data in the message's entries.
-fn bytes(message: &Message) -> u64 {
+fn data_bytes(message: &Message) -> u64 {
     message.entries.iter().map(|entry| entry.data.len() as u64).sum()
 }
 
@@ -130,7 +133,7 @@ mod tests {
             for message in &sent {
                 let entries = message.entries.iter().map(|entry| entry.index);
                 prop_assert!(entries.eq(message.index + 1..=message.index + message.entries.len() as u64), "a gap");
-                prop_assert!(bytes(message) <= BYTES_MAX || messages.contains(message), "too large");
+                prop_assert!(data_bytes(message) <= BYTES_MAX || messages.contains(message), "too large");
             }
         }
     }

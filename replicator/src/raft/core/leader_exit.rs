@@ -25,7 +25,7 @@ pub struct Leadership {
 pub(super) struct Exited {
     term: u64,
     /// From this tick on, ordinary elections apply again.
-    hurry_until_tick: u64,
+    fast_election_until_tick: u64,
 }
 
 impl<O: OldEntries> Core<O> {
@@ -40,7 +40,7 @@ impl<O: OldEntries> Core<O> {
         }
         self.exited = Some(Exited {
             term: ended.term,
-            hurry_until_tick: self.ticks + u64::from(self.config.election_ticks),
+            fast_election_until_tick: self.ticks + u64::from(self.config.election_ticks),
         });
         // Drop the promises, also those to earlier leaders: their leases ended before this term, and the agent reports
         // only after their VIP has expired. Only the silence after this node's start remains.
@@ -60,14 +60,17 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Returns true for one election timeout after the notice. During that time the node campaigns without waiting.
-    pub(super) fn is_hurrying(&self) -> bool {
-        self.has_leader_exited() && self.exited.is_some_and(|exited| self.ticks < exited.hurry_until_tick)
+    pub(super) fn is_in_fast_election(&self) -> bool {
+        self.has_leader_exited()
+            && self
+                .exited
+                .is_some_and(|exited| self.ticks < exited.fast_election_until_tick)
     }
 
     /// Returns true if this node is the better successor and so refuses this pre-vote. Both standbys get the notice at
     /// the same moment. Without a rank, each would grant the other's pre-vote and then vote for itself.
     pub(super) fn outranks(&self, request: &Message) -> bool {
-        if !self.is_hurrying() || !self.may_campaign() {
+        if !self.is_in_fast_election() || !self.may_campaign() {
             return false;
         }
         // Both sides compare what they have told each other, so that they come to the same result.

@@ -64,7 +64,9 @@ impl<O: OldEntries> Core<O> {
     /// Returns true while this node elects nobody but its last leader. Links return one by one, and the two standbys
     /// would otherwise replace a healthy node just because they found each other first.
     pub(super) fn gives_head_start(&self) -> bool {
-        let until_ms = self.followed_in_this_term().and_then(|it| it.head_start_until_ms);
+        let until_ms = self
+            .followed_in_this_term()
+            .and_then(|followed| followed.head_start_until_ms);
         until_ms.is_some_and(|until_ms| self.now_ms < until_ms) && !self.has_leader_exited()
     }
 

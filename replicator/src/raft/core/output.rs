@@ -18,7 +18,7 @@ use raft::eraftpb::{Message, MessageType};
 
 /// One call of `output` stops after it has handed out this many bytes of committed entries. After a crash, all entries
 /// after the checkpoint are read from disk, and ticks must not wait for that.
-const HAND_OUT: usize = 1 << 20;
+const HAND_OUT_BYTES_MAX: usize = 1 << 20;
 /// A state message is sent whenever this many more bytes of entries are committed and durable here. The peers then need
 /// not retain copies of bypassed blocks for a node that keeps up (see `node::log_bypass`).
 const STATE_EVERY_BYTES: u64 = 2 << 20;
@@ -27,18 +27,18 @@ impl<O: OldEntries> Core<O> {
     /// Takes the output of the events so far. Call it after each batch of events, and again while `more` is set.
     pub fn output(&mut self) -> Output {
         let mut out = Output::default();
-        let mut committed = 0;
+        let mut handed_out_bytes = 0;
         self.after_step();
         while self.node.store().broken().is_none() && self.node.has_ready() {
             let ready = self.node.ready();
             let before = out.committed.len();
-            self.ready(ready, &mut out);
+            self.process_ready(ready, &mut out);
             self.after_step();
-            committed += out.committed[before..]
+            handed_out_bytes += out.committed[before..]
                 .iter()
                 .map(|entry| entry.data.len())
                 .sum::<usize>();
-            if committed >= HAND_OUT {
+            if handed_out_bytes >= HAND_OUT_BYTES_MAX {
                 out.more = self.node.has_ready();
                 break;
             }
@@ -58,7 +58,7 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Adds one `Ready` to the output, and holds back the messages that must wait for its sync.
-    fn ready(&mut self, mut ready: Ready, out: &mut Output) {
+    fn process_ready(&mut self, mut ready: Ready, out: &mut Output) {
         let number = ready.number();
         // Record the new entries first, because the outgoing messages carry their hashes.
         self.fingerprints.append(ready.entries());
@@ -76,25 +76,25 @@ impl<O: OldEntries> Core<O> {
                 data: entry.data,
             }));
 
-        // A change of only the commit index needs no sync. Such a hard state stays in `unsaved` until the next
-        // `Persist`.
+        // A change of only the commit index needs no sync. Such a hard state stays in `unsaved_hard_state` until the
+        // next `Persist`.
         let entries = ready.take_entries();
-        if let Some(hs) = ready.hs() {
-            self.unsaved = Some(HardState {
-                term: Term(hs.term),
-                vote: hs.vote,
-                commit: LogIndex(hs.commit),
+        if let Some(hard_state) = ready.hs() {
+            self.unsaved_hard_state = Some(HardState {
+                term: Term(hard_state.term),
+                vote: hard_state.vote,
+                commit: LogIndex(hard_state.commit),
             });
         }
         let needs_sync = ready.must_sync();
 
         // Votes and confirmations must wait for the sync, or a crash could make this node forget what it has promised.
-        let mut wait = Vec::new();
+        let mut after_sync = Vec::new();
         for message in ready.take_persisted_messages() {
-            self.acknowledge_early(&message, out, &mut wait);
+            self.acknowledge_early(&message, out, &mut after_sync);
         }
         if needs_sync {
-            let hard_state = self.unsaved.take();
+            let hard_state = self.unsaved_hard_state.take();
             if let Some(hard_state) = hard_state {
                 self.saving_terms.push_back((number, hard_state.term.0));
             }
@@ -111,7 +111,7 @@ impl<O: OldEntries> Core<O> {
         self.held.push_back(Held {
             number,
             needs_sync,
-            messages: wait,
+            messages: after_sync,
         });
         self.node.advance_append_async(ready);
         // With nothing to sync and no earlier `Ready` waiting, no call of `on_persisted` would release these messages.
@@ -121,13 +121,13 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Handles a message that raft-rs wants to send only after the sync. A follower may report two things earlier: that
-    /// it has received entries, and that it has heard the leader. All other messages are added to `wait`.
-    fn acknowledge_early(&mut self, message: &Message, out: &mut Output, wait: &mut Vec<Message>) {
+    /// it has received entries, and that it has heard the leader. All other messages are added to `after_sync`.
+    fn acknowledge_early(&mut self, message: &Message, out: &mut Output, after_sync: &mut Vec<Message>) {
         match message.msg_type {
             // raft-rs answers an old append with its own commit index, which that append has not shown to match the
             // leader's log. The leader must first compare the hash of that entry, so no `Received` is sent.
             MessageType::MsgAppendResponse if message.index > self.compared_until => {
-                wait.push(message.clone());
+                after_sync.push(message.clone());
             }
             // This response exists only if the prefix check passed and the entries are in the in-memory log. Its term
             // must be durable, so that after a crash a former leader's late messages are not taken for this leader's.
@@ -145,19 +145,19 @@ impl<O: OldEntries> Core<O> {
                     }
                     _ => out.send.push((message.to, PeerMessage::Received(received))),
                 }
-                wait.push(message.clone());
+                after_sync.push(message.clone());
             }
             // This response confirms no entries. Its term must be durable, or the node could vote again after a crash.
             MessageType::MsgHeartbeatResponse if message.term <= self.persisted_term => {
                 let answer = self.outgoing(message.clone());
                 out.send.push(answer);
             }
-            _ => wait.push(message.clone()),
+            _ => after_sync.push(message.clone()),
         }
     }
 
     /// Keeps only the last of each run of consecutive append acknowledgements.
-    pub(super) fn last_of_each_row(messages: Vec<Message>) -> Vec<Message> {
+    pub(super) fn merge_append_responses(messages: Vec<Message>) -> Vec<Message> {
         let accepts = |message: &Message| message.msg_type == MessageType::MsgAppendResponse && !message.reject;
         let mut kept: Vec<Message> = Vec::new();
         for message in messages {
@@ -218,7 +218,7 @@ impl<O: OldEntries> Core<O> {
     /// Adds a state message for each peer to the output, if one is due.
     fn send_state(&mut self, out: &mut Output) {
         let state = stream::NodeState {
-            forgetful: self.forgetful.is_some(),
+            forgetful: self.unclean_start.is_some(),
             last_term: self.node.raft.raft_log.last_term(),
             last_index: self.last(),
             boot: self.config.seed,
@@ -256,12 +256,12 @@ impl<O: OldEntries> Core<O> {
         let (sent, at) = &self.state_sent;
         // A change that affects elections is sent at once, and so is a change between full and not full. Everything
         // else waits for the next periodic state message.
-        let elects = |of: &stream::NodeState| {
-            let fit = (of.findings, of.eligible, of.second_best, of.store_free > 0);
-            (of.forgetful, of.leader, of.suspended, of.stage, fit)
+        let urgent_fields = |state: &stream::NodeState| {
+            let fitness = (state.findings, state.eligible, state.second_best, state.store_free > 0);
+            (state.forgetful, state.leader, state.suspended, state.stage, fitness)
         };
         let log = self.node.store();
-        let urgent = elects(sent) != elects(&state)
+        let urgent = urgent_fields(sent) != urgent_fields(&state)
             || log.bytes_after(sent.stored) >= log.bytes_after(state.stored) + STATE_EVERY_BYTES;
         if urgent || self.now_ms >= at + STATE_EVERY_MS {
             for (id, peer) in &self.peers {

@@ -69,14 +69,14 @@ impl<O: OldEntries> Core<O> {
 
     /// Makes raft-rs skip entries that this leader no longer has or cannot read, if the peer already has them. That
     /// happens after a resync, or when the peer's acknowledgements were lost. `last` is the end of the peer's log.
-    pub(super) fn go_on_within_log(&mut self, peer: u64, last: u64) {
+    pub(super) fn skip_unavailable_entries(&mut self, peer: u64, last: u64) {
         if !self.is_leader() {
             return;
         }
         let (mut first, own_last) = (self.first(), self.last());
         // Unreadable entries are skipped only if the peer's log is a prefix of this one.
-        let its_term = self.peers.get(&peer).and_then(|peer| Some(peer.state?.last_term));
-        if its_term.is_some() && self.node.raft.raft_log.term(last).ok() == its_term {
+        let peer_last_term = self.peers.get(&peer).and_then(|peer| Some(peer.state?.last_term));
+        if peer_last_term.is_some() && self.node.raft.raft_log.term(last).ok() == peer_last_term {
             first = first.max(self.unreadable_at + 1);
         }
         if let Some(progress) = self.node.raft.mut_prs().get_mut(peer)

@@ -16,12 +16,12 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if this node leads by an election, not by a transfer, and has had no role in this term.
     pub(crate) fn may_relay(&self) -> bool {
-        self.is_leader() && self.role_term != self.term() && self.asked_to_lead != self.term()
+        self.is_leader() && self.role_term != self.term() && self.asked_to_lead_term != self.term()
     }
 
     /// Returns true if this node leads because the previous leader asked it to, and has had no role since.
     pub(crate) fn was_chosen(&self) -> bool {
-        self.asked_to_lead == self.term() && self.role_term != self.term()
+        self.asked_to_lead_term == self.term() && self.role_term != self.term()
     }
 
     /// Returns what a successor must know, if this node may relay. `after_lease_ms` is as in `address_wait_ms`.

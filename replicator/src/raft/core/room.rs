@@ -15,7 +15,7 @@ const UNSAVED_MAX: u64 = 48 << 20;
 const HELD_MAX: usize = 4096;
 /// When this many raft-rs `Ready` batches wait for the disk (about half a day's worth), the node stops creating more.
 /// Each takes about a hundred bytes.
-const STEPS_MAX: usize = 1 << 19;
+const SYNC_BACKLOG_MAX: usize = 1 << 19;
 /// The most bytes in a message that has more than one entry.
 const MESSAGE_MAX: u64 = 1 << 20;
 /// The largest overhead of an entry in the log.
@@ -46,7 +46,7 @@ impl Sizes {
 
 impl<O: OldEntries> Core<O> {
     /// Returns true, and reserves the space, if a leader's entries fit after those that are waiting to be written.
-    pub(super) fn take_in(&mut self, entries: &[Entry]) -> bool {
+    pub(super) fn admit_append(&mut self, entries: &[Entry]) -> bool {
         // The leader probes with each heartbeat, and each response waits for the disk.
         if entries.is_empty() {
             return self.held.len() < HELD_MAX;
@@ -73,8 +73,8 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Returns true if the disk has been stalled for so long that the backlog must stop growing.
-    pub(super) fn is_stuck(&self) -> bool {
-        self.held.len() >= STEPS_MAX
+    pub(super) fn is_sync_backlog_full(&self) -> bool {
+        self.held.len() >= SYNC_BACKLOG_MAX
     }
 
     /// Returns true if entries were refused for lack of log space since the last call. A checkpoint frees space.

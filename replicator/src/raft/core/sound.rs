@@ -8,7 +8,7 @@ use raft::eraftpb::{Message, MessageType};
 
 impl<O: OldEntries> Core<O> {
     /// Returns false for a message that no correct peer could have sent.
-    pub(super) fn is_sound(&self, message: &Message) -> bool {
+    pub(super) fn is_plausible(&self, message: &Message) -> bool {
         let log = &self.node.raft.raft_log;
         let current = message.term == self.term();
         // To raft-rs, term 0 marks a local message. Holdfast never requests snapshots or sets priorities.
@@ -28,7 +28,7 @@ impl<O: OldEntries> Core<O> {
             return false;
         }
         match message.msg_type {
-            MessageType::MsgAppend => self.is_sound_append(message),
+            MessageType::MsgAppend => self.is_plausible_append(message),
             // The leader never sends a commit index beyond what this node has confirmed.
             MessageType::MsgHeartbeat => message.commit <= log.last_index(),
             // A peer cannot accept entries that its leader does not have.
@@ -58,7 +58,7 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Returns true if the entries are consecutive and none of them contradicts a committed entry.
-    fn is_sound_append(&self, message: &Message) -> bool {
+    fn is_plausible_append(&self, message: &Message) -> bool {
         let log = &self.node.raft.raft_log;
         // raft-rs reports term 0 beyond the end of the log, and would take that for a match.
         if message.log_term == 0 && message.index > 0 {

@@ -30,7 +30,7 @@ pub enum Unfit {
 }
 
 /// The free space of a node that has been silent for this long is ignored, because the node may have stopped.
-const ROOM_MS: u64 = 10_000;
+const ROOM_REPORT_VALID_MS: u64 = 10_000;
 
 impl<O: OldEntries> Core<O> {
     /// Sets what this node reports about itself.
@@ -45,7 +45,8 @@ impl<O: OldEntries> Core<O> {
         let Some(state) = self.peer(id).and_then(|peer| heard(peer, now_ms)) else {
             return Findings::NONE.with(Finding::Unreachable);
         };
-        let findings = released::findings(&state).with_if(self.survivor().is_some_and(|it| it != id), Finding::Joining);
+        let findings = released::findings(&state)
+            .with_if(self.survivor().is_some_and(|survivor| survivor != id), Finding::Joining);
         match self.is_leader().then(|| self.has_all(id, &state)) {
             Some(Err(Unfit::LeftBehind)) => findings.with(Finding::NeedsResync),
             Some(Err(Unfit::NotReached)) => findings.with(Finding::NotReceiving),
@@ -113,21 +114,21 @@ impl<O: OldEntries> Core<O> {
     /// shows that they can commit without it. `is_blocked` means that nothing new was accepted for lack of room; it is
     /// then enough that they have synced everything.
     pub fn go_on_alone(&self, now_ms: u64, is_blocked: bool) -> bool {
-        let are_here = self.peers.values().all(|peer| heard(peer, now_ms).is_some());
-        let is_all = is_blocked && self.committed() == self.last();
-        let is_recent = is_all || now_ms < self.committed_at_ms + HERE_MS;
-        are_here && is_recent && self.committed() > self.durable()
+        let are_present = self.peers.values().all(|peer| heard(peer, now_ms).is_some());
+        let is_all_committed = is_blocked && self.committed() == self.last();
+        let is_recent = is_all_committed || now_ms < self.committed_at_ms + HERE_MS;
+        are_present && is_recent && self.committed() > self.durable()
     }
 
     /// Returns the bytes that both this node and the standby with more space can still store, after their unapplied
     /// entries. The first argument is this node's free space and last applied index. `free` picks the corresponding
     /// measure of free space from a peer's state.
     pub fn least_room(&self, (own, applied): (u64, LogIndex), free: impl Fn(&NodeState) -> u64) -> u64 {
-        let here = |peer: &Peer| {
+        let recent_state = |peer: &Peer| {
             peer.state
-                .filter(|_| peer.heard_ms + ROOM_MS > self.now_ms && !self.is_alone())
+                .filter(|_| peer.heard_ms + ROOM_REPORT_VALID_MS > self.now_ms && !self.is_alone())
         };
-        let states = self.peers.values().filter_map(here);
+        let states = self.peers.values().filter_map(recent_state);
         let standby = states.map(|state| self.room(free(&state), state.applied)).max();
         standby.unwrap_or(u64::MAX).min(self.room(own, applied.0))
     }

@@ -10,7 +10,7 @@ use raft::{INVALID_ID, StateRole};
 
 impl<O: OldEntries> Core<O> {
     /// Handles one Raft message from a peer.
-    pub(super) fn raft_message(&mut self, raft: RaftMessage) {
+    pub(super) fn on_raft_message(&mut self, raft: RaftMessage) {
         let RaftMessage {
             mut message,
             sent_at_ms,
@@ -22,9 +22,9 @@ impl<O: OldEntries> Core<O> {
 
         // Filter the message first, because raft-rs acts on it at once. To the sender, a dropped message is a lost one.
         match kind {
-            _ if !self.is_sound(&message) || self.ignores_while_alone(kind) => return,
+            _ if !self.is_plausible(&message) || self.ignores_while_alone(kind) => return,
             // The disk has stalled for hours, and the queue of responses that wait for it must not grow further.
-            MessageType::MsgHeartbeat if self.is_stuck() => return,
+            MessageType::MsgHeartbeat if self.is_sync_backlog_full() => return,
             // A delayed message from a leader that has exited must not renew the promise to that leader.
             MessageType::MsgAppend | MessageType::MsgHeartbeat if term == self.term() && self.has_leader_exited() => {
                 return;
@@ -34,11 +34,11 @@ impl<O: OldEntries> Core<O> {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if !self.may_vote_for(&message) => return,
             // This message starts a campaign without `may_campaign`. It is refused after an unclean shutdown, and while
             // a promise from before this start may still hold.
-            MessageType::MsgTimeoutNow if self.forgetful.is_some() || !self.has_settled() => {
+            MessageType::MsgTimeoutNow if self.unclean_start.is_some() || !self.has_settled() => {
                 return;
             }
             // The entries do not fit. The leader notices the loss and sends them again until the disk has made room.
-            MessageType::MsgAppend if !self.take_in(&message.entries) => return,
+            MessageType::MsgAppend if !self.admit_append(&message.entries) => return,
             // `synced_only` applied to the earlier entries, not to these.
             MessageType::MsgAppend => {
                 self.synced_only = false;
@@ -55,7 +55,7 @@ impl<O: OldEntries> Core<O> {
         self.after_step();
         // The leader has transferred the leadership, and this node now campaigns in the next term.
         if kind == MessageType::MsgTimeoutNow && self.term() > term {
-            self.asked_to_lead = self.term();
+            self.asked_to_lead_term = self.term();
         }
 
         // Only a message of the current term may renew a promise or a lease. The check follows the step, which may have
@@ -63,14 +63,14 @@ impl<O: OldEntries> Core<O> {
         if term != self.term() {
             return;
         }
-        self.hear_vip_gated(from, kind, sent_at_ms, vip_gated);
+        self.on_vip_gated_flag(from, kind, sent_at_ms, vip_gated);
         match kind {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
                 self.leader_heard_ms = self.now_ms;
                 // This must precede `keep_silent`, because it records when the promises to earlier leaders end.
                 self.follow(from);
-                if let Some(forgetful) = &mut self.forgetful {
-                    forgetful.leader_spoke(term, last_index);
+                if let Some(unclean_start) = &mut self.unclean_start {
+                    unclean_start.leader_spoke(term, last_index);
                 }
                 // raft-rs makes the same promise, but forgets it when any message with a higher term arrives.
                 self.keep_silent();
@@ -92,11 +92,11 @@ impl<O: OldEntries> Core<O> {
     /// Updates the state that depends on the Raft role and the term. Call it after anything that may have changed them.
     pub(super) fn after_step(&mut self) {
         let (term, role, leader) = (self.term(), self.role(), self.node.raft.leader_id);
-        if self.drawn_for != (term, role, leader) {
-            let (was_term, was_role, _) = self.drawn_for;
-            self.drawn_for = (term, role, leader);
-            self.timeout = self.config.election_ticks as usize
-                + (self.draw() as usize) % (spread(self.config.election_ticks as usize) + 1);
+        if self.timeout_drawn_for != (term, role, leader) {
+            let (was_term, was_role, _) = self.timeout_drawn_for;
+            self.timeout_drawn_for = (term, role, leader);
+            self.election_timeout_ticks = self.config.election_ticks as usize
+                + (self.next_random() as usize) % (timeout_spread_ticks(self.config.election_ticks as usize) + 1);
             // This node has just won an election.
             if role == StateRole::Leader && (was_role != StateRole::Leader || was_term != term) {
                 self.lease.begin(term);
@@ -104,19 +104,19 @@ impl<O: OldEntries> Core<O> {
                 self.elected_ms = self.now_ms;
                 // The lease starts with the first heartbeat, which raft-rs would send only one interval later.
                 self.node.ping();
-                self.own_first = Some(self.last());
+                self.own_term_first_index = Some(self.last());
                 self.section = Section::Empty;
-                self.left_at = 0;
+                self.role_ended_at_index = 0;
                 // The election followed the rules for an unclean shutdown, so this log is now authoritative.
-                self.forgetful = None;
+                self.unclean_start = None;
             }
             // A pre-vote decides nothing, so a possible loss of entries is recorded only when the node asks for real
             // votes.
-            if role == StateRole::Candidate && self.forgetful.is_some() {
-                self.note_what_decides(self.stands_by);
+            if role == StateRole::Candidate && self.unclean_start.is_some() {
+                self.note_possible_loss(self.campaign_permission);
             }
             if role != StateRole::Leader {
-                self.own_first = None;
+                self.own_term_first_index = None;
                 self.transfer = None;
                 // Stay silent for as long as the lease would have lasted. vip-agent may learn too late that it ended
                 // early, and then relies on the previous expiry time.
@@ -128,8 +128,10 @@ impl<O: OldEntries> Core<O> {
         }
 
         // raft-rs draws its own timeout from an unseeded generator. Replace it, so that a simulation can be replayed.
-        if self.node.raft.randomized_election_timeout() != self.timeout {
-            self.node.raft.set_randomized_election_timeout(self.timeout);
+        if self.node.raft.randomized_election_timeout() != self.election_timeout_ticks {
+            self.node
+                .raft
+                .set_randomized_election_timeout(self.election_timeout_ticks);
         }
     }
 
@@ -153,7 +155,7 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Returns the next xorshift64* number, which is reproducible from the seed.
-    fn draw(&mut self) -> u64 {
+    fn next_random(&mut self) -> u64 {
         self.random ^= self.random >> 12;
         self.random ^= self.random << 25;
         self.random ^= self.random >> 27;
@@ -162,7 +164,7 @@ impl<O: OldEntries> Core<O> {
 }
 
 /// Returns the largest difference between election timeouts, in ticks.
-pub(super) fn spread(election_ticks: usize) -> usize {
+pub(super) fn timeout_spread_ticks(election_ticks: usize) -> usize {
     // A few round trips keep two candidates apart, however long the timeout is.
     (election_ticks / 4).clamp(2, 5)
 }

@@ -44,7 +44,7 @@ impl<O: OldEntries> Core<O> {
             self.quorum = Quorum::Joining { survivor };
         } else if is_marked {
             // No other node has anything that this one has acknowledged and lost.
-            (self.quorum, self.forgetful) = (Quorum::Alone, None);
+            (self.quorum, self.unclean_start) = (Quorum::Alone, None);
             self.change_peers(ConfChangeType::AddLearnerNode);
         } else {
             self.require_quorum(vip_wait_ticks);
@@ -168,7 +168,7 @@ impl<O: OldEntries> Core<O> {
         if self.is_alone() {
             let (id, now_ms) = (self.config.id, self.now_ms);
             self.lease.answered(self.term(), id, now_ms, 0, now_ms);
-            self.hear_vip_gated(id, MessageType::MsgHeartbeatResponse, now_ms, false);
+            self.on_vip_gated_flag(id, MessageType::MsgHeartbeatResponse, now_ms, false);
         }
     }
 }

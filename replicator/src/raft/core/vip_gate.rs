@@ -69,8 +69,8 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if no lease in which this node took part can have left an ungated VIP.
     pub fn knows_only_gated_vips(&self) -> bool {
-        let theirs = self.peers.values().map(|peer| peer.timing.after_lease_ms);
-        let after_ms = theirs.fold(self.vip_gate.after_lease_ms, u64::max);
+        let peer_after_lease_ms = self.peers.values().map(|peer| peer.timing.after_lease_ms);
+        let after_ms = peer_after_lease_ms.fold(self.vip_gate.after_lease_ms, u64::max);
         // The quarter covers the drift and the slew of both clocks.
         let remembered_ms = after_ms.saturating_add(after_ms / 4);
         let is_over = |ungated_ms: u64| self.now_ms > ungated_ms.saturating_add(remembered_ms);
@@ -92,7 +92,7 @@ impl<O: OldEntries> Core<O> {
     }
 
     /// Handles the `vip_gated` flag of a message of the current term.
-    pub(super) fn hear_vip_gated(&mut self, from: u64, kind: MessageType, sent_at_ms: u64, is_gated: bool) {
+    pub(super) fn on_vip_gated_flag(&mut self, from: u64, kind: MessageType, sent_at_ms: u64, is_gated: bool) {
         let term = self.term();
         let was_ungated = self.vip_gate.ungated_since_ms.is_some_and(|since| sent_at_ms > since);
         match kind {
