@@ -1,6 +1,6 @@
-//! What it costs to take one node away: whether the other two can commit, when they can, and how fast.
+//! Predicts what it costs to take one node away: whether the other two can commit writes, when they can, and how fast.
 //!
-//! `node drain`, `why --if` and `cluster restart` all use this judgement.
+//! `holdfast node drain`, `why --if` and `cluster restart` all use this prediction.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::view::{Cluster, Node, is_up};
 use crate::words;
 
-/// From this round trip on, a node counts as far away.
+/// A node counts as far away if the round trip to it takes at least this long.
 pub const DISTANT_FROM: Duration = Duration::from_millis(5);
 
 /// Why a node could not confirm a new write now.
@@ -23,16 +23,17 @@ pub struct Obstacle {
     pub outlook: Outlook,
 }
 
+/// Whether an obstacle will go away. A later variant is worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outlook {
-    /// The node is catching up, and needs about this long. It is 0 until there is an estimate.
+    /// The node is catching up, and needs about `left_ms` more. That is 0 until there is an estimate.
     CatchesUp { left_ms: u64 },
     /// Nothing shows that waiting helps.
     Open,
 }
 
 impl Obstacle {
-    /// Returns `None` if the node could be one of the two that commit.
+    /// Returns why the node cannot confirm writes, or `None` if it could be one of the two nodes that commit.
     pub fn of(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Self> {
         let (name, status) = (node.name, &node.status);
         let findings = status.findings.map_or(Findings::NONE, Findings::from_bits);
@@ -58,7 +59,8 @@ impl Obstacle {
         Some(Self { why, outlook })
     }
 
-    /// Returns a reason that does not change with every look, for a command that prints each new one while it waits.
+    /// Returns the obstacle as a text whose numbers change rarely. This suits a command that prints each new reason
+    /// while it waits.
     pub fn lasting_reason(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<String> {
         let (name, Self { why, outlook }) = (node.name, Self::of(cluster, node)?);
         Some(match outlook {
@@ -71,6 +73,7 @@ impl Obstacle {
         })
     }
 
+    /// Describes a node that is catching up. If its lag is not shrinking, waiting does not help.
     fn of_catch_up(cluster: &Cluster<'_>, node: &Node<'_>) -> Self {
         let behind = format!("{} is {} behind", node.name, cluster.lag_of(node));
         let left_ms = node.status.lag_left_ms;
@@ -96,7 +99,9 @@ impl Obstacle {
 /// The cost of the absence of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Absence {
+    /// The name of the absent node.
     node: String,
+    /// The names of the other two nodes, such as "n1 and n3".
     others: String,
     /// Why the other two could not commit now.
     pub obstacle: Option<Obstacle>,
@@ -105,6 +110,7 @@ pub struct Absence {
 }
 
 impl Absence {
+    /// Predicts what would happen to writes without the node named `absent`.
     pub fn of(cluster: &Cluster<'_>, absent: &str) -> Self {
         let others = Vec::from_iter(cluster.nodes.iter().filter(|node| node.name != absent));
         let links = others.iter().flat_map(|node| &node.status.links);
@@ -134,7 +140,7 @@ impl Absence {
         }
     }
 
-    /// Says that writes would stop, if they would.
+    /// Returns a sentence that warns that writes would stop, or `None` if they would not.
     pub fn stop(&self) -> Option<String> {
         let (node, Obstacle { why, outlook }) = (&self.node, self.obstacle.as_ref()?);
         Some(match outlook {
@@ -143,7 +149,7 @@ impl Absence {
         })
     }
 
-    /// Says that writes would be slow, if they would.
+    /// Returns a sentence that warns that writes would be slow, or `None` if they would not.
     pub fn delay(&self) -> Option<String> {
         let (node, others, ms) = (&self.node, &self.others, self.round_trip?.as_millis());
         Some(format!(

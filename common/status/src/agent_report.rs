@@ -1,11 +1,17 @@
-//! The adapter between vip-agent's list of faults and the flags and sentences of `AgentReport`, which every release reads.
+//! Converts between vip-agent's list of faults and `AgentReport`, the message that the agent sends to the daemon.
+//!
+//! Current releases read the report's *findings*, a bit for each fault that affects where the PBX runs. Older releases
+//! read only its flags and sentences, so each report has both forms.
 
 use holdfast_catalog::{Fault, Finding, Findings, Grade, Mark, Rule};
 use holdfast_proto::control::{AgentReport, Notice};
 
-/// Returns a report that has only what follows from these faults. `is_standby` is true while the node has no role.
+/// Returns a report in which only the fields that follow from these faults are set. `is_standby` is true while the node
+/// has no role.
 pub fn report_of(faults: &[Fault], is_standby: bool) -> AgentReport {
     let findings = Findings::from_iter(faults.iter().filter_map(|fault| fault.finding));
+    // A fault with a finding and a text becomes a sentence in one of two lists. An obstacle is something that the node
+    // lacks. An objection makes the node ineligible, unless the fault is already reported as an alarm.
     let described = faults.iter().filter(|it| it.finding.is_some() && !it.what.is_empty());
     let (obstacles, mut objections): (Vec<_>, Vec<_>) = described.partition(|it| it.kind.has(Mark::Obstacle));
     objections.retain(|fault| fault.alarm.is_none());
@@ -26,6 +32,7 @@ pub fn report_of(faults: &[Fault], is_standby: bool) -> AgentReport {
     }
 }
 
+/// Returns the notice for a fault that status lists as a problem of its own.
 fn notice(fault: &Fault) -> Option<Notice> {
     let alarm = fault.alarm.as_ref()?;
     Some(Notice {
@@ -38,7 +45,7 @@ fn notice(fault: &Fault) -> Option<Notice> {
     })
 }
 
-/// Returns the findings that an agent reports. One of a release before 0.3.0 reports none.
+/// Returns the findings that an agent reports. An agent of a release before 0.3.0 reports none.
 pub fn findings_of(report: &AgentReport) -> Findings {
     Findings::from_bits(report.findings.unwrap_or(0))
 }
@@ -49,7 +56,7 @@ pub fn sentences_of(report: &AgentReport) -> (Vec<String>, Findings) {
     let explained = match report.findings {
         _ if sentences.is_empty() => Findings::NONE,
         Some(_) => findings_of(report).except(Rule::NoDetails),
-        // The daemon derives these from the flags.
+        // An older agent reports no findings. The daemon derives these two from its flags.
         None => Findings::from_iter([Finding::FailedBefore, Finding::NotAble]),
     };
     (sentences, explained)

@@ -12,6 +12,7 @@ use holdfast_logging::escape::printable;
 pub fn assess(status: &ClusterStatus) -> Assessment {
     let cluster = Cluster::of(status);
     let links = network::Links::of(&cluster);
+    // Collect the problems of the whole cluster, of the network, of each node, and the states that an operator has set.
     let mut problems = quorum::problems(&cluster, &links);
     problems.extend(links.problems());
     for node in cluster.nodes.iter().filter(|node| node.reachable) {
@@ -20,11 +21,14 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
         problems.extend(own);
     }
     problems.extend(intended::problems(&cluster));
+    // Report each cause once. Only after that is it clear which standby is not ready without any problem saying why.
     node::merge_shared_causes(&cluster, &mut problems);
     drop_consequences(&mut problems);
     add_unexplained(&cluster, &links, &mut problems);
+    // Look for planned problems last, because that needs the complete list.
     problems.extend(procedures::problems(&cluster));
     planned::review(&cluster, &mut problems);
+    // The usual advice copies the active node's files to the standbys, which is wrong if those files are outdated.
     if let Some(alarm) = cluster
         .active()
         .and_then(|node| crate::software::outdated_files(node.agent()?))
@@ -37,8 +41,10 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
         }
     }
 
+    // Of several problems with the same key, the first stays.
     let mut keys = HashSet::new();
     problems.retain(|problem| keys.insert(problem.key()));
+    // The daemon that was asked remembers when it first saw each problem. That time takes precedence.
     let starts = cluster.nodes.iter().map(|node| &node.status.problem_since);
     for problem in &mut problems {
         let key = problem.key();
@@ -51,14 +57,15 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
     Assessment::of(problems)
 }
 
-/// Removes the problems that follow from another one of the same node, or of the whole cluster.
+/// Removes each problem that follows from another problem of the same node or of the whole cluster. The catalog lists
+/// the consequences of each kind under `hides`.
 fn drop_consequences(problems: &mut Vec<Problem>) {
     let causes = problems.clone();
     let is_critical = |problem: &Problem| problem.severity == Severity::Critical;
     let explains = |cause: &Problem, problem: &Problem| {
         cause.kind().is_some_and(|kind| problem.is_any(kind.consequences()))
             && (cause.node.is_none() || cause.node == problem.node)
-            // A critical problem gives way only to another one, so the verdict stays true.
+            // Only a critical problem may hide another critical one. Otherwise the verdict would improve.
             && (is_critical(cause) || !is_critical(problem))
     };
     problems.retain(|problem| !causes.iter().any(|cause| explains(cause, problem)));

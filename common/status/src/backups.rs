@@ -1,8 +1,12 @@
-//! What the backup job has found out about its repository, and when it checks that again. The rules are:
+//! The backup job's records about its restic repository, and the alarms that follow from them.
+//!
+//! A *check* verifies the repository and reads one *share* of its data. A *prune* removes expired backups. The records
+//! are stored in the register, the key-value store that the nodes share, because any node may run the job. The rules
+//! are:
 //!
 //! 1. A check is due when the newest backup is a day apart from the one that the last check saw.
-//! 2. Each check that passes moves on to the next share of the data. One that has failed repeats its share.
-//! 3. Only a check that passes ends the alarm of a check, and only a prune that succeeds ends that of a prune.
+//! 2. After a check that has passed, the next one reads the next share. After a failure, it reads the same share again.
+//! 3. The alarm about a check ends only when a check passes, and the alarm about a prune only when a prune succeeds.
 
 use holdfast_proto::control::{Notice, Orders};
 use serde::de::DeserializeOwned;
@@ -14,12 +18,14 @@ use crate::{Kind, jobs, words};
 const HOUR_MS: u64 = 3_600_000;
 /// This is less than a day, so that each nightly backup is followed by a check.
 const CHECK_EVERY_MS: u64 = 23 * HOUR_MS;
+/// A check or a prune is reported if no attempt has reached its end for this long.
 const FINISHED_WITHIN_MS: u64 = 48 * HOUR_MS;
 
-/// A record in the register. The default stands for a missing one.
+/// A record of the backup job, which is stored as JSON under `Key::BackupState(NAME)`.
 pub trait State: Default + Serialize + DeserializeOwned {
     const NAME: &'static str;
 
+    /// Reads the record from the register. Returns the default if it is missing or cannot be parsed.
     fn of(given: &Orders) -> Self {
         let order = Key::BackupState(Self::NAME).in_force(given);
         order
@@ -28,14 +34,15 @@ pub trait State: Default + Serialize + DeserializeOwned {
     }
 }
 
-/// How the checks or the prunes have gone.
+/// The results of the checks, or of the prunes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attempts {
-    /// When the first attempt began that has not ended.
+    /// When the oldest attempt began that has not reached its end. An attempt that was killed leaves this set.
     pub unfinished_unix_ms: Option<u64>,
     pub ended_unix_ms: u64,
     pub succeeded_unix_ms: Option<u64>,
+    /// Why the last attempt that has ended has failed.
     pub failure: Option<String>,
 }
 
@@ -52,10 +59,12 @@ impl Attempts {
         (self.unfinished_unix_ms, self.ended_unix_ms) = (None, now_unix_ms);
     }
 
+    /// Returns true if the last attempt has failed or has not ended.
     pub fn is_open(&self) -> bool {
         self.failure.is_some() || self.unfinished_unix_ms.is_some()
     }
 
+    /// Returns what is wrong, as the end of a sentence about the check or the prune.
     fn problem(&self, now_unix_ms: u64) -> Option<&str> {
         let is_stuck = self
             .unfinished_unix_ms
@@ -66,14 +75,15 @@ impl Attempts {
     }
 }
 
-/// One of several equal parts of the repository's data. With no parts, only the structure is checked.
+/// One of several equal parts of the repository's data. If `parts` is 0, a check verifies only the structure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// It counts from 1.
+    /// The number of the part, counted from 1.
     pub part: u16,
     pub parts: u16,
 }
 
+/// The record of the repository's checks.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Check {
@@ -81,6 +91,7 @@ pub struct Check {
     pub repository: String,
     /// The time of the newest backup that the last check saw.
     pub backup_unix_ms: u64,
+    /// The share that the last check read.
     pub share: Share,
     pub attempts: Attempts,
 }
@@ -90,6 +101,8 @@ impl State for Check {
 }
 
 impl Check {
+    /// Returns true if a check should run: by rule 1, because the repository is another one, or because the last check
+    /// has not ended. `backup_unix_ms` is the time of the newest backup.
     pub fn is_due(&self, repository: &str, backup_unix_ms: u64) -> bool {
         let is_old = self.backup_unix_ms.abs_diff(backup_unix_ms) >= CHECK_EVERY_MS;
         is_old || self.repository != repository || self.attempts.unfinished_unix_ms.is_some()
@@ -108,6 +121,7 @@ impl Check {
     }
 }
 
+/// The record of the prunes.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Prune(pub Attempts);
 
@@ -115,7 +129,7 @@ impl State for Prune {
     const NAME: &'static str = "prune";
 }
 
-/// The id of the repository, if that refuses to remove backups.
+/// The id of the repository, if that repository refuses to remove backups.
 #[derive(Default, Serialize, Deserialize)]
 pub struct AppendOnly(pub Option<String>);
 
@@ -127,6 +141,7 @@ impl State for AppendOnly {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LastBackup {
+    /// What is missing from the backup, if anything.
     pub lacks: Option<String>,
     /// The backup whose date is furthest in the future.
     pub misdated: Option<String>,
@@ -141,6 +156,7 @@ pub fn verified_unix_ms(given: &Orders) -> Option<u64> {
     Check::of(given).attempts.succeeded_unix_ms
 }
 
+/// Returns the alarms about the repository and the last backup. There are none if no backups are expected.
 pub fn notices(given: &Orders, now_unix_ms: u64) -> Vec<Notice> {
     if jobs::max_age_s(given).is_none() {
         return Vec::new();

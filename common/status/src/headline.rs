@@ -1,4 +1,5 @@
-//! The first line of status: the verdict, what phones get, whether a node could take over, and the worst problem.
+//! Builds the first line of status: the verdict, what service phones get, whether a node could take over, and the id of
+//! the worst problem.
 
 use holdfast_catalog::{Finding, Rule};
 use holdfast_logging::escape::printable;
@@ -29,6 +30,7 @@ pub fn headline(status: &ClusterStatus, assessment: &Assessment) -> String {
     ))
 }
 
+/// Describes a cluster whose active node serves.
 fn serving(cluster: &Cluster<'_>, active: &Node<'_>) -> String {
     let name = active.name;
     match (active.status.alone, cluster.has_no_pbx()) {
@@ -42,7 +44,7 @@ fn serving(cluster: &Cluster<'_>, active: &Node<'_>) -> String {
     }
 }
 
-/// Says what would follow the death of the active node.
+/// Describes which standby would take over if the active node died.
 fn takeover(cluster: &Cluster<'_>) -> String {
     let (ready, others) = match cluster.placement().and_then(|it| Some(it.without(it.holder()?))) {
         Some(facts) => {
@@ -75,7 +77,7 @@ fn takeover(cluster: &Cluster<'_>) -> String {
     }
 }
 
-/// Says what phones get while the verdict is critical.
+/// Describes what service phones get while the verdict is critical.
 fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
     if let Some(node) = cluster.isolated() {
         return format!("{} does not serve, and reaches no other node", node.name);
@@ -83,6 +85,7 @@ fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
     if let Some(name) = starting_node(cluster) {
         return format!("{NO_SERVICE} while {name} starts the PBX");
     }
+    // Phones reach the node that holds the VIP, or the active node if no VIP is configured.
     let has_address = |node: &&Node<'_>| match cluster.status.vip.as_str() {
         "" => node.role == Role::Active,
         _ => node.holds_vip(),
@@ -95,9 +98,11 @@ fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
         let mut problems = assessment.problems.iter();
         problems.any(|it| it.id == Kind::UnitOverloaded && it.subject == unit.name)
     };
-    // An older agent tells a useless VIP only by giving up.
+    // An older agent has no findings. It shows that its VIP does not work only by giving up although the PBX has not
+    // failed.
     let is_vip_useless =
         findings.any(Rule::SilencesVip) || (agent.findings.is_none() && agent.gives_up && !agent.pbx_failed);
+    // The parts with a SIP probe show whether phones get an answer. If no part has one, the critical parts stand in.
     let all = || agent.units.iter().flat_map(parts);
     let has_sip_probe = all().any(|part| part.has_sip_probe);
     let is_vital = |part: &UnitStatus| match has_sip_probe {
@@ -125,7 +130,8 @@ fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
     }
 }
 
-/// Returns the active node if no unit that calls need is up there yet, and nothing has gone wrong with their start.
+/// Returns the name of the active node if it is still starting the PBX: a critical unit is starting, none has a fault,
+/// and no part of the last critical unit is healthy yet.
 fn starting_node<'a>(cluster: &Cluster<'a>) -> Option<&'a str> {
     let node = cluster.active()?;
     let critical = || {

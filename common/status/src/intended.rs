@@ -1,4 +1,6 @@
-//! The states that an operator has set. They count for the verdict, and each is shown with the command that ends it.
+//! Reports the states that an operator has set: a stopped PBX, maintenance, a drained node and a waiting command.
+//!
+//! The first three are problems and count for the verdict. Each is shown with the command that ends it.
 
 use holdfast_catalog::Mark;
 use holdfast_proto::control::Order;
@@ -10,16 +12,19 @@ use crate::keys::Key;
 use crate::orders;
 
 impl Cluster<'_> {
+    /// Returns the order with this key, if it is switched on.
     pub fn order(&self, key: &str) -> Option<&Order> {
         orders::in_force(&self.orders, key)
     }
 
+    /// Works like `order`, with a typed key.
     #[doc(hidden)]
     pub fn in_force(&self, key: Key<'_>) -> Option<&Order> {
         key.in_force(&self.orders)
     }
 
-    /// Returns the command that waits for an idle PBX. It cannot outlive the node on which it runs.
+    /// Returns the command that waits for an idle PBX. The command ends with the node on which it runs, so it does not
+    /// count while that node is unreachable.
     pub fn waiting(&self) -> Option<&Order> {
         let is_up = |order: &&Order| self.nodes.iter().any(|node| node.name == order.node && node.reachable);
         orders::waiting(&self.orders).filter(is_up)
@@ -31,7 +36,7 @@ impl Cluster<'_> {
     }
 }
 
-/// True if the problem is a state that an operator has set.
+/// Returns true if the problem is a state that an operator has set.
 pub fn is_intended(problem: &Problem) -> bool {
     problem.has(Mark::Intended)
 }
@@ -42,7 +47,7 @@ pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
         Problem::new(kind, what).advice(advice).since(order.unix_ms)
     };
     let mut problems = Vec::new();
-    // A procedure's own problem stands for the orders that it has given.
+    // A stop or a drain that a procedure has given is left out, because the procedure is reported itself.
     if let Some(order) = cluster
         .in_force(Key::Stop)
         .filter(|_| !cluster.is_held_by_procedure(Key::Stop))
@@ -64,6 +69,7 @@ pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
     problems
 }
 
+/// Returns the value of `intended` in the JSON output.
 pub fn json(cluster: &Cluster<'_>) -> Value {
     json!({
         "pbx_stopped": cluster.in_force(Key::Stop).is_some() || cluster.is_restoring(),

@@ -1,4 +1,7 @@
-//! What the register says about jobs that run once per cluster, such as the backup. docs/formats.md has the values.
+//! Reads the results of jobs that run once per cluster, such as the backup.
+//!
+//! The results are in the register, the key-value store that the nodes share. Each function takes a copy of it as
+//! `given`. docs/formats.md describes the values.
 
 use std::collections::BTreeMap;
 
@@ -10,31 +13,35 @@ use crate::{Kind, orders, words};
 
 /// The name of the shipped backup job.
 pub const BACKUP: &str = "backup";
-/// A nightly backup may take twelve hours longer than the one before.
+/// A backup is overdue after 36 hours, which lets a nightly backup take twelve hours longer than the one before.
 const DEFAULT_MAX_AGE_S: u64 = 36 * 3600;
-/// A job that has started claims its turn within this time.
+/// A job that has started claims its turn in the register within this time.
 const FIRST_BEGINS_WITHIN_S: u64 = 10;
 
+/// Returns the record of the job's last success, which tells on which node and when that was.
 pub fn last_success<'a>(given: &'a Orders, job: &str) -> Option<&'a Order> {
     Key::JobSuccess(job).get(given)
 }
 
-/// Returns the time of a successful job's snapshot. An older release records only when the job has ended.
+/// Returns the time of a successful job's snapshot. An older release records only when the job has ended, and that time
+/// is returned instead.
 pub fn taken_unix_ms(success: &Order) -> u64 {
     success.value.parse().unwrap_or(success.unix_ms)
 }
 
-/// Rises with each success of the job.
+/// Returns a number that rises with each success of the job.
 pub fn revision(given: &Orders, job: &str) -> u64 {
     Key::JobSuccess(job).revision(given)
 }
 
-/// Returns why and when each job failed on a node, unless it has since succeeded on any node or was cleared.
+/// Returns why and when each job failed on a node, by the job's name. A failure is left out if the job has since
+/// succeeded on any node, or if `holdfast clear` has acknowledged it.
 pub fn unresolved_failures(given: &Orders, node: &str) -> BTreeMap<String, (String, u64)> {
     let unresolved = |(key, order): (Key<'_>, &Order)| {
         let Key::JobFailure(Pair(failed, job)) = key else {
             return None;
         };
+        // The value has the revision of the job's last success before the failure, followed by the reason.
         let (after, why) = orders::unless_cleared(given, &order.value)?.split_once(' ')?;
         let is_open = failed == node && after.parse() == Ok(revision(given, job));
         is_open.then(|| (job.to_owned(), (why.to_owned(), order.unix_ms)))
@@ -42,7 +49,8 @@ pub fn unresolved_failures(given: &Orders, node: &str) -> BTreeMap<String, (Stri
     Key::all(given).filter_map(unresolved).collect()
 }
 
-/// Reports the failures on a node. If the backup cannot start there, another node's success does not resolve that.
+/// Returns a notice for each unresolved failure on a node. If the backup cannot even start on that node, a success on
+/// another node does not resolve that.
 pub fn failure_notices(given: &Orders, node: &str) -> Vec<Notice> {
     let mut failures = unresolved_failures(given, node);
     if let Some(order) = Key::BackupCannotStart(node).get(given)
@@ -70,6 +78,7 @@ pub(crate) fn max_age_s(given: &Orders) -> Option<u64> {
 pub fn overdue(given: &Orders, now_unix_ms: u64) -> Option<String> {
     let max_age_s = max_age_s(given)?;
     let Some(success) = last_success(given, BACKUP) else {
+        // The first backup may take long. If neither it nor a procedure is running, there is nothing to wait for.
         let is_under_way = Key::all(given)
             .any(|(key, order)| order.on && matches!(key, Key::Turn(Pair(BACKUP, _)) | Key::Procedures(_)));
         let limit_s = if is_under_way { max_age_s } else { FIRST_BEGINS_WITHIN_S };

@@ -1,4 +1,4 @@
-//! Status for programs. Keys are only ever added; a number that isn't known is null.
+//! Builds the JSON form of status, which programs read. Keys are only ever added. A number that is not known is null.
 
 use holdfast_proto::control::{
     ClusterStatus, Connection, Failover, Link, Notice, RecordingsStatus, Snapshot, UnitStatus,
@@ -9,6 +9,7 @@ use super::Problem;
 use super::view::{Cluster, Node, phases};
 use crate::words;
 
+/// Returns the document that `holdfast status --json` prints.
 pub fn json(status: &ClusterStatus) -> Value {
     let cluster = Cluster::of(status);
     let assessment = super::assess(status);
@@ -71,11 +72,12 @@ pub fn problem(problem: &Problem) -> Value {
     })
 }
 
+/// Returns one element of `nodes`.
 fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
     let status = &node.status;
-    // What an agent said last holds no longer when nobody can ask it.
+    // The last report of an unreachable node's agent may be outdated, so it is left out.
     let agent = node.agent().filter(|_| node.reachable);
-    // Indices of a node that was never heard aren't 0: nobody knows them.
+    // The log indices of a node that has never answered are unknown, so they are null instead of 0.
     let heard = node.reachable || node.last_heard_unix_ms > 0;
     let known = |number: u64| heard.then_some(number);
     let mut document = json!({
@@ -192,6 +194,7 @@ pub fn snapshot(snapshot: &Snapshot) -> Value {
     })
 }
 
+/// Returns the reasons why the node could not take over.
 fn cannot_because(node: &Node<'_>) -> Vec<String> {
     if node.reachable {
         node.status.cannot_because.clone()

@@ -1,10 +1,15 @@
-//! The keys of the register. docs/formats.md describes their values.
+//! The keys of the register, the small key-value store that the nodes share outside the replicated log.
+//!
+//! The register holds the operator's orders, and values that the nodes record for each other. `Orders` is a copy of the
+//! whole register. Every entry is an `Order`, which has a revision, an on/off flag and a value as text. When two copies
+//! are merged, the higher revision wins. docs/formats.md describes the values.
 
 use std::fmt;
 
 use holdfast_proto::control::{Order, Orders};
 
-/// Declares an enum of keys, each with its text. A variant with a field is a prefix, and the field is the rest of the key.
+/// Declares an enum of keys, with `parse` and `Display`. The variants above `---` stand for a whole key. Each variant
+/// below it stands for a prefix, and its field is the rest of the key.
 macro_rules! keys {
     (
         $(#[$about:meta])* $name:ident {
@@ -45,19 +50,20 @@ macro_rules! keys {
 }
 
 keys! {
-    /// The field names a node unless the comment says otherwise.
+    /// A key of the register. A variant's field names a node unless its comment says otherwise.
     Key {
         Stop = "stop",
         Maintenance = "maintenance",
         Restart = "restart",
         Clear = "clear",
-        /// This order is not stored. It makes `Record::Vips` cover every address.
+        /// This order is not stored under its own key. Giving it makes `Record::Vips` cover every address.
         TakeVip = "take-vip",
         /// The value is a command that waits for an idle PBX. There is one such command at a time.
         Waiting = "waiting/idle",
         /// The value is the term whose active node `holdfast drill` has isolated.
         DrillTerm = "drill/term",
-        /// The revision of this key is the highest one that a writer has reserved.
+        /// A writer reserves a revision before it writes. The revision of this key is the highest one that was
+        /// reserved.
         Reserved = "register/reserved",
         BackupsSetUp = "backup/set-up",
         BackupMaxAge = "backup/max-age-s",
@@ -66,42 +72,46 @@ keys! {
         /// The value has the TCP ports on which the PBX listens, and those that it has lost in a move.
         Ports = "ports",
         ---
-        /// A stop that only this node obeys, and that ends when another leads. Its value is the revision that `Stop` had.
+        /// A stop that has reached no quorum. Only this node obeys it, and it ends when another node leads. The value
+        /// is the revision that `Stop` had at the time.
         LocalStop(&'a str) = "stop-on/",
         Drain(&'a str) = "drain/",
-        /// The field is a unit, or `UNIT/SERVICE`.
+        /// An order to restart a part of the PBX. The field is a unit, or `UNIT/SERVICE`.
         RestartPart(&'a str) = "restart/",
-        /// It is on from the beginning of this node's drill until the drill has failed or the node is a standby.
+        /// The key is on from the beginning of a drill on this node until the drill has failed or the node is a
+        /// standby.
         Drilled(&'a str) = "drill/node/",
-        /// It lets a node whose software differs take over from, or as, an older release. The value is the term in which
-        /// the switchover was requested.
+        /// A forced switchover to this node. It lets the node take over although its software differs, if it or the
+        /// active node runs an older release. The value is the term in which the switchover was requested.
         Force(&'a str) = "force/",
         /// The value is the transaction id of the configuration that the node has installed last.
         Configured(&'a str) = "configured/",
-        /// Its time is when the PBX last ran healthily on the node, and its value the fingerprint of that software.
+        /// The entry's time is when the PBX last ran healthily on the node. The value is the fingerprint of that
+        /// software.
         Proven(&'a str) = "proven/",
         /// The value has the node's settings that change what callers get, and the differences that were accepted.
         Server(&'a str) = "server/",
         /// The value is a JSON array with the progress of the node's procedures.
         Procedures(&'a str) = "procedures/",
-        /// The field is a node and the name of a procedure. The value is the `End` of the last one that has ended there.
+        /// The field is a node and the name of a procedure. The value is the `End` of the last such procedure that has
+        /// ended on that node.
         Ended(Pair<'a>) = "ended/",
         /// The field is a job that runs once per cluster. The key records when it last succeeded, and where.
         JobSuccess(&'a str) = "snapshot/",
-        /// The field is a node and a job.
+        /// The last failure of a job on a node. The field is the node and the job.
         JobFailure(Pair<'a>) = "snapshot-failed/",
         BackupCannotStart(&'a str) = "backup/cannot-start/",
         /// The field is the name of a `backups::State`.
         BackupState(&'a str) = "backup/state/",
-        /// The field is a job and the node that claims it.
+        /// A node's claim to run a job that runs once per cluster. The field is the job and the node.
         Turn(Pair<'a>) = "turn/",
-        /// The value is the fingerprint of the key with which the node has called last.
+        /// The value is the fingerprint of the TLS key with which the node has last connected to a peer.
         CurrentKey(&'a str) = "keys/current/",
-        /// The value lists the fingerprints of the keys with which the node has called before, newest first.
+        /// The value lists the fingerprints of the TLS keys that the node has used before, newest first.
         EarlierKeys(&'a str) = "keys/earlier/",
         /// The field is a node and the fingerprint of its former machine's key.
         ReplacedKey(Pair<'a>) = "keys/replaced/",
-        /// The field is a node and a fingerprint.
+        /// A TLS key that no node accepts any more. The field is a node and the key's fingerprint.
         RetiredKey(Pair<'a>) = "keys/retired/",
         /// The value is the revision of the membership with which the node was replaced last.
         Replacement(&'a str) = "keys/replacement/",
@@ -111,7 +121,8 @@ keys! {
 }
 
 keys! {
-    /// What vip-agent needs to remember across nodes. The field names a unit unless the comment says otherwise.
+    /// A value that vip-agent needs to remember across nodes. A variant's field names a unit unless its comment says
+    /// otherwise.
     Record {
         /// The VIPs that the cluster has held.
         Vips = "vips",
@@ -126,7 +137,7 @@ keys! {
         Version(&'a str) = "version/",
         /// The history of the unit's probes.
         Probes(&'a str) = "probes/",
-        /// The field is a node. Its agent keeps its failures here, and the orders that it has completed.
+        /// The field is a node. That node's agent records its past failures here, and the orders that it has completed.
         Agent(&'a str) = "agent/",
     }
 }
@@ -141,7 +152,7 @@ impl fmt::Display for Pair<'_> {
     }
 }
 
-/// What follows the prefix of a key.
+/// The part of a key that follows its prefix.
 trait Rest<'a>: Sized {
     fn parse(text: &'a str) -> Option<Self>;
 }
@@ -164,19 +175,22 @@ impl<'a> Key<'a> {
         (orders.by_key.iter()).filter_map(|(key, order)| Some((Self::parse(key)?, order)))
     }
 
+    /// Returns the key's entry, whether that is on or off.
     pub fn get(self, orders: &Orders) -> Option<&Order> {
         orders.by_key.get(&self.to_string())
     }
 
+    /// Returns the key's entry if it is switched on.
     pub fn in_force(self, orders: &Orders) -> Option<&Order> {
         self.get(orders).filter(|order| order.on)
     }
 
-    /// Returns 0 if the key was never written.
+    /// Returns the revision of the key's entry, or 0 if the key was never written.
     pub fn revision(self, orders: &Orders) -> u64 {
         self.get(orders).map_or(0, |order| order.revision)
     }
 
+    /// Returns the agent's record that this key stands for, if it is one that this release knows.
     pub fn record(self) -> Option<Record<'a>> {
         match self {
             Self::Record(text) => Record::parse(text),
@@ -200,7 +214,7 @@ impl Record<'_> {
         Key::Record(&self.to_string()).to_string()
     }
 
-    /// Returns true if the next active node must know the record, so that it is sent to the peers at once.
+    /// Returns true if the next active node must know the record. Such a record is sent to the peers at once.
     pub fn is_urgent(self) -> bool {
         !matches!(self, Self::Probes(_) | Self::Agent(_))
     }
@@ -210,7 +224,7 @@ impl Record<'_> {
 mod tests {
     use super::*;
 
-    /// Releases have stored these texts.
+    /// Earlier releases have stored keys with these texts, so the texts must not change.
     #[test]
     fn keys_keep_their_text() {
         for (key, text) in [

@@ -1,7 +1,8 @@
-//! Tells from the nodes' answers which of them is active, and why.
+//! Determines from the nodes' status which of them is active, and explains that in a sentence.
 
 use holdfast_proto::control::{NodeStatus, PeerView, Role};
 
+/// Returns the status of the active node, if it is reachable.
 pub fn active(nodes: &[PeerView]) -> Option<&NodeStatus> {
     let answers = || {
         nodes
@@ -9,7 +10,8 @@ pub fn active(nodes: &[PeerView]) -> Option<&NodeStatus> {
             .filter(|view| view.reachable)
             .filter_map(|view| view.status.as_ref())
     };
-    // A node that has not heard of a later leader may still call itself active, although its lease has expired.
+    // A node that has not heard of a later leader may still call itself active, although its lease has expired. So only
+    // a claim in the newest term that has a leader counts.
     let newest = answers()
         .filter(|status| !status.leader.is_empty())
         .map(|status| status.term)
@@ -18,6 +20,7 @@ pub fn active(nodes: &[PeerView]) -> Option<&NodeStatus> {
     answers().find(|status| matches!(status.role(), Role::Active | Role::Handover) && status.term >= newest)
 }
 
+/// Returns true if a reachable node follows a leader that does not answer status queries.
 fn follows_unreachable_leader(nodes: &[PeerView]) -> bool {
     let statuses = |reachable| {
         let nodes = nodes.iter().filter(move |node| node.reachable == reachable);
@@ -26,7 +29,7 @@ fn follows_unreachable_leader(nodes: &[PeerView]) -> bool {
     statuses(true).any(|follower| statuses(false).any(|other| other.name == follower.leader))
 }
 
-/// Why this node is active, or why none is.
+/// Returns a clause that says why `active` is the active node, or why there is none.
 pub fn why(nodes: &[PeerView], active: Option<&NodeStatus>) -> String {
     let here = nodes.iter().filter(|view| view.reachable).count();
     match active {

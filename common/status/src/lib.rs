@@ -1,6 +1,13 @@
 //! Interprets the cluster's status: the verdict, the problems, what an operator has set, and their JSON form.
 //!
-//! Everything here is a pure function of a `ClusterStatus`, so all views of the cluster agree.
+//! The input is a `ClusterStatus`, in which the daemon that was asked has collected the status of all three nodes. Each
+//! node reports *notices* about what is wrong with it. [`assess`] merges them, and what follows from comparing the
+//! nodes, into a list of *problems* and one *verdict*: ok, degraded or critical.
+//!
+//! Everything here is a pure function of its input, so the commands, the alerts and the web page agree.
+//!
+//! The crate also defines the keys of the *register*, the small key-value store through which the nodes share the
+//! operator's orders and other values outside the replicated log.
 
 mod absence;
 mod agent_report;

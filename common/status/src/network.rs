@@ -1,4 +1,8 @@
-//! Tells a node that is down from one that only some connections do not reach, and names those connections.
+//! Distinguishes a node that is down from one that only some connections do not reach, and reports those connections.
+//!
+//! Each node connects to each peer on two ports: one for replication, and the control port for status and commands. The
+//! *asked* node is the one whose daemon has answered the status request. A node is *reachable* if it answers the asked
+//! node's status queries.
 
 use holdfast_proto::control::Connection;
 
@@ -10,16 +14,19 @@ use crate::words;
 const SETTLE_MS: u64 = 4_000;
 /// A connection that breaks and is reopened sooner is not reported as down.
 const DOWN_MS: u64 = 2_000;
-/// Peers are queried once a second, so others may hear a dying node this much later than the asked node did.
+/// Peers are queried once a second, so another node may have heard a dying node this much later than the asked node
+/// did.
 const QUERY_GAP_MS: u64 = 1_300;
-/// A sign of life counts for this long.
+/// A node counts as running for this long after a peer has last heard from it.
 const SIGN_VALID_MS: u64 = 4_000;
 
 /// One direction between two running nodes in which at least one port fails.
 struct Failure<'a> {
     from: &'a str,
     to: &'a str,
+    /// The connection to the replication port, if it fails.
     replication: Option<&'a Connection>,
+    /// The connection to the control port, if it fails.
     control: Option<&'a Connection>,
 }
 
@@ -61,13 +68,15 @@ impl<'a> Links<'a> {
         links
     }
 
+    /// Returns the nodes whose reports about their links are current.
     fn reporters(&self) -> impl Iterator<Item = &'a Node<'a>> + use<'a> {
         self.cluster.nodes.iter().filter(|node| node.reachable)
     }
 
+    /// Returns the connections from one node to another that fail although both nodes are running.
     fn failure(&self, from: &'a Node<'a>, to: &'a Node<'a>) -> Option<Failure<'a>> {
         let link = from.link(to.name)?;
-        // An obsolete node is refused on purpose, and has a problem of its own.
+        // The peers refuse a node with an obsolete store on purpose, and a problem of its own reports that.
         let is_obsolete = from
             .notices()
             .chain(to.notices())
@@ -80,7 +89,8 @@ impl<'a> Links<'a> {
                 .as_ref()
                 .filter(|it| !it.error.is_empty() && it.for_ms >= for_ms)
         };
-        // The asked node's own failure is already visible as a node that is down, so it is explained at once.
+        // If the asked node's own control connection fails, status already shows the peer as down. That needs its
+        // explanation at once.
         let control_ms = if from.name == self.cluster.status.asked {
             0
         } else {
@@ -96,7 +106,7 @@ impl<'a> Links<'a> {
         (failure.replication.is_some() || failure.control.is_some()).then_some(failure)
     }
 
-    /// True if the node has been in contact with at least one other node for a while.
+    /// Returns true if the node has been in contact with at least one other node for `SETTLE_MS`.
     pub(super) fn has_settled(&self, node: &Node<'_>) -> bool {
         self.reporters().any(|reporter| {
             let mut links = reporter.status.links.iter();
@@ -104,7 +114,7 @@ impl<'a> Links<'a> {
         })
     }
 
-    /// True if the node answers status queries, or if it does not and another sign shows that it runs.
+    /// Returns true if the node runs: it answers status queries, or it does not but some node still hears from it.
     pub(super) fn is_up(&self, node: &Node<'_>) -> bool {
         if node.reachable || node.removed {
             return node.reachable;
@@ -114,10 +124,12 @@ impl<'a> Links<'a> {
             let silent_ms = reporter.link(node.name)?.silent_ms?;
             Some(reporter.last_heard_unix_ms.saturating_sub(silent_ms))
         };
+        // A sign of life counts if it is recent, and clearly later than the node's last answer to the asked node.
         let is_current = |at: u64| {
             at > node.last_heard_unix_ms.saturating_add(QUERY_GAP_MS) && now.saturating_sub(at) < SIGN_VALID_MS
         };
-        // Without an error of its own to explain the silence, the asked node reports the peer as unreachable.
+        // The node counts as running only if the asked node has a connection error that explains the silence. Otherwise
+        // status reports it as unreachable.
         let is_explained = self.cluster.asked().is_some_and(|asked| {
             let control = asked.link(node.name).and_then(|link| link.control.as_ref());
             self.has_settled(asked) && control.is_some_and(|it| !it.error.is_empty())
@@ -125,7 +137,7 @@ impl<'a> Links<'a> {
         is_explained && self.has_settled(node) && self.reporters().filter_map(sign).any(is_current)
     }
 
-    /// True if a replication connection between this standby and the leader is reported as down.
+    /// Returns true if a replication connection between this standby and the leader is reported as down.
     pub(super) fn is_cut_from_leader(&self, node: &str) -> bool {
         let leader = self.cluster.leader().map(|leader| leader.name);
         leader.is_some_and(|leader| {
@@ -144,7 +156,8 @@ impl<'a> Links<'a> {
         cut.filter_map(move |it| Some([member(it.from)?, member(it.to)?]))
     }
 
-    /// Returns at most two problems: one for all pairs of nodes with a replication failure, one for the other pairs.
+    /// Returns at most two problems: one for all pairs of nodes with a replication failure, and one for the pairs in
+    /// which only the control port fails.
     pub(super) fn problems(&self) -> Vec<Problem> {
         let pair_replicates = |failure: &&Failure<'_>| {
             let mut pair = self
@@ -176,13 +189,15 @@ impl<'a> Links<'a> {
         problems
     }
 
+    /// Combines the failures into one problem. `effect` is a sentence about their consequence.
     fn problem(&self, kind: Kind, failures: &[&Failure<'_>], effect: &str) -> Problem {
         let summary: Vec<String> = failures.iter().map(|failure| failure.describe()).collect();
         let advice = format!(
             "{effect} Unless the error names another cause, check the firewalls and the network between these nodes."
         );
         let mut problem = Problem::new(kind, summary.join("; ")).advice(advice);
-        // The problem belongs to the node that all failures have in common, and to the standby if there are two.
+        // The problem belongs to the node that all failures have in common. If two nodes qualify, it belongs to the one
+        // that is not the leader.
         let is_common = |node: &&Node<'_>| failures.iter().all(|failure| failure.touches(node.name));
         let common = self.cluster.nodes.iter().filter(is_common);
         let leader = self.cluster.leader().map(|leader| leader.name);

@@ -1,4 +1,4 @@
-//! The problems of one node that answers: its own notices, its role and its replication.
+//! Finds the problems of one reachable node, from the notices that it reports itself, its role and its replication.
 
 use std::cmp::Reverse;
 
@@ -10,11 +10,13 @@ use super::view::{Cluster, Node};
 use super::{Kind, Problem, Severity};
 use crate::words;
 
-/// A standby at which nothing has arrived for this long is an alarm.
+/// It is an alarm if nothing has arrived at a lagging standby for this long, or if its lag has not shrunk.
 const STALLED_MS: u64 = 5_000;
 
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Vec<Problem> {
     let mut problems: Vec<Problem> = node.notices().filter_map(|notice| of_notice(node, notice)).collect();
+    // A node that is cut off from the leader cannot catch up, and the problem about the link says why. Neither its lag
+    // nor the wait after an unclean shutdown is reported in addition.
     if links.is_cut_from_leader(node.name) {
         problems.retain(|problem| problem.id != Kind::UncleanShutdown);
     } else if !problems.iter().any(|problem| problem.has(Mark::LeftOut)) {
@@ -24,8 +26,10 @@ pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>
     problems
 }
 
+/// Converts a node's notice into a problem. Returns `None` if status derives that problem itself. The severity is at
+/// most a warning here; `service::review` raises it if the notice explains an outage.
 fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
-    // A release without problem ids reports its links only in this form.
+    // A release without problem ids reports a failing link only in this form. `Links` reports links instead.
     let is_old_link = notice.id.is_empty() && notice.what.starts_with("no replication to ");
     let kind = Kind::from_id(&notice.id).unwrap_or(Kind::Unclassified);
     if is_old_link || kind.has(Mark::Derived) {
@@ -36,7 +40,8 @@ fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
     let (owner, summary, subject) = if is_about_peer {
         (notice.subject.as_str(), what.to_owned(), "")
     } else if notice.id.is_empty() {
-        // Only the wording tells such notices apart, and the figures in it change.
+        // Only its text tells a notice without an id from another. The numbers in the text change, so the subject is
+        // the text up to the first digit or colon.
         let words = what.split(|c: char| c.is_ascii_digit() || c == ':').next();
         (node.name, format!("{}: {what}", node.name), words.unwrap_or("").trim())
     } else {
@@ -56,6 +61,7 @@ fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
     })
 }
 
+/// Returns the problem that the node's role implies, such as a start or a switchover in progress.
 fn of_role(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
     let name = node.name;
     let journal = format!("read `journalctl -u holdfast -u vip-agent` on {name}");
@@ -104,7 +110,8 @@ fn of_role(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
             let advice = format!("It becomes a standby within seconds. If it does not, reboot {name}.");
             Problem::new(Kind::RoleLost, summary).advice(advice)
         }
-        // A node's own notice gives the reason and takes precedence.
+        // If the node has its own notice about the halt, that one stays instead, because it comes first and gives the
+        // reason.
         Role::Halted => {
             let advice = format!("For the reason, {journal}. Fix it, then restart holdfast there.");
             Problem::new(Kind::NodeHalted, format!("{name} has halted to protect its data")).advice(advice)
@@ -113,6 +120,7 @@ fn of_role(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
     })
 }
 
+/// Returns the problem of a standby that receives nothing, follows no leader or lags behind.
 fn of_replication(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Option<Problem> {
     let (name, status) = (node.name, &node.status);
     let leader = cluster
@@ -141,13 +149,15 @@ fn of_replication(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> 
             let advice = format!("If this lasts, check the network and read `journalctl -u holdfast` on {name}.");
             Some(Problem::new(Kind::NoLeader, summary).advice(advice))
         }
-        // The notice of an unclean shutdown explains a node that lacks nothing.
+        // After an unclean shutdown (`forgetful`), a node counts as catching up even if it lacks nothing. It has its
+        // own notice about that.
         Role::CatchingUp if status.forgetful && status.lag_bytes == 0 => None,
         Role::CatchingUp => Some(lag(cluster, node)),
         _ => None,
     }
 }
 
+/// Describes a node that is catching up. That needs action only if its lag is not shrinking.
 fn lag(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
     let (name, status) = (node.name, &node.status);
     let behind = format!("{name} is catching up: {} behind", cluster.lag_of(node));
@@ -181,7 +191,8 @@ fn lag(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
 pub(super) fn merge_shared_causes(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
     let active = cluster.active().map(|active| active.name);
     for id in [Kind::ConfigDiffers, Kind::MembershipDiffers] {
-        // Each node names the peers that differ from it, so the odd node is named most often.
+        // Each node names the peers that differ from it, so the node that differs from both others is named most often.
+        // Only the problem about that node stays. In a tie, a standby is blamed instead of the active node.
         let is_report = |problem: &Problem| problem.id == id;
         let named = |node: &Node<'_>| {
             problems
@@ -195,7 +206,7 @@ pub(super) fn merge_shared_causes(cluster: &Cluster<'_>, problems: &mut Vec<Prob
             .min_by_key(|node| (Reverse(named(node)), Some(node.name) == active));
         problems.retain(|problem| !is_report(problem) || odd.is_some_and(|odd| problem.is_on(odd.name)));
     }
-    // The active node reports that writes fail. The table of standbys shows which of them are full.
+    // If the active node reports a full disk, that covers the standbys too. The table of nodes shows which are full.
     if let Some(active) = active
         && problems.iter().any(|it| it.id == Kind::DiskFull && it.is_on(active))
     {

@@ -1,4 +1,7 @@
-//! The operator's standing orders: which of them count, and how two nodes' copies are merged.
+//! Decides which of the operator's orders count, and merges two nodes' copies of them.
+//!
+//! An order, such as `holdfast pbx stop`, stays in force until it is ended. Orders are entries of the register, the
+//! key-value store that the nodes share outside the log. A later write has a higher revision.
 
 use holdfast_proto::control::{Order, Orders};
 
@@ -15,7 +18,7 @@ pub fn waiting(orders: &Orders) -> Option<&Order> {
 /// Returns a later order that conflicts with the waiting command of this revision, with its key.
 pub fn cancelled_by(orders: &Orders, revision: u64) -> Option<(&str, &Order)> {
     let conflicts = |(key, order): &(&String, &Order)| match Key::parse(key) {
-        // An order that was taken back has still come in between.
+        // These conflict even if they are off, because ending an order is a later command too.
         Some(Key::Stop | Key::Maintenance | Key::Restart | Key::Waiting | Key::Drain(_) | Key::RestartPart(_)) => true,
         Some(Key::LocalStop(_)) => order.on,
         _ => false,
@@ -32,21 +35,27 @@ pub fn stop_on<'a>(orders: &'a Orders, node: &str) -> Option<&'a Order> {
     Key::Stop.in_force(orders).or_else(|| local_stop_on(orders, node))
 }
 
-/// A stop of one node counts only until the next `holdfast pbx stop` or `start`.
+/// Returns the stop that only this node obeys, because it has reached no quorum.
+///
+/// Such a stop counts only until the next `holdfast pbx stop` or `start`. Its value begins with the revision that
+/// `Key::Stop` had when it was given, and either command raises that revision.
 pub(crate) fn local_stop_on<'a>(orders: &'a Orders, node: &str) -> Option<&'a Order> {
     let revision = Key::Stop.revision(orders).to_string();
     (Key::LocalStop(node).in_force(orders)).filter(|local| local.value.split(' ').next() == Some(&revision))
 }
 
-/// Returns true if the last `holdfast clear`, of which this node learned at `heard_unix_ms`, covers an event. The clock
-/// of the node that gave the command may have been ahead, so nothing counts that happened after this node learned of it.
+/// Returns true if the last `holdfast clear` has acknowledged an event that happened at `event_unix_ms`.
+///
+/// `heard_unix_ms` is when this node learned of the command. The clock of the node that gave the command may have been
+/// ahead, so an event after that time never counts as cleared.
 pub fn is_cleared(orders: &Orders, heard_unix_ms: u64, event_unix_ms: u64) -> bool {
     Key::Clear
         .in_force(orders)
         .is_some_and(|clear| event_unix_ms <= clear.unix_ms.min(heard_unix_ms))
 }
 
-/// Marks a failure that is about to be stored with the revision of the last `holdfast clear`.
+/// Prefixes the text of a failure that is about to be stored with the revision of the last `holdfast clear`.
+/// `unless_cleared` reads it back.
 pub fn until_cleared(orders: &Orders, text: &str) -> String {
     format!("{} {text}", Key::Clear.revision(orders))
 }
@@ -56,9 +65,10 @@ pub fn unless_cleared<'a>(orders: &Orders, value: &'a str) -> Option<&'a str> {
     value.strip_prefix(&until_cleared(orders, ""))
 }
 
-/// Takes over each of their orders that is newer, and returns whether there was one.
+/// Copies each entry of `theirs` into `own` if it is newer. Returns true if `own` has changed.
 pub fn merge(own: &mut Orders, theirs: &Orders) -> bool {
-    // An older release passes an order on without its value. The complete copy wins.
+    // The revision decides. The other fields break a tie, so that all nodes choose the same entry. The value is among
+    // them because an older release passes an order on without its value, and the complete copy must win.
     let rank = |order: &Order| {
         (
             order.revision,

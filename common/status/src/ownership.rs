@@ -1,9 +1,14 @@
-//! What the register knows about procedures: which orders they own, and which of them have ended.
+//! Tracks which orders belong to a procedure, and which procedures have ended.
+//!
+//! A procedure is a command of several recorded steps, such as `holdfast migrate`. It may give the same orders as an
+//! operator, such as a stop or a drain. Orders are entries of the register, the key-value store that the nodes share.
+//! The rules are:
 //!
 //! 1. An order that a procedure has given has the procedure's [`Owner`] in its value. An operator's order has none.
 //! 2. A procedure neither replaces nor ends an order that somebody else has given.
-//! 3. An operator's order replaces that of a procedure, and so outlasts it.
-//! 4. Once `holdfast leave` keeps the other servers out, no stop or drain can be ended while it may still be running.
+//! 3. An operator's order replaces that of a procedure, and so outlasts the procedure.
+//! 4. Once `holdfast leave` has stopped or drained the other servers, an operator can neither give nor end a stop, nor
+//!    end a drain, while that command may still be running.
 
 use std::fmt;
 
@@ -26,7 +31,8 @@ impl fmt::Display for Owner<'_> {
 }
 
 impl<'a> Owner<'a> {
-    /// Reads the last two words, because a stop of one node has another word before them.
+    /// Parses an order's value. The owner is its last two words, because the value of `Key::LocalStop` has a revision
+    /// before them.
     pub fn parse(text: &'a str) -> Option<Self> {
         let mut words = text.rsplit(' ');
         let id = words.next()?.parse().ok()?;
@@ -36,12 +42,12 @@ impl<'a> Owner<'a> {
         })
     }
 
-    /// Returns `None` for an operator's order.
+    /// Returns the procedure that has given the order, or `None` for an operator's order.
     pub fn of(order: &'a Order) -> Option<Self> {
         Self::parse(&order.value)
     }
 
-    /// Returns true if this procedure's wish to give or end an order is to be written.
+    /// Returns true if this procedure's request to give (`on`) or end the order should be written to the register.
     pub fn may_set(self, given: &Orders, key: Key<'_>, on: bool) -> bool {
         let in_force = match key {
             Key::LocalStop(node) => local_stop_on(given, node),
@@ -49,17 +55,18 @@ impl<'a> Owner<'a> {
         };
         match in_force {
             Some(order) => Owner::of(order) == Some(self),
-            // Ending a stop that is not in force asks for a start, which also works during maintenance.
+            // Ending an order that is not in force is normally skipped. A stop is the exception, because ending it asks
+            // for a start, which also works during maintenance.
             None => on || matches!(key, Key::Stop | Key::LocalStop(_)),
         }
     }
 }
 
-/// A server that leaves stops its daemon and starts the PBX before it takes its peers out. After this time it counts as
-/// lost, and the operator may let the peers serve.
+/// How long rule 4 applies. A server that leaves the cluster stops its daemon and starts the PBX before it takes its
+/// peers out of service. After this time it counts as lost, and the operator may let the peers serve.
 const LEAVES_WITHIN_MS: u64 = 120_000;
 
-/// Returns the node that is leaving the cluster, if that forbids an operator to give or end this order.
+/// Applies rule 4. Returns the node that is leaving the cluster, if that forbids an operator to give or end this order.
 pub fn leaving_node<'a>(given: &'a Orders, key: Key<'_>, on: bool, now_unix_ms: u64) -> Option<&'a str> {
     // A stop would come too late, because the PBX is about to start on a server that obeys no orders.
     let interferes = key == Key::Stop || (matches!(key, Key::Drain(_)) && !on);
@@ -73,11 +80,12 @@ pub fn leaving_node<'a>(given: &'a Orders, key: Key<'_>, on: bool, now_unix_ms: 
     found.map(|(_, order)| order.node.as_str())
 }
 
-/// The end of a procedure. The ids of those with one name on one node rise, so it also stands for all earlier ones.
+/// Records that a procedure has ended. Procedures with the same name on the same node have rising ids, so the record
+/// covers all earlier ones too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct End {
     pub id: u64,
-    /// `holdfast procedure abort --force` has ended it, so no other node may complete it.
+    /// True if `holdfast procedure abort --force` has ended the procedure, so no other node may complete it.
     pub is_forgotten: bool,
 }
 
@@ -101,7 +109,7 @@ impl End {
         Self::parse(&Key::Ended(Pair(node, name)).in_force(given)?.value)
     }
 
-    /// Returns true if the procedure with this id has ended. One of release 0.3.0 has the id 0.
+    /// Returns true if the procedure with this id has ended. A procedure that release 0.3.0 has begun has the id 0.
     pub fn covers(self, id: u64) -> bool {
         id <= self.id
     }

@@ -1,7 +1,10 @@
-//! Tells what a drill or a procedure causes on purpose from the faults that occur meanwhile.
+//! Distinguishes the problems that a drill or a procedure causes on purpose from faults that occur meanwhile.
 //!
-//! A planned problem still counts for the verdict, but needs no action and sends no alert. Work that has failed, or whose
-//! node is lost, plans nothing.
+//! A drill rehearses a failover by cutting the active node off. A procedure is a command of several recorded steps,
+//! such as `holdfast migrate`.
+//!
+//! A planned problem still counts for the verdict, but needs no action and sends no alert. No problem counts as planned
+//! by a procedure that has failed, or whose node has stopped answering.
 
 use holdfast_catalog::Mark;
 
@@ -12,14 +15,16 @@ use crate::{Kind, Problem};
 /// A drill or a procedure that is running as it should.
 struct Work<'a> {
     command: String,
-    /// The nodes that it has taken out of service.
+    /// The nodes that the work has taken out of service.
     absent: Vec<&'a str>,
-    /// It moves the PBX or keeps it down.
+    /// True if the work moves the PBX or keeps it down.
     interrupts: bool,
-    /// The node that it has cut off.
+    /// The node that a drill has cut off.
     isolated: Option<&'a str>,
 }
 
+/// Marks the problems that running drills and procedures cause as planned. It removes those that only reflect a change
+/// of the configuration in progress.
 pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
     let mut running = Vec::new();
     for (node, it) in cluster.procedures() {
@@ -27,7 +32,8 @@ pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
             continue;
         }
         if it.reconfigures {
-            // A node stays drained until it has had its turn.
+            // A problem that lasts until its node is restarted is expected while the PBX is down, or while the
+            // procedure keeps that node drained. A node stays drained until it has had its turn.
             let is_due = |problem: &Problem| {
                 let mut keys = it.orders.iter().filter_map(|key| Key::parse(key));
                 it.is_down || keys.any(|key| matches!(key, Key::Drain(node) if problem.is_on(node)))
@@ -62,6 +68,7 @@ pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
 }
 
 impl Work<'_> {
+    /// Returns true if this work is expected to cause the problem.
     fn causes(&self, cluster: &Cluster<'_>, problem: &Problem) -> bool {
         // The standbys notice the isolation too, until one of them leads.
         let is_felt = |isolated: &str| problem.is_on(isolated) || cluster.leader().is_none_or(|it| it.name == isolated);
@@ -70,8 +77,10 @@ impl Work<'_> {
             || (problem.has(Mark::Isolation) && self.isolated.is_some_and(is_felt))
     }
 
+    /// Marks the problem as planned, and replaces its advice.
     fn explain(&self, problem: &mut Problem) {
-        // The node cannot tell a drill from disks that do not answer, and would blame those.
+        // The isolated node cannot distinguish a drill from disks that do not answer, so its own summary would blame
+        // those.
         if let Some(node) = self.isolated.filter(|_| problem.id == Kind::PbxHeld) {
             problem.summary = format!("{node} is cut off by a drill, so its writes wait");
         }

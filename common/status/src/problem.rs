@@ -34,7 +34,7 @@ fn health(severity: Severity) -> Health {
     }
 }
 
-/// One cause of trouble. Its texts may quote file names and the output of units; they hold no control characters.
+/// One thing that is wrong. Its texts may quote file names and the output of units, but hold no control characters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// One of [`super::catalog::ALL`], or an id from a peer that runs a newer release.
@@ -42,21 +42,23 @@ pub struct Problem {
     pub severity: Severity,
     /// The node that has the problem; `None` if it concerns the whole cluster.
     pub node: Option<String>,
-    /// The unit, peer or path that tells this problem from another with the same id and node. It is often empty.
+    /// The unit, peer or path that distinguishes this problem from another with the same id and node. It is often
+    /// empty.
     pub subject: String,
     /// When the problem began, in milliseconds since the Unix epoch; 0 if that is not known.
     pub since: u64,
-    /// What is wrong, in one sentence that names the node. Figures in it may change from call to call.
+    /// What is wrong, in one sentence that names the node. Numbers in it may change from call to call.
     pub summary: String,
     /// What happens automatically, or what to do.
     pub advice: String,
     /// False if the problem ends automatically or an operator asked for it. `status` marks the others with `!`.
     pub needs_action: bool,
-    /// A running drill or procedure causes it on purpose.
+    /// True if a running drill or procedure causes the problem on purpose.
     pub is_planned: bool,
 }
 
 impl Problem {
+    /// Returns a problem of the whole cluster, with the severity and the advice from the catalog.
     pub(super) fn new(kind: Kind, summary: impl Into<String>) -> Self {
         Self {
             id: kind.id().to_owned(),
@@ -71,7 +73,7 @@ impl Problem {
         }
     }
 
-    /// Returns `None` for a problem of a newer release.
+    /// Returns the problem's kind in the catalog, or `None` for a problem of a newer release.
     pub fn kind(&self) -> Option<Kind> {
         Kind::from_id(&self.id)
     }
@@ -100,11 +102,13 @@ impl Problem {
         }
     }
 
+    /// Sets the node that has the problem.
     pub(super) fn on(mut self, node: &str) -> Self {
         self.node = Some(node.to_owned());
         self
     }
 
+    /// Sets the problem's subject.
     pub(super) fn about(mut self, subject: &str) -> Self {
         subject.clone_into(&mut self.subject);
         self

@@ -1,4 +1,8 @@
-//! The procedures that run or are unfinished, such as a migration. Each node publishes its own in the register.
+//! Reports the procedures that are running or unfinished.
+//!
+//! A procedure is a command of several recorded steps, such as `holdfast migrate`, which can be resumed or undone after
+//! an interruption. Each node publishes the progress of its own procedures in the register, the key-value store that
+//! the nodes share.
 
 use holdfast_proto::control::Orders;
 use serde::{Deserialize, Serialize};
@@ -9,35 +13,37 @@ use crate::keys::Key;
 use crate::view::{Cluster, Node};
 use crate::{Kind, Problem, Severity};
 
-/// A procedure may restart its own node, which then does not answer for a moment.
+/// A procedure may restart its own node, so that node counts as lost only after it has been silent for this long.
 const RESTART_WITHIN_MS: u64 = 20_000;
 
+/// How far one procedure has come, and what it currently does to the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {
-    /// It is 0 for a procedure that release 0.3.0 has begun.
+    /// The procedure's id. It is 0 for a procedure that release 0.3.0 has begun.
     #[doc(hidden)]
     pub id: u64,
     /// The command, without the program's name.
     pub command: String,
+    /// The current step, which is step `number` of `total`.
     pub step: String,
     pub number: usize,
     pub total: usize,
     pub is_undoing: bool,
-    /// It has passed its point of no return.
+    /// True if the procedure has passed its point of no return.
     pub is_committed: bool,
-    /// It keeps the PBX down.
+    /// True while the procedure keeps the PBX down.
     pub is_down: bool,
     /// When the PBX was told to stop, or else when the daemon first saw `is_down`. The daemon keeps it until the PBX has
     /// started.
     pub down_since_unix_ms: u64,
-    /// Its present step interrupts calls.
+    /// True if the current step interrupts calls.
     pub interrupts: bool,
-    /// The nodes that it has taken out of service, by their position in the configuration.
+    /// The nodes that the procedure has taken out of service, by their position in the configuration.
     pub absent: Vec<usize>,
-    /// It changes the configuration, which the nodes put into effect one by one.
+    /// True if the procedure changes the configuration, which the nodes put into effect one by one.
     pub reconfigures: bool,
-    /// The keys of the orders that it has given and will end.
+    /// The keys of the orders, such as a stop or a drain, that the procedure has given and will end.
     pub orders: Vec<String>,
     /// Why the last attempt has left work undone.
     pub failure: Option<String>,
@@ -60,6 +66,7 @@ impl Progress {
         self.is_down && self.failure.is_none()
     }
 
+    /// Returns a phrase such as "at step 2 of 5 (STEP)".
     pub fn position(&self) -> String {
         let verb = if self.is_undoing { "undoing" } else { "at" };
         format!("{verb} step {} of {} ({})", self.number, self.total, self.step)
@@ -68,7 +75,7 @@ impl Progress {
 
 const AGENT_PREFIX: &str = "holdfast-procedure (";
 
-/// Returns the `user-agent` with which a procedure makes its requests, so that the history can name it.
+/// Returns the `user-agent` header with which a procedure makes its requests, so that the event history can name it.
 #[doc(hidden)]
 pub fn user_agent(command: &str) -> String {
     format!("{AGENT_PREFIX}{command})")
@@ -80,17 +87,20 @@ pub fn procedure_in(user_agent: &str) -> Option<&str> {
     Some(user_agent.strip_prefix(AGENT_PREFIX)?.rsplit_once(')')?.0)
 }
 
+/// Returns the procedures that this node has published.
 pub fn of_node(given: &Orders, node: &str) -> Vec<Progress> {
     let published = Key::Procedures(node).in_force(given);
     published.map_or_else(Vec::new, |it| serde_json::from_str(&it.value).unwrap_or_default())
 }
 
 impl<'a> Cluster<'a> {
+    /// Returns the procedures of all nodes that have not been removed, each with its node.
     pub fn procedures(&self) -> impl Iterator<Item = (&Node<'a>, Progress)> {
         let members = self.nodes.iter().filter(|node| !node.removed);
         members.flat_map(|node| of_node(&self.orders, node.name).into_iter().map(move |it| (node, it)))
     }
 
+    /// Returns true if the node has been silent for longer than a restart takes.
     pub(crate) fn is_lost(&self, node: &Node<'_>) -> bool {
         let now = self.asked().map_or(u64::MAX, |asked| asked.status.unix_ms);
         !node.reachable && now.saturating_sub(node.last_heard_unix_ms) > RESTART_WITHIN_MS
@@ -103,18 +113,20 @@ impl<'a> Cluster<'a> {
             .any(|(node, progress)| !self.is_lost(node) && progress.orders.iter().any(|held| held == key))
     }
 
-    /// Returns true if the marker of a restore keeps the PBX stopped.
+    /// Returns true if the active node reports an unfinished restore, which keeps the PBX stopped.
     #[doc(hidden)]
     pub fn is_restoring(&self) -> bool {
         (self.active()).is_some_and(|node| node.notices().any(|it| it.id == Kind::RestoreUnfinished))
     }
 
-    /// Returns true if an order or a restore keeps the PBX stopped, and a problem of its own says so.
+    /// Returns true if an order or a restore keeps the PBX stopped. The order or the procedure is then reported as a
+    /// problem, so the stopped units need not be.
     pub(crate) fn is_stopped_on_purpose(&self) -> bool {
         self.in_force(Key::Stop).is_some() || (self.is_restoring() && self.procedures().any(|(_, it)| it.is_down))
     }
 
-    /// Returns true if the node that serves has no units. Without a report of its agent, that may be unknown.
+    /// Returns true if the cluster is known to have no units. It returns false if the cluster needs vip-agent and the
+    /// active node has no report from it.
     pub(crate) fn has_no_pbx(&self) -> bool {
         let agent = self.active().and_then(Node::agent);
         !self.status.needs_agent || agent.is_some_and(|agent| agent.units.is_empty())
@@ -149,7 +161,7 @@ pub(crate) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
                 "Wait. `holdfast procedure continue` on {name} follows it.{abort}"
             )),
         };
-        // If the cluster has the PBX's units, their own problems tell whether it serves.
+        // In any other case, the problems of the units show whether the PBX serves.
         let is_outage = progress.is_down && (cluster.is_stopped_on_purpose() || cluster.has_no_pbx());
         let severity = if is_outage {
             Severity::Critical

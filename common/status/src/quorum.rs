@@ -1,4 +1,4 @@
-//! The problems of the cluster as a whole: missing nodes, no quorum, and no active node or more than one.
+//! Finds the problems of the cluster as a whole: missing nodes, no quorum, and no active node or more than one.
 
 use holdfast_proto::control::Role;
 
@@ -10,11 +10,13 @@ use crate::words;
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem> {
     let removed = cluster.nodes.iter().filter(|node| node.removed && !node.reachable);
     let mut problems: Vec<Problem> = removed.map(removed_node).collect();
-    // The operator has given the other nodes up, and must not be told to start them.
+    // After `holdfast recover --alone`, the operator has given the other nodes up, and must not be told to start them.
     let is_alone = cluster.nodes.iter().any(|node| node.reachable && node.status.alone);
     let is_down = |node: &&Node<'_>| !node.removed && !links.is_up(node) && !is_alone;
     let down: Vec<&Node<'_>> = cluster.nodes.iter().filter(is_down).collect();
     let up = cluster.nodes.iter().filter(|node| links.is_up(node)).count();
+    // An unfinished setup or a missing quorum explains the missing nodes and the missing active node, so either is
+    // reported instead of those.
     if let Some(waiting) = setup_waiting(cluster, &down) {
         problems.push(waiting);
         return problems;
@@ -30,7 +32,8 @@ pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem>
     problems
 }
 
-/// A cluster that is being set up has lost nothing, so its missing nodes are no outage.
+/// Reports a cluster that is being set up and waits for its nodes. It has no data yet, so its missing nodes are no
+/// outage.
 fn setup_waiting(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Option<Problem> {
     let is_new = |node: &Node<'_>| node.status.sequenced == 0 && node.status.history == 0;
     let is_set_up = cluster.procedures().any(|(_, it)| it.command == "setup");
@@ -40,6 +43,7 @@ fn setup_waiting(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Option<Problem> {
     })
 }
 
+/// Reports that the node that was asked reaches no second node, or that it was replaced, if that is the reason.
 fn no_quorum(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Problem {
     let asked = &cluster.status.asked;
     let mut notices = cluster.asked().into_iter().flat_map(Node::notices);
@@ -92,9 +96,11 @@ fn unreachable(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
         .since(node.last_heard_unix_ms)
 }
 
+/// Reports that no node is active, with the reason if only one node has the data.
 fn no_active_node(cluster: &Cluster<'_>, links: &Links<'_>) -> Option<Problem> {
     // These roles have critical problems of their own, which say more.
     let is_in_transition = |node: &Node<'_>| matches!(node.role, Role::Promoting | Role::Suspended);
+    // A leader that runs but does not answer status queries may well be active.
     let leader_is_hidden = cluster
         .leader()
         .is_some_and(|leader| !leader.reachable && links.is_up(leader));
@@ -120,9 +126,11 @@ fn no_active_node(cluster: &Cluster<'_>, links: &Links<'_>) -> Option<Problem> {
     })
 }
 
-/// A node that answers does so once a second. This is shorter than the time after which a problem raises an alert.
+/// A node's claim to be active or to hold the VIP counts if it is at most this much older than the newest answer. A
+/// working node answers once a second. The limit is shorter than the time after which a problem raises an alert.
 const CLAIM_VALID_MS: u64 = 1400;
 
+/// Reports several nodes that each claim to be active, or to hold the VIP.
 fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
     const ASK_AGAIN: &str = "One answer may be older than the other, so run `holdfast status` again. If it persists,";
     let mut problems = Vec::new();

@@ -1,6 +1,7 @@
-//! Corrects each standby's lag and readiness by what really arrives there.
+//! Corrects each standby's own report of its lag and its readiness to take over, using what the leader reports.
 //!
-//! A standby that hears nothing from the leader cannot know what it lacks, and one that is not heard cannot know that.
+//! A standby that hears nothing from the leader cannot know which changes it lacks. A standby whose answers do not
+//! reach the leader cannot know that either.
 
 use holdfast_placement::{self as placement, Finding, Findings};
 use holdfast_proto::control::{ClusterStatus, Link, NodeStatus, Role};
@@ -11,6 +12,7 @@ use crate::words;
 /// A standby that is this far behind is catching up, however few bytes it lacks.
 const FAR_BEHIND_MS: u64 = 5_000;
 
+/// Corrects the lag, the role and the readiness of each standby in `status`. Corrections only make a node look worse.
 pub fn correct_readiness(status: &mut ClusterStatus) {
     let cluster = Cluster::of(status);
     let answering = || cluster.nodes.iter().filter(|node| node.reachable);
@@ -27,6 +29,7 @@ pub fn correct_readiness(status: &mut ClusterStatus) {
         else {
             continue;
         };
+        // The leader knows how long the standby has confirmed nothing. This applies even if the standby is unreachable.
         let inbound = from_leader.iter().flatten().find(|link| link.peer == node.name);
         if let Some(link) = inbound.filter(|link| link.stalled_ms > 0) {
             node.lag_bytes = node.lag_bytes.max(link.lag_bytes).max(LAG_UNKNOWN);
@@ -38,6 +41,7 @@ pub fn correct_readiness(status: &mut ClusterStatus) {
         if !peer.reachable {
             continue;
         }
+        // A standby that is cut off may believe that it lacks nothing, although its log ends before the commit index.
         let obstacle = obstacle(node, &leader, inbound);
         if (obstacle.is_some() || node.leader.is_empty()) && node.sequenced < committed {
             node.lag_bytes = node.lag_bytes.max(LAG_UNKNOWN);
@@ -57,7 +61,7 @@ pub fn correct_readiness(status: &mut ClusterStatus) {
             );
             node.set_role(Role::CatchingUp);
         }
-        // The leader decides, so a standby is ready only if the leader knows that.
+        // The leader decides who takes over, so a standby is ready only if the leader also sees it as ready.
         let findings = facts.as_ref().map(|facts| facts.findings(member));
         if let Some(finding) = findings
             .filter(|it| node.could_take_over && !it.is_ready())
@@ -68,12 +72,15 @@ pub fn correct_readiness(status: &mut ClusterStatus) {
     }
 }
 
+/// Marks the standby as unable to take over, with the finding and a clause that explains it.
 fn add(node: &mut NodeStatus, finding: Finding, why: String) {
     node.could_take_over = false;
     node.findings = node.findings.map(|bits| bits | Findings::NONE.with(finding).bits());
     node.cannot_because.push(why);
 }
 
+/// Returns why changes from the leader do not arrive at this standby, if they do not. `inbound` is the leader's report
+/// about its link to the standby.
 fn obstacle(node: &NodeStatus, leader: &str, inbound: Option<&Link>) -> Option<String> {
     let failing_port = |link: &Link| {
         link.replication

@@ -1,4 +1,5 @@
-//! Compares a standby with what the PBX depends on at the active node: its ports, and the owners of its data.
+//! Checks that a standby offers what the PBX needs on the active node: its ports must be free, and the users and groups
+//! that own its data must have the same ids.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,13 +8,13 @@ use holdfast_proto::control::{Account, Listener, Notice};
 
 use crate::Kind;
 
-/// One node's static address and listeners.
+/// One node's own IP address, and the sockets that listen on that node.
 #[derive(Clone, Copy)]
 pub struct Ports<'a>(pub IpAddr, pub &'a [Listener]);
 
 /// Reports each port of the PBX that another program has on the standby.
 pub fn taken_ports(standby: Ports<'_>, active: Ports<'_>) -> Vec<Notice> {
-    // What the PBX binds to the active node's own address, it would bind to the standby's.
+    // If the PBX binds to the active node's own address, it would bind to the standby's own address there.
     let address = |listener: &Listener| {
         listener
             .address
@@ -21,6 +22,7 @@ pub fn taken_ports(standby: Ports<'_>, active: Ports<'_>) -> Vec<Notice> {
             .ok()
             .map(|it: IpAddr| if it == active.0 { standby.0 } else { it })
     };
+    // A wildcard address covers all addresses of its family, and the IPv6 wildcard covers IPv4 too.
     let includes =
         |any: IpAddr, other: IpAddr| any == other || (any.is_unspecified() && (any.is_ipv6() || other.is_ipv4()));
     let collide = |pbx: &Listener, other: &Listener| {
@@ -44,7 +46,8 @@ pub fn taken_ports(standby: Ports<'_>, active: Ports<'_>) -> Vec<Notice> {
     ports.into_iter().map(notice).collect()
 }
 
-/// `here` is the id that the account's name has on the standby.
+/// Reports a user or group of the active node that is missing on the standby or has another id there. `here` is the id
+/// that the account's name has on the standby, and `active` is the active node's name.
 pub fn differing_account(Account { group, id, name }: &Account, here: Option<u32>, active: &str) -> Option<Notice> {
     let (kind, label) = if *group { ("group", "gid") } else { ("user", "uid") };
     let (difference, verb) = match here {

@@ -1,4 +1,7 @@
-//! Whether a node does what its role requires: the mount, the VIP and the PBX's units.
+//! Checks that a node does what its role requires: the mount, the VIP and the units, which are the parts of the PBX.
+//!
+//! A node's own notices arrive here as problems that are at most warnings. If a notice names the cause of an outage, it
+//! is *escalated* to critical, and no second problem is added for the same outage.
 
 use holdfast_catalog::{Finding, Findings, Mark, Topic};
 use holdfast_proto::control::{AgentReport, Notice, Role, UnitStatus};
@@ -9,7 +12,7 @@ use super::{Kind, Problem, Severity};
 use crate::agent_report::findings_of;
 use crate::keys::Key;
 
-/// Adds to the node's `problems`. Where a notice already names the cause of an outage, it is made critical instead.
+/// Escalates the node's `problems` that explain an outage, and adds problems for what none of them explains.
 pub(super) fn review(cluster: &Cluster<'_>, node: &Node<'_>, problems: &mut Vec<Problem>) {
     let is_active = node.role == Role::Active && cluster.active().is_some_and(|active| active.name == node.name);
     let mut review = Review {
@@ -18,6 +21,8 @@ pub(super) fn review(cluster: &Cluster<'_>, node: &Node<'_>, problems: &mut Vec<
         problems,
         is_active,
     };
+    // Check in the order in which things depend on each other: the mount, the VIP, the units. A later check leaves out
+    // what an outage that was already found explains.
     review.mount();
     match node.agent() {
         Some(agent) if is_active => {
@@ -32,7 +37,8 @@ pub(super) fn review(cluster: &Cluster<'_>, node: &Node<'_>, problems: &mut Vec<
     }
 }
 
-/// True if this standby is ineligible only because of a unit that is now failing on the active node as well.
+/// Returns true if this standby is not ready only because a unit has failed on it before, and the same unit has now
+/// failed on the active node too.
 pub(super) fn has_failed_there_too(cluster: &Cluster<'_>, node: &Node<'_>) -> bool {
     let (Some(active), Some(agent)) = (cluster.active(), node.agent()) else {
         return false;
@@ -46,6 +52,7 @@ pub(super) fn has_failed_there_too(cluster: &Cluster<'_>, node: &Node<'_>) -> bo
     node.reachable && is_only_reason && active.notices().any(is_that_unit)
 }
 
+/// The check of one node, with the problems that were found for it so far.
 struct Review<'a> {
     cluster: &'a Cluster<'a>,
     node: &'a Node<'a>,
@@ -72,7 +79,7 @@ impl Review<'_> {
             .is_some()
     }
 
-    /// What stops the service on the active node only reduces redundancy on a standby.
+    /// Returns the severity of a fault that stops the service. On a standby, such a fault only reduces redundancy.
     fn severity(&self) -> Severity {
         if self.is_active {
             Severity::Critical
@@ -126,12 +133,13 @@ impl Review<'_> {
         );
     }
 
+    /// Reports an active node that phones cannot reach through the VIP.
     fn vip(&mut self, agent: &AgentReport) {
         let vip = &self.cluster.status.vip;
         let names_cause = |it: &Problem| it.concerns(Topic::Vip) && !it.has(Mark::NoVipOutage) && it.needs_action;
         self.escalate(Severity::Critical, |problem| problem.id == Kind::VipLinkDown);
-        // An agent that gives up although no unit has failed finds its address useless.
-        // During maintenance it does not give up, and only its findings tell.
+        // If the agent gives up although no unit has failed, the VIP is what does not work. During maintenance the
+        // agent does not give up, and only its findings show the fault.
         let is_cut_off = has_found(agent, Finding::VipFailed) || has_found(agent, Finding::GatewayUnreachable);
         let is_useless = !agent.vip_held || is_cut_off || (agent.gives_up && !agent.pbx_failed);
         if vip.is_empty() || !is_useless || self.has_outage() || self.escalate(Severity::Critical, names_cause) {
@@ -149,6 +157,7 @@ impl Review<'_> {
         }
     }
 
+    /// Reports a unit of the active node that is not healthy, unless that is intended or already explained.
     fn unit(&mut self, agent: &AgentReport, unit: &UnitStatus) {
         let has_notice = |id: Kind| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
         self.name_versions(agent, unit);
@@ -167,7 +176,8 @@ impl Review<'_> {
         } else {
             Severity::Critical
         };
-        // Nothing shows that the service is down.
+        // Look for a notice that explains the unit's state. A probe that was refused does not show that the service is
+        // down, so its notice stays a warning.
         if unit.state() == UnitState::Unhealthy && self.problems.iter().any(has_notice(Kind::UnitProbeRefused)) {
             return;
         }
@@ -190,7 +200,7 @@ impl Review<'_> {
             UnitState::Unknown | UnitState::Starting | UnitState::Stopping | UnitState::Held
         );
         let is_broken = matches!(unit.state(), UnitState::Failed | UnitState::Unhealthy);
-        // Units wait for the VIP and for each other. Only what they wait for is reported.
+        // Units wait for the VIP and for each other. Only the cause of the wait is reported, and not the waiting unit.
         let holds_up = |other: &UnitStatus| {
             !other.non_critical && !matches!(other.state(), UnitState::Healthy | UnitState::Stopped)
         };
@@ -222,7 +232,7 @@ impl Review<'_> {
         self.add(problem.about(&unit.name));
     }
 
-    /// Adds the commands that end an unfinished upgrade to its advice.
+    /// Replaces the advice about a unit's unfinished upgrade with one that names the command for each possible version.
     fn name_versions(&mut self, agent: &AgentReport, unit: &UnitStatus) {
         let is_unfinished = |it: &&mut Problem| it.id == Kind::UpgradeUnfinished && it.subject == unit.name;
         let versions = agent.versions.iter().filter(|it| it.unit == unit.name);
@@ -250,7 +260,7 @@ impl Review<'_> {
         )
     }
 
-    /// Covers whatever else the active node's agent objects to.
+    /// Reports that the active node's agent calls its node unfit to serve, unless another problem explains that.
     fn active_agent(&mut self, agent: &AgentReport) {
         let has_alarm = self.problems.iter().any(is_agent_alarm);
         if self.has_outage() || (!agent.gives_up && (agent.eligible || has_alarm)) {
@@ -270,6 +280,7 @@ impl Review<'_> {
         );
     }
 
+    /// Reports a standby that holds the VIP or runs a unit, or whose agent says that it may not become active.
     fn standby_agent(&mut self, agent: &AgentReport) {
         let (name, role) = (self.node.name, self.node.role);
         if !matches!(role, Role::Standby | Role::CatchingUp | Role::Candidate | Role::Halted) {
@@ -290,6 +301,7 @@ impl Review<'_> {
             let summary = format!("{}, although this node is not active", self.describe(unit));
             self.add(Problem::new(Kind::UnitStray, summary).about(&unit.name));
         }
+        // A node with priority 0 never runs the PBX, so it need not be able to.
         if self.node.never_serves() {
             return self.problems.retain(|problem| !problem.has(Mark::OfServer));
         }
@@ -310,6 +322,7 @@ fn has_found(agent: &AgentReport, finding: Finding) -> bool {
     findings_of(agent).contains(finding)
 }
 
+/// Returns true if the problem could be the reason why the agent calls its node unfit to serve.
 fn is_agent_alarm(problem: &Problem) -> bool {
     problem.needs_action
         && !problem.has(Mark::NoObjection)

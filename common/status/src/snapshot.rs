@@ -1,4 +1,4 @@
-//! What the status says about snapshots and the jobs that use them.
+//! Interprets the status of snapshots, which are read-only views of the file system, and of the jobs that use them.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,12 @@ use holdfast_proto::control::{ClusterStatus, Order, Snapshot};
 
 use crate::keys::Key;
 
+/// Returns true if the snapshot has been taken and has not ended.
 pub fn is_readable(snapshot: &Snapshot) -> bool {
     snapshot.index > 0 && snapshot.ended.is_empty()
 }
 
-/// Also the value of `state` in the JSON output.
+/// Returns the snapshot's state as one word, which is also the value of `state` in the JSON output.
 pub fn state(snapshot: &Snapshot) -> &'static str {
     match (is_readable(snapshot), snapshot.ended.is_empty()) {
         (true, _) => "ready",

@@ -4,6 +4,7 @@ use holdfast_proto::control::{AgentReport, NodeStatus, Notice, Software};
 
 use crate::Kind;
 
+/// The digest that vip-agent reports for an image or a file that does not exist.
 const MISSING: &str = "missing";
 
 /// Returns an image that a critical service needs and the node lacks.
@@ -15,7 +16,8 @@ pub fn missing_required(status: &NodeStatus) -> Option<&Software> {
         .find(|item| item.required && item.digest == MISSING)
 }
 
-/// Returns the active node's alarm about compose files that are, or may be, older than the data. Those must replace no others.
+/// Returns the active node's alarm about Compose files that are, or may be, older than the data. Such files must not be
+/// copied over those of other nodes.
 #[doc(hidden)]
 pub fn outdated_files(active: &AgentReport) -> Option<&Notice> {
     active.notices.iter().find(|notice| {
@@ -29,18 +31,20 @@ pub fn outdated_files(active: &AgentReport) -> Option<&Notice> {
     })
 }
 
-/// Names each item that differs. An item whose digest is unknown on either node is not judged, and neither is a node
-/// that has reported nothing yet.
+/// Returns a clause for each image or file that differs from the active node's. An item whose digest is unknown on
+/// either node is not compared. A node that has reported nothing yet has no differences.
 pub fn differences(own: &[Software], active: &[Software]) -> Vec<String> {
     if own.is_empty() {
         return Vec::new();
     }
     let compare = |theirs: &Software| {
-        // A service that only the active node's file has may use an image that this node has for another service.
+        // A service that only the active node's Compose file has may use an image that this node has for another
+        // service.
         let is_same_image = |item: &&Software| !theirs.content.is_empty() && item.content == theirs.content;
         let ours = own.iter().find(|item| item.key == theirs.key);
         let ours = ours.or_else(|| own.iter().find(is_same_image));
         let (name, digest) = ours.map_or((&theirs.name, MISSING), |item| (&item.name, item.digest.as_str()));
+        // Only images have a `content`. It is a hash that, unlike the digest, does not depend on Docker's image store.
         match (digest, theirs.digest.as_str()) {
             ("", _) | (_, "") => None,
             (here, there) if here == there => None,
@@ -57,7 +61,7 @@ pub fn differences(own: &[Software], active: &[Software]) -> Vec<String> {
             _ => Some(format!("{name} differs")),
         }
     };
-    // Many services may share one image.
+    // Many services may share one image, which is named only once.
     let mut named = std::collections::BTreeSet::new();
     active
         .iter()

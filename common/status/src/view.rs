@@ -1,4 +1,7 @@
-//! The daemon's answer, with what is only last known kept apart from what is so.
+//! A view of the daemon's `ClusterStatus`, with the queries that the rest of this crate needs.
+//!
+//! The daemon that was *asked* returns its own status and the last one that it has received from each peer. A peer's
+//! status is current only if that peer is `reachable`. The queries here keep current facts apart from last known ones.
 
 use crate::keys::Key;
 use crate::{orders, words};
@@ -11,6 +14,7 @@ pub const LAG_UNKNOWN: u64 = 1;
 /// A standby reports its log only a few times a second, so a shorter lag than this cannot be told from none.
 const LAG_MEASURABLE_MS: u64 = 2_000;
 
+/// All nodes, in the order of the configuration, and the operator's orders.
 pub struct Cluster<'a> {
     pub status: &'a ClusterStatus,
     pub nodes: Vec<Node<'a>>,
@@ -18,16 +22,19 @@ pub struct Cluster<'a> {
     pub orders: Orders,
 }
 
+/// One node, as the asked daemon sees it.
 pub struct Node<'a> {
     pub name: &'a str,
     pub address: &'a str,
+    /// True if the node answers the asked daemon's status queries.
     pub reachable: bool,
+    /// True if an operator has removed the node from the cluster.
     pub removed: bool,
-    /// 0: never.
+    /// When the node last answered, or 0 if it never has.
     pub last_heard_unix_ms: u64,
-    /// `Role::Down` if it can't be reached.
+    /// The node's role, or `Role::Down` if it is unreachable.
     pub role: Role,
-    /// As last known, if it can't be reached.
+    /// The node's status. If the node is unreachable, this is the last known one.
     pub status: NodeStatus,
 }
 
@@ -38,6 +45,7 @@ impl<'a> Cluster<'a> {
             orders: Orders::default(),
             nodes: status.nodes.iter().map(Node::of).collect(),
         };
+        // The orders of a node with another file system do not apply to this cluster.
         let mut orders = Orders::default();
         for theirs in cluster
             .nodes
@@ -47,7 +55,8 @@ impl<'a> Cluster<'a> {
         {
             orders::merge(&mut orders, theirs);
         }
-        // A stop without a quorum counts for the cluster while its node is the one that would run the PBX.
+        // A stop that has reached no quorum binds only the node on which it was given. Show it as a stop of the whole
+        // cluster while that node is the one that would run the PBX.
         let node = cluster.active().map_or(status.asked.as_str(), |node| node.name);
         if let Some(stop) = orders::stop_on(&orders, node).cloned() {
             orders.by_key.insert(Key::Stop.to_string(), stop);
@@ -56,19 +65,20 @@ impl<'a> Cluster<'a> {
         cluster
     }
 
-    /// Returns true if the node has another file system than the active one, or else than the one that was asked.
+    /// Returns true if the node has another file system than the active node, or than the asked node if none is active.
+    /// A file system is identified by its `history`, which is 0 if the node has none.
     pub(crate) fn has_other_data(&self, node: &Node<'_>) -> bool {
         let own = self.active().or(self.asked()).map_or(0, |own| own.status.history);
         own != 0 && node.status.history != 0 && node.status.history != own
     }
 
-    /// The active node, if there is one that can be reached.
+    /// Returns the active node, if there is one and it is reachable.
     pub fn active(&self) -> Option<&Node<'a>> {
         let named = self.nodes.iter().find(|node| node.name == self.status.active)?;
         (named.reachable && matches!(named.role, Role::Active | Role::Handover)).then_some(named)
     }
 
-    /// Returns the node that answered.
+    /// Returns the node whose daemon has answered the status request.
     pub fn asked(&self) -> Option<&Node<'a>> {
         self.nodes.iter().find(|node| node.name == self.status.asked)
     }
@@ -94,7 +104,7 @@ impl<'a> Cluster<'a> {
         self.lagging_link(node).map(|link| link.behind_ms)
     }
 
-    /// Returns that age as text.
+    /// Returns the age of the oldest change that a node lacks as text, such as "over 5 s".
     #[doc(hidden)]
     pub fn time_behind(&self, node: &Node<'_>) -> Option<String> {
         let link = self.lagging_link(node)?;
@@ -102,6 +112,7 @@ impl<'a> Cluster<'a> {
         Some(format!("{bound}{}", words::duration(link.behind_ms / 1000)))
     }
 
+    /// Returns the leader's report about its link to this node, if that shows a measurable lag.
     fn lagging_link(&self, node: &Node<'_>) -> Option<&Link> {
         let link = self.leader().filter(|leader| leader.reachable)?.link(node.name)?;
         (link.behind_ms >= LAG_MEASURABLE_MS).then_some(link)
@@ -122,7 +133,8 @@ impl<'a> Cluster<'a> {
         (self.asked()).filter(|node| silent.count() == 2 && !node.status.writable && !node.status.alone)
     }
 
-    /// Nobody is active, and of all three, which answer, one has the file system; and who hasn't.
+    /// Detects that all three nodes answer, none is active, and only one has the data. Returns the name of that node,
+    /// and the names of the other two as a phrase. A node that is in a forced recovery or serves alone is not reported.
     pub fn last_with_data(&self) -> Option<(&str, String)> {
         let has_data = |node: &&Node<'a>| node.status.applied > 0 && node.status.copy.is_none();
         let (with, without): (Vec<&Node<'a>>, Vec<_>) = self.nodes.iter().partition(has_data);
@@ -137,7 +149,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Nobody is active, for of all that answer one has the file system, and another one is getting it from there.
+    /// Detects that no node is active, only one reachable node has the data, and another is being resynced from it.
+    /// Returns the names of the source and the target of that resync.
     pub fn being_copied(&self) -> Option<(&str, &str)> {
         let here = || self.nodes.iter().filter(|node| node.reachable);
         let mut with_data = here().filter(|node| node.status.applied > 0 && node.status.copy.is_none());
@@ -159,6 +172,7 @@ impl<'a> Cluster<'a> {
         Some((proof.unix_ms, present.map(|present| *present != proof.value)))
     }
 
+    /// Returns the names of the reachable nodes that hold the first VIP.
     pub fn vip_holders(&self) -> Vec<&str> {
         self.nodes
             .iter()
@@ -167,20 +181,21 @@ impl<'a> Cluster<'a> {
             .collect()
     }
 
-    /// All configured VIPs, each as `ADDRESS/PREFIX`.
+    /// Returns all configured VIPs, each as `ADDRESS/PREFIX`.
     pub fn vips(&self) -> Vec<&str> {
         let all = std::iter::once(&self.status.vip).chain(&self.status.additional_vips);
         all.map(String::as_str).filter(|vip| !vip.is_empty()).collect()
     }
 
-    /// The nodes that hold one of the additional VIPs.
+    /// Returns the names of the reachable nodes that hold this VIP, which may be an additional one.
     pub fn holders_of(&self, vip: &String) -> Vec<&str> {
         let holds =
             |node: &&Node<'a>| node.reachable && node.agent().is_some_and(|agent| agent.vips_held.contains(vip));
         self.nodes.iter().filter(holds).map(|node| node.name).collect()
     }
 
-    /// Why a failover would now wait for the VIP to expire, as a clause. `None` if it would rely on the gate.
+    /// Returns a clause that says why a failover would have to wait until the old node's VIP has expired. Returns
+    /// `None` if it could rely on the gate, the packet filter that silences the VIP as soon as the lease ends.
     pub fn why_vip_wait(&self) -> Option<String> {
         let holder = self.active().and_then(|node| Some((node.name, node.agent()?)));
         if let Some((name, agent)) = holder.filter(|(_, agent)| !agent.vip_gated) {
@@ -197,7 +212,7 @@ impl<'a> Cluster<'a> {
         ))
     }
 
-    /// The latest change of the active node that anybody remembers, and who took over.
+    /// Returns the latest change of the active node that any node remembers, and the node that took over.
     pub fn last_failover(&self) -> Option<(&Node<'a>, &Failover)> {
         let known = self
             .nodes
@@ -227,7 +242,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// As one word.
+    /// Returns the node's role as one word, or "removed".
     pub fn role_word(&self) -> &'static str {
         if self.removed {
             "removed"
@@ -236,7 +251,8 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// What it was doing when last heard: what it did then tells it, where its role is given as down.
+    /// Returns the role that the node had when it last answered. If its status names none, the role is inferred from
+    /// the rest of that status.
     pub fn last_role(&self) -> Role {
         match self.status.role() {
             Role::Down | Role::Unspecified if self.last_heard_unix_ms == 0 => Role::Down,
@@ -247,6 +263,7 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Returns the report of the node's vip-agent, which is the last known one if the node is unreachable.
     pub fn agent(&self) -> Option<&AgentReport> {
         self.status.agent.as_ref()
     }
@@ -263,7 +280,8 @@ impl<'a> Node<'a> {
         self.reachable && self.agent().is_some_and(|agent| agent.vip_gated)
     }
 
-    /// Only ever said of a node that can be asked: who can't be asked isn't a second holder.
+    /// Returns true if the node is reachable and reports that it holds the VIP. The old report of an unreachable node
+    /// must not make it look like a second holder.
     pub fn holds_vip(&self) -> bool {
         self.reachable && self.agent().is_some_and(|agent| agent.vip_held)
     }
@@ -272,6 +290,7 @@ impl<'a> Node<'a> {
         self.reachable && self.status.could_take_over
     }
 
+    /// Returns true if the node has priority 0, and so never becomes active.
     pub fn never_serves(&self) -> bool {
         self.status.priority == Some(0)
     }
@@ -313,6 +332,7 @@ impl<'a> Node<'a> {
         self.status.notices.iter().chain(of_agent)
     }
 
+    /// Returns the record of the last time that this node became active.
     pub fn failover(&self) -> Option<&Failover> {
         self.status
             .last_failover
@@ -321,7 +341,8 @@ impl<'a> Node<'a> {
     }
 }
 
-/// The phases of a failover in their order, each with its end in milliseconds after the beginning, if it came.
+/// Returns the phases of a failover in their order. Each has its end in milliseconds after the failover began, or
+/// `None` if it was not reached.
 pub fn phases(failover: &Failover) -> [(&'static str, Option<u64>); 6] {
     let came = |ms: u64| (ms > 0).then_some(ms);
     [

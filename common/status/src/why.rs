@@ -1,4 +1,8 @@
-//! Explains where the PBX runs, for `holdfast why`, the status document and the page.
+//! Explains where the PBX runs, for `holdfast why`, the JSON of status and the web page.
+//!
+//! It calls `holdfast_placement::place`, the function with which the leader decides, and puts the decision into words.
+//! The input of that function, the *facts*, comes from the running cluster or from a recorded event. `holdfast why
+//! --if` changes the facts first, to answer what would happen.
 
 use std::collections::BTreeSet;
 
@@ -12,28 +16,30 @@ use crate::absence::Absence;
 use crate::view::Cluster;
 use crate::words;
 
+/// The error for an argument of `--if` that is not understood.
 const EXPECTED: &str = "expected NODE=down, NODE=drained, NODE=pbx-failed, maintenance=on or maintenance=off";
 
-/// Facts, with the names of their nodes.
+/// The facts to explain, with the names of the nodes and what else the text needs.
 pub struct Explanation {
     facts: Facts,
     names: [String; 3],
     /// The command that waits for an idle PBX.
     waiting: Option<String>,
-    /// The node that knows the facts, if that is not the leader.
+    /// The node that has reported the facts, if that is not the leader.
     known_to: Option<String>,
-    /// That node reaches no other, so those may be serving.
+    /// True if the asked node reaches no other node, so those two may be serving.
     is_isolated: bool,
     /// The active node, if one of its critical units is not healthy.
     unhealthy: Option<String>,
-    /// What the absence of each node would cost now. An earlier event has none.
+    /// What the absence of each node would cost now. It is `None` for the facts of a recorded event.
     absences: Option<[Absence; 3]>,
-    /// The nodes that are supposed to be down.
+    /// The nodes that `suppose` has taken as down.
     absent: BTreeSet<Node>,
 }
 
 impl Explanation {
-    /// Returns `None` if the leader runs another release, or no node that answers has any facts.
+    /// Takes the facts of the running cluster. Returns `None` if the leader runs another release, or if no node that
+    /// answers has any facts.
     pub fn of(cluster: &Cluster<'_>) -> Option<Self> {
         let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name.to_owned()));
         let (mut facts, source) = cluster.placement_with_source()?;
@@ -77,6 +83,7 @@ impl Explanation {
         let node = Node::ALL.into_iter().find(|node| self.name(*node) == subject);
         let facts = &mut self.facts;
         facts.orders.switchover = None;
+        // The supposed order must be the newest one, because `place` compares the revisions of orders.
         let latest = facts.orders.stop.max(facts.orders.maintenance).max(facts.orders.drain);
         let revision = Some(latest.unwrap_or(0).saturating_add(1));
         let (node, finding) = match (subject, state, node) {
@@ -107,6 +114,7 @@ impl Explanation {
         Ok(())
     }
 
+    /// Returns the output of `holdfast why`: the reason, a table of the nodes, and what happens next.
     pub fn text(&self) -> String {
         let decision = place(&self.facts);
         let source =
@@ -140,6 +148,7 @@ impl Explanation {
         lines.iter().map(|line| printable(line) + "\n").collect()
     }
 
+    /// Returns the explanation for programs.
     pub fn json(&self) -> Value {
         let decision = place(&self.facts);
         let (target, wait_ms) = match decision.action {
@@ -180,7 +189,8 @@ impl Explanation {
         })
     }
 
-    /// Returns the cost if exactly one node is supposed to be down. Without two, there is no quorum anyway.
+    /// Returns the cost of the absence if exactly one node is taken as down. With two nodes down, there is no quorum
+    /// anyway.
     fn absence(&self) -> Option<&Absence> {
         let node = self.absent.first().filter(|_| self.absent.len() == 1)?;
         Some(&self.absences.as_ref()?[node.index()])
@@ -200,7 +210,7 @@ impl Explanation {
         is_able && self.facts.node(node).is_suspect && matches!(self.facts.role, Role::Vacant { .. })
     }
 
-    /// Returns what stands against a node, the worst first.
+    /// Returns a clause for each fault or drawback of a node, the worst first, followed by its cut links.
     fn causes(&self, node: Node) -> Vec<String> {
         let mut findings = Vec::from(self.facts.findings(node));
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.grade()));
@@ -213,6 +223,7 @@ impl Explanation {
         clauses.map(str::to_owned).chain(links).collect()
     }
 
+    /// Returns a sentence that gives the decision's reason.
     fn reason(&self, decision: &Decision) -> String {
         let holder = self.facts.holder().map_or("", |node| self.name(node));
         match decision.reason {
@@ -270,6 +281,7 @@ impl Explanation {
         }
     }
 
+    /// Returns the text after "Next:", which says what happens to the role and the PBX.
     fn next(&self, decision: &Decision) -> String {
         let delay = |ms: u64| words::duration(ms.div_ceil(1000));
         let successors = self.names_of(&decision.successors).join(" or ");
@@ -324,7 +336,7 @@ impl Explanation {
         }
     }
 
-    /// Says what stays stopped, wherever the role goes.
+    /// Returns a clause about what stays stopped wherever the role goes, if anything does.
     fn stop(&self, decision: &Decision) -> Option<&'static str> {
         match decision.pbx.forbids_starts() {
             true => Some("the PBX stays stopped"),
@@ -337,6 +349,8 @@ impl Explanation {
         Some(place(&self.facts.without(self.facts.holder()?)))
     }
 
+    /// Returns a sentence about who would take over if the active node were lost. There is none unless a node is active
+    /// and keeps the role for now.
     fn successor(&self, decision: &Decision) -> Option<String> {
         let stays = matches!(decision.action, Action::Stay | Action::Wait { .. });
         let (holder, after) = (self.name(self.facts.holder().filter(|_| stays)?), self.after_loss()?);
@@ -355,7 +369,7 @@ impl Explanation {
 mod tests {
     use super::*;
 
-    /// This is also the form in which events keep their facts, which later releases must still read.
+    /// Builds an explanation from facts in the form in which events store them, which later releases must still read.
     fn explanation(suppositions: &[&str]) -> Explanation {
         let node = |findings| json!({"priority": 1, "findings": findings, "earlier_grades": {}, "is_suspect": false, "last_index": 9});
         let event = json!({

@@ -1,9 +1,9 @@
-//! Quantities and roles as people read them.
+//! Formats quantities, roles, lists and errors for people.
 
 use holdfast_proto::control::Role;
 use std::error::Error;
 
-/// Also the value of `role` in the JSON output: a stable interface.
+/// Returns a role as one word. The word is also the value of `role` in the JSON output, so it must not change.
 pub fn role(role: Role) -> &'static str {
     match role {
         Role::Unspecified | Role::Starting => "starting",
@@ -20,7 +20,7 @@ pub fn role(role: Role) -> &'static str {
     }
 }
 
-/// `0 B`, `1.5 MiB`.
+/// Formats a size, such as `0 B` or `1.5 MiB`.
 pub fn bytes(bytes: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB"];
     let Some(power) = bytes
@@ -35,12 +35,12 @@ pub fn bytes(bytes: u64) -> String {
     format!("{}.{} {}", tenths / 10, tenths % 10, units[power - 1])
 }
 
-/// `0.61 s`.
+/// Formats milliseconds as seconds, such as `0.61 s`.
 pub fn seconds(ms: u64) -> String {
     format!("{}.{:02} s", ms / 1000, ms % 1000 / 10)
 }
 
-/// `5 s`, `1 min 20 s`, `3 h 2 min`, `365 days`, `2 days 5 h`.
+/// Formats a duration, such as `5 s`, `1 min 20 s`, `3 h 2 min`, `365 days` or `2 days 5 h`.
 pub fn duration(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds} s"),
@@ -53,7 +53,7 @@ pub fn duration(seconds: u64) -> String {
     }
 }
 
-/// `0 B`, `1.5 MiB, 3.20 s`.
+/// Formats a node's lag, such as `0 B` or `1.5 MiB, 3.20 s`.
 pub fn behind(lag_bytes: u64, lag_ms: u64) -> String {
     if lag_ms == 0 {
         bytes(lag_bytes)
@@ -62,12 +62,12 @@ pub fn behind(lag_bytes: u64, lag_ms: u64) -> String {
     }
 }
 
-/// "1 file", "2 files".
+/// Formats a number with its noun, such as `1 file` or `2 files`.
 pub fn count(number: u64, thing: &str) -> String {
     format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
 }
 
-/// `n1`, `n1 and n2`, `n1, n2 and n3`.
+/// Joins items for a sentence, such as `n1`, `n1 and n2` or `n1, n2 and n3`.
 pub fn list(items: &[impl AsRef<str>]) -> String {
     let items: Vec<&str> = items.iter().map(AsRef::as_ref).collect();
     match items.split_last() {
@@ -76,11 +76,11 @@ pub fn list(items: &[impl AsRef<str>]) -> String {
     }
 }
 
-/// What a peer has said instead of an answer, or what became of the connection to it.
+/// Describes a failed gRPC call: the peer's error message, or why the connection to it has failed.
 pub fn refusal(status: &tonic::Status) -> String {
     let causes = std::iter::successors(status.source(), |error: &&dyn Error| (*error).source());
     match causes.last() {
-        // The transport's own words say what it was doing, not what happened.
+        // Use the innermost cause. The outer errors say only what the transport was doing.
         Some(cause) => {
             let cause = cause.to_string();
             let cause = cause.split(" (os error").next().unwrap_or_default();

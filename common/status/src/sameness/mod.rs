@@ -1,6 +1,8 @@
-//! Decides whether callers get the same PBX after a move, as far as that depends on the server and shows in its ports.
+//! Checks whether callers get the same service after the PBX has moved to another node.
 //!
-//! Both parts are pure state machines over the register. They only raise alarms: no grade changes, and nothing restarts.
+//! `server` compares the servers' settings, such as the time zone, and `ports` compares the TCP ports on which the PBX
+//! listens. Both are state machines without I/O, which keep their records in the register, the key-value store that the
+//! nodes share. They only raise alarms: they neither affect where the PBX runs nor restart anything.
 
 mod ports;
 mod server;
@@ -15,7 +17,7 @@ pub use self::server::ServerWatch;
 pub use self::settings::{ComparedPath, OpenFiles, Settings, Zone};
 use crate::keys::Key;
 
-/// Returns `None` if the key is not set, or if its value is not understood.
+/// Parses the JSON value of a key. Returns `None` if the key is not set, or if its value is not understood.
 fn read<T: DeserializeOwned>(orders: &Orders, key: Key<'_>) -> Option<T> {
     serde_json::from_str(&key.in_force(orders)?.value).ok()
 }
@@ -24,15 +26,15 @@ fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("the records have only strings as the keys of their maps")
 }
 
-/// Notices each `holdfast clear`.
+/// Detects each new `holdfast clear`, with which the operator accepts the current alarms.
 #[derive(Default)]
 struct Clears {
     revision: Option<u64>,
 }
 
 impl Clears {
-    /// Returns true if there was one since the last call. One from before the first call has accepted nothing that this
-    /// process reports.
+    /// Returns true if the command was given since the last call. The first call returns false, because an earlier
+    /// command cannot have accepted anything that this process reports.
     fn take(&mut self, orders: &Orders) -> bool {
         let revision = Key::Clear.revision(orders);
         self.revision.replace(revision).is_some_and(|known| known < revision)

@@ -1,10 +1,10 @@
-//! Checks that the PBX listens on the TCP ports on which it listened before it moved.
+//! Checks that the PBX listens on the TCP ports on which it listened before it moved to another node.
 //!
-//! 1. The active node keeps the ports of its healthy PBX in the register. A new port counts at once. A closed one is
-//!    forgotten only after a while, because the PBX may be stopping.
+//! 1. The active node records the ports of its healthy PBX in the register, the key-value store that the nodes share. A
+//!    new port counts at once. A closed port is forgotten only after a while, because the PBX may be stopping.
 //! 2. After a move, the new node takes that record over when its PBX has all the ports, or has had time to open them.
-//! 3. The ports that it lacks then are *missing*. They stay so, also through further moves, until the PBX listens on them
-//!    or the operator runs `holdfast clear`.
+//! 3. The ports that the PBX lacks at that moment are *missing*. They stay missing, also through further moves, until
+//!    the PBX listens on them or the operator runs `holdfast clear`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,7 @@ use crate::{Kind, words};
 
 /// A PBX may pass its probes before it has opened all its ports.
 const OPENED_WITHIN_MS: u64 = 20_000;
+/// A port that the healthy PBX has closed stays in the record for this long (rule 1).
 const FORGOTTEN_AFTER_MS: u64 = 15_000;
 
 /// The value of `Key::Ports`.
@@ -29,16 +30,19 @@ struct Record {
     missing: BTreeSet<u32>,
 }
 
+/// One node's state for the rules above.
 #[derive(Default)]
 pub struct PortWatch {
     clears: Clears,
+    /// Since when the PBX has been healthy here while the record was still another node's.
     healthy_since_ms: Option<u64>,
     /// Since when the healthy PBX has not listened on each of the recorded ports.
     closed_since_ms: BTreeMap<u32, u64>,
 }
 
 impl PortWatch {
-    /// Returns the value that this node records, if any. `ports` is absent unless the PBX is healthy here.
+    /// Applies the rules, and returns the value that this node should write to `Key::Ports`, if any. `ports` has the
+    /// ports on which the PBX listens, and is `None` unless the PBX is healthy on this node.
     pub fn step(
         &mut self,
         now_ms: u64,
@@ -57,7 +61,8 @@ impl PortWatch {
             return None;
         }
         let mut record: Record = read(orders, Key::Ports).unwrap_or_default();
-        // Status has shown the missing ports only if the record is this node's.
+        // The operator can accept only what status has shown, and it shows the missing ports only if the record is this
+        // node's.
         if is_cleared && record.node == node {
             record.missing.clear();
         }
@@ -69,7 +74,7 @@ impl PortWatch {
         (record.node == node).then(|| to_json(&record))
     }
 
-    /// Applies rules 1 and 3.
+    /// Updates a record that is already this node's, by rules 1 and 3.
     fn follow(&mut self, now_ms: u64, record: &mut Record, ports: &BTreeSet<u32>) {
         record.missing.retain(|port| !ports.contains(port));
         record.listening.extend(ports);
@@ -79,7 +84,7 @@ impl PortWatch {
         });
     }
 
-    /// Applies rule 2.
+    /// Replaces another node's record when rule 2 allows it.
     fn take_over(&mut self, now_ms: u64, record: &mut Record, node: &str, ports: BTreeSet<u32>) {
         let healthy_since_ms = *self.healthy_since_ms.get_or_insert(now_ms);
         let missing = &(&record.listening | &record.missing) - &ports;

@@ -1,10 +1,12 @@
-//! Compares each server's settings with those of the server that callers are used to.
+//! Compares each server's settings, such as its time zone, with those of the server that callers are used to.
 //!
-//! 1. Each node that can serve publishes its settings in the register.
+//! 1. Each node that can serve publishes its settings in the register, the key-value store that the nodes share.
 //! 2. The *reference* is the last node on which the PBX has been healthy without an open difference. So a difference
-//!    stays with the node that has it, also when that node takes over, and when the reference is down.
-//! 3. A difference from the reference is *open* until the operator accepts it, and is an alarm once it has lasted.
-//! 4. `holdfast clear` accepts the differences that are alarms at that moment. An acceptance ends with its difference.
+//!    stays with the node that has it, even when that node takes over or the reference is down.
+//! 3. A difference from the reference is *open* until the operator accepts it. It is an alarm once it has lasted for
+//!    `ALARM_AFTER_MS`.
+//! 4. `holdfast clear` accepts the differences that are alarms at that moment. An acceptance ends when its difference
+//!    disappears.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,12 +26,13 @@ const ALARM_AFTER_MS: u64 = 10_000;
 #[serde(default)]
 struct Published {
     settings: Settings,
-    /// The node with the highest rank is the reference. It is 0 for one that has never been the reference.
+    /// The node with the highest rank is the reference. The rank is 0 for a node that has never been the reference.
     rank: u64,
     /// The keys of the differences that the operator has accepted.
     accepted: BTreeSet<String>,
 }
 
+/// One node's state for the rules above.
 #[derive(Default)]
 pub struct ServerWatch {
     clears: Clears,
@@ -40,7 +43,8 @@ pub struct ServerWatch {
 }
 
 impl ServerWatch {
-    /// Returns the value that this node publishes. `servers` names the nodes that can serve.
+    /// Applies the rules, and returns the value that this node should write to its `Key::Server`. `servers` names the
+    /// nodes that can serve, and `node` is this node.
     pub fn step(
         &mut self,
         now_ms: u64,
@@ -78,7 +82,8 @@ impl ServerWatch {
         own.accepted
             .retain(|key| present.iter().any(|difference| difference.key == *key));
 
-        // Rules 2 and 3. The name decides between two nodes that have taken the same rank.
+        // Rules 2 and 3. The name decides between two nodes that have taken the same rank. `reference` is `None` if
+        // this node is the reference itself, or if there is none yet.
         let highest_peer = peers.iter().map(|(name, peer)| (peer.rank, *name)).max();
         let reference = highest_peer.filter(|highest| highest.0 > 0 && *highest > (own.rank, node));
         let mut open = reference.map_or_else(Vec::new, |(_, name)| differences_from(name));
@@ -86,6 +91,7 @@ impl ServerWatch {
             let mut nodes = peers.values().chain([&own]);
             !nodes.any(|published| published.accepted.contains(&difference.key))
         });
+        // This node becomes the reference by taking a rank above that of the present one.
         if is_serving && open.is_empty() {
             own.rank = reference.map_or(own.rank.max(1), |(rank, _)| rank.saturating_add(1));
         }
@@ -94,6 +100,7 @@ impl ServerWatch {
         to_json(&own)
     }
 
+    /// Tracks how long each open difference has lasted, and keeps those as alarms that have lasted long enough.
     fn raise_alarms(&mut self, now_ms: u64, mut open: Vec<Difference>) {
         self.open_since_ms
             .retain(|key, _| open.iter().any(|difference| difference.key == *key));

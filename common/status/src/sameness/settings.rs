@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::words;
 
-/// No PBX needs more open files, and what "infinity" means above this number depends on the version of systemd.
+/// Higher limits on open files count as this one. No PBX needs more, and the number for "infinity" depends on the
+/// version of systemd.
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
-/// What is unknown on either server is not compared.
+/// The settings of one server. A setting that is unknown on either of two servers is not compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {
@@ -18,15 +19,15 @@ pub struct Settings {
     /// The networks in which the server has an address that matters to callers, each as `ADDRESS/PREFIX` or
     /// `the network of INTERFACE`.
     pub networks: Option<BTreeSet<String>>,
-    /// The networks, as `ADDRESS/PREFIX`, to which the server has a route of their own through a gateway.
+    /// The networks, as `ADDRESS/PREFIX`, to which the server has a specific route through a gateway.
     pub routes: Option<BTreeSet<String>>,
-    /// By `UNIT`, or by `UNIT/SERVICE` for a container.
+    /// The limits on open files, by `UNIT`, or by `UNIT/SERVICE` for a container.
     pub open_files: BTreeMap<String, OpenFiles>,
-    /// Whether each path of the units' `requires` exists.
+    /// Whether each path exists that a unit lists under `requires` in the configuration.
     pub has_path: BTreeMap<String, bool>,
-    /// By each path of the units' `compare`.
+    /// The digests of each path that a unit lists under `compare` in the configuration.
     pub compared: BTreeMap<String, ComparedPath>,
-    /// certbot's directory is replicated, and this server has a timer that runs certbot.
+    /// True if certbot's directory is replicated, and this server has a timer that runs certbot.
     pub runs_certbot: bool,
 }
 
@@ -35,10 +36,11 @@ pub struct Settings {
 #[serde(default)]
 pub struct ComparedPath {
     pub contents: String,
-    /// Who can read and run each file.
+    /// A digest of who can read and run each file.
     pub readers: String,
 }
 
+/// A time zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Zone {
@@ -49,7 +51,8 @@ pub struct Zone {
 }
 
 impl Zone {
-    /// Versions of tzdata disagree about which name of a zone is the alias, so one common name is enough.
+    /// Returns true if both are the same zone. Versions of tzdata disagree about which name of a zone is the alias, so
+    /// one common name is enough. A zone without a name is compared by its rule.
     fn is_same(&self, other: &Self) -> bool {
         if self.names.is_empty() || other.names.is_empty() {
             return self.rule == other.rule;
@@ -100,6 +103,7 @@ pub(super) struct Server<'a> {
     pub settings: &'a Settings,
 }
 
+/// One way in which a server differs from the reference, which is the server that callers are used to.
 pub(super) struct Difference {
     /// Identifies exactly this difference. The register stores it once the operator has accepted it.
     pub key: String,
@@ -167,6 +171,7 @@ impl Server<'_> {
     fn missing_routes(self, reference: Server<'_>) -> Option<Difference> {
         let own = self.settings.routes.as_ref()?;
         let theirs = reference.settings.routes.as_ref()?;
+        // The server needs no route to a network in which it has an address.
         let is_attached = |network: &String| self.settings.networks.iter().flatten().any(|own| own == network);
         let missing: Vec<&String> = theirs.difference(own).filter(|network| !is_attached(network)).collect();
         if missing.is_empty() {
@@ -183,7 +188,8 @@ impl Server<'_> {
         })
     }
 
-    /// Units with the same two limits share one difference, because all containers usually have Docker's default.
+    /// Reports limits on open files that are lower than on the reference. Units with the same two limits share one
+    /// difference, because all containers usually have Docker's default.
     fn lower_limits(self, reference: Server<'_>) -> Vec<Difference> {
         let mut units_by_limits: BTreeMap<(OpenFiles, OpenFiles), Vec<String>> = BTreeMap::new();
         for (unit, own) in &self.settings.open_files {
@@ -238,7 +244,8 @@ impl Server<'_> {
         missing.map(describe).collect()
     }
 
-    /// Files with other contents are left out, because `software-differs` reports them.
+    /// Reports files that have the same contents as on the reference, but other owners or permissions. Files with other
+    /// contents are left out, because the problem `software-differs` reports them.
     fn other_readers(self, reference: Server<'_>) -> Vec<Difference> {
         let mut found = Vec::new();
         for (path, own) in &self.settings.compared {
