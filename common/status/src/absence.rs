@@ -114,25 +114,25 @@ impl Absence {
     pub fn of(cluster: &Cluster<'_>, absent: &str) -> Self {
         let others = Vec::from_iter(cluster.nodes.iter().filter(|node| node.name != absent));
         let links = others.iter().flat_map(|node| &node.status.links);
-        let between = Vec::from_iter(links.filter(|link| link.peer != absent));
+        let links_between = Vec::from_iter(links.filter(|link| link.peer != absent));
         let names = words::list(&Vec::from_iter(others.iter().map(|node| node.name)));
-        let is_cut = between.iter().any(|link| {
+        let is_cut = links_between.iter().any(|link| {
             let connection = link.replication.as_ref();
             connection.is_some_and(|connection| !connection.error.is_empty())
         });
-        let cut = is_cut.then(|| Obstacle {
+        let cut_link = is_cut.then(|| Obstacle {
             why: format!("{names} cannot reach each other"),
             outlook: Outlook::Open,
         });
-        let of_nodes = others.iter().filter_map(|node| Obstacle::of(cluster, node));
-        let measured = between
+        let node_obstacles = others.iter().filter_map(|node| Obstacle::of(cluster, node));
+        let round_trips_us = links_between
             .iter()
             .map(|link| link.round_trip_us)
             .filter(|micros| *micros > 0);
         Self {
             node: absent.to_owned(),
-            obstacle: of_nodes.max_by_key(|obstacle| obstacle.outlook).or(cut),
-            round_trip: measured
+            obstacle: node_obstacles.max_by_key(|obstacle| obstacle.outlook).or(cut_link),
+            round_trip: round_trips_us
                 .min()
                 .map(Duration::from_micros)
                 .filter(|time| *time >= DISTANT_FROM),

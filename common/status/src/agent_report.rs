@@ -12,10 +12,12 @@ pub fn report_of(faults: &[Fault], is_standby: bool) -> AgentReport {
     let findings = Findings::from_iter(faults.iter().filter_map(|fault| fault.finding));
     // A fault with a finding and a text becomes a sentence in one of two lists. An obstacle is something that the node
     // lacks. An objection makes the node ineligible, unless the fault is already reported as an alarm.
-    let described = faults.iter().filter(|it| it.finding.is_some() && !it.what.is_empty());
-    let (obstacles, mut objections): (Vec<_>, Vec<_>) = described.partition(|it| it.kind.has(Mark::Obstacle));
+    let described = faults
+        .iter()
+        .filter(|fault| fault.finding.is_some() && !fault.what.is_empty());
+    let (obstacles, mut objections): (Vec<_>, Vec<_>) = described.partition(|fault| fault.kind.has(Mark::Obstacle));
     objections.retain(|fault| fault.alarm.is_none());
-    let objected = Findings::from_iter(objections.iter().filter_map(|fault| fault.finding));
+    let objection_findings = Findings::from_iter(objections.iter().filter_map(|fault| fault.finding));
     let sentences = |faults: &[&Fault]| Vec::from_iter(faults.iter().map(|fault| fault.what.clone()));
     let beyond_repair = || faults.iter().filter(|fault| fault.is_beyond_repair);
     AgentReport {
@@ -24,7 +26,7 @@ pub fn report_of(faults: &[Fault], is_standby: bool) -> AgentReport {
         eligible: objections.is_empty(),
         not_eligible_because: sentences(&objections),
         obstacles: sentences(&obstacles),
-        last_resort: is_standby && !objections.is_empty() && objected.grade() < Grade::Unable,
+        last_resort: is_standby && !objections.is_empty() && objection_findings.grade() < Grade::Unable,
         gives_up: beyond_repair().next().is_some(),
         pbx_failed: beyond_repair().any(|fault| fault.finding == Some(Finding::PbxFailed)),
         stopping: findings.contains(Finding::AgentStopping),

@@ -24,7 +24,7 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
     // Report each cause once. Only after that is it clear which standby is not ready without any problem saying why.
     node::merge_shared_causes(&cluster, &mut problems);
     drop_consequences(&mut problems);
-    add_unexplained(&cluster, &links, &mut problems);
+    add_unready_standbys(&cluster, &links, &mut problems);
     // Look for planned problems last, because that needs the complete list.
     problems.extend(procedures::problems(&cluster));
     planned::review(&cluster, &mut problems);
@@ -33,7 +33,10 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
         .active()
         .and_then(|node| crate::software::outdated_files(node.agent()?))
     {
-        for problem in problems.iter_mut().filter(|it| it.id == Kind::SoftwareDiffers) {
+        for problem in problems
+            .iter_mut()
+            .filter(|problem| problem.id == Kind::SoftwareDiffers)
+        {
             problem.advice = format!(
                 "The active node's files may be outdated. Follow the advice of `{}` first.",
                 alarm.id
@@ -42,13 +45,13 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
     }
 
     // Of several problems with the same key, the first stays.
-    let mut keys = HashSet::new();
-    problems.retain(|problem| keys.insert(problem.key()));
+    let mut seen_keys = HashSet::new();
+    problems.retain(|problem| seen_keys.insert(problem.key()));
     // The daemon that was asked remembers when it first saw each problem. That time takes precedence.
-    let starts = cluster.nodes.iter().map(|node| &node.status.problem_since);
+    let remembered_starts = cluster.nodes.iter().map(|node| &node.status.problem_since);
     for problem in &mut problems {
         let key = problem.key();
-        let remembered = starts.clone().find_map(|since| since.get(&key));
+        let remembered = remembered_starts.clone().find_map(|since| since.get(&key));
         problem.since = remembered.copied().unwrap_or(problem.since);
         // A node that runs an older release does not escape file names and the output of units.
         problem.summary = printable(&problem.summary);
@@ -72,13 +75,13 @@ fn drop_consequences(problems: &mut Vec<Problem>) {
 }
 
 /// Reports each standby that could not take over for a reason that no other problem names.
-fn add_unexplained(cluster: &Cluster<'_>, links: &network::Links<'_>, problems: &mut Vec<Problem>) {
+fn add_unready_standbys(cluster: &Cluster<'_>, links: &network::Links<'_>, problems: &mut Vec<Problem>) {
     if cluster.active().is_none() {
         return;
     }
     for node in cluster.nodes.iter().filter(|node| node.reachable) {
-        let is_about_it = |problem: &Problem| problem.is_on(node.name) && problem.severity > Severity::Info;
-        let is_explained = problems.iter().any(is_about_it)
+        let is_about_node = |problem: &Problem| problem.is_on(node.name) && problem.severity > Severity::Info;
+        let is_explained = problems.iter().any(is_about_node)
             || links.is_cut_from_leader(node.name)
             || service::has_failed_there_too(cluster, node);
         if node.is_ready() || is_explained || matches!(node.role, Role::Active | Role::Handover) {

@@ -29,7 +29,7 @@ pub trait State: Default + Serialize + DeserializeOwned {
     fn of(given: &Orders) -> Self {
         let order = Key::BackupState(Self::NAME).in_force(given);
         order
-            .and_then(|it| serde_json::from_str(&it.value).ok())
+            .and_then(|order| serde_json::from_str(&order.value).ok())
             .unwrap_or_default()
     }
 }
@@ -68,7 +68,7 @@ impl Attempts {
     fn problem(&self, now_unix_ms: u64) -> Option<&str> {
         let is_stuck = self
             .unfinished_unix_ms
-            .is_some_and(|it| now_unix_ms > it + FINISHED_WITHIN_MS);
+            .is_some_and(|began_unix_ms| now_unix_ms > began_unix_ms + FINISHED_WITHIN_MS);
         self.failure
             .as_deref()
             .or(is_stuck.then_some("has not finished in two days"))

@@ -16,14 +16,17 @@ const NO_SERVICE: &str = "no service";
 /// Returns the verdict in a few words, such as `DEGRADED: n1 is serving; n2 could take over - [disk-slow]`.
 pub fn headline(status: &ClusterStatus, assessment: &Assessment) -> String {
     let cluster = Cluster::of(status);
-    let worst = assessment.problems.first().filter(|it| it.severity > Severity::Info);
+    let worst = assessment
+        .problems
+        .first()
+        .filter(|problem| problem.severity > Severity::Info);
     let state = match (assessment.health, cluster.active()) {
-        (Health::Critical, _) => outage(&cluster, assessment),
-        (_, Some(active)) => serving(&cluster, active),
-        _ if worst.is_some_and(|it| it.id == Kind::SetupWaiting) => "the cluster is being set up".to_owned(),
+        (Health::Critical, _) => describe_outage(&cluster, assessment),
+        (_, Some(active)) => describe_serving(&cluster, active),
+        _ if worst.is_some_and(|problem| problem.id == Kind::SetupWaiting) => "the cluster is being set up".to_owned(),
         _ => "the active node does not answer status queries".to_owned(),
     };
-    let worst = worst.map(|it| format!(" - [{}]", it.id)).unwrap_or_default();
+    let worst = worst.map(|problem| format!(" - [{}]", problem.id)).unwrap_or_default();
     printable(&format!(
         "{}: {state}{worst}",
         assessment.health.as_str().to_uppercase()
@@ -31,22 +34,25 @@ pub fn headline(status: &ClusterStatus, assessment: &Assessment) -> String {
 }
 
 /// Describes a cluster whose active node serves.
-fn serving(cluster: &Cluster<'_>, active: &Node<'_>) -> String {
+fn describe_serving(cluster: &Cluster<'_>, active: &Node<'_>) -> String {
     let name = active.name;
     match (active.status.alone, cluster.has_no_pbx()) {
         (true, true) => format!("{name} is serving alone; its disk has the only copy; no PBX is configured"),
         (true, false) => format!("{name} is serving alone; its disk has the only copy"),
         (false, true) => format!(
             "{name} is serving files, but no PBX is configured; {}",
-            takeover(cluster)
+            describe_takeover(cluster)
         ),
-        (false, false) => format!("{name} is serving; {}", takeover(cluster)),
+        (false, false) => format!("{name} is serving; {}", describe_takeover(cluster)),
     }
 }
 
 /// Describes which standby would take over if the active node died.
-fn takeover(cluster: &Cluster<'_>) -> String {
-    let (ready, others) = match cluster.placement().and_then(|it| Some(it.without(it.holder()?))) {
+fn describe_takeover(cluster: &Cluster<'_>) -> String {
+    let (ready, others) = match cluster
+        .placement()
+        .and_then(|facts| Some(facts.without(facts.holder()?)))
+    {
         Some(facts) => {
             let successors = place(&facts).successors;
             let is_ready = |node: &_| !successors.is_empty() && facts.findings(*node).is_ready();
@@ -65,7 +71,7 @@ fn takeover(cluster: &Cluster<'_>) -> String {
             let ready = cluster.nodes.iter().filter(|node| node.could_take_over());
             let has_quorum = cluster.nodes.iter().all(|node| node.reachable);
             (
-                Vec::from_iter(ready.filter(|_| has_quorum).map(|it| it.name)),
+                Vec::from_iter(ready.filter(|_| has_quorum).map(|node| node.name)),
                 Vec::new(),
             )
         }
@@ -78,7 +84,7 @@ fn takeover(cluster: &Cluster<'_>) -> String {
 }
 
 /// Describes what service phones get while the verdict is critical.
-fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
+fn describe_outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
     if let Some(node) = cluster.isolated() {
         return format!("{} does not serve, and reaches no other node", node.name);
     }
@@ -86,26 +92,28 @@ fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
         return format!("{NO_SERVICE} while {name} starts the PBX");
     }
     // Phones reach the node that holds the VIP, or the active node if no VIP is configured.
-    let has_address = |node: &&Node<'_>| match cluster.status.vip.as_str() {
+    let is_called_by_phones = |node: &&Node<'_>| match cluster.status.vip.as_str() {
         "" => node.role == Role::Active,
         _ => node.holds_vip(),
     };
-    let Some((node, agent)) = (cluster.nodes.iter().find(has_address)).and_then(|it| Some((it, it.agent()?))) else {
+    let Some((node, agent)) =
+        (cluster.nodes.iter().find(is_called_by_phones)).and_then(|node| Some((node, node.agent()?)))
+    else {
         return NO_SERVICE.to_owned();
     };
     let (name, findings) = (node.name, findings_of(agent));
     let is_overloaded = |unit: &UnitStatus| {
         let mut problems = assessment.problems.iter();
-        problems.any(|it| it.id == Kind::UnitOverloaded && it.subject == unit.name)
+        problems.any(|problem| problem.id == Kind::UnitOverloaded && problem.subject == unit.name)
     };
     // An older agent has no findings. It shows that its VIP does not work only by giving up although the PBX has not
     // failed.
     let is_vip_useless =
         findings.any(Rule::SilencesVip) || (agent.findings.is_none() && agent.gives_up && !agent.pbx_failed);
     // The parts with a SIP probe show whether phones get an answer. If no part has one, the critical parts stand in.
-    let all = || agent.units.iter().flat_map(parts);
-    let has_sip_probe = all().any(|part| part.has_sip_probe);
-    let is_vital = |part: &UnitStatus| match has_sip_probe {
+    let all_parts = || agent.units.iter().flat_map(parts);
+    let has_sip_probe = all_parts().any(|part| part.has_sip_probe);
+    let is_needed_for_calls = |part: &UnitStatus| match has_sip_probe {
         true => part.has_sip_probe,
         false => !part.non_critical,
     };
@@ -114,10 +122,10 @@ fn outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
     } else if agent
         .units
         .iter()
-        .any(|unit| is_overloaded(unit) && parts(unit).any(is_vital))
+        .any(|unit| is_overloaded(unit) && parts(unit).any(is_needed_for_calls))
     {
         "the PBX still has calls, but may accept no new ones".to_owned()
-    } else if !all().any(|part| is_vital(part) && part.state() == UnitState::Healthy) {
+    } else if !all_parts().any(|part| is_needed_for_calls(part) && part.state() == UnitState::Healthy) {
         NO_SERVICE.to_owned()
     } else if !node.status.writable {
         format!("the PBX runs on {name}, but cannot write")

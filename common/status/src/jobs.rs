@@ -38,12 +38,12 @@ pub fn revision(given: &Orders, job: &str) -> u64 {
 /// succeeded on any node, or if `holdfast clear` has acknowledged it.
 pub fn unresolved_failures(given: &Orders, node: &str) -> BTreeMap<String, (String, u64)> {
     let unresolved = |(key, order): (Key<'_>, &Order)| {
-        let Key::JobFailure(Pair(failed, job)) = key else {
+        let Key::JobFailure(Pair(failed_node, job)) = key else {
             return None;
         };
         // The value has the revision of the job's last success before the failure, followed by the reason.
-        let (after, why) = orders::unless_cleared(given, &order.value)?.split_once(' ')?;
-        let is_open = failed == node && after.parse() == Ok(revision(given, job));
+        let (last_success_revision, why) = orders::unless_cleared(given, &order.value)?.split_once(' ')?;
+        let is_open = failed_node == node && last_success_revision.parse() == Ok(revision(given, job));
         is_open.then(|| (job.to_owned(), (why.to_owned(), order.unix_ms)))
     };
     Key::all(given).filter_map(unresolved).collect()
@@ -68,10 +68,10 @@ pub fn failure_notices(given: &Orders, node: &str) -> Vec<Notice> {
 
 /// Returns the age at which a backup is overdue, or `None` if no backups are expected.
 pub(crate) fn max_age_s(given: &Orders) -> Option<u64> {
-    let ordered = Key::BackupMaxAge
+    let configured = Key::BackupMaxAge
         .in_force(given)
         .and_then(|order| order.value.parse().ok());
-    Some(ordered.unwrap_or(DEFAULT_MAX_AGE_S)).filter(|limit| *limit > 0)
+    Some(configured.unwrap_or(DEFAULT_MAX_AGE_S)).filter(|limit| *limit > 0)
 }
 
 /// Describes the problem if backups are set up and none is recent enough.

@@ -39,8 +39,8 @@ pub fn json(status: &ClusterStatus) -> Value {
             "verified_unix_ms": crate::backups::verified_unix_ms(&cluster.orders).filter(|_| name == crate::jobs::BACKUP),
         })).collect::<Vec<_>>(),
         "recordings": cluster.active().and_then(|node| node.status.recordings.as_ref()).map(recordings),
-        "nodes": cluster.nodes.iter().map(|it| node(&cluster, it)).collect::<Vec<_>>(),
-        "last_failover": cluster.last_failover().map(|(to, seen)| failover(to.name, seen)),
+        "nodes": cluster.nodes.iter().map(|member| node(&cluster, member)).collect::<Vec<_>>(),
+        "last_failover": cluster.last_failover().map(|(to, record)| failover(to.name, record)),
     })
 }
 
@@ -78,14 +78,14 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
     // The last report of an unreachable node's agent may be outdated, so it is left out.
     let agent = node.agent().filter(|_| node.reachable);
     // The log indices of a node that has never answered are unknown, so they are null instead of 0.
-    let heard = node.reachable || node.last_heard_unix_ms > 0;
-    let known = |number: u64| heard.then_some(number);
+    let has_answered = node.reachable || node.last_heard_unix_ms > 0;
+    let known = |number: u64| has_answered.then_some(number);
     let mut document = json!({
         "name": node.name,
         "id": status.id,
         "address": node.address,
         "role": node.role_word(),
-        "last_known_role": heard.then(|| words::role(node.last_role())),
+        "last_known_role": has_answered.then(|| words::role(node.last_role())),
         "reachable": node.reachable,
         "last_heard_unix_ms": (node.last_heard_unix_ms > 0).then_some(node.last_heard_unix_ms),
         "term": known(status.term),
@@ -155,7 +155,7 @@ fn node(cluster: &Cluster<'_>, node: &Node<'_>) -> Value {
         "notices": node.notices().map(notice).collect::<Vec<_>>(),
         "links": status.links.iter().filter(|_| node.reachable).map(link).collect::<Vec<_>>(),
         "log_lines_dropped": status.log_lines_dropped,
-        "last_failover": node.failover().map(|seen| failover(node.name, seen)),
+        "last_failover": node.failover().map(|record| failover(node.name, record)),
         "uptime_ms": status.uptime_ms,
         "version": status.version,
         "store_free_bytes": status.store_free_bytes,
@@ -209,10 +209,10 @@ fn recordings(recordings: &RecordingsStatus) -> Value {
         "kept_bytes": recordings.kept_bytes,
         "archive": (!recordings.archive_url.is_empty()).then(|| json!({
             "url": recordings.archive_url,
-            "covered_files": recordings.census.map(|it| it.covered_files),
-            "archived_files": recordings.census.map(|it| it.archived_files),
-            "last_upload_unix_ms": recordings.census.map(|it| it.last_upload_unix_ms).filter(|at| *at > 0),
-            "counted_unix_ms": recordings.census.map(|it| it.counted_unix_ms),
+            "covered_files": recordings.census.map(|census| census.covered_files),
+            "archived_files": recordings.census.map(|census| census.archived_files),
+            "last_upload_unix_ms": recordings.census.map(|census| census.last_upload_unix_ms).filter(|at| *at > 0),
+            "counted_unix_ms": recordings.census.map(|census| census.counted_unix_ms),
             "backlog_files": recordings.backlog_files,
             "backlog_bytes": recordings.backlog_bytes,
             "backlog_age_ms": recordings.backlog_age_ms,
@@ -225,8 +225,12 @@ fn recordings(recordings: &RecordingsStatus) -> Value {
 }
 
 fn link(link: &Link) -> Value {
-    let error =
-        |connection: &Option<Connection>| connection.clone().map(|it| it.error).filter(|error| !error.is_empty());
+    let error = |connection: &Option<Connection>| {
+        connection
+            .clone()
+            .map(|connection| connection.error)
+            .filter(|error| !error.is_empty())
+    };
     json!({
         "peer": link.peer,
         "replication_error": error(&link.replication),

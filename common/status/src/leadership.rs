@@ -12,12 +12,12 @@ pub fn active(nodes: &[PeerView]) -> Option<&NodeStatus> {
     };
     // A node that has not heard of a later leader may still call itself active, although its lease has expired. So only
     // a claim in the newest term that has a leader counts.
-    let newest = answers()
+    let newest_term = answers()
         .filter(|status| !status.leader.is_empty())
         .map(|status| status.term)
         .max()
         .unwrap_or(0);
-    answers().find(|status| matches!(status.role(), Role::Active | Role::Handover) && status.term >= newest)
+    answers().find(|status| matches!(status.role(), Role::Active | Role::Handover) && status.term >= newest_term)
 }
 
 /// Returns true if a reachable node follows a leader that does not answer status queries.
@@ -31,7 +31,7 @@ fn follows_unreachable_leader(nodes: &[PeerView]) -> bool {
 
 /// Returns a clause that says why `active` is the active node, or why there is none.
 pub fn why(nodes: &[PeerView], active: Option<&NodeStatus>) -> String {
-    let here = nodes.iter().filter(|view| view.reachable).count();
+    let reachable_count = nodes.iter().filter(|view| view.reachable).count();
     match active {
         Some(active) => {
             let how = match &active.last_failover {
@@ -43,13 +43,13 @@ pub fn why(nodes: &[PeerView], active: Option<&NodeStatus>) -> String {
             format!("{} {how} in term {} and holds the lease", active.name, active.term)
         }
         None if follows_unreachable_leader(nodes) => "the leader does not answer status queries from this node".into(),
-        None if here < 2 => "no quorum is reachable from this node".into(),
+        None if reachable_count < 2 => "no quorum is reachable from this node".into(),
         None => {
-            let busy = nodes
+            let answers = nodes
                 .iter()
                 .filter(|view| view.reachable)
                 .filter_map(|view| view.status.as_ref());
-            let promoting = busy.clone().find(|status| status.role() == Role::Promoting);
+            let promoting = answers.clone().find(|status| status.role() == Role::Promoting);
             match promoting {
                 Some(status) => format!("{} was elected and is mounting the file system", status.name),
                 None => "an election is running, or no reachable node can serve".into(),

@@ -40,9 +40,12 @@ impl Failure<'_> {
     }
 
     fn describe(&self) -> String {
-        let ports: Vec<String> = self.connections().map(|it| it.port.to_string()).collect();
+        let ports: Vec<String> = self
+            .connections()
+            .map(|connection| connection.port.to_string())
+            .collect();
         let plural = if ports.len() > 1 { "s" } else { "" };
-        let error = self.connections().next().map_or("", |it| &it.error);
+        let error = self.connections().next().map_or("", |connection| &connection.error);
         let (from, to, ports) = (self.from, self.to, words::list(&ports));
         format!("{from} cannot connect to {to} on TCP port{plural} {ports} ({error})")
     }
@@ -87,7 +90,7 @@ impl<'a> Links<'a> {
         let failing = |connection: &'a Option<Connection>, for_ms| {
             connection
                 .as_ref()
-                .filter(|it| !it.error.is_empty() && it.for_ms >= for_ms)
+                .filter(|connection| !connection.error.is_empty() && connection.for_ms >= for_ms)
         };
         // If the asked node's own control connection fails, status already shows the peer as down. That needs its
         // explanation at once.
@@ -119,8 +122,12 @@ impl<'a> Links<'a> {
         if node.reachable || node.removed {
             return node.reachable;
         }
-        let now = self.reporters().map(|it| it.last_heard_unix_ms).max().unwrap_or(0);
-        let sign = |reporter: &Node<'_>| {
+        let now = self
+            .reporters()
+            .map(|reporter| reporter.last_heard_unix_ms)
+            .max()
+            .unwrap_or(0);
+        let last_sign_of_life = |reporter: &Node<'_>| {
             let silent_ms = reporter.link(node.name)?.silent_ms?;
             Some(reporter.last_heard_unix_ms.saturating_sub(silent_ms))
         };
@@ -132,16 +139,18 @@ impl<'a> Links<'a> {
         // status reports it as unreachable.
         let is_explained = self.cluster.asked().is_some_and(|asked| {
             let control = asked.link(node.name).and_then(|link| link.control.as_ref());
-            self.has_settled(asked) && control.is_some_and(|it| !it.error.is_empty())
+            self.has_settled(asked) && control.is_some_and(|connection| !connection.error.is_empty())
         });
-        is_explained && self.has_settled(node) && self.reporters().filter_map(sign).any(is_current)
+        is_explained && self.has_settled(node) && self.reporters().filter_map(last_sign_of_life).any(is_current)
     }
 
     /// Returns true if a replication connection between this standby and the leader is reported as down.
     pub(super) fn is_cut_from_leader(&self, node: &str) -> bool {
         let leader = self.cluster.leader().map(|leader| leader.name);
         leader.is_some_and(|leader| {
-            let cuts = |it: &Failure<'_>| it.replication.is_some() && it.touches(node) && it.touches(leader);
+            let cuts = |failure: &Failure<'_>| {
+                failure.replication.is_some() && failure.touches(node) && failure.touches(leader)
+            };
             leader != node && self.failures.iter().any(cuts)
         })
     }
@@ -152,21 +161,21 @@ impl<'a> Links<'a> {
             let index = self.cluster.nodes.iter().position(|node| node.name == name)?;
             holdfast_placement::Node::ALL.get(index).copied()
         };
-        let cut = self.failures.iter().filter(|it| it.replication.is_some());
-        cut.filter_map(move |it| Some([member(it.from)?, member(it.to)?]))
+        let cut = self.failures.iter().filter(|failure| failure.replication.is_some());
+        cut.filter_map(move |failure| Some([member(failure.from)?, member(failure.to)?]))
     }
 
     /// Returns at most two problems: one for all pairs of nodes with a replication failure, and one for the pairs in
     /// which only the control port fails.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let pair_replicates = |failure: &&Failure<'_>| {
+        let is_control_only = |failure: &&Failure<'_>| {
             let mut pair = self
                 .failures
                 .iter()
-                .filter(|it| it.touches(failure.from) && it.touches(failure.to));
-            pair.all(|it| it.replication.is_none())
+                .filter(|other| other.touches(failure.from) && other.touches(failure.to));
+            pair.all(|other| other.replication.is_none())
         };
-        let (control, replication): (Vec<_>, Vec<_>) = self.failures.iter().partition(pair_replicates);
+        let (control, replication): (Vec<_>, Vec<_>) = self.failures.iter().partition(is_control_only);
         let mut problems = Vec::new();
         if !replication.is_empty() {
             let effect = if self.cluster.nodes.iter().any(|node| self.is_cut_from_leader(node.name)) {

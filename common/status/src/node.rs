@@ -14,21 +14,24 @@ use crate::words;
 const STALLED_MS: u64 = 5_000;
 
 pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Vec<Problem> {
-    let mut problems: Vec<Problem> = node.notices().filter_map(|notice| of_notice(node, notice)).collect();
+    let mut problems: Vec<Problem> = node
+        .notices()
+        .filter_map(|notice| notice_problem(node, notice))
+        .collect();
     // A node that is cut off from the leader cannot catch up, and the problem about the link says why. Neither its lag
     // nor the wait after an unclean shutdown is reported in addition.
     if links.is_cut_from_leader(node.name) {
         problems.retain(|problem| problem.id != Kind::UncleanShutdown);
     } else if !problems.iter().any(|problem| problem.has(Mark::LeftOut)) {
-        problems.extend(of_replication(cluster, links, node).map(|problem| problem.on(node.name)));
+        problems.extend(replication_problem(cluster, links, node).map(|problem| problem.on(node.name)));
     }
-    problems.extend(of_role(cluster, node).map(|problem| problem.on(node.name)));
+    problems.extend(role_problem(cluster, node).map(|problem| problem.on(node.name)));
     problems
 }
 
 /// Converts a node's notice into a problem. Returns `None` if status derives that problem itself. The severity is at
 /// most a warning here; `service::review` raises it if the notice explains an outage.
-fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
+fn notice_problem(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
     // A release without problem ids reports a failing link only in this form. `Links` reports links instead.
     let is_old_link = notice.id.is_empty() && notice.what.starts_with("no replication to ");
     let kind = Kind::from_id(&notice.id).unwrap_or(Kind::Unclassified);
@@ -62,7 +65,7 @@ fn of_notice(node: &Node<'_>, notice: &Notice) -> Option<Problem> {
 }
 
 /// Returns the problem that the node's role implies, such as a start or a switchover in progress.
-fn of_role(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
+fn role_problem(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
     let name = node.name;
     let journal = format!("read `journalctl -u holdfast -u vip-agent` on {name}");
     let serves_elsewhere = cluster.active().is_some_and(|active| active.name != name);
@@ -121,7 +124,7 @@ fn of_role(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<Problem> {
 }
 
 /// Returns the problem of a standby that receives nothing, follows no leader or lags behind.
-fn of_replication(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Option<Problem> {
+fn replication_problem(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> Option<Problem> {
     let (name, status) = (node.name, &node.status);
     let leader = cluster
         .leader()
@@ -131,7 +134,7 @@ fn of_replication(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> 
         let port = leader.link(name).and_then(|link| link.replication.as_ref());
         let port = port.map_or_else(
             || "the replication port".to_owned(),
-            |it| format!("TCP port {}", it.port),
+            |connection| format!("TCP port {}", connection.port),
         );
         let silent = words::duration(status.lag_silent_ms / 1000);
         let leader = leader.name;
@@ -152,13 +155,13 @@ fn of_replication(cluster: &Cluster<'_>, links: &Links<'_>, node: &Node<'_>) -> 
         // After an unclean shutdown (`forgetful`), a node counts as catching up even if it lacks nothing. It has its
         // own notice about that.
         Role::CatchingUp if status.forgetful && status.lag_bytes == 0 => None,
-        Role::CatchingUp => Some(lag(cluster, node)),
+        Role::CatchingUp => Some(lag_problem(cluster, node)),
         _ => None,
     }
 }
 
 /// Describes a node that is catching up. That needs action only if its lag is not shrinking.
-fn lag(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
+fn lag_problem(cluster: &Cluster<'_>, node: &Node<'_>) -> Problem {
     let (name, status) = (node.name, &node.status);
     let behind = format!("{name} is catching up: {} behind", cluster.lag_of(node));
     let risk = "If another node fails first, the PBX waits until this one has caught up.";
@@ -194,25 +197,29 @@ pub(super) fn merge_shared_causes(cluster: &Cluster<'_>, problems: &mut Vec<Prob
         // Each node names the peers that differ from it, so the node that differs from both others is named most often.
         // Only the problem about that node stays. In a tie, a standby is blamed instead of the active node.
         let is_report = |problem: &Problem| problem.id == id;
-        let named = |node: &Node<'_>| {
+        let times_named = |node: &Node<'_>| {
             problems
                 .iter()
-                .filter(|it| is_report(it) && it.is_on(node.name))
+                .filter(|problem| is_report(problem) && problem.is_on(node.name))
                 .count()
         };
-        let odd = cluster
+        let most_named = cluster
             .nodes
             .iter()
-            .min_by_key(|node| (Reverse(named(node)), Some(node.name) == active));
-        problems.retain(|problem| !is_report(problem) || odd.is_some_and(|odd| problem.is_on(odd.name)));
+            .min_by_key(|node| (Reverse(times_named(node)), Some(node.name) == active));
+        problems.retain(|problem| {
+            !is_report(problem) || most_named.is_some_and(|most_named| problem.is_on(most_named.name))
+        });
     }
     // If the active node reports a full disk, that covers the standbys too. The table of nodes shows which are full.
     if let Some(active) = active
-        && problems.iter().any(|it| it.id == Kind::DiskFull && it.is_on(active))
+        && problems
+            .iter()
+            .any(|problem| problem.id == Kind::DiskFull && problem.is_on(active))
     {
         problems.retain(|problem| problem.id != Kind::DiskFull || problem.is_on(active));
     }
     // All nodes that were elected after one crash report it. A second report adds something only if it names other files.
-    let mut advices = std::collections::HashSet::new();
-    problems.retain(|problem| problem.id != Kind::UnsyncedWritesLost || advices.insert(problem.advice.clone()));
+    let mut seen_advice = std::collections::HashSet::new();
+    problems.retain(|problem| problem.id != Kind::UnsyncedWritesLost || seen_advice.insert(problem.advice.clone()));
 }

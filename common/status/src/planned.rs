@@ -13,7 +13,7 @@ use crate::view::Cluster;
 use crate::{Kind, Problem};
 
 /// A drill or a procedure that is running as it should.
-struct Work<'a> {
+struct PlannedWork<'a> {
     command: String,
     /// The nodes that the work has taken out of service.
     absent: Vec<&'a str>,
@@ -27,30 +27,36 @@ struct Work<'a> {
 /// of the configuration in progress.
 pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
     let mut running = Vec::new();
-    for (node, it) in cluster.procedures() {
-        if it.failure.is_some() || cluster.is_lost(node) {
+    for (node, progress) in cluster.procedures() {
+        if progress.failure.is_some() || cluster.is_lost(node) {
             continue;
         }
-        if it.reconfigures {
+        if progress.reconfigures {
             // A problem that lasts until its node is restarted is expected while the PBX is down, or while the
             // procedure keeps that node drained. A node stays drained until it has had its turn.
-            let is_due = |problem: &Problem| {
-                let mut keys = it.orders.iter().filter_map(|key| Key::parse(key));
-                it.is_down || keys.any(|key| matches!(key, Key::Drain(node) if problem.is_on(node)))
+            let awaits_restart = |problem: &Problem| {
+                let mut keys = progress.orders.iter().filter_map(|key| Key::parse(key));
+                progress.is_down || keys.any(|key| matches!(key, Key::Drain(node) if problem.is_on(node)))
             };
-            problems
-                .retain(|problem| !(problem.has(Mark::OfChange) || (problem.has(Mark::OfCutOver) && is_due(problem))));
+            problems.retain(|problem| {
+                !(problem.has(Mark::OfChange) || (problem.has(Mark::OfCutOver) && awaits_restart(problem)))
+            });
         }
-        running.push(Work {
-            absent: Vec::from_iter(it.absent.iter().filter_map(|at| Some(cluster.nodes.get(*at)?.name))),
-            interrupts: it.is_down || it.interrupts,
+        running.push(PlannedWork {
+            absent: Vec::from_iter(
+                progress
+                    .absent
+                    .iter()
+                    .filter_map(|index| Some(cluster.nodes.get(*index)?.name)),
+            ),
+            interrupts: progress.is_down || progress.interrupts,
             isolated: None,
-            command: it.command,
+            command: progress.command,
         });
     }
     for node in cluster.nodes.iter().filter(|node| node.reachable) {
         if cluster.in_force(Key::Drilled(node.name)).is_some() {
-            running.push(Work {
+            running.push(PlannedWork {
                 command: "drill".to_owned(),
                 absent: vec![node.name],
                 interrupts: true,
@@ -62,23 +68,24 @@ pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
         if problem.id == Kind::ProcedureRunning {
             problem.is_planned = true;
         } else if let Some(work) = running.iter().find(|work| work.causes(cluster, problem)) {
-            work.explain(problem);
+            work.mark_as_planned(problem);
         }
     }
 }
 
-impl Work<'_> {
+impl PlannedWork<'_> {
     /// Returns true if this work is expected to cause the problem.
     fn causes(&self, cluster: &Cluster<'_>, problem: &Problem) -> bool {
         // The standbys notice the isolation too, until one of them leads.
-        let is_felt = |isolated: &str| problem.is_on(isolated) || cluster.leader().is_none_or(|it| it.name == isolated);
+        let is_affected =
+            |isolated: &str| problem.is_on(isolated) || cluster.leader().is_none_or(|leader| leader.name == isolated);
         (problem.has(Mark::Absence) && self.absent.iter().any(|node| problem.is_on(node)))
             || (problem.has(Mark::Takeover) && self.interrupts)
-            || (problem.has(Mark::Isolation) && self.isolated.is_some_and(is_felt))
+            || (problem.has(Mark::Isolation) && self.isolated.is_some_and(is_affected))
     }
 
     /// Marks the problem as planned, and replaces its advice.
-    fn explain(&self, problem: &mut Problem) {
+    fn mark_as_planned(&self, problem: &mut Problem) {
         // The isolated node cannot distinguish a drill from disks that do not answer, so its own summary would blame
         // those.
         if let Some(node) = self.isolated.filter(|_| problem.id == Kind::PbxHeld) {

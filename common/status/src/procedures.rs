@@ -90,14 +90,18 @@ pub fn procedure_in(user_agent: &str) -> Option<&str> {
 /// Returns the procedures that this node has published.
 pub fn of_node(given: &Orders, node: &str) -> Vec<Progress> {
     let published = Key::Procedures(node).in_force(given);
-    published.map_or_else(Vec::new, |it| serde_json::from_str(&it.value).unwrap_or_default())
+    published.map_or_else(Vec::new, |order| serde_json::from_str(&order.value).unwrap_or_default())
 }
 
 impl<'a> Cluster<'a> {
     /// Returns the procedures of all nodes that have not been removed, each with its node.
     pub fn procedures(&self) -> impl Iterator<Item = (&Node<'a>, Progress)> {
         let members = self.nodes.iter().filter(|node| !node.removed);
-        members.flat_map(|node| of_node(&self.orders, node.name).into_iter().map(move |it| (node, it)))
+        members.flat_map(|node| {
+            of_node(&self.orders, node.name)
+                .into_iter()
+                .map(move |progress| (node, progress))
+        })
     }
 
     /// Returns true if the node has been silent for longer than a restart takes.
@@ -116,13 +120,14 @@ impl<'a> Cluster<'a> {
     /// Returns true if the active node reports an unfinished restore, which keeps the PBX stopped.
     #[doc(hidden)]
     pub fn is_restoring(&self) -> bool {
-        (self.active()).is_some_and(|node| node.notices().any(|it| it.id == Kind::RestoreUnfinished))
+        (self.active()).is_some_and(|node| node.notices().any(|notice| notice.id == Kind::RestoreUnfinished))
     }
 
     /// Returns true if an order or a restore keeps the PBX stopped. The order or the procedure is then reported as a
     /// problem, so the stopped units need not be.
     pub(crate) fn is_stopped_on_purpose(&self) -> bool {
-        self.in_force(Key::Stop).is_some() || (self.is_restoring() && self.procedures().any(|(_, it)| it.is_down))
+        self.in_force(Key::Stop).is_some()
+            || (self.is_restoring() && self.procedures().any(|(_, progress)| progress.is_down))
     }
 
     /// Returns true if the cluster is known to have no units. It returns false if the cluster needs vip-agent and the

@@ -36,8 +36,8 @@ pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem>
 /// outage.
 fn setup_waiting(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Option<Problem> {
     let is_new = |node: &Node<'_>| node.status.sequenced == 0 && node.status.history == 0;
-    let is_set_up = cluster.procedures().any(|(_, it)| it.command == "setup");
-    (is_set_up && !down.is_empty() && cluster.nodes.iter().all(is_new)).then(|| {
+    let is_setup_running = cluster.procedures().any(|(_, progress)| progress.command == "setup");
+    (is_setup_running && !down.is_empty() && cluster.nodes.iter().all(is_new)).then(|| {
         let names = words::list(&Vec::from_iter(down.iter().map(|node| node.name)));
         Problem::new(Kind::SetupWaiting, format!("the cluster waits for {names} to join"))
     })
@@ -101,10 +101,10 @@ fn no_active_node(cluster: &Cluster<'_>, links: &Links<'_>) -> Option<Problem> {
     // These roles have critical problems of their own, which say more.
     let is_in_transition = |node: &Node<'_>| matches!(node.role, Role::Promoting | Role::Suspended);
     // A leader that runs but does not answer status queries may well be active.
-    let leader_is_hidden = cluster
+    let is_leader_running = cluster
         .leader()
         .is_some_and(|leader| !leader.reachable && links.is_up(leader));
-    if cluster.active().is_some() || cluster.nodes.iter().any(is_in_transition) || leader_is_hidden {
+    if cluster.active().is_some() || cluster.nodes.iter().any(is_in_transition) || is_leader_running {
         return None;
     }
     Some(if let Some((source, target)) = cluster.being_copied() {

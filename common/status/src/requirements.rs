@@ -20,25 +20,27 @@ pub fn taken_ports(standby: Ports<'_>, active: Ports<'_>) -> Vec<Notice> {
             .address
             .parse()
             .ok()
-            .map(|it: IpAddr| if it == active.0 { standby.0 } else { it })
+            .map(|bound: IpAddr| if bound == active.0 { standby.0 } else { bound })
     };
     // A wildcard address covers all addresses of its family, and the IPv6 wildcard covers IPv4 too.
-    let includes =
+    let covers =
         |any: IpAddr, other: IpAddr| any == other || (any.is_unspecified() && (any.is_ipv6() || other.is_ipv4()));
     let collide = |pbx: &Listener, other: &Listener| {
         !other.of_pbx
             && (pbx.udp, pbx.port) == (other.udp, other.port)
             && address(pbx)
                 .zip(address(other))
-                .is_some_and(|(one, two)| includes(one, two) || includes(two, one))
+                .is_some_and(|(one, two)| covers(one, two) || covers(two, one))
     };
     // A port that the PBX shares with another program on the active node can be shared on the standby too.
     let is_taken = |pbx: &Listener, on: Ports<'_>| on.1.iter().any(|other| collide(pbx, other));
     let taken = active
         .1
         .iter()
-        .filter(|it| it.of_pbx && is_taken(it, standby) && !is_taken(it, active));
-    let ports = BTreeSet::from_iter(taken.map(|it| format!("{} port {}", if it.udp { "UDP" } else { "TCP" }, it.port)));
+        .filter(|listener| listener.of_pbx && is_taken(listener, standby) && !is_taken(listener, active));
+    let ports = BTreeSet::from_iter(
+        taken.map(|listener| format!("{} port {}", if listener.udp { "UDP" } else { "TCP" }, listener.port)),
+    );
     let notice = |port: String| Notice {
         subject: port.clone(),
         ..Kind::PortInUse.notice(format!("another program uses {port}, on which the PBX listens"))

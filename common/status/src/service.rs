@@ -136,13 +136,14 @@ impl Review<'_> {
     /// Reports an active node that phones cannot reach through the VIP.
     fn vip(&mut self, agent: &AgentReport) {
         let vip = &self.cluster.status.vip;
-        let names_cause = |it: &Problem| it.concerns(Topic::Vip) && !it.has(Mark::NoVipOutage) && it.needs_action;
+        let names_cause =
+            |problem: &Problem| problem.concerns(Topic::Vip) && !problem.has(Mark::NoVipOutage) && problem.needs_action;
         self.escalate(Severity::Critical, |problem| problem.id == Kind::VipLinkDown);
         // If the agent gives up although no unit has failed, the VIP is what does not work. During maintenance the
         // agent does not give up, and only its findings show the fault.
         let is_cut_off = has_found(agent, Finding::VipFailed) || has_found(agent, Finding::GatewayUnreachable);
-        let is_useless = !agent.vip_held || is_cut_off || (agent.gives_up && !agent.pbx_failed);
-        if vip.is_empty() || !is_useless || self.has_outage() || self.escalate(Severity::Critical, names_cause) {
+        let is_vip_useless = !agent.vip_held || is_cut_off || (agent.gives_up && !agent.pbx_failed);
+        if vip.is_empty() || !is_vip_useless || self.has_outage() || self.escalate(Severity::Critical, names_cause) {
             return;
         }
         if !agent.vip_held {
@@ -160,7 +161,7 @@ impl Review<'_> {
     /// Reports a unit of the active node that is not healthy, unless that is intended or already explained.
     fn unit(&mut self, agent: &AgentReport, unit: &UnitStatus) {
         let has_notice = |id: Kind| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
-        self.name_versions(agent, unit);
+        self.advise_on_upgrade(agent, unit);
         let is_stopped_by_order = self.cluster.is_stopped_on_purpose();
         if unit.state() == UnitState::Healthy
             || (is_stopped_by_order
@@ -201,11 +202,11 @@ impl Review<'_> {
         );
         let is_broken = matches!(unit.state(), UnitState::Failed | UnitState::Unhealthy);
         // Units wait for the VIP and for each other. Only the cause of the wait is reported, and not the waiting unit.
-        let holds_up = |other: &UnitStatus| {
+        let blocks_others = |other: &UnitStatus| {
             !other.non_critical && !matches!(other.state(), UnitState::Healthy | UnitState::Stopped)
         };
-        let waits = unit.state() == UnitState::Stopped && agent.units.iter().any(holds_up);
-        if !is_broken && (waits || self.has_outage()) {
+        let is_waiting = unit.state() == UnitState::Stopped && agent.units.iter().any(blocks_others);
+        if !is_broken && (is_waiting || self.has_outage()) {
             return;
         }
         let id = match unit.state() {
@@ -233,11 +234,13 @@ impl Review<'_> {
     }
 
     /// Replaces the advice about a unit's unfinished upgrade with one that names the command for each possible version.
-    fn name_versions(&mut self, agent: &AgentReport, unit: &UnitStatus) {
-        let is_unfinished = |it: &&mut Problem| it.id == Kind::UpgradeUnfinished && it.subject == unit.name;
-        let versions = agent.versions.iter().filter(|it| it.unit == unit.name);
-        let commands =
-            Vec::from_iter(versions.map(|it| format!("`holdfast pbx accept {}` for {}", it.name, it.description)));
+    fn advise_on_upgrade(&mut self, agent: &AgentReport, unit: &UnitStatus) {
+        let is_unfinished =
+            |problem: &&mut Problem| problem.id == Kind::UpgradeUnfinished && problem.subject == unit.name;
+        let versions = agent.versions.iter().filter(|version| version.unit == unit.name);
+        let commands = Vec::from_iter(
+            versions.map(|version| format!("`holdfast pbx accept {}` for {}", version.name, version.description)),
+        );
         if let Some(problem) = self
             .problems
             .iter_mut()

@@ -24,10 +24,13 @@ pub fn outdated_files(active: &AgentReport) -> Option<&Notice> {
         let is_compose = active
             .software
             .iter()
-            .any(|it| it.key.starts_with(&format!("{}/image/", notice.subject)));
+            .any(|item| item.key.starts_with(&format!("{}/image/", notice.subject)));
         (notice.id == Kind::VersionDiffers || notice.id == Kind::UpgradeUnfinished)
             && is_compose
-            && !active.versions.iter().any(|it| it.unit == notice.subject && it.is_edit)
+            && !active
+                .versions
+                .iter()
+                .any(|version| version.unit == notice.subject && version.is_edit)
     })
 }
 

@@ -90,11 +90,11 @@ impl<'a> Cluster<'a> {
 
     /// Returns the leader of the highest term that an answering node knows. It may be unreachable itself.
     pub fn leader(&self) -> Option<&Node<'a>> {
-        let led = self
+        let followers = self
             .nodes
             .iter()
             .filter(|node| node.reachable && !node.status.leader.is_empty());
-        let newest = led.max_by_key(|node| node.status.term)?;
+        let newest = followers.max_by_key(|node| node.status.term)?;
         self.nodes.iter().find(|node| node.name == newest.status.leader)
     }
 
@@ -152,24 +152,27 @@ impl<'a> Cluster<'a> {
     /// Detects that no node is active, only one reachable node has the data, and another is being resynced from it.
     /// Returns the names of the source and the target of that resync.
     pub fn being_copied(&self) -> Option<(&str, &str)> {
-        let here = || self.nodes.iter().filter(|node| node.reachable);
-        let mut with_data = here().filter(|node| node.status.applied > 0 && node.status.copy.is_none());
+        let reachable_nodes = || self.nodes.iter().filter(|node| node.reachable);
+        let mut with_data = reachable_nodes().filter(|node| node.status.applied > 0 && node.status.copy.is_none());
         let (last, None) = (with_data.next()?, with_data.next()) else {
             return None;
         };
-        let gets_it = |node: &&Node<'a>| node.status.copy.as_ref().is_some_and(|copy| copy.source == last.name);
-        let copied = here().find(gets_it).filter(|_| self.active().is_none())?;
+        let is_resync_target =
+            |node: &&Node<'a>| node.status.copy.as_ref().is_some_and(|copy| copy.source == last.name);
+        let copied = reachable_nodes()
+            .find(is_resync_target)
+            .filter(|_| self.active().is_none())?;
         Some((last.name, copied.name))
     }
 
     /// Returns when the PBX last ran healthily on a node, and whether its software has changed since, if that is known.
     pub fn last_healthy_run(&self, node: &Node<'_>) -> Option<(u64, Option<bool>)> {
-        let proof = Key::Proven(node.name).get(&self.orders)?;
+        let last_run = Key::Proven(node.name).get(&self.orders)?;
         let present = node
             .agent()
             .map(|agent| &agent.software_fingerprint)
-            .filter(|it| node.reachable && !it.is_empty() && !proof.value.is_empty());
-        Some((proof.unix_ms, present.map(|present| *present != proof.value)))
+            .filter(|fingerprint| node.reachable && !fingerprint.is_empty() && !last_run.value.is_empty());
+        Some((last_run.unix_ms, present.map(|present| *present != last_run.value)))
     }
 
     /// Returns the names of the reachable nodes that hold the first VIP.
@@ -344,14 +347,14 @@ impl<'a> Node<'a> {
 /// Returns the phases of a failover in their order. Each has its end in milliseconds after the failover began, or
 /// `None` if it was not reached.
 pub fn phases(failover: &Failover) -> [(&'static str, Option<u64>); 6] {
-    let came = |ms: u64| (ms > 0).then_some(ms);
+    let reached = |ms: u64| (ms > 0).then_some(ms);
     [
-        ("detected", came(failover.detected_ms)),
-        ("lease", came(failover.lease_ms)),
-        ("mounted", came(failover.mounted_ms)),
-        ("vip", came(failover.vip_ms)),
-        ("units", came(failover.units_ms)),
-        ("first_write", came(failover.first_write_ms)),
+        ("detected", reached(failover.detected_ms)),
+        ("lease", reached(failover.lease_ms)),
+        ("mounted", reached(failover.mounted_ms)),
+        ("vip", reached(failover.vip_ms)),
+        ("units", reached(failover.units_ms)),
+        ("first_write", reached(failover.first_write_ms)),
     ]
 }
 

@@ -17,7 +17,7 @@ use crate::view::Cluster;
 use crate::words;
 
 /// The error for an argument of `--if` that is not understood.
-const EXPECTED: &str = "expected NODE=down, NODE=drained, NODE=pbx-failed, maintenance=on or maintenance=off";
+const SUPPOSITION_SYNTAX: &str = "expected NODE=down, NODE=drained, NODE=pbx-failed, maintenance=on or maintenance=off";
 
 /// The facts to explain, with the names of the nodes and what else the text needs.
 pub struct Explanation {
@@ -44,7 +44,7 @@ impl Explanation {
         let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name.to_owned()));
         let (mut facts, source) = cluster.placement_with_source()?;
         facts.orders.is_waiting = cluster.waiting().is_some();
-        let is_needed_and_unhealthy = |it: &UnitStatus| !it.non_critical && it.state() != UnitState::Healthy;
+        let is_needed_and_unhealthy = |unit: &UnitStatus| !unit.non_critical && unit.state() != UnitState::Healthy;
         let names: [String; 3] = names.try_into().ok()?;
         Some(Self {
             facts,
@@ -57,7 +57,7 @@ impl Explanation {
             unhealthy: (cluster.active())
                 .filter(|node| {
                     node.agent()
-                        .is_some_and(|it| it.units.iter().any(is_needed_and_unhealthy))
+                        .is_some_and(|agent| agent.units.iter().any(is_needed_and_unhealthy))
                 })
                 .map(|node| node.name.to_owned()),
         })
@@ -79,7 +79,7 @@ impl Explanation {
 
     /// Changes the facts as if a fault had just begun or an order had just been given, such as `n1=down`.
     pub fn suppose(&mut self, supposition: &str) -> Result<(), String> {
-        let (subject, state) = supposition.split_once('=').ok_or(EXPECTED)?;
+        let (subject, state) = supposition.split_once('=').ok_or(SUPPOSITION_SYNTAX)?;
         let node = Node::ALL.into_iter().find(|node| self.name(*node) == subject);
         let facts = &mut self.facts;
         facts.orders.switchover = None;
@@ -105,7 +105,7 @@ impl Explanation {
                     self.names.join(", ")
                 ));
             }
-            _ => return Err(EXPECTED.to_owned()),
+            _ => return Err(SUPPOSITION_SYNTAX.to_owned()),
         };
         facts.nodes[node.index()].findings.entry(finding).or_insert(0);
         if finding == Finding::Drained && facts.leader() == Some(node) {
@@ -143,7 +143,7 @@ impl Explanation {
         if let Some(absence) = self.absence() {
             lines.extend(absence.stop().into_iter().chain(absence.delay()));
         }
-        lines.extend(self.successor(&decision));
+        lines.extend(self.describe_successor(&decision));
         lines.extend(self.facts.calls.map(|calls| format!("Calls in progress: {calls}.")));
         lines.iter().map(|line| printable(line) + "\n").collect()
     }
@@ -162,7 +162,7 @@ impl Explanation {
                 "grade": decision.grades[node.index()],
                 "findings": self.facts.findings(node),
                 "causes": self.causes(node),
-                "problems": BTreeSet::from_iter(self.facts.findings(node).iter().map(|it| it.kind().id())),
+                "problems": BTreeSet::from_iter(self.facts.findings(node).iter().map(|finding| finding.kind().id())),
             })
         };
         json!({
@@ -180,7 +180,7 @@ impl Explanation {
             "next": self.next(&decision),
             "successors": match target {
                 Some(_) => self.names_of(&decision.successors),
-                None => self.names_of(&self.after_loss().map(|it| it.successors).unwrap_or_default()),
+                None => self.names_of(&self.after_loss().map(|after| after.successors).unwrap_or_default()),
             },
             "absence": self.absence().map(Absence::json),
             "known_to": self.known_to,
@@ -216,10 +216,10 @@ impl Explanation {
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.grade()));
         let silent = self.is_silent(node).then_some("it has not answered since the election");
         let clauses = silent.into_iter().chain(findings.into_iter().map(Finding::clause));
-        let is_there = |node: Node| !self.facts.findings(node).contains(Finding::Unreachable);
-        let is_cut = |other: &Node| is_there(node) && is_there(*other) && !self.facts.are_linked(node, *other);
-        let links =
-            (node.others().into_iter().filter(is_cut)).map(|it| format!("it has no contact with {}", self.name(it)));
+        let is_reachable = |node: Node| !self.facts.findings(node).contains(Finding::Unreachable);
+        let is_cut = |other: &Node| is_reachable(node) && is_reachable(*other) && !self.facts.are_linked(node, *other);
+        let links = (node.others().into_iter().filter(is_cut))
+            .map(|other| format!("it has no contact with {}", self.name(other)));
         clauses.map(str::to_owned).chain(links).collect()
     }
 
@@ -286,7 +286,7 @@ impl Explanation {
         let delay = |ms: u64| words::duration(ms.div_ceil(1000));
         let successors = self.names_of(&decision.successors).join(" or ");
         // Of two equal standbys, the one that is more up to date at that moment takes over.
-        let taker = |to: Node| match decision.reason {
+        let successor_names = |to: Node| match decision.reason {
             Reason::Fault(_) | Reason::Drained if decision.successors.contains(&to) => successors.clone(),
             _ if self.facts.role == Role::NoLeader => successors.clone(),
             _ => self.name(to).to_owned(),
@@ -297,14 +297,14 @@ impl Explanation {
             {
                 format!(
                     "{} takes over when there are no calls, or in {}",
-                    taker(to),
+                    successor_names(to),
                     delay(for_ms)
                 )
             }
             (Action::Wait { to, for_ms }, _) => {
                 format!(
                     "{} takes over in {}, unless something changes",
-                    taker(to),
+                    successor_names(to),
                     delay(for_ms)
                 )
             }
@@ -315,7 +315,7 @@ impl Explanation {
             {
                 format!("the winner of the election passes the role to {}", self.name(on))
             }
-            (Action::Move { to } | Action::Start { on: to }, _) => format!("{} takes over", taker(to)),
+            (Action::Move { to } | Action::Start { on: to }, _) => format!("{} takes over", successor_names(to)),
             (Action::Hold, _) => {
                 return "the PBX goes on if this ends within `timers.grace_ms` and `timers.hold_ms`, and is killed otherwise.".to_owned();
             }
@@ -329,7 +329,7 @@ impl Explanation {
             }
             (Action::Stay, None) => "nothing moves".to_owned(),
         };
-        match (self.stop(decision), decision.pbx, decision.action) {
+        match (self.what_stays_stopped(decision), decision.pbx, decision.action) {
             (Some(stop), ..) => format!("{action}, and {stop}."),
             (None, Intent::Untouched, Action::Stay) => format!("{action}, and a PBX that fails is not restarted."),
             _ => format!("{action}."),
@@ -337,7 +337,7 @@ impl Explanation {
     }
 
     /// Returns a clause about what stays stopped wherever the role goes, if anything does.
-    fn stop(&self, decision: &Decision) -> Option<&'static str> {
+    fn what_stays_stopped(&self, decision: &Decision) -> Option<&'static str> {
         match decision.pbx.forbids_starts() {
             true => Some("the PBX stays stopped"),
             false => (self.facts.orders.is_stopped_by_hand).then_some("what somebody has stopped stays stopped"),
@@ -351,11 +351,11 @@ impl Explanation {
 
     /// Returns a sentence about who would take over if the active node were lost. There is none unless a node is active
     /// and keeps the role for now.
-    fn successor(&self, decision: &Decision) -> Option<String> {
+    fn describe_successor(&self, decision: &Decision) -> Option<String> {
         let stays = matches!(decision.action, Action::Stay | Action::Wait { .. });
         let (holder, after) = (self.name(self.facts.holder().filter(|_| stays)?), self.after_loss()?);
         let stop = self
-            .stop(&after)
+            .what_stays_stopped(&after)
             .map(|stop| format!(", and {stop}"))
             .unwrap_or_default();
         Some(match self.names_of(&after.successors).join(" or ").as_str() {
@@ -385,7 +385,9 @@ mod tests {
             },
         });
         let mut explanation = Explanation::of_event(&event).unwrap();
-        suppositions.iter().for_each(|it| explanation.suppose(it).unwrap());
+        suppositions
+            .iter()
+            .for_each(|supposition| explanation.suppose(supposition).unwrap());
         explanation
     }
 
@@ -436,6 +438,6 @@ Calls in progress: 3.
                 .contains("If n1 is lost, no node can take over.")
         );
         assert!(explanation(&[]).suppose("n4=down").unwrap_err().contains("n1, n2, n3"));
-        assert_eq!(explanation(&[]).suppose("n1=up").unwrap_err(), EXPECTED);
+        assert_eq!(explanation(&[]).suppose("n1=up").unwrap_err(), SUPPOSITION_SYNTAX);
     }
 }

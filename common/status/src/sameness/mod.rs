@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clear_counts_once_and_only_after_the_first_look() {
+    fn a_clear_counts_once_and_only_after_the_first_call() {
         let mut orders = Orders::default();
         let mut clears = Clears::default();
         write(&mut orders, Key::Clear, String::new());

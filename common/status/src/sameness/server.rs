@@ -117,7 +117,7 @@ impl ServerWatch {
             return None;
         }
         let clauses: Vec<&str> = self.alarms.iter().map(|alarm| alarm.what.as_str()).collect();
-        let mut advice: Vec<&str> = self.alarms.iter().map(|alarm| alarm.cure.as_str()).collect();
+        let mut advice: Vec<&str> = self.alarms.iter().map(|alarm| alarm.advice.as_str()).collect();
         if is_active {
             advice.push("The PBX may need a restart afterwards.");
         }

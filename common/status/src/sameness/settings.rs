@@ -110,7 +110,7 @@ pub(super) struct Difference {
     /// A clause about the server that differs.
     pub what: String,
     /// A sentence that says what to do on that server.
-    pub cure: String,
+    pub advice: String,
 }
 
 impl Server<'_> {
@@ -136,7 +136,7 @@ impl Server<'_> {
         // The key is the same in both directions, so that an accepted difference stays accepted after a move.
         let mut pair = [own.name(), theirs.name()];
         pair.sort_unstable();
-        let cure = match theirs.names.first() {
+        let advice = match theirs.names.first() {
             Some(name) => format!("Run `timedatectl set-timezone {name}` on {}.", self.name),
             None => "Give both servers the same zone with `timedatectl set-timezone`.".to_owned(),
         };
@@ -148,7 +148,7 @@ impl Server<'_> {
                 reference.name,
                 theirs.name()
             ),
-            cure,
+            advice,
         })
     }
 
@@ -159,7 +159,7 @@ impl Server<'_> {
         let missing = theirs.difference(own).map(|network| Difference {
             key: format!("network {} {network}", self.name),
             what: format!("it has no address in {network}, as {} has", reference.name),
-            cure: format!(
+            advice: format!(
                 "Connect {} to {network}. If a trunk knows the PBX by its address there, move that address into \
                  `vip.additional_addresses`.",
                 self.name
@@ -181,7 +181,7 @@ impl Server<'_> {
         Some(Difference {
             key: format!("routes {} {networks}", self.name),
             what: format!("it has no route to {networks}, as {} has", reference.name),
-            cure: format!(
+            advice: format!(
                 "Add the routes that `ip route` shows on {} to the network settings of {}.",
                 reference.name, self.name
             ),
@@ -202,7 +202,7 @@ impl Server<'_> {
         let mut found = Vec::new();
         for ((own, theirs), units) in units_by_limits {
             let is_container = units.iter().any(|unit| unit.contains('/'));
-            let cure = if is_container {
+            let advice = if is_container {
                 format!(
                     "Set `nofile` under `default-ulimits` in /etc/docker/daemon.json on {} to {theirs}, and restart Docker.",
                     self.name
@@ -220,7 +220,7 @@ impl Server<'_> {
                     "its limit on open files for {units} is {own}, but that of {} is {theirs}",
                     reference.name
                 ),
-                cure,
+                advice,
             });
         }
         found
@@ -236,7 +236,7 @@ impl Server<'_> {
         let describe = |(path, _): (&String, _)| Difference {
             key: format!("path {} {path}", self.name),
             what: format!("it lacks {path}, which the PBX needs"),
-            cure: format!(
+            advice: format!(
                 "Install {path} on {}, and set it up as on {}.",
                 self.name, reference.name
             ),
@@ -263,7 +263,7 @@ impl Server<'_> {
                     "{path} has another owner or other permissions than on {}, so the PBX may be unable to use it",
                     reference.name
                 ),
-                cure: format!("Run `holdfast pbx sync` on {}.", reference.name),
+                advice: format!("Run `holdfast pbx sync` on {}.", reference.name),
             });
         }
         found
@@ -276,7 +276,7 @@ impl Server<'_> {
                 "it has no timer that renews certbot's certificates, as {} has",
                 reference.name
             ),
-            cure: format!(
+            advice: format!(
                 "Install certbot with the same plugins on {}, and enable its timer.",
                 self.name
             ),
