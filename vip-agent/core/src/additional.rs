@@ -1,5 +1,5 @@
-//! The VIPs after the first. Each follows the lease like the first, but its fault never keeps the PBX from running on
-//! the others: it only makes the node's grade `Partial`.
+//! The additional VIPs, which are those after the first. Each follows the lease like the first VIP. A fault of one
+//! never keeps the PBX from running on the others, and only lowers the node's grade to `Partial` (docs/placement.md).
 
 use std::time::Duration;
 
@@ -12,13 +12,14 @@ use crate::clock::{BootMs, Now};
 /// An address that is still not ready after this time has failed. This is longer than the wait for another holder.
 const READY_WITHIN: Duration = Duration::from_secs(5);
 
+/// One additional VIP.
 struct Member {
     /// `ADDRESS/PREFIX`, which is the subject of its notices.
     name: String,
     address: Address,
-    /// Since when it has been wanted but not ready.
+    /// Since when the VIP has been wanted but not ready.
     missing_since: Option<BootMs>,
-    /// It could not be added when this node was last active.
+    /// The VIP was not ready within `READY_WITHIN`. This stays set when the node becomes a standby.
     has_failed: bool,
 }
 
@@ -57,7 +58,7 @@ impl Additional {
         self.members.iter_mut().map(|member| &mut member.address)
     }
 
-    /// Without a position, the event concerns all addresses.
+    /// Passes the event to the VIP at this position, or to all additional VIPs if there is no position.
     pub(super) fn hear(
         &mut self,
         now: Now,
@@ -73,6 +74,7 @@ impl Additional {
         }
     }
 
+    /// Decides the duties and alarms of each VIP. `take_duties` returns the duties.
     pub(super) fn decide(&mut self, now: Now, want: Want, notices: &mut Notices) {
         for (position, member) in (1..).zip(&mut self.members) {
             let mut duties = Vec::new();
@@ -94,7 +96,7 @@ impl Additional {
         std::mem::take(&mut self.duties)
     }
 
-    /// Whether the PBX may start.
+    /// Returns true if no additional VIP is worth waiting for any longer, so that the PBX may start.
     pub(super) fn are_ready_or_faulty(&self) -> bool {
         self.members
             .iter()
@@ -113,7 +115,7 @@ impl Additional {
         })
     }
 
-    /// Why this node, as a standby, should take over only if no other can.
+    /// Returns the reasons why this node, as a standby, should take over only if no other can.
     pub(super) fn objections(&self) -> impl Iterator<Item = String> {
         self.members.iter().filter_map(|member| {
             let failed =

@@ -1,4 +1,12 @@
-//! The VIP as this agent knows it to be in the kernel, and the duties that follow. Decides nothing about roles.
+//! The state of one virtual IP address (VIP) on this node, and the duties that follow from it.
+//!
+//! `Core` derives a `Want` from the lease and the role. This module compares it with what the kernel was last known to
+//! have, and decides when to probe for the VIP, and when to add, announce, renew or remove it. It decides nothing about
+//! roles. docs/adr/0006-lease-and-address.md has the design.
+//!
+//! * A *probe* is an ARP request or a neighbour solicitation that asks whether another host has the VIP.
+//! * The *source* is the source address of the node's routes. It is set to the VIP, so that the PBX sends from the VIP.
+//! * A VIP is *new* if this cluster has never held it. `claims` decides that.
 
 mod conflict;
 mod reachability;
@@ -16,63 +24,56 @@ use holdfast_status::Kind;
 use holdfast_status::internal::Fault;
 use reachability::Reachability;
 
-/// What lease and role ask for.
+/// What the lease and the role require of a VIP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Want {
-    /// Add it if it isn't here, renew it.
+    /// Add the VIP if it is absent, and renew it.
     Hold,
-    /// Renew it if it is here.
+    /// Renew the VIP if it is present, but do not add it.
     Keep,
-    /// Not here yet, but as soon as the former owner's time is over: ask in good time whether it is still there.
+    /// The VIP must not be here yet, but will be wanted shortly. Begin to probe whether its previous holder still has
+    /// it.
     Soon,
-    /// Too little of the lease is left: neither renew nor remove, the kernel's lifetime runs out by itself.
+    /// Neither renew nor remove the VIP, as when too little of the lease is left. The kernel lets it expire.
     Lapse,
+    /// Remove the VIP.
     Drop,
 }
 
+/// The result of a duty on a VIP, or news about it from the kernel, the network or the daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AddressEvent {
-    /// The kernel has taken an add or a renewal that was asked for at `asked`.
-    Renewed {
-        asked: BootMs,
-    },
-    /// Read back. `interface`: where the address belongs on this machine, if there is such a one.
+    /// The kernel has accepted an add or a renewal that was requested at the time `asked`.
+    Renewed { asked: BootMs },
+    /// The kernel's addresses were read.
     Read {
         present: bool,
+        /// The name of the interface on which the VIP belongs, or why there is none.
         interface: Result<String, String>,
-        /// Somebody may be reached by it.
+        /// That interface has a link.
         has_link: bool,
     },
-    /// Asked whether another machine has the address; `other`: the one that has said so since the question before.
-    Asked {
-        other: Option<String>,
-    },
-    /// An address duty failed.
-    Failed {
-        what: String,
-    },
+    /// A probe was sent. `other` is the MAC address of a host that has claimed the VIP since the previous probe.
+    Asked { other: Option<String> },
+    /// The VIP could not be added, renewed, removed or read.
+    Failed { what: String },
+    /// `Duty::SetSource` has succeeded.
     SourceSet,
+    /// `Duty::ClearSource` has succeeded.
     SourceCleared,
-    SourceFailed {
-        what: String,
-    },
+    /// The routes could not be changed.
+    SourceFailed { what: String },
     /// The kernel was too slow or too short of resources to list or change the routes.
-    SourceUnknown {
-        what: String,
-    },
-    /// The same for a read of the addresses.
-    ReadUnknown {
-        what: String,
-    },
+    SourceUnknown { what: String },
+    /// The kernel was too slow or too short of resources to list the addresses.
+    ReadUnknown { what: String },
     /// The kernel was asked how it routes the VIP's traffic.
     RoutesChecked {
         problem: Option<String>,
         has_default_route: bool,
     },
-    /// `problem` tells why some routes do not send from the VIP.
-    TablesChecked {
-        problem: Option<String>,
-    },
+    /// The routing tables were checked. `problem` is the reason why some routes do not send from the VIP.
+    TablesChecked { problem: Option<String> },
     /// The kernel has reported a change of its interfaces, addresses or routes.
     Changed {
         /// Somebody other than this agent has changed a route or a rule.
@@ -80,10 +81,10 @@ pub enum AddressEvent {
     },
     /// The VIP now belongs on another interface, or its interface has another MAC address.
     Moved,
-    /// Another host has said that it has the VIP.
+    /// Another host has sent a frame in which it claims the VIP.
     Claimed {
         mac: String,
-        /// It said so in answer to this node's probe.
+        /// The frame was an answer to this node's probe.
         is_answer: bool,
     },
     /// Another node's probe for the VIP has arrived.
@@ -97,6 +98,7 @@ pub enum AddressEvent {
     },
 }
 
+/// Whether the kernel has the VIP, as far as this agent knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kernel {
     Unknown,
@@ -104,81 +106,100 @@ enum Kernel {
     Gone,
 }
 
+/// Whether the node's routes have the VIP as their source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Source {
     Unknown,
     Set,
     Clear,
-    /// Cleared for a repeat of `acquire`, while the PBX goes on.
+    /// The source is cleared while the `acquire` command is repeated, and the PBX keeps running. See `reacquire`.
     Lifted,
     /// The kernel did not answer. The duty is repeated, but neither a start nor a switchover waits for it.
     Unanswered,
 }
 
-/// Five announcements over a second: a switch or a phone that misses one hears the next.
+/// A new holder announces the VIP five times in a second, so that a switch or a phone that misses one gets the next.
 const ANNOUNCEMENTS: u32 = 5;
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(250);
-/// From then on now and then, for those that were out of reach: a router may remember for hours where the address was before.
+/// The interval of the later announcements. They reach devices that were cut off during the first ones, because a
+/// router may cache the previous MAC address for hours.
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(10);
+/// A duty whose success has not been reported is repeated after this time.
 const RETRY: Duration = Duration::from_millis(100);
-/// A duty that keeps failing is retried well within this time.
+/// The alarm about a failed duty ends after this time without a failure. A duty that keeps failing is retried sooner.
 const ERROR_OVER_AFTER: Duration = Duration::from_secs(1);
-/// A kernel answers within milliseconds.
+/// The usual interval of the probes before the VIP is added. Another host's kernel answers within milliseconds.
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// The questions that decide whether the address is added follow each other with the loop's ticks.
+/// The interval after an unanswered probe. It is shorter than the loop's tick, so that each tick sends the next probe.
 const ASK_AGAIN_UNANSWERED: Duration = Duration::from_millis(15);
-/// Any device may have a VIP that is new to the cluster, so it gets more time to answer.
+/// The interval for a new VIP. Any kind of device may have that address, so it gets more time to answer.
 const ASK_NEW_EVERY: Duration = Duration::from_millis(200);
+/// The interval while a new VIP waits for another host to give it up.
 const ASK_OWNER_EVERY: Duration = Duration::from_secs(2);
-/// The first only empties the ear; after the third two have had their time to be answered.
+/// The VIP is added when this many probes in a row have reported no other holder. Each probe reports the answers to the
+/// one before it, and the first only discards older answers. Two probes have therefore had time to be answered.
 const QUESTIONS: u32 = 3;
-/// So long another machine's answer stands against adding the address. A kernel looks for what has run out once a second
-/// at most, and has to wait for its own locks; but some networks answer for machines that are gone, and a PBX without an
-/// address helps nobody.
+/// How long another host's answers can delay adding a VIP that is not new.
+///
+/// The previous holder's kernel may remove the VIP late, because it looks for expired addresses at most once a second
+/// and has to wait for its own locks. The wait is limited because some networks answer for machines that are gone, and
+/// a PBX without its VIP serves nobody.
 pub(super) const CONTESTED_MAX: Duration = Duration::from_secs(3);
 /// Every node probes for the VIP: the active node to find a conflict, and the standbys to see that it answers.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
-/// The kernel's notifications cause a check at once. These checks cover the changes that it does not report.
+/// How often the VIP is read. A notification from the kernel causes a read at
+/// once, so this interval only covers the changes that it does not report.
 const READ_EVERY: Duration = Duration::from_millis(500);
+/// How often working routes are checked, likewise for the changes that the kernel does not report.
 const SOURCE_EVERY: Duration = Duration::from_secs(5);
 
+/// The state of one VIP.
 pub struct Address {
     policy: VipPolicy,
     kernel: Kernel,
-    /// When the kernel was last asked for a lifetime: its own count began then or later.
+    /// When the last successful add or renewal was requested. The kernel's lifetime began then or later.
     renewed: BootMs,
+    /// Since when this node has had the VIP, for status.
     since: Option<UnixMs>,
-    /// A renewal came too late to be safe; dropped whatever else is wanted.
+    /// The last renewal was confirmed too late to be safe. The VIP is removed, whatever the `Want` is.
     late: bool,
     read_at: Option<BootMs>,
+    /// When an add or a renewal was requested that has not been confirmed yet.
     acted_at: Option<BootMs>,
     dropped_at: Option<BootMs>,
-    /// Questions in a row that nobody answered, and when the last one was asked.
+    /// How many probes in a row have reported no other holder while the VIP waits to be added.
     unanswered: u32,
+    /// When the last of the probes that precede an add was sent. It is `None` unless those probes are under way.
     asked_at: Option<BootMs>,
-    /// Since when it would be here, but for what the network answers.
+    /// Since when only the probes have kept the VIP from being added.
     wanted_since: Option<BootMs>,
+    /// How many of the first `ANNOUNCEMENTS` have yet to be sent.
     announce_left: u32,
+    /// When the next announcement is due.
     announce_at: BootMs,
     source: Source,
+    /// When the source was last asked to be set or cleared. `None` makes the next request due at once.
     source_at: Option<BootMs>,
-    /// The routes keep their own source, because the network would drop what this node sends from the VIP.
+    /// The routes keep their own source until the `acquire` command has succeeded, because the network would drop what
+    /// this node sends from the VIP.
     defers_source: bool,
-    /// The routes get their own source back, because the VIP has gone elsewhere.
+    /// The routes get their own source back, because the network sends the VIP's traffic to another machine.
     lifts_source: bool,
     /// The routes are checked after the next read, which finds the interface that they depend on.
     routes_stale: bool,
-    /// The VIP is renewed at once, because its interface is another one.
+    /// The VIP is renewed at once, because its interface or that interface's MAC address has changed.
     moved: bool,
+    /// The next periodic probe is due `PROBE_EVERY` after this time.
     probed_at: Option<BootMs>,
     failed_at: Option<BootMs>,
     /// When and why the kernel last failed to answer.
     unanswered_query: Option<(BootMs, String)>,
     /// The cluster has never held this address, so it must not take it from another host.
     is_new: bool,
-    /// Another PBX has had the address, so it is not added even while nobody answers for it.
+    /// Another PBX has answered at the VIP, so the VIP is not added even while nobody answers for it. See `claims`.
     is_ceded: bool,
-    /// The address is routed, so only a probe can find another PBX before it is added.
+    /// The VIP is routed, so ARP cannot find another holder. The add waits for a health probe, which can find another
+    /// PBX.
     pub(super) awaits_probe: bool,
     /// The MAC address of the host for which a new address waits.
     owner: Option<String>,
@@ -220,16 +241,17 @@ impl Address {
         }
     }
 
+    /// Returns true if the kernel has the VIP.
     pub fn held(&self) -> bool {
         self.kernel == Kernel::Held
     }
 
-    /// Read back as not there.
+    /// Returns true if the VIP has been read back as absent, and its routes need no more waiting for.
     pub fn gone(&self) -> bool {
         self.kernel == Kernel::Gone && matches!(self.source, Source::Clear | Source::Unanswered)
     }
 
-    /// Here, and used as source: the PBX may be started.
+    /// Returns true if the VIP is present and its routes need no more waiting for, so that the PBX may start.
     pub fn ready(&self) -> bool {
         let is_source = matches!(self.source, Source::Set | Source::Lifted | Source::Unanswered);
         self.kernel == Kernel::Held && (is_source || self.defers_source)
@@ -244,8 +266,8 @@ impl Address {
         self.owner.is_some() || (self.is_ceded && self.wanted_since.is_some())
     }
 
-    /// Returns true if another host still answers for an address that a former active node would have lost by now,
-    /// or if that is not known yet.
+    /// Returns true if another host still answers for a VIP that a former active node would have lost by now. For a
+    /// routed VIP this cannot be seen, so it is true as soon as the VIP is wanted, until another PBX has been found.
     pub(super) fn is_contested(&self, now: BootMs) -> bool {
         if self.awaits_probe {
             return self.wanted_since.is_some() && !self.is_ceded;
@@ -282,17 +304,17 @@ impl Address {
         self.reachability.interface()
     }
 
-    /// Why no interface matches the configuration.
+    /// Returns why no interface matches the configuration.
     pub fn trouble(&self) -> Option<&str> {
         self.reachability.interface_problem()
     }
 
-    /// The VIP's interface, if it has no link.
+    /// Returns the name of the VIP's interface if it has no link.
     pub fn lacks_link(&self) -> Option<&str> {
         self.interface().filter(|_| !self.reachability.has_link())
     }
 
-    /// Whether phones cannot reach the VIP on this node.
+    /// Returns true if phones cannot reach the VIP on this node.
     pub(super) fn is_unreachable(&self) -> bool {
         (self.trouble().is_some() && !self.held()) || self.reachability.is_faulty()
     }
@@ -309,12 +331,12 @@ impl Address {
         self.interface().is_some() && !self.reachability.has_link()
     }
 
-    /// Why this node, as a standby, should take over only if no other can.
+    /// Returns why this node, as a standby, should take over only if no other can.
     pub(super) fn objection(&self) -> Option<Fault> {
         self.reachability.objection()
     }
 
-    /// Whether the VIP on another node has stopped answering this node's probes.
+    /// Returns true if the VIP on another node has stopped answering this node's probes.
     pub(super) fn gets_no_answer(&self) -> bool {
         self.reachability.witness.answers_have_stopped()
     }
@@ -344,7 +366,7 @@ impl Address {
         self.reachability.update(now, notices);
     }
 
-    /// On an active node: how long no duty that must be punctual will be due.
+    /// Returns how long the loop of an active node may sleep without delaying an urgent duty on this VIP.
     pub(super) fn calm_for(&self, now: BootMs) -> Duration {
         if !self.ready() || self.announce_left > 0 {
             return Duration::ZERO;
@@ -356,6 +378,7 @@ impl Address {
         self.policy.renew_min_lease
     }
 
+    /// Updates the state from an event. `lease_left` is how much of the lease remains at `now`.
     pub fn hear(&mut self, now: Now, event: AddressEvent, lease_left: Duration, notices: &mut Notices) {
         match event {
             AddressEvent::Renewed { asked } => self.hear_renewed(now, asked, lease_left),
@@ -366,7 +389,7 @@ impl Address {
             } => {
                 self.hear_read(now, present, notices);
                 if self.reachability.hear_interface(interface, has_link) {
-                    // A switch forgets its MAC addresses with the link.
+                    // The link has come back. A switch forgets the MAC addresses of a port when its link goes down.
                     self.announce_afresh(now.boot);
                 }
             }
@@ -384,7 +407,7 @@ impl Address {
                 (self.source, self.unanswered_query) = (Source::Unanswered, Some((now.boot, what)));
                 self.reachability.hear_routes_unknown();
             }
-            // The routes are checked beside the loop, so the VIP may have gone meanwhile.
+            // The routes are checked on another thread, so the VIP may have been removed meanwhile.
             AddressEvent::RoutesChecked { .. } if !self.held() => {}
             AddressEvent::SourceSet => self.hear_source(now, Source::Set, None),
             AddressEvent::SourceCleared => {
@@ -408,6 +431,8 @@ impl Address {
                 }
             }
             AddressEvent::Moved => self.moved = self.held(),
+            // A claim is a conflict only while this node has the VIP. Otherwise an answer shows that the VIP works on
+            // its holder.
             AddressEvent::Claimed { mac, .. } if self.is_live(now.boot) => self.conflict.hear_claim(now, mac, notices),
             AddressEvent::Claimed { is_answer: true, .. } => self.reachability.witness.hear_answer(),
             AddressEvent::Claimed { .. } => {}
@@ -427,9 +452,10 @@ impl Address {
         self.reachability.hear_source(now.boot, error);
     }
 
-    /// Asked for in time, but the thread may have been stopped before the kernel heard it: then a lifetime was given
-    /// that may outlast the wait of a new owner.
+    /// Notes a successful add or renewal that was requested at the time `asked`.
     fn hear_renewed(&mut self, now: Now, asked: BootMs, lease_left: Duration) {
+        // The VIP was absent or may have expired, so it needs announcements and its routes like a VIP that was just
+        // added.
         if self.kernel != Kernel::Held || self.expired(asked) {
             self.since = Some(now.unix);
             self.announce_afresh(now.boot);
@@ -446,16 +472,20 @@ impl Address {
         self.renewed = asked;
         self.acted_at = None;
         self.dropped_at = None;
+
+        // The renewal was requested in time, but the thread may have been paused before the request reached the kernel.
+        // The new lifetime could then outlast the wait of the next holder, so the VIP must be removed.
         self.late = lease_left < self.policy.renew_min_lease;
     }
 
+    /// Counts the result of a probe that precedes an add. `other` is the MAC address of a host that has answered.
     fn hear_asked(&mut self, now: Now, other: Option<String>, notices: &mut Notices) {
-        // The answers to the periodic probes are heard as `Claimed`.
+        // This was a periodic probe. The answers to those arrive as `AddressEvent::Claimed`.
         if self.asked_at.is_none() {
             return;
         }
         let Some(mac) = other else {
-            // Without a link, no question was sent.
+            // Without a link, no probe was sent. A new VIP must not take that silence as proof that it is free.
             self.unanswered += u32::from(!self.is_new || self.reachability.has_link());
             if self.unanswered == QUESTIONS {
                 notices.clear((Kind::VipConflict, ""));
@@ -472,6 +502,7 @@ impl Address {
     }
 
     fn hear_read(&mut self, now: Now, present: bool, notices: &mut Notices) {
+        // Report a change that this agent has not made, before the known state is overwritten.
         match (self.kernel, present) {
             (Kernel::Gone, true) => {
                 let what = "something other than vip-agent added the VIP to this node";
@@ -487,7 +518,8 @@ impl Address {
             self.source_at = None;
         }
         if present && self.kernel != Kernel::Held {
-            // Found, not set by us: its lifetime isn't known, so it counts as run out and is set anew or removed.
+            // This agent has found the VIP instead of adding it. Its lifetime is unknown, so it counts as expired, and
+            // is either added again or removed.
             self.since = Some(now.unix);
             self.renewed = BootMs(0);
             self.source = Source::Unknown;
@@ -503,14 +535,20 @@ impl Address {
         }
     }
 
+    /// Appends the duties that bring the VIP closer to `want`.
     pub fn duties(&mut self, now: Now, want: Want, duties: &mut Vec<Duty>) {
         let want = if self.late { Want::Drop } else { want };
+
+        // Unanswered probes count only in an unbroken series, so discard them when the VIP is not about to be added.
         match want {
             Want::Hold | Want::Soon => {}
-            // A lease that is short for a moment doesn't begin the waiting anew.
+            // `wanted_since` stays, so that a lease that is short for a moment does not restart the wait for another
+            // holder.
             Want::Keep | Want::Lapse => (self.unanswered, self.asked_at) = (0, None),
             Want::Drop => self.stop_asking(),
         }
+
+        // Add, renew or remove the VIP first, because only these duties have to meet the lease's deadlines.
         match want {
             Want::Hold if self.is_live(now.boot) => self.renew(now.boot, duties),
             Want::Hold if self.idle(now.boot) => {
@@ -530,26 +568,32 @@ impl Address {
                 self.ask(now.boot, duties);
             }
         }
+
+        // The announcements and the routes follow only once the kernel has confirmed the VIP.
         if !matches!(want, Want::Drop | Want::Soon) && self.is_live(now.boot) {
             self.announce(now.boot, duties);
             self.set_source(now.boot, duties);
         }
         self.probe(now.boot, duties);
+        // A removal reads the VIP back anyway.
         if due(self.read_at, READ_EVERY, now.boot) && !duties.contains(&Duty::DropVip) {
             self.read_at = Some(now.boot);
             duties.push(Duty::ReadVip);
         }
     }
 
-    /// As far as the network says, or long enough though it says otherwise.
+    /// Returns true if the probes have found no other holder, or if one has been waited for long enough. A new VIP
+    /// waits without a limit. The first call begins the wait.
     fn nobody_else_has_it(&mut self, now: BootMs) -> bool {
         let since = *self.wanted_since.get_or_insert(now);
+        // Give the health probe time to find another PBX at a routed VIP.
         if self.awaits_probe && now.since(since) < CONTESTED_MAX / 3 {
             return false;
         }
         (self.unanswered >= QUESTIONS && !self.is_ceded) || (!self.is_new && now.since(since) >= CONTESTED_MAX)
     }
 
+    /// Sends the next of the probes that precede an add, if it is due.
     fn ask(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
         let every = match self.unanswered {
             _ if self.is_in_use() => ASK_OWNER_EVERY,
@@ -564,6 +608,7 @@ impl Address {
         }
     }
 
+    /// Sends the periodic probe if it is due, unless the probes that precede an add are under way.
     fn probe(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
         if self.asked_at.is_none() && self.reachability.has_link() && due(self.probed_at, PROBE_EVERY, now) {
             self.probed_at = Some(now);
@@ -591,6 +636,7 @@ impl Address {
         }
     }
 
+    /// Removes the VIP and clears the source. Both duties are repeated until their results confirm them.
     fn drop_it(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
         self.announce_left = 0;
         self.reachability.release();
@@ -609,6 +655,7 @@ impl Address {
         (self.announce_left, self.announce_at) = (ANNOUNCEMENTS, now);
     }
 
+    /// Announces the VIP if that is due, or if the VIP must be defended against another host's claim.
     fn announce(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
         if self.conflict.take_defence(now) || now >= self.announce_at {
             self.announce_left = self.announce_left.saturating_sub(1);
@@ -622,6 +669,8 @@ impl Address {
         }
     }
 
+    /// Sets the source, or clears it while it is lifted. The duty also checks the routes, so it is repeated after a
+    /// success too.
     fn set_source(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
         let every = match self.source {
             Source::Set | Source::Lifted if self.lifts_source != self.is_source_lifted() => RETRY,
@@ -640,21 +689,23 @@ impl Address {
         }
     }
 
-    /// The kernel has the VIP with a lifetime that this agent gave it.
+    /// Returns true if the kernel has the VIP with a lifetime that this agent gave it and that has not ended.
     fn is_live(&self, now: BootMs) -> bool {
         self.kernel == Kernel::Held && !self.expired(now)
     }
 
-    /// The kernel may have dropped it by itself since.
+    /// Returns true if the lifetime of the last renewal may have ended, so that the kernel may have removed the VIP.
     fn expired(&self, now: BootMs) -> bool {
         now.since(self.renewed) >= self.policy.valid
     }
 
+    /// Returns true unless an add or a renewal was requested within `RETRY` and is still unconfirmed.
     fn idle(&self, now: BootMs) -> bool {
         due(self.acted_at, RETRY, now)
     }
 }
 
+/// Returns true if an action that was `last` done at that time, or never, is due again.
 fn due(last: Option<BootMs>, every: Duration, now: BootMs) -> bool {
     last.is_none_or(|last| now.since(last) >= every)
 }

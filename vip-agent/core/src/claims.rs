@@ -1,12 +1,16 @@
-//! Knows which VIPs are new to the cluster. Those are not taken from a host that answers for them.
+//! Decides which VIPs are *new* to the cluster. A new VIP is not taken from another host that answers for it.
+//!
+//! The *record* is the value `Record::Vips` in the register, which the nodes share. It is normally a JSON list of
+//! addresses.
 //!
 //! 1. The active node records the VIPs that are not new. A VIP that the record lacks is new until a node has added it.
-//! 2. Without a record, the cluster has been upgraded and none is new, unless this node has begun with an empty store and
-//!    has not seen the VIP served.
-//! 3. `holdfast vip take` replaces the record with any other text, so none is new.
+//! 2. Without a record, the cluster has been upgraded and no VIP is new. The exception is a node that has started with
+//!    an empty store and has not seen another node serve the VIP.
+//! 3. `holdfast vip take` replaces the record with some other text, after which no VIP is new.
 //! 4. If a PBX on another host answers at the VIP before this agent has seen the cluster serve it, the nodes may have
-//!    been restored from snapshots. The record says so, and no VIP is added until rule 3 applies or the VIP is changed,
-//!    even while that host reboots. A network that answers for absent hosts does not imitate a PBX.
+//!    been restored from VM snapshots. The cluster then *cedes* the VIP and records that. No VIP is added until rule 3
+//!    applies or the VIP is changed, even while that host reboots. The test needs an answer of a PBX, because some
+//!    networks answer ARP for absent hosts.
 
 use std::net::IpAddr;
 
@@ -14,17 +18,21 @@ use holdfast_status::internal::Record;
 
 use crate::lease::Facts;
 
-/// The record of rule 4 is this and the VIP.
+/// The record of rule 4 consists of this prefix and the first VIP.
 const CEDED: &str = "ceded ";
 
 pub(super) struct Claims {
     /// Each VIP, and whether this agent has added it.
     vips: Vec<(IpAddr, bool)>,
-    /// False where the network answers for absent hosts.
+    /// A new VIP may wait for another host. This is false if the network may answer for absent hosts.
     may_wait: bool,
+    /// The first VIP is routed, so ARP cannot find another holder of it.
     pub is_routed: bool,
+    /// This agent has seen a peer serve the VIP.
     is_served_elsewhere: bool,
+    /// A PBX on another host has answered at the VIP.
     has_other_pbx: bool,
+    /// This agent has seen the record of rule 3.
     is_overridden: bool,
 }
 
@@ -73,6 +81,7 @@ impl Claims {
 
     /// Returns whether each VIP is new.
     pub(super) fn are_new(&self, facts: &Facts) -> Vec<bool> {
+        // These are the VIPs that are not new. `None` stands for all of them.
         let known: Option<Vec<IpAddr>> = match facts.records.get(&Record::Vips.to_string()) {
             _ if self.cession(facts).is_some() => Some(Vec::new()),
             Some(text) if text.starts_with(CEDED) => Some(Vec::new()),
@@ -85,6 +94,7 @@ impl Claims {
         self.vips.iter().map(is_new).collect()
     }
 
+    /// Returns the record's key and value if this node should write it.
     pub(super) fn changed_record(&self, facts: &Facts) -> Option<(String, String)> {
         let known = self.vips.iter().zip(self.are_new(facts)).filter(|(_, is_new)| !is_new);
         let text = serde_json::json!(Vec::from_iter(known.map(|((vip, _), _)| vip))).to_string();

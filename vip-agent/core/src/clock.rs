@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// An instant on CLOCK_BOOTTIME in milliseconds: it goes on while the machine sleeps, and nobody can set it.
+/// An instant on CLOCK_BOOTTIME in milliseconds. That clock keeps running while the machine sleeps, and cannot be set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct BootMs(pub u64);
 
@@ -11,13 +11,13 @@ impl BootMs {
         Self(self.0.saturating_add(millis(duration)))
     }
 
-    /// Zero if `earlier` is in fact later.
+    /// Returns the time from `earlier` to this instant, or zero if `earlier` is in fact later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Wall time in milliseconds since 1970: for people only, never compared with a lease.
+/// Wall time in milliseconds since 1970. It is for people and for stored records, and is never compared with a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct UnixMs(pub u64);
 

@@ -1,6 +1,8 @@
-//! Decides when the commands run that move an address through an API, and what follows from their failure.
+//! Decides when the configured commands run that move the VIP through an API, such as a cloud's, and what follows from
+//! their failure.
 //!
-//! `acquire` runs once this node holds the VIP, and `release` once it must give the VIP up. Each cancels the other.
+//! `acquire` runs once this node has the VIP, and `release` once it must give the VIP up. Each cancels the other.
+//! `reacquire` decides about `check`, and about repeating an `acquire` that has succeeded.
 
 use holdfast_status::Kind;
 
@@ -41,13 +43,16 @@ enum Progress {
 }
 
 pub(super) struct Commands {
-    /// Zero if no command is configured.
+    /// How often a command is tried. It is zero if no command is configured.
     attempts: u32,
+    /// The command that the VIP's state calls for: `Acquire` or `Release`.
     command: VipCommand,
     progress: Progress,
+    /// The id of the last command that was started. The results of earlier ones are ignored.
     job: u64,
     failures: u32,
-    /// Why `acquire` used up its attempts here. A standby remembers it, or the role would go round for ever.
+    /// Why `acquire` used up its attempts here. A standby remembers it, because a command that fails on all nodes would
+    /// otherwise cause failovers for ever.
     failure: Option<String>,
     /// What follows a successful `acquire`.
     pub reacquire: Reacquire,
@@ -66,6 +71,7 @@ impl Commands {
         }
     }
 
+    /// Appends the command that is due, if any. `is_held` is true if the kernel has the first VIP.
     pub(super) fn duties(
         &mut self,
         now: BootMs,
@@ -79,6 +85,7 @@ impl Commands {
             Want::Drop | Want::Soon => VipCommand::Release,
             Want::Hold | Want::Keep | Want::Lapse => self.command,
         };
+        // Switch to the other command first, so that no attempt of the previous one can start below.
         if wanted != self.command {
             (self.command, self.progress, self.failures) = (wanted, Progress::DueAt(now), 0);
             notices.clear((Kind::VipAcquireFailed, ""));
@@ -93,7 +100,7 @@ impl Commands {
             self.job += 1;
             duties.push(Duty::VipCommand { job: self.job, command });
         }
-        // A lease that is about to end starts no attempt, which could take the address from the next holder.
+        // Do not start `acquire` when the lease is about to end, because it could take the VIP from the next holder.
         let may_start = self.command == VipCommand::Release || want != Want::Lapse;
         if may_start && matches!(self.progress, Progress::DueAt(at) if now >= at) {
             (self.progress, self.job) = (Progress::Running, self.job + 1);
@@ -104,11 +111,13 @@ impl Commands {
         }
     }
 
+    /// Applies the result of the command with this job id.
     pub(super) fn hear(&mut self, now: Now, job: u64, error: Option<String>, notices: &mut Notices) {
         if job != self.job {
             return;
         }
         if self.progress != Progress::Running {
+            // This was a `check` or a repeated `acquire`.
             return self.reacquire.hear(now, error, notices);
         }
         let (id, advice) = match self.command {
@@ -149,16 +158,17 @@ impl Commands {
         self.command == command && self.progress != Progress::Over
     }
 
-    /// Whether the network sends the address's traffic here, as far as the commands decide that.
+    /// Returns true if `acquire` has succeeded, or if no command is configured.
     pub(super) fn is_acquired(&self) -> bool {
         self.attempts == 0 || (self.command, self.progress) == (VipCommand::Acquire, Progress::Over)
     }
 
+    /// Returns true if `acquire` has used up its attempts. It is still retried.
     pub(super) fn has_given_up(&self) -> bool {
         self.is_pending(VipCommand::Acquire) && self.failures >= self.attempts
     }
 
-    /// Why this node, as a standby, should take over only if no other can.
+    /// Returns why this node, as a standby, should take over only if no other can.
     pub(super) fn objection(&self) -> Option<String> {
         let why = self.failure.as_ref()?;
         Some(format!(

@@ -1,4 +1,5 @@
-//! Ends the role at once when the daemon's process has provably exited, and decides when the peers may be told.
+//! Ends the role at once when the daemon's process has provably exited, and decides when to report that to the peers.
+//! The report lets them elect a successor without waiting for the lease (docs/adr/0033-a-crashed-daemon.md).
 
 use super::Core;
 use crate::clock::{BootMs, Now};
@@ -8,12 +9,14 @@ use crate::lease::{Facts, Role};
 /// one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExitNotice {
+    /// The random number that identifies that start of the daemon.
     pub boot: u64,
     pub term: u64,
 }
 
 impl Core {
-    /// The mount has ended with the daemon, so a grace period would preserve nothing.
+    /// Acts as if the daemon had reported the loss of its role. The mount has ended with the daemon, so a grace period
+    /// would preserve nothing.
     pub(super) fn hear_daemon_exit(&mut self, now: Now, boot: u64) {
         let has_role = |facts: &Facts| !matches!(facts.role, Role::Standby | Role::Lost);
         let Some(last) = self.facts.clone().filter(has_role) else {
@@ -27,13 +30,15 @@ impl Core {
             ..last
         };
         self.hear_facts(now, lost);
+        // `hear_facts` resets both of these, so they are set after it.
         self.continuous = false;
         self.exit_notice = Some(ExitNotice { boot, term });
     }
 
-    /// Returns the notice for the peers, once. They add the VIP without waiting, so it must be read back as gone here,
-    /// and the holder before this node must have lost it too. The PBX may still be dying, but it has neither files nor
-    /// the VIP.
+    /// Returns the notice for the peers once it is safe to send, and only once.
+    ///
+    /// The successor adds the VIP without waiting. The VIP must therefore have been read back as gone here, and the
+    /// holder before this node must have lost it too. The PBX may still be dying, but it has neither files nor the VIP.
     pub fn take_exit_notice(&mut self, now: BootMs) -> Option<ExitNotice> {
         self.exit_notice?;
         let is_gone_here = self.address_gone();

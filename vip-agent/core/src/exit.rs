@@ -11,13 +11,15 @@ use crate::lease::Standing;
 use crate::unit::AfterStop;
 use std::time::Duration;
 
-/// The daemon has begun the switchover by then, if a standby is ready.
+/// If a standby is ready, the daemon begins a switchover within this time after the agent is asked to stop.
 const SWITCHOVER_BEGINS_WITHIN: Duration = Duration::from_millis(500);
-/// A unit that restores its calls waits longer for that, because a wrong guess costs all of them.
+/// How long the stop of a unit that restores its calls waits for that switchover. It is longer, because stopping the
+/// unit in the wrong way loses all calls.
 const SUCCESSOR_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 impl Core {
-    /// Returns what would follow a stop that begins now. Procedures that change the data hold `holdfast pbx stop`.
+    /// Returns whether the units would be started again after a stop that begins at `now`. Procedures that change the
+    /// data keep `holdfast pbx stop` in force, so they count as `StaysDown`.
     pub(super) fn after_stop(&self, now: BootMs, standing: Standing) -> AfterStop {
         match self
             .exit_since
@@ -30,12 +32,14 @@ impl Core {
         }
     }
 
+    /// Notes the request to exit, and chooses the row of the table above.
     pub(super) fn hear_exit(&mut self, now: BootMs, is_restart: bool) {
         self.exit_since.get_or_insert(now);
         self.shutdown |= !is_restart && !self.orders.current().maintenance;
     }
 
-    /// A role that is ending leaves nothing for the next agent to adopt.
+    /// Turns a requested exit into a shutdown if the node has no role or is giving it up, because the next agent would
+    /// have nothing to adopt.
     pub(super) fn settle_exit(&mut self, standing: Standing) {
         let is_ending = matches!(standing, Standing::Idle | Standing::Lost | Standing::Handover);
         self.shutdown |= self.exit_since.is_some() && is_ending;
@@ -47,7 +51,8 @@ impl Core {
         self.exit_since.is_some() && !self.shutdown
     }
 
-    /// Returns true while the daemon has yet to hear that the VIP is released. Without that, the next node would wait.
+    /// Returns true while the agent should delay its exit, so that the daemon learns that the VIP is released. The next
+    /// node would otherwise wait for the VIP to expire.
     #[doc(hidden)]
     pub fn awaits_switchover(&self, now: BootMs) -> bool {
         self.continuous

@@ -1,4 +1,5 @@
-//! What this agent has found wrong with its node. The daemon decides what follows from that.
+//! Collects the faults that this agent has found on its node. The daemon decides from their findings where the PBX runs
+//! (docs/placement.md).
 
 use holdfast_placement::Finding;
 use holdfast_status::internal::Fault;
@@ -28,7 +29,7 @@ impl Core {
         faults
     }
 
-    /// Returns what speaks against holding the VIPs on this standby.
+    /// Returns the reasons why this standby should not take the VIPs.
     pub(super) fn vip_faults_as_standby(&self) -> impl Iterator<Item = Fault> {
         let additional = self.additional.objections();
         let failures = (self.commands.objection().into_iter()).chain(self.earlier_vip_failures.iter().cloned());
@@ -38,7 +39,8 @@ impl Core {
             .chain(self.reach.faults_as_standby())
     }
 
-    /// These need no sentence, because each has an alarm.
+    /// Returns the faults of the VIPs on the active node. They need no text, because each has an alarm that describes
+    /// it.
     fn faults_of_held_vips(&self) -> impl Iterator<Item = Fault> {
         let first = self
             .address

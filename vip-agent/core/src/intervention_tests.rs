@@ -1,4 +1,4 @@
-//! Stops, restarts and updates that others ask for, in the world of `world`.
+//! Tests of the stops, restarts and updates that others request through systemd or Docker.
 
 use std::time::Duration;
 

@@ -1,11 +1,15 @@
-//! What others have done to a unit on purpose. A *part* is the unit as a whole, or one of its compose services.
+//! Tracks *interventions*: stops and restarts of a unit that somebody else has requested through systemd or Docker.
+//! They are not faults (docs/adr/0047-an-ordinary-server.md). A *part* is the unit as a whole, or one of its compose
+//! services.
 //!
-//! 1. A part that somebody is restarting, or that a package update has stopped, is left alone until that ends. Only this
-//!    node knows of it, so a failover starts the part.
-//! 2. Any other stop stays in force until somebody starts the part, by whichever tool, or the unit's limit has passed.
-//!    The active node records it, so it outlasts a failover. A stop without a quorum ends with the role.
-//! 3. A stop in force only prevents starts. It never stops anything, so an outdated record does no harm to a running PBX.
-//! 4. Nothing of a unit is started while an upgrade of its data is unfinished.
+//! 1. A part that somebody is restarting, or that a package update has stopped, is left alone until that ends. Only
+//!    this node knows of it, so a failover starts the part.
+//! 2. Any other stop stays in force until somebody starts the part, with any tool, or until the unit's
+//!    `manual_stop_limit` has passed. The active node records the stop in the register, which the nodes share, so it
+//!    outlasts a failover. A stop that was made without a quorum ends with the role.
+//! 3. A stop in force only prevents starts. It never stops anything, so an outdated record does no harm to a running
+//!    PBX.
+//! 4. No part of a unit is started while an upgrade of its data is unfinished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,17 +26,19 @@ use crate::lease::{Facts, Role};
 /// The name of the part that is the unit as a whole.
 pub(super) const WHOLE: &str = "";
 
+/// A stop in force, with the node on which it was made and its time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Stop {
     node: String,
     unix_ms: u64,
-    /// It was made without a quorum, and is not recorded.
+    /// The stop was made without a quorum, and is not in the register.
     #[serde(skip)]
     is_local: bool,
 }
 
 impl Stop {
+    /// Returns true if the stop's node has noted in its own record that a start has ended it. See rule 3 in `starts`.
     fn is_ended_by_its_node(&self, unit: &str, facts: &Facts) -> bool {
         let record = facts.records.get(&Record::Agent(&self.node).to_string());
         let record = record.and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
@@ -40,36 +46,43 @@ impl Stop {
     }
 }
 
+/// The interventions in one unit. The key of each map is the name of a part.
 #[derive(Default)]
 pub(super) struct Interventions {
     node: String,
     has_quorum: bool,
+    /// The stops in force.
     stops: BTreeMap<String, Stop>,
-    /// The cluster's copy of `stops`.
+    /// The register's copy of `stops`.
     recorded: BTreeMap<String, Stop>,
     /// The number of each part's last stop. A stop is reported again and again, and must count once.
     numbers: BTreeMap<String, u64>,
+    /// The restarts and updates of rule 1, and when each was first seen.
     under_way: BTreeMap<String, (BootMs, Intervention)>,
-    /// Why the version of the data is in doubt.
+    /// Why the version of the data is unknown, while rule 4 applies.
     upgrade: Option<String>,
 }
 
+/// Returns the register's key for the stop of a part.
 fn key(unit: &str, part: &str) -> String {
     Record::Stopped(&path(unit, part)).to_string()
 }
 
+/// Returns `UNIT` or `UNIT/SERVICE`.
 fn path(unit: &str, part: &str) -> String {
     let separator = if part == WHOLE { "" } else { "/" };
     format!("{unit}{separator}{part}")
 }
 
 impl Interventions {
-    /// Takes over what has changed in the cluster's records, and returns the parts whose stop has ended there.
+    /// Applies the changes in the register, and returns the parts whose stop has ended there.
     pub(super) fn hear_records(&mut self, unit: &str, facts: &Facts) -> Vec<String> {
         self.node.clone_from(&facts.node);
         self.has_quorum = facts.role != Role::Suspended || facts.stalled;
         let upgrade = facts.records.get(&Record::Upgrade(unit).to_string());
         self.upgrade = upgrade.filter(|why| !why.is_empty()).cloned();
+
+        // Apply only the differences from the last copy, because `stops` may have changes that the register lacks.
         let stop = |(key, value): (&String, &String)| {
             let Record::Stopped(path) = Record::parse(key).filter(|_| !value.is_empty())? else {
                 return None;
@@ -84,7 +97,8 @@ impl Interventions {
             .filter(|(part, stop)| before.get(*part) != Some(stop));
         self.stops.extend(new.map(|(part, stop)| (part.clone(), stop.clone())));
         let ended = before.into_iter().filter(|(part, _)| !self.recorded.contains_key(part));
-        // A later stop of the same part may be on its way into the records.
+        // End a stop only if it is the one that was recorded. A later stop of the same part may be on its way into the
+        // register.
         let ended = Vec::from_iter(ended.filter(|(part, stop)| self.stops.get(part) == Some(stop)));
         self.end(|part, stop| ended.iter().any(|(other, _)| other == part) || stop.is_ended_by_its_node(unit, facts))
     }
@@ -95,6 +109,7 @@ impl Interventions {
         self.stops.remove(WHOLE).map(|stop| stop.unix_ms)
     }
 
+    /// Returns the keys and values that the register lacks. An empty value ends a stop.
     pub(super) fn changed_records(&self, unit: &str) -> Vec<(String, String)> {
         let parts = BTreeSet::from_iter(self.stops.keys().chain(self.recorded.keys()));
         let shared = |part: &String| self.stops.get(part).filter(|stop| !stop.is_local);
@@ -107,7 +122,8 @@ impl Interventions {
             .collect()
     }
 
-    /// Takes in one check of a part. Without `counts`, the agent itself wants the part down.
+    /// Applies what one check has found about a part: an intervention, and whether the part runs. `counts` is false
+    /// while the agent itself wants the part down, and the stops in force then stay as they are.
     pub(super) fn observe(&mut self, part: &str, seen: Option<Intervention>, runs: bool, counts: bool, now: Now) {
         let since = self.under_way.remove(part).map_or(now.boot, |(since, _)| since);
         match seen {
@@ -140,7 +156,7 @@ impl Interventions {
         self.under_way.retain(|part, _| exists(part));
     }
 
-    /// Forgets all that the cluster has not recorded.
+    /// Forgets everything that is not in the register.
     pub(super) fn forget_own(&mut self) {
         self.stops.clone_from(&self.recorded);
         self.under_way.clear();
@@ -150,7 +166,7 @@ impl Interventions {
         self.under_way.clear();
     }
 
-    /// An operator restarts this part, or all parts.
+    /// Forgets the interventions in this part, or in all parts, because an operator has ordered their restart.
     pub(super) fn overrule(&mut self, part: Option<&str>) {
         self.retain(|other| part.is_some_and(|part| part != other));
     }
@@ -162,6 +178,7 @@ impl Interventions {
         })
     }
 
+    /// Ends the stops that were made without a quorum, and returns their parts.
     pub(super) fn end_local(&mut self) -> Vec<String> {
         self.end(|_, stop| stop.is_local)
     }
@@ -175,6 +192,7 @@ impl Interventions {
         self.stops.contains_key(part)
     }
 
+    /// Ends the stops for which `ends` is true, and returns their parts.
     fn end(&mut self, ends: impl Fn(&str, &Stop) -> bool) -> Vec<String> {
         let (ended, kept): (BTreeMap<_, _>, _) = std::mem::take(&mut self.stops)
             .into_iter()
@@ -183,6 +201,7 @@ impl Interventions {
         ended.into_keys().collect()
     }
 
+    /// Returns true if the part is left alone, by rule 1 or rule 2.
     pub(super) fn concerns(&self, part: &str) -> bool {
         self.stops.contains_key(part) || self.under_way.contains_key(part)
     }

@@ -1,6 +1,7 @@
-//! The view of the lease: what the daemon said last, and what that is worth at a given time.
+//! The daemon's latest message about the role and the lease (`Facts`), and what it allows at a given time (`Standing`).
 //!
-//! A daemon that hangs, or a connection that is cut, needs no case of its own: the lease known last runs out.
+//! A daemon that hangs or a connection that is cut needs no case of its own, because the last known lease expires.
+//! docs/glossary.md defines lease, gate, grace period, hold and register.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -10,15 +11,19 @@ use holdfast_proto::control::{LeaseFacts, Role as WireRole};
 
 use crate::clock::BootMs;
 
-/// The daemon's role, as far as it matters to what this agent may hold.
+/// The daemon's role, reduced to the cases that matter to the VIP and the PBX.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Nothing to hold: standby, catching up, candidate, halted and so on.
+    /// The node has no role. This includes a node that is starting, catching up, a candidate or halted.
     Standby,
+    /// The node was elected, and is applying the log and mounting the file system.
     Promoting,
     Active,
+    /// The lease has expired or the disks stall. Requests to the file system wait.
     Suspended,
+    /// The role has ended without a switchover.
     Lost,
+    /// A switchover to another node is in progress.
     Handover,
 }
 
@@ -44,10 +49,12 @@ impl From<WireRole> for Role {
 /// The operator's standing orders, as far as they concern the PBX. A revision rises each time its command is given.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Orders {
+    /// `holdfast pbx stop` is in force.
     pub stopped: bool,
     /// This node may have missed an order, so no unit starts yet.
     pub unconfirmed: bool,
     pub maintenance: bool,
+    /// This rises with both `holdfast pbx stop` and `holdfast pbx start`.
     pub stop_revision: u64,
     pub restart_revision: u64,
     pub clear_revision: u64,
@@ -60,32 +67,39 @@ impl Orders {
     }
 }
 
-/// What the daemon said, and when it was heard.
+/// One message of the daemon, and the time of its arrival.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
     pub role: Role,
+    /// The Raft term of the role.
     pub term: u64,
-    /// Absent: no lease.
+    /// When the lease ends, or `None` without a lease.
     pub lease_until: Option<BootMs>,
-    /// The part of the lease after this time may be used for the VIP only behind a gate. Absent: no part needs one.
+    /// The part of the lease after this time may be used for the VIP only behind a gate. With `None`, no part needs
+    /// one.
     pub gate_needed_after: Option<BootMs>,
+    /// The previous holder of the VIP has certainly lost it from this time on.
     pub vip_not_before: BootMs,
+    /// The file system is mounted and serves requests.
     pub writable: bool,
+    /// The name of the active node. It is empty if none is known.
     pub active: String,
+    /// When the grace period of a suspended role ends.
     pub grace_until: Option<BootMs>,
     /// How long the PBX is kept frozen after the grace period.
     pub hold: Duration,
     /// The role is suspended because the disks stall. The lease is still renewed.
     pub stalled: bool,
-    /// Identifies the role's mount. An older daemon does not report it.
+    /// Identifies the role's mount by the daemon's start and the role epoch. An older daemon does not report it.
     pub mount: Option<(u64, u64)>,
+    /// When this message arrived.
     pub heard: BootMs,
     pub orders: Orders,
     /// Another node is active, and its PBX has been healthy for a whole restart window.
     pub stable_elsewhere: bool,
     /// The name of this node.
     pub node: String,
-    /// What the active nodes have recorded about images and probes.
+    /// The values in the register that agents have written, such as the history of each probe.
     pub records: HashMap<String, String>,
     /// The revision of each `holdfast pbx restart NAME`, by `UNIT` or `UNIT/SERVICE`.
     pub part_restarts: HashMap<String, u64>,
@@ -101,6 +115,7 @@ pub struct Facts {
 }
 
 impl Facts {
+    /// Converts the daemon's message, in which a time of zero means "none".
     pub fn new(wire: &LeaseFacts, heard: BootMs) -> Self {
         let instant = |ms: u64| (ms > 0).then_some(BootMs(ms));
         Self {
@@ -139,7 +154,11 @@ impl Facts {
         self.lease_until.map_or(Duration::ZERO, |until| until.since(now))
     }
 
-    /// What these facts allow now. `grace` counts from the lease's end, or from the hearing where there is none.
+    /// Returns what these facts allow at `now`.
+    ///
+    /// Without a lease, the node is `Suspended` for the grace period, then `Held` for `self.hold`, and then `Lost`.
+    /// Unless the daemon has named the end of the grace period, `grace` counts from the end of the lease, or from the
+    /// arrival of the facts if they have no lease.
     pub fn standing(&self, now: BootMs, grace: Duration) -> Standing {
         let leased = self.lease_left(now) > Duration::ZERO;
         let local_end = self.lease_until.unwrap_or(self.heard).plus(grace);
@@ -156,7 +175,7 @@ impl Facts {
             Role::Standby => Standing::Idle,
             Role::Lost => Standing::Lost,
             Role::Suspended => match until(self.grace_until.unwrap_or(local_end)) {
-                // Through a stall of the disks the lease is renewed. No other node can serve, so the PBX keeps running.
+                // The lease is renewed while the disks stall. No other node can serve then, so the PBX keeps running.
                 Standing::Held if self.lease_until.is_some() && now < local_end && !self.orders.stopped => {
                     Standing::Suspended
                 }
@@ -164,6 +183,7 @@ impl Facts {
             },
             Role::Promoting | Role::Active if leased => Standing::Holding,
             Role::Handover if leased => Standing::Handover,
+            // The lease has expired without newer facts, or a promotion has no lease yet.
             Role::Promoting | Role::Active | Role::Handover => until(local_end),
         }
     }
@@ -172,19 +192,19 @@ impl Facts {
 /// What the node may hold at this moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// The daemon hasn't been heard since this agent started.
+    /// No facts have arrived since this agent started.
     Waiting,
-    /// No role: nothing is held here.
+    /// The node has no role, so neither the VIP nor the PBX belongs here.
     Idle,
-    /// The lease runs: address and PBX belong here.
+    /// The lease is valid, so the VIP and the PBX belong here. This is unrelated to a hold, which is `Held`.
     Holding,
-    /// Writes wait and the PBX is not touched. The address stays only while the lease is valid.
+    /// Writes wait and the PBX is not touched. The VIP stays only while the lease is valid.
     Suspended,
-    /// The grace period is over and no successor is known: there is no address, and the PBX is frozen.
+    /// The grace period is over and no successor is known. The VIP is removed, and the PBX is frozen.
     Held,
-    /// The role is over: no address, and the PBX is killed.
+    /// The role is over. The VIP is removed, and the PBX is killed.
     Lost,
-    /// The lease runs and the role is being given away as planned.
+    /// The lease is valid, and a switchover to another node is in progress.
     Handover,
 }
 

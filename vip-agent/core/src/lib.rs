@@ -1,13 +1,21 @@
-//! The decisions of `vip-agent`: (facts, lease, now, what was seen) → duties. Pure: no I/O, no clock, no randomness.
+//! The decisions of `vip-agent`, as a state machine without I/O, clock or randomness.
 //!
-//! `Core::step` is told one event at a time, with the time, and answers with what is to be done now.
-//! It judges anew at every step from what is known (it is driven by levels, not by edges), so a lost or a late event delays
-//! a duty and never turns it around. The order of the rules:
+//! The agent holds the virtual IP addresses (VIPs) and runs the PBX on the node that the daemon has made active. Its
+//! loop, the *driver*, passes one `Event` at a time to `Core::step`, and carries out the `Duty` values that come back.
+//! Each step decides anew from everything that is known (it is level-triggered, not edge-triggered). A lost or late
+//! event therefore delays a duty, but never reverses it. The rules apply in this order:
 //!
-//! * the addresses follow the lease alone (`address`, `additional`, `vips`), and their commands follow them (`commands`);
-//! * the PBX follows the role and the operator's orders (`pbx`, `orders`): it runs on an active node, is left alone while
-//!   the node is suspended, is frozen in a hold, is stopped gracefully in a switchover, and is killed when there is no
-//!   file system.
+//! 1. The VIPs follow the lease alone (`address`, `additional`, `vips`). The commands that move them through an API
+//!    follow the VIPs (`commands`).
+//! 2. The PBX follows the role and the operator's orders (`pbx`, `orders`). It runs on an active node, is left alone
+//!    while the node is suspended, is frozen in a hold, is stopped gracefully in a switchover, and is killed when there
+//!    is no file system.
+//!
+//! docs/glossary.md defines lease, gate, suspension, hold, order, unit and register. This crate adds these terms:
+//!
+//! * The *facts* are the daemon's latest message about the role, the lease and the orders (`Facts`).
+//! * The *standing* is what those facts allow at a given time (`Standing`).
+//! * A method named `hear` or `hear_*` updates the state from an event. It issues no duty.
 //!
 //! This is a crate of its own so that the quick build can optimise it for the simulation without optimising the whole
 //! agent. `vip_agent` re-exports its public items.
@@ -123,66 +131,54 @@ pub mod internal {
     }
 }
 
-/// What is to be done now, by verbs that decide nothing.
+/// An action that the driver must carry out. The core has made every decision that it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Duty {
+    /// Add the VIP to its interface with a limited lifetime.
     AddVip,
+    /// Give the VIP a new lifetime.
     RenewVip,
-    /// Remove the address wherever it is, and read back that it is gone.
+    /// Remove the VIP from every interface that has it, and read back that it is gone.
     DropVip,
+    /// Read whether the kernel has the VIP, and find its interface.
     ReadVip,
-    /// Ask the network who has the address; `anew`: what was answered to earlier questions doesn't count.
-    AskForVip {
-        anew: bool,
-    },
-    /// One gratuitous ARP or unsolicited NA.
+    /// Send an ARP probe or a neighbour solicitation for the VIP. With `anew`, answers to earlier probes are discarded.
+    AskForVip { anew: bool },
+    /// Send one gratuitous ARP or unsolicited neighbour advertisement.
     Announce,
     /// Give the routes of the VIP's interface the VIP as their source, and check that they work.
     SetSource,
+    /// Undo `SetSource`, so that the node sends from its own address.
     ClearSource,
     /// Kill the VIP's command that still runs, if any, and run this one.
-    VipCommand {
-        job: u64,
-        command: VipCommand,
-    },
+    VipCommand { job: u64, command: VipCommand },
+    /// Do `verb` to a unit, and report the outcome as `Event::Unit` with the same `job`.
+    ///
     /// `unit` is an id. It is the unit's position in `Policy::units` unless a reload has added the unit.
-    Unit {
-        unit: usize,
-        job: u64,
-        verb: Verb,
-    },
+    Unit { unit: usize, job: u64, verb: Verb },
 }
 
+/// An input of `Core::step`.
 #[derive(Debug, Clone)]
 pub enum Event {
+    /// Nothing has happened, but time has passed.
     Tick,
+    /// The daemon has reported the role, the lease and the orders.
     Facts(Facts),
-    /// The connection to the daemon ended: what it says next may come from a new process with a new mount.
+    /// The connection to the daemon has ended. The next facts may come from a new process with a new mount.
     Disconnected,
     /// The process from which the last facts came has provably exited. `boot` is the number of its start.
-    DaemonExited {
-        boot: u64,
-    },
+    DaemonExited { boot: u64 },
     /// `Changed` and `Peers` concern all VIPs, and the other events concern the first.
     Address(AddressEvent),
-    /// `position` counts in `Vip::addresses`.
-    AdditionalAddress {
-        position: usize,
-        event: AddressEvent,
-    },
+    /// An event about a VIP after the first. `position` is its index in `Vip::addresses`.
+    AdditionalAddress { position: usize, event: AddressEvent },
     /// The gate was checked, and either covers all VIPs or does not.
-    Gate {
-        works: bool,
-    },
-    VipCommand {
-        job: u64,
-        error: Option<String>,
-    },
-    Unit {
-        unit: usize,
-        job: u64,
-        outcome: Outcome,
-    },
+    Gate { works: bool },
+    /// The command of the `Duty::VipCommand` with this `job` has ended.
+    VipCommand { job: u64, error: Option<String> },
+    /// The `Duty::Unit` with this `job` has ended.
+    Unit { unit: usize, job: u64, outcome: Outcome },
     /// Somebody else has stopped a unit or one of its services, or with `Intervention::Restart` has started it.
     Intervened {
         unit: usize,
@@ -190,16 +186,14 @@ pub enum Event {
         intervention: Intervention,
     },
     /// systemd has skipped a start that somebody had requested by name.
-    StartSkipped {
-        unit: usize,
-    },
+    StartSkipped { unit: usize },
     /// The operator stops this agent.
     Shutdown,
     /// This agent is about to be replaced by another.
     Restart,
 }
 
-/// What the core needs of the configuration.
+/// The part of the configuration that the core's decisions depend on.
 #[derive(Debug, Clone)]
 pub struct Policy {
     pub vip: Option<VipPolicy>,
@@ -208,13 +202,17 @@ pub struct Policy {
     /// How often the VIP's `acquire` and `release` commands are tried. Zero if neither is configured.
     pub vip_command_attempts: u32,
     pub units: Vec<UnitPolicy>,
+    /// How long a suspended node keeps the PBX running.
     pub grace: Duration,
 }
 
+/// The timers of the VIPs (docs/adr/0006-lease-and-address.md).
 #[derive(Debug, Clone, Copy)]
 pub struct VipPolicy {
+    /// The lifetime that each renewal gives a VIP. The kernel removes the VIP when it ends.
     pub valid: Duration,
     pub renew_every: Duration,
+    /// A VIP is added or renewed only while at least this much of the lease remains.
     pub renew_min_lease: Duration,
 }
 
@@ -237,31 +235,36 @@ impl From<&Config> for Policy {
     }
 }
 
-/// A PBX that was killed with its role and still runs so long after, killed again and again, is beyond this agent's power.
+/// The PBX of a lost role counts as unkillable if it survives repeated kills for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(15);
 
-/// The network is asked for another owner of the address from so long before it may be added.
+/// The probes for another holder of the VIP begin this long before the VIP may be added.
 const ASK_AHEAD: Duration = Duration::from_millis(150);
 
-/// This agent stood still if nothing happened for so long: it looks at the clock at least every 200 ms.
+/// A gap of this length between two steps means that the agent was paused, because it ticks at least every 200 ms.
 const STOOD_STILL: Duration = Duration::from_millis(300);
-/// By then it has read what the daemon said meanwhile.
+/// After a pause, the agent needs at most this long to read the facts that the daemon has sent meanwhile.
 const CATCHES_UP_WITHIN: Duration = Duration::from_millis(200);
 
-/// How long to wait for the daemon's first word before an address left here is taken away.
+/// How long a new agent waits for the first facts before it removes a VIP that it finds on this node.
 const FIRST_WORD: Duration = Duration::from_secs(1);
 
+/// The state of one agent.
 pub struct Core {
     grace: Duration,
+    /// When this agent started.
     started: BootMs,
+    /// The daemon's latest message. It stays when the connection ends.
     facts: Option<Facts>,
-    /// The connection has not been cut since the last facts.
+    /// The connection to the daemon has not ended since the last facts.
     continuous: bool,
+    /// The first VIP, or `None` if no VIP is configured.
     address: Option<Address>,
     additional: Additional,
     claims: Option<claims::Claims>,
     commands: Commands,
     reach: Reach,
+    /// The gate covered all VIPs at its last check.
     is_gated: bool,
     gate_closes_at: Option<BootMs>,
     refusals: refusals::Refusals,
@@ -271,29 +274,31 @@ pub struct Core {
     role_history: mandate::RoleHistory,
     /// See `record::Record::ended_stops`.
     ended_stops: BTreeMap<String, u64>,
-    /// This agent's record as the register has it.
+    /// This agent's record as it is stored in the register.
     recorded: Option<record::Record>,
     /// How the VIP failed under an earlier agent, when this node was last active.
     earlier_vip_failures: Vec<String>,
-    /// Term of the file-system session that running units belong to.
+    /// The term of the role whose mount the running units use. It is `None` without a role.
     session: Option<u64>,
-    /// Units that still run belong to an earlier session: their files are dead.
+    /// Units still run on the mount of an earlier role. Their open files are dead, so they must be killed.
     stale: bool,
-    /// Term of the last role held here.
+    /// The term of this node's latest role.
     role_term: u64,
+    /// The highest term whose VIPs and units are known to be gone from this node.
     released: u64,
-    /// Last term in which the PBX may have been run here.
+    /// The latest term in which the PBX may have run on this node.
     ran_term: u64,
-    /// The PBX of such a role is being killed.
+    /// Since when the agent has been killing a PBX for which `may_linger` is true.
     killing_since: Option<BootMs>,
+    /// The agent is exiting, and first stops the PBX and removes the VIPs. See `exit`.
     shutdown: bool,
     /// When this agent was asked to stop or to restart.
     exit_since: Option<BootMs>,
-    /// The peers have yet to be told of the daemon's exit.
+    /// The report of the daemon's exit that has yet to be sent to the peers.
     exit_notice: Option<ExitNotice>,
     notices: Notices,
     last_step: BootMs,
-    /// Until then the facts may be older than what waits to be read.
+    /// The agent was paused. Until this time, newer facts may be waiting to be read.
     blind_until: BootMs,
 }
 
@@ -337,12 +342,16 @@ impl Core {
         }
     }
 
-    /// The only way in: what happened, when, and what is to be done now, in this order.
+    /// Applies one event, and returns the duties that are due at `now`. The driver must carry them out in order.
     pub fn step(&mut self, now: Now, event: Event) -> Vec<Duty> {
+        // Detect a pause of this agent first. The lease may then only seem to have expired, and `goal` must not kill
+        // the PBX before the facts that arrived meanwhile have been read.
         if now.boot.since(self.last_step) >= STOOD_STILL {
             self.blind_until = now.boot.plus(CATCHES_UP_WITHIN);
         }
         self.last_step = now.boot;
+
+        // Bring the state up to date, so that every decision below sees the event and the same standing.
         self.follow_claims(&event);
         self.hear(now, event);
         self.settle();
@@ -350,6 +359,9 @@ impl Core {
         self.notices.forget_old(now.unix);
         let standing = self.standing(now.boot);
         self.settle_exit(standing);
+
+        // Decide about the VIPs before the PBX. The duties are carried out in order, so the first VIP is added, renewed
+        // or removed before any unit is touched.
         let mut duties = Vec::new();
         let want = if self.lacks_gate(now.boot) {
             Want::Drop
@@ -361,6 +373,8 @@ impl Core {
             address.update_alarms(now, &mut self.notices);
         }
         self.additional.decide(now, want, &mut self.notices);
+
+        // The `acquire` and `release` commands and the gate follow the VIPs.
         let is_held = self.vip_held();
         self.commands.reacquire.evidence = reacquire::Evidence {
             has_quorum: self.facts.as_ref().is_some_and(|it| !it.is_alone),
@@ -370,6 +384,8 @@ impl Core {
         self.commands
             .duties(now.boot, want, is_held, &mut self.notices, &mut duties);
         self.update_gate(now.boot, standing);
+
+        // Decide about the PBX. The limits are set first, because they restrict what the goal may do to each unit.
         let goal = self.goal(now.boot, standing);
         self.update_starts(goal);
         let orders = self.orders.current();
@@ -386,6 +402,8 @@ impl Core {
             self.pbx.wait_for_dns(now.boot);
         }
         self.pbx.duties(now, goal, &mut self.notices, &mut duties);
+
+        // The rest depends on the states of the units, so it comes after the duties that may have changed them.
         self.update_refusals(now.boot, standing);
         if goal == Goal::Run {
             self.ran_term = self.role_term;
@@ -397,54 +415,58 @@ impl Core {
         duties
     }
 
+    /// Returns what this node may hold at `now`.
     pub fn standing(&self, now: BootMs) -> Standing {
         match &self.facts {
             Some(facts) => facts.standing(now, self.grace),
-            // Without a daemon there is no file system: what runs here is judged like a lease that ran out at the start.
+            // Without a daemon there is no file system. The agent acts as if a lease had expired at its start.
             None if now.since(self.started) >= self.grace => Standing::Lost,
             None => Standing::Waiting,
         }
     }
 
-    /// True once a shutdown has nothing left to do.
+    /// Returns true once a shutdown has nothing left to do.
     pub fn finished(&self) -> bool {
         self.shutdown && self.address_gone() && self.pbx.all_stopped() && !self.commands.is_pending(VipCommand::Release)
     }
 
-    /// A PBX that was run here in a role that isn't given back yet.
+    /// Returns true if units may still run from a role that this node has not released yet.
     pub fn may_linger(&self) -> bool {
         self.ran_term > self.released && !self.pbx.all_stopped()
     }
 
-    /// The PBX of a lost role doesn't die. Never of what an agent finds at its start: a machine must not be reset again and
-    /// again for a unit that can't be asked.
+    /// Returns true if the PBX of a lost role cannot be killed, so that the watchdog must reset the machine.
+    ///
+    /// This is never true for units that an agent merely finds at its start. A unit whose state cannot be determined
+    /// would otherwise reset the machine again and again.
     pub fn stuck(&self, now: BootMs) -> bool {
         self.killing_since.is_some_and(|since| now.since(since) >= STUCK_AFTER)
     }
 
-    /// What an operator should know of the machine's watchdog; `None`: nothing.
+    /// Raises an alarm with the reason why the machine's watchdog does not work. `None` clears the alarm.
     pub fn note_watchdog(&mut self, now: Now, trouble: Option<&str>) {
         let what = trouble.map(|trouble| format!("the watchdog does not protect this machine: {trouble}"));
         self.notices.set_alarm(now, (Kind::WatchdogUnavailable, ""), what);
     }
 
-    /// Makes these the units. The duties follow with the next steps. Call it only while `is_reloading` is false.
+    /// Replaces the set of units. The duties follow with the next steps. Call this only while `is_reloading` is false.
     pub fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>) {
         self.notices.clear((Kind::UnitReloadFailed, ""));
         self.pbx.reload(now, units, &mut self.notices);
     }
 
+    /// Raises the alarm that a reload has failed. The units stay as they are.
     pub fn refuse_reload(&mut self, now: Now, why: &str) {
         let what = format!("vip-agent did not reload its units: {why}");
         self.notices.alarm(now, (Kind::UnitReloadFailed, ""), what);
     }
 
-    /// Whether units that a reload has removed or replaced are still being stopped.
+    /// Returns true while units that a reload has removed or replaced are still being stopped.
     pub fn is_reloading(&self) -> bool {
         self.pbx.is_reloading()
     }
 
-    /// On a standby: the VIP used to answer this node's probes and has stopped, although other frames still arrive.
+    /// Returns true on a standby if a VIP has stopped answering this node's probes, although other frames still arrive.
     pub fn vip_unanswered(&self) -> bool {
         self.addresses().any(Address::gets_no_answer)
     }
@@ -465,7 +487,7 @@ impl Core {
         self.address.as_ref().and_then(Address::interface)
     }
 
-    /// Highest term for which everything that the role used is confirmed as given back.
+    /// Returns the highest term whose VIPs and units are known to be gone from this node.
     pub fn released_term(&self) -> u64 {
         self.released
     }
@@ -483,7 +505,7 @@ impl Core {
         self.pbx.unit_that_failed_here()
     }
 
-    /// Every critical unit has been healthy here for its whole restart window.
+    /// Returns true if every critical unit has been healthy here for its whole restart window.
     pub fn pbx_stable(&self, now: BootMs) -> bool {
         self.pbx.is_stable(now)
     }
@@ -500,18 +522,18 @@ impl Core {
         self.orders.current().stopped && self.pbx.all_stopped()
     }
 
-    /// The revision of the last `holdfast pbx restart` for which all units have been stopped.
+    /// Returns the revision of the last `holdfast pbx restart` for which all units have been stopped.
     pub fn restart_revision(&self) -> u64 {
         self.orders.completed.restart
     }
 
-    /// The revision of each `holdfast pbx restart NAME` that has been taken up.
+    /// Returns the revision of each `holdfast pbx restart NAME` that this agent has accepted.
     #[doc(hidden)]
     pub fn part_restarts(&self) -> HashMap<String, u64> {
         self.orders.parts.clone().into_iter().collect()
     }
 
-    /// What the cluster should remember and does not have yet.
+    /// Returns the keys and values that the register should have and does not have yet.
     pub(crate) fn changed_records(&self) -> HashMap<String, String> {
         let claims = self.claims.as_ref().zip(self.facts.as_ref());
         let vips = claims.and_then(|(claims, facts)| claims.changed_record(facts));
@@ -522,7 +544,7 @@ impl Core {
             .collect()
     }
 
-    /// One sentence for status: what the agent is doing.
+    /// Returns one sentence for status that describes what the agent is doing.
     pub fn phase(&self, now: BootMs) -> String {
         let standing = self.standing(now);
         if self.shutdown {
@@ -570,6 +592,7 @@ impl Core {
         }
     }
 
+    /// Passes the event to the part of the state that it concerns.
     fn hear(&mut self, now: Now, event: Event) {
         let lease_left = self
             .facts
@@ -609,9 +632,13 @@ impl Core {
         }
     }
 
+    /// Applies a message of the daemon. `self.facts` holds the previous message until the end, for comparison.
     fn hear_facts(&mut self, now: Now, facts: Facts) {
+        // The record comes first. It tells a new agent which orders its predecessor has already carried out.
         self.hear_record(&facts);
         self.role_history.hear(now, self.facts.as_ref(), &facts);
+
+        // Tell the PBX about the circumstances that excuse a failure or give a start more time.
         if matches!(facts.role, Role::Lost | Role::Suspended) {
             self.pbx.excuse(now.boot);
         }
@@ -627,6 +654,8 @@ impl Core {
         if facts.role == Role::Active && !facts.is_full && self.facts.as_ref().is_some_and(|it| it.is_full) {
             self.pbx.hear_free_space(now);
         }
+
+        // Apply the register's records and the operator's orders. `holdfast clear` also ends the VIPs' past failures.
         self.pbx.hear_records(&facts);
         let is_cleared = self.orders.hear(&facts, now, &mut self.pbx, &mut self.notices);
         if is_cleared || facts.role == Role::Active {
@@ -639,6 +668,8 @@ impl Core {
             self.reach.forget();
         }
         self.reach.report.node.clone_from(&facts.node);
+
+        // Follow the role. Units that run at the beginning of a new role use a mount that is gone.
         match facts.role {
             Role::Promoting | Role::Active | Role::Suspended | Role::Handover => {
                 if !self.same_session(&facts) {
@@ -654,7 +685,7 @@ impl Core {
             }
             Role::Lost | Role::Standby => {
                 if facts.role == Role::Lost {
-                    // Also for an agent that was started anew after the role had begun.
+                    // An agent that started after the role began has not seen its term, but the PBX may have run in it.
                     self.role_term = self.role_term.max(facts.term);
                     self.ran_term = self.role_term;
                 }
@@ -663,21 +694,24 @@ impl Core {
             }
         }
         self.continuous = true;
-        // A new daemon does not know how long the VIP's previous holder may keep it.
+        // Drop an unsent report of the daemon's exit. It must wait until the VIP's previous holder has lost the VIP,
+        // and a new daemon does not know when that is.
         self.exit_notice = None;
         self.facts = Some(facts);
     }
 
-    /// Whether units that run now may go on under these facts, or belong to a mount that is gone.
+    /// Returns true if the running units may continue under these facts, and false if their mount is gone.
     fn same_session(&self, facts: &Facts) -> bool {
         let Some(last) = &self.facts else {
-            // Just started: what runs on an active node is adopted, but a new role begins with nothing running.
+            // This agent has just started. It adopts what runs on an active node, but a new role must begin with
+            // nothing running.
             return facts.role != Role::Promoting;
         };
         match self.session {
             Some(_) if facts.mount.is_some() => facts.mount == last.mount,
+            // An older daemon does not identify its mount, so the term and the sequence of roles must decide.
             Some(term) if term == facts.term => true,
-            // The same node won again while it was suspended: the mount never ended, calls go on.
+            // This node was elected again while it was suspended. The mount has not ended, so the calls continue.
             Some(_) if self.continuous => match last.role {
                 Role::Suspended => true,
                 Role::Active => facts.role != Role::Promoting,
@@ -687,6 +721,7 @@ impl Core {
         }
     }
 
+    /// Completes whatever was waiting for units to stop: the kill of stale units, and the operator's orders.
     fn settle(&mut self) {
         if self.stale && self.pbx.all_stopped() {
             self.stale = false;
@@ -694,27 +729,32 @@ impl Core {
         self.orders.settle(&self.pbx);
     }
 
+    /// Returns what the lease and the role require of the VIPs. The first arm that matches decides.
     fn want_address(&self, now: BootMs, standing: Standing) -> Want {
         let Some(address) = &self.address else {
             return Want::Drop;
         };
         let Some(facts) = &self.facts else {
+            // The node may be active, with a VIP that the previous agent has left. Give the daemon time to report that.
             let waiting = now.since(self.started) < FIRST_WORD && !self.shutdown;
             return if waiting { Want::Lapse } else { Want::Drop };
         };
         let enough = facts.lease_left(now) >= address.renew_min_lease();
         let leaving = self.shutdown || standing == Standing::Handover;
         match standing {
+            // A node that leaves gracefully gives the VIP up only after the PBX has stopped.
             Standing::Holding | Standing::Handover if leaving && self.pbx.all_stopped() => Want::Drop,
+            // The previous holder may still have the VIP. Only the probes may begin, shortly before that time ends.
             Standing::Holding if now < facts.vip_not_before && now.plus(ASK_AHEAD) >= facts.vip_not_before => {
                 Want::Soon
             }
             Standing::Holding | Standing::Handover if now < facts.vip_not_before => Want::Drop,
+            // The lifetime from a renewal this late could outlast the wait of the next holder.
             Standing::Holding | Standing::Handover if !enough => Want::Lapse,
             Standing::Holding if facts.writable && !leaving => Want::Hold,
-            // The probes run during the mount instead of after it.
+            // Probe while the file system is being mounted, instead of afterwards.
             Standing::Holding if self.promoting() && !leaving => Want::Soon,
-            // Not added here any more, but kept while the PBX says good-bye from it.
+            // The VIP is not added, but it stays while the stopping PBX sends its last messages from it.
             Standing::Holding | Standing::Handover => Want::Keep,
             // Audio and signalling need no disk, so they continue through a stall.
             Standing::Suspended if self.is_stalled(now) && !leaving && now >= facts.vip_not_before => {
@@ -728,10 +768,13 @@ impl Core {
         }
     }
 
+    /// Returns what the role and the orders require of the PBX. The first arm that matches decides.
+    ///
+    /// A graceful stop needs the file system, so a PBX that must end without one is killed.
     fn goal(&self, now: BootMs, standing: Standing) -> Goal {
         let writable = self.facts.as_ref().is_some_and(|facts| facts.writable);
         match standing {
-            // The PBX isn't killed for a pause of this agent alone; the address is gone at once whatever the reason.
+            // A pause of this agent alone must not kill the PBX. `want_address` makes no such exception for the VIP.
             Standing::Lost | Standing::Held if now < self.blind_until && self.is_lost_by_age() => Goal::Leave,
             Standing::Waiting if self.shutdown => Goal::Kill,
             Standing::Waiting => Goal::Leave,
@@ -750,12 +793,15 @@ impl Core {
         }
     }
 
-    /// The daemon hasn't said that the role is over: it follows from the time since it said anything.
+    /// Returns true if the daemon's last message still gave this node the role. If the standing is `Lost` or `Held`
+    /// nevertheless, only the age of that message has caused it.
     fn is_lost_by_age(&self) -> bool {
         let said = self.facts.as_ref().map(|facts| facts.role);
         matches!(said, Some(Role::Promoting | Role::Active | Role::Handover))
     }
 
+    /// Confirms the role's term as released once its VIPs and units are gone. The next holder need not wait for the VIP
+    /// to expire then.
     fn release(&mut self, standing: Standing) {
         let empty = self.pbx.all_stopped() && self.address_gone();
         match standing {
@@ -764,7 +810,7 @@ impl Core {
             Standing::Idle | Standing::Lost | Standing::Handover if empty => {
                 self.released = self.released.max(self.role_term);
             }
-            // Taken up again in a term that was given back before: the confirmation no longer holds.
+            // This node has the role. If it has resumed a term that it had released, withdraw that confirmation.
             Standing::Holding | Standing::Suspended | Standing::Held => {
                 self.released = self.released.min(self.role_term.saturating_sub(1));
             }
@@ -772,6 +818,7 @@ impl Core {
         }
     }
 
+    /// Returns true if the role is suspended because the disks stall, and the lease is still valid.
     fn is_stalled(&self, now: BootMs) -> bool {
         self.facts
             .as_ref()
@@ -787,7 +834,7 @@ impl Core {
         self.facts.as_ref().is_some_and(|facts| facts.role == Role::Promoting)
     }
 
-    /// True also where no address is managed.
+    /// Returns true if the VIPs allow the PBX to start. That is also so if no VIP is configured.
     fn address_ready(&self) -> bool {
         self.address.as_ref().is_none_or(Address::ready) && self.additional.are_ready_or_faulty()
     }

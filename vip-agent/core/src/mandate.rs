@@ -1,4 +1,6 @@
-//! What the role and the orders mean for the units' runners. They keep no account of either themselves.
+//! The *mandate*: a summary of what the role and the operator's orders mean for the units.
+//!
+//! The code that runs the units' commands reads the mandate, and does not follow the role or the orders itself.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +9,7 @@ use super::{Core, Goal};
 use crate::clock::Now;
 use crate::lease::{Facts, Role};
 
+/// What the role and the orders allow, as of one step of the core.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mandate {
     /// The name of this node.
@@ -16,10 +19,10 @@ pub struct Mandate {
     /// The node is active or suspended.
     pub has_role: bool,
     pub is_active: bool,
-    /// It is active, and has read the register from its peers.
+    /// The node is active, and has read the register (the values that the nodes share, such as orders) from its peers.
     pub is_confirmed: bool,
     pub is_standby: bool,
-    /// The mount serves.
+    /// The mount serves requests.
     pub is_writable: bool,
     /// The node has no role, and nothing of the PBX runs here.
     pub is_fenced: bool,
@@ -28,9 +31,10 @@ pub struct Mandate {
     pub stops: BTreeSet<String>,
     /// The starting units for which a critical unit waits.
     pub awaited: BTreeSet<String>,
-    /// Changes when another node or a restore may change the data.
+    /// Rises when this node gains or loses the role, and when `holdfast pbx stop` begins or ends. Another node or a
+    /// restore may change the data at those times.
     pub epoch: u64,
-    /// Absent without a role, and if the role is older than this agent.
+    /// When the role began. It is `None` without a role, and if the role is older than this agent.
     pub role_began: Option<Now>,
 }
 
@@ -58,7 +62,9 @@ fn has_role(facts: &Facts) -> bool {
 }
 
 impl RoleHistory {
+    /// Notes the step from the `last` facts to the new ones.
     pub(super) fn hear(&mut self, now: Now, last: Option<&Facts>, facts: &Facts) {
+        // In an agent's first facts, only a promotion is a role that has just begun.
         let is_new = last.map_or(facts.role == Role::Promoting, |last| !has_role(last));
         self.began = if is_new { Some(now) } else { self.began }.filter(|_| has_role(facts));
         let state = |facts: &Facts| (has_role(facts), facts.orders.stopped);

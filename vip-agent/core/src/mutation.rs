@@ -1,12 +1,13 @@
-//! Deliberate bugs that the model of supervision must find. They can be switched on only in this crate's tests.
+//! Mutations: bugs that are inserted on purpose, to check that the tests in `supervision_model` detect them. They can
+//! be switched on only in this crate's tests.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mutation {
     /// A crash does not count against the budget if systemd restarts the service.
     CrashesAreFree,
-    /// The start that follows a crash is judged like a running unit.
+    /// The start that follows a crash gets neither a start timeout nor a grace period.
     NoGraceAfterCrash,
-    /// A service that has died in its start holds the node until the start timeout.
+    /// A unit that has died during its start has no fault until the start timeout ends.
     DeadStartIsAwaited,
     /// A failing unit gets a new grace period and a new count when its dependency is back.
     HangsAddUp,

@@ -1,4 +1,5 @@
-//! The notices that status shows for this agent. Each is kept for a while after it was last raised.
+//! The notices that status shows for this agent: alarms, which need an operator, and events, which do not. A notice is
+//! kept until it is cleared, or for ten minutes after it was last raised.
 
 use holdfast_status::Kind;
 use holdfast_status::internal::{Alarm, Fault};
@@ -9,11 +10,13 @@ use crate::clock::{Now, UnixMs};
 
 const KEPT_MS: u64 = 10 * 60 * 1000;
 
+/// An alarm or an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
     pub what: String,
     pub advice: String,
     pub since: UnixMs,
+    /// True for an alarm, which needs an operator.
     pub serious: bool,
 }
 
@@ -89,7 +92,7 @@ impl Notices {
             .retain(|(_, subject), (notice, _)| !notice.serious || subject.split('/').next() != Some(unit));
     }
 
-    /// A notice whose cause lasts is raised again at the next step.
+    /// Removes all notices. One whose cause lasts is raised again in the next step.
     pub(super) fn clear_all(&mut self) {
         self.all.clear();
     }

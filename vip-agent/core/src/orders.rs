@@ -1,4 +1,7 @@
-//! Turns changes in the operator's standing orders into actions on the PBX.
+//! Turns changes in the operator's orders into actions on the PBX.
+//!
+//! An *order* is a command that stays in force on all nodes, such as `holdfast pbx stop` (docs/units.md, "Commands").
+//! Its *revision* rises each time the command is given, so an agent can tell which orders it has yet to carry out.
 
 use super::notices::Notices;
 use super::pbx::Pbx;
@@ -8,7 +11,7 @@ use holdfast_placement::Intent;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The orders that have been carried out on this node. A new agent carries out those that are newer.
+/// The revisions of the orders that have been carried out on this node. A new agent carries out those that are newer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Completed {
@@ -25,14 +28,14 @@ pub(super) struct OrderTracker {
     current: Orders,
     /// A stop or a restart was ordered, and not all units have stopped yet.
     stop_due: bool,
-    /// The restarts of parts that have been taken up. Each is completed once its part has stopped.
+    /// The revision of each accepted restart of a single unit or service. It is completed once that has stopped.
     pub(super) parts: BTreeMap<String, u64>,
     pub(super) completed: Completed,
 }
 
 impl OrderTracker {
-    /// Call this before the first facts are heard. Without a record, the last agent was of an older release, and the
-    /// orders so far count as carried out.
+    /// Continues from the previous agent's record. Call this before the first `hear`. Without a record, the previous
+    /// agent was of an older release, and the orders so far count as carried out.
     pub(super) fn resume(&mut self, recorded: Option<Completed>, facts: &Facts) {
         self.completed = recorded.unwrap_or_else(|| Completed {
             stop: facts.orders.stop_revision,
@@ -51,10 +54,11 @@ impl OrderTracker {
         };
     }
 
-    /// Returns true if there has been a `holdfast clear`.
+    /// Applies the orders that have changed since the last facts. Returns true if there has been a `holdfast clear`.
     pub(super) fn hear(&mut self, facts: &Facts, now: Now, pbx: &mut Pbx, notices: &mut Notices) -> bool {
         for (path, revision) in &facts.part_restarts {
             let known = self.parts.entry(path.clone()).or_default();
+            // A restart that has to wait keeps its old revision, so the next facts try it again.
             if *revision <= *known || pbx.order_restart(path) {
                 *known = *revision;
             }
@@ -81,6 +85,7 @@ impl OrderTracker {
         is_cleared
     }
 
+    /// Marks the orders as completed whose units have stopped.
     pub(super) fn settle(&mut self, pbx: &Pbx) {
         let (completed, current) = (&mut self.completed, self.current);
         self.stop_due &= !pbx.all_stopped();
@@ -103,7 +108,8 @@ impl OrderTracker {
         self.stop_due
     }
 
-    /// With `Intent::StoppedOnce`, this is true only until the units have stopped.
+    /// Returns true if the orders require the units to stop. For a restart, and for a stop during maintenance
+    /// (`Intent::StoppedOnce`), that is so only until they have stopped once.
     pub(super) fn wants_stop(&self) -> bool {
         self.stop_due || self.current.intent() == Intent::Stopped
     }

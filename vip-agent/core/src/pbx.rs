@@ -1,4 +1,7 @@
-//! The PBX as a whole: the order of its units, and whether it has failed on this node.
+//! The PBX as a whole: the order in which its units start and stop, and whether it has failed on this node.
+//!
+//! A *unit* is a part of the PBX, such as its database (docs/units.md). Calls need the *critical* units. `Core` gives
+//! the PBX a `Goal` in each step, and this module passes it on to the `Track` of each unit.
 //!
 //! A node on which a critical unit has failed reports `PbxFailed`, and `FailedBefore` once it is a standby. That ends
 //! when the PBX has been stable on another node, or with `holdfast clear`. A PBX that fails everywhere therefore visits
@@ -26,7 +29,7 @@ pub use reload::ReloadedUnit;
 pub enum Goal {
     /// Start each unit once those before it are healthy, and supervise what runs.
     Run,
-    /// Touch nothing and judge nothing. Requests to the file system are held, so every probe would fail.
+    /// Start nothing and count no failure. Requests to the file system wait, so every probe would fail.
     #[default]
     Leave,
     /// Stop each unit gracefully once those after it have stopped.
@@ -37,25 +40,31 @@ pub enum Goal {
     Hold,
 }
 
-/// What limits `Goal::Run`.
+/// The circumstances that restrict what a `Goal` may do to the units.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Limits {
+    /// The VIPs are not ready, so the units that need them are left as they are.
     pub(super) vip_missing: bool,
+    /// `holdfast maintenance on` is in force, so the units are checked but not restarted.
     pub(super) maintenance: bool,
+    /// `holdfast pbx stop` is in force, so no unit starts.
     pub(super) stopped: bool,
     /// The units have stopped for `holdfast pbx stop`, and nothing else needs them down. A vendor's script that runs
     /// containers from then on may finish.
     pub(super) spares_scripts: bool,
+    /// This node may have missed an order, so no unit starts yet.
     pub(super) orders_unconfirmed: bool,
     /// The connection to the daemon has ended, and probably the file system with it.
     pub(super) daemon_gone: bool,
     pub(super) after_stop: AfterStop,
 }
 
-/// The file system may have been dead for this long before the agent hears that the role has ended.
+/// How long the end of the role can still excuse a failure. The file system may have been dead for this long before the
+/// agent learns that the role has ended.
 const EXCUSED: Duration = Duration::from_secs(5);
 
-/// The reason for a failure may quote the unit's output, and the register travels with every status.
+/// The limit for the reason of a failure in the register, the values that the nodes share. The reason may quote the
+/// unit's output, and the register is sent with every status.
 const RECORDED_CHARS: usize = 300;
 
 /// The failure of a critical unit on this node.
@@ -66,14 +75,17 @@ struct Failure {
     excusable_until: BootMs,
 }
 
+/// The state of all units on this node.
 pub struct Pbx {
+    /// The units in the order of the configuration. Each comes after its dependencies.
     units: Vec<Track>,
     /// The units that a reload has removed or replaced, until they have stopped.
     retiring: Vec<Track>,
-    /// For each unit, the units that it comes after, directly or through others.
+    /// For each unit, the indexes in `units` of the units that it comes after, directly or through others.
     dependencies: Vec<Vec<usize>>,
     goal: Goal,
     limits: Limits,
+    /// When all critical units were first healthy in this role. A stop or a kill of the PBX resets it.
     all_healthy: Option<UnixMs>,
     failure: Option<Failure>,
 }
@@ -93,7 +105,8 @@ impl Pbx {
         }
     }
 
-    /// A new role starts the PBX, also during maintenance, and gives each unit its full restart budget.
+    /// Prepares for a new role, which starts the PBX even during maintenance and gives each unit its full restart
+    /// budget.
     pub fn begin_role(&mut self) {
         for unit in &mut self.units {
             unit.reset_budget();
@@ -103,12 +116,13 @@ impl Pbx {
         self.all_healthy = None;
     }
 
-    /// The role's file system has just ended unplanned. A unit that failed in its last moments failed because of that,
-    /// which must not keep this node from being active again.
+    /// Forgets a recent failure, because the role's file system has just ended unexpectedly. That is the likely cause
+    /// of the failure, which must then not keep this node from becoming active again.
     pub fn excuse(&mut self, now: BootMs) {
         self.failure.take_if(|failure| now < failure.excusable_until);
     }
 
+    /// Gives the starting units more time, because programs have been working on the mount for the duration `lasted`.
     pub(super) fn hear_progress(&mut self, now: BootMs, lasted: Duration) {
         self.units.iter_mut().for_each(|unit| unit.hear_progress(now, lasted));
     }
@@ -117,11 +131,12 @@ impl Pbx {
         self.goal == Goal::Run && self.units.iter().any(|unit| unit.has_slow_start(now))
     }
 
+    /// Gives the starting units more time, because the name servers answer no node.
     pub(super) fn wait_for_dns(&mut self, now: BootMs) {
         self.units.iter_mut().for_each(|unit| unit.wait_for_dns(now));
     }
 
-    /// The role is being handed over, so its end excuses nothing.
+    /// Makes the failure final. The role is ending in a switchover, so its end excuses nothing.
     pub(super) fn confirm_failure(&mut self) {
         if let Some(failure) = &mut self.failure {
             failure.excusable_until = BootMs(0);
@@ -133,7 +148,7 @@ impl Pbx {
         self.failure = None;
     }
 
-    /// Writes work again after they have failed for lack of space.
+    /// Retries the unhealthy units, because writes work again after they have failed for lack of space.
     pub(super) fn hear_free_space(&mut self, now: Now) {
         for unit in &mut self.units {
             if unit.hear_free_space(now) {
@@ -142,16 +157,18 @@ impl Pbx {
         }
     }
 
-    /// The PBX is stable on another node, so moving it here again cannot start an endless cycle.
+    /// Forgets the failure. The PBX is stable on another node, so moving it here again cannot start an endless cycle.
     pub(super) fn hear_stable_elsewhere(&mut self) {
         self.failure = None;
     }
 
+    /// Lets each unit start once, even during maintenance.
     pub(super) fn allow_start(&mut self) {
         self.units.iter_mut().for_each(Track::allow_start);
     }
 
-    /// `path` is `UNIT` or `UNIT/SERVICE`. Returns false if the order must wait, because that part has not been seen yet.
+    /// Applies `holdfast pbx restart NAME`, where `path` is `UNIT` or `UNIT/SERVICE`. Returns false if the order must
+    /// wait, because that unit or service has not been checked yet.
     pub(super) fn order_restart(&mut self, path: &str) -> bool {
         let (name, service) = path
             .split_once('/')
@@ -161,7 +178,7 @@ impl Pbx {
         unit.is_none_or(|unit| unit.order_restart(service))
     }
 
-    /// Returns true until the old processes of this part's unit have ended for an ordered restart.
+    /// Returns true until the old processes of the unit in `path` have ended for an ordered restart.
     pub(super) fn is_restarting(&self, path: &str) -> bool {
         let name = path.split_once('/').map_or(path, |(unit, _)| unit);
         self.units
@@ -188,6 +205,7 @@ impl Pbx {
         self.units.iter_mut().for_each(|unit| unit.probes.clear());
     }
 
+    /// Gives each unit its records from the register: the history of its probes, and the stops that are in force.
     pub(super) fn hear_records(&mut self, facts: &Facts) {
         for unit in &mut self.units {
             let record = facts.records.get(&record_key(unit));
@@ -196,6 +214,7 @@ impl Pbx {
         }
     }
 
+    /// Returns the units' records that the register does not have yet.
     pub(super) fn changed_records(&self) -> impl Iterator<Item = (String, String)> {
         self.units.iter().flat_map(|unit| {
             let probes = unit.probes.changed_record().map(|record| (record_key(unit), record));
@@ -205,7 +224,7 @@ impl Pbx {
         })
     }
 
-    /// Returns true if a part that calls need is down on purpose.
+    /// Returns true if a unit or service that calls need is down on purpose. See `interventions`.
     pub(super) fn is_left_alone(&self) -> bool {
         self.units.iter().any(Track::is_left_alone)
     }
@@ -223,6 +242,7 @@ impl Pbx {
         self.goal
     }
 
+    /// Returns each `UNIT` or `UNIT/SERVICE` that somebody has stopped through systemd or Docker.
     pub(super) fn stops(&self) -> impl Iterator<Item = String> {
         self.units
             .iter()
@@ -243,7 +263,7 @@ impl Pbx {
         alive.peek().is_some() && alive.all(|unit| unit.state == State::Killing)
     }
 
-    /// How long no duty will be due that somebody waits for.
+    /// Returns how long the loop may sleep without delaying a duty that somebody waits for.
     pub(super) fn calm_for(&self) -> Duration {
         let calm = self.retiring.iter().chain(&self.units).map(|unit| match unit.state {
             State::Healthy if !unit.is_suspect() => unit.policy.health_every / 4,
@@ -254,7 +274,7 @@ impl Pbx {
         calm.min().unwrap_or(Duration::MAX)
     }
 
-    /// When all critical units were first healthy in this role.
+    /// Returns when all critical units were first healthy in this role.
     pub fn all_healthy_since(&self) -> Option<UnixMs> {
         self.all_healthy
     }
@@ -275,6 +295,7 @@ impl Pbx {
         all.map(|unit| unit.report(now)).collect()
     }
 
+    /// Returns one sentence for status that describes the PBX of an active node.
     pub fn phase(&self) -> String {
         match self.critical().find(|unit| !unit.is_healthy()) {
             _ if self.is_reloading() => "active: stopping the units that a reload has changed or removed".to_owned(),
@@ -303,6 +324,8 @@ impl Pbx {
         }
     }
 
+    /// Returns the failure of a critical unit on a node that has a role. On a standby, it returns the reasons against
+    /// starting the PBX here.
     pub(super) fn faults(&self, now: BootMs, standing: Standing) -> Vec<Fault> {
         if !matches!(standing, Standing::Idle | Standing::Waiting) {
             let failed = self.failed_unit(now);
@@ -324,7 +347,8 @@ impl Pbx {
             .collect()
     }
 
-    /// No unit is known to run here, so this node can serve if no other can, whatever else stands against it.
+    /// Returns true on a standby on which no unit is known to run. It can serve if no other node can, despite its
+    /// faults.
     pub fn could_be_tried(&self, standing: Standing) -> bool {
         matches!(standing, Standing::Idle | Standing::Waiting) && self.all_stopped()
     }
@@ -333,11 +357,12 @@ impl Pbx {
         self.failure.as_ref().map(|failure| failure.unit.as_str())
     }
 
-    /// A critical unit has failed, so the role should move.
+    /// Returns true if a critical unit has failed, so that the PBX should fail over.
     pub fn has_given_up(&self, now: BootMs) -> bool {
         self.failed_unit(now).is_some()
     }
 
+    /// Returns the name of a critical unit whose failure calls for a failover, and the reason.
     fn failed_unit(&self, now: BootMs) -> Option<(&str, String)> {
         if self.goal != Goal::Run || self.limits.maintenance || self.limits.daemon_gone {
             return None;
@@ -348,13 +373,17 @@ impl Pbx {
             .find_map(|unit| Some((unit.policy.name.as_str(), unit.failure(now)?)))
     }
 
+    /// Appends the duties that bring each unit closer to `goal`.
     pub fn duties(&mut self, now: Now, goal: Goal, notices: &mut Notices, duties: &mut Vec<Duty>) {
         self.goal = goal;
         let step = &mut Step { now, notices, duties };
+
+        // Retire first. The units below wait for the retiring ones, and can then go ahead in the same step.
         self.retire(step);
         let count = self.units.len();
         for position in 0..count {
-            // What starts first stops last.
+            // Visit each unit after those that it waits for, so that it sees their new state. What starts first stops
+            // last.
             let index = match goal {
                 Goal::Run | Goal::Leave => position,
                 Goal::Stop | Goal::Kill | Goal::Hold => count - 1 - position,
@@ -365,6 +394,7 @@ impl Pbx {
         self.note_health(now);
     }
 
+    /// Passes the outcome of a job to the unit with this id.
     pub fn hear(&mut self, now: Now, id: usize, job: u64, outcome: Outcome, notices: &mut Notices) {
         if let Some(unit) = self
             .units
@@ -382,7 +412,8 @@ impl Pbx {
         }
     }
 
-    /// Returns the unit's name, and the time of the stop that has ended, if this node had made one.
+    /// Ends the unit's stop through systemd if it was made on this node. Returns the unit's name and the Unix time in
+    /// milliseconds of that stop, if there was one. Returns `None` for an unknown id.
     pub(super) fn end_own_stop(&mut self, id: usize) -> Option<(String, Option<u64>)> {
         let unit = self.units.iter_mut().find(|unit| unit.id == id)?;
         let ended = unit.interventions.end_own_stop().inspect(|_| unit.allow_start());
@@ -394,14 +425,16 @@ impl Pbx {
         units.any(|unit| unit.id == id && matches!(unit.state, State::Stopping | State::Killing))
     }
 
-    /// The daemon ends the recorded stops with the same order.
+    /// Ends the stops through systemd or Docker that were made without a quorum, and so are not in the register. The
+    /// order that causes this makes the daemon end the recorded ones.
     pub(super) fn end_local_stops(&mut self) {
         self.units.iter_mut().for_each(Track::end_local_stops);
     }
 
+    /// Issues the duties that are due for the unit at this index.
     fn step_unit(&mut self, index: usize, step: &mut Step<'_>) {
         if self.is_reloading() && self.units[index].state == State::Unknown {
-            // A look at a new unit could find the processes of the one that it replaces.
+            // A check of a new unit could find the processes of the one that it replaces.
             return;
         }
         let waits_for_vip = self.limits.vip_missing && self.units[index].policy.needs_vip;
@@ -410,6 +443,7 @@ impl Pbx {
             goal => goal,
         };
         self.units[index].set_goal(goal, step.now);
+        // A frozen unit can neither run nor stop gracefully, so the freezer acts before the goal does.
         if self.units[index].step_freezer(step) {
             return;
         }
@@ -434,13 +468,14 @@ impl Pbx {
                     return;
                 }
                 let mut others = self.units.iter().zip(&self.dependencies);
-                // At a shutdown, systemd would hang up the calls before a slow web server has stopped.
+                // A unit that restores its calls is killed without waiting for non-critical units. At a shutdown,
+                // systemd would otherwise hang up the calls before a slow web server has stopped.
                 let is_urgent = self.units[index].policy.restores_calls && self.limits.after_stop == AfterStop::Starts;
                 let is_its_turn = others.all(|(unit, after)| {
                     unit.state == State::Stopped || !after.contains(&index) || (is_urgent && !unit.policy.critical)
                 });
                 self.units[index].stop(is_its_turn && self.retiring.is_empty(), self.limits.after_stop, step);
-                // Calls are down, and only non-critical units keep the PBX from starting again.
+                // If calls are down and only non-critical units keep the PBX from starting again, cut their stop short.
                 let any = |state| self.critical().any(|unit| unit.state == state);
                 if !self.limits.stopped && any(State::Stopped) && !any(State::Stopping) {
                     self.units[index].cut_stop_short(step);
@@ -460,7 +495,8 @@ impl Pbx {
             .map(|unit| unit.policy.name.clone())
     }
 
-    /// Has the dependencies of a unit that has crashed checked at once. Returns true when they all have been.
+    /// Requests an immediate check of the dependencies of a unit that has crashed, because one of them may be the
+    /// cause. Returns true when all have been checked since the crash, or if there is no uncounted crash.
     fn check_dependencies(&mut self, index: usize) -> bool {
         let Some(crashed_at) = self.units[index].uncounted_crash_at() else {
             return true;
@@ -472,12 +508,14 @@ impl Pbx {
         are_all_checked
     }
 
+    /// Records the failure of a critical unit, or forgets it once all critical units are healthy.
     fn note_health(&mut self, now: Now) {
         if matches!(self.goal, Goal::Stop | Goal::Kill) {
             self.all_healthy = None;
         }
         let is_running = self.goal == Goal::Run && !self.limits.vip_missing;
         if let Some((unit, why)) = self.failed_unit(now.boot) {
+            // Keep the first deadline. Otherwise a lasting failure would stay excusable for ever.
             let known = self.failure.as_ref().map(|failure| failure.excusable_until);
             self.failure = Some(Failure {
                 unit: unit.to_owned(),
@@ -495,11 +533,13 @@ impl Pbx {
     }
 }
 
+/// Returns the register's key for the history of the unit's probes.
 fn record_key(unit: &Track) -> String {
     holdfast_status::internal::Record::Probes(&unit.policy.name).to_string()
 }
 
-/// A unit comes after the earlier units that it names, or after every earlier critical unit if it has no `after`.
+/// Returns the indexes of each unit's direct and indirect dependencies. A unit comes after the earlier units that it
+/// names, or after every earlier critical unit if it has no `after`.
 fn dependencies(policies: &[UnitPolicy]) -> Vec<Vec<usize>> {
     let mut all: Vec<Vec<usize>> = Vec::new();
     for (index, policy) in policies.iter().enumerate() {

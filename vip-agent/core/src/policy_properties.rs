@@ -45,7 +45,7 @@ struct History {
     ends_healthy: bool,
 }
 
-/// Unit 0 is sound. Unit 1 has this policy, and on each node this defect.
+/// Unit 0 is healthy. Unit 1 has this policy, and on each node this defect.
 fn simulate(policy: &UnitPolicy, defects: [Option<Defect>; 3]) -> History {
     let base = UnitPolicy {
         health_every: Duration::from_secs(10),

@@ -1,4 +1,5 @@
-//! Decides how far a failing probe is believed. The cluster remembers each probe's history.
+//! Decides what follows from a failing health probe of a unit. The probe itself may be wrong, so the nodes share each
+//! probe's history in the register (docs/units.md, "Probes").
 //!
 //! | The probe has | Its failure causes |
 //! |---|---|
@@ -17,6 +18,7 @@ const NODES: usize = 3;
 /// The id of the service that a probe tests, or `None` for the unit as a whole.
 pub(super) type Subject = Option<u16>;
 
+/// What the failure of a probe causes. The variants are the rows of the table above, from the bottom up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Remedy {
     Nothing,
@@ -24,12 +26,15 @@ pub(super) enum Remedy {
     Restart,
 }
 
+/// Where one probe has passed and failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct History {
     /// The node that last ran the probe. Only that node can notice an edit, because a target may differ between nodes.
     node: String,
+    /// The probe's `ProbePolicy::fingerprint` on `node`.
     fingerprint: String,
     has_passed: bool,
+    /// The nodes that have given up on the probe since it last passed.
     failed_on: BTreeSet<String>,
 }
 
@@ -44,12 +49,14 @@ impl History {
         }
     }
 
-    /// The probe has had its time, and is probably wrong.
+    /// Returns true if this node has given up on the probe and restarts are ruled out. The probe is then probably
+    /// wrong.
     fn is_suspect(&self) -> bool {
         self.remedy() != Remedy::Restart && self.failed_on.contains(&self.node)
     }
 
-    /// A new probe is not ignored yet, so that a first start waits for it.
+    /// Returns true if the unit counts as healthy without this probe. A new probe is not ignored until a node has given
+    /// up on it, so that a first start waits for it.
     fn is_ignored(&self) -> bool {
         self.remedy() == Remedy::Nothing && !self.failed_on.is_empty()
     }
@@ -64,10 +71,11 @@ impl History {
 pub(super) struct Probes {
     node: String,
     histories: Vec<History>,
-    /// The cluster's copy of `histories`.
+    /// The register's copy of `histories`.
     recorded: Vec<History>,
-    /// The failures in the latest check of a running unit.
+    /// For each probe, its failure in the latest check of the running unit.
     failures: Vec<Option<(Subject, String)>>,
+    /// For each probe, the cause of that failure.
     causes: Vec<ProbeCause>,
 }
 
@@ -84,11 +92,12 @@ impl Probes {
         }
     }
 
-    /// Returns the record if the cluster's copy is out of date.
+    /// Returns the record if the register's copy is out of date.
     pub(super) fn changed_record(&self) -> Option<String> {
         (self.histories != self.recorded).then(|| serde_json::json!(self.histories).to_string())
     }
 
+    /// Applies the probes' results in a check. A pass or an edit of a probe resets its history.
     pub(super) fn observe(&mut self, policies: &[ProbePolicy], check: &Check) {
         self.forget();
         if check.seen != Seen::Healthy || check.probes.len() != policies.len() {
@@ -113,6 +122,7 @@ impl Probes {
         }
     }
 
+    /// Discards the results of the latest check. The histories stay.
     pub(super) fn forget(&mut self) {
         self.failures.clear();
     }
@@ -131,13 +141,13 @@ impl Probes {
             .filter_map(move |(history, failure)| (failure.as_ref()?.0 == subject).then_some(history))
     }
 
-    /// Returns the failure of a probe that counts.
+    /// Returns why a probe of this subject fails, unless that probe is ignored.
     pub(super) fn failure(&self, subject: Subject) -> Option<&str> {
         self.failing()
             .find_map(|(history, of, why)| (of == subject && !history.is_ignored()).then_some(why))
     }
 
-    /// Like `failure`, for any subject.
+    /// Returns why a probe of any subject fails, if that failure *counts*: it can cause a restart or a failover.
     pub(super) fn counted_failure(&self) -> Option<&str> {
         self.failing()
             .find_map(|(history, _, why)| (history.remedy() != Remedy::Nothing).then_some(why))
@@ -151,7 +161,7 @@ impl Probes {
         })
     }
 
-    /// Returns what each failure that counts is about.
+    /// Returns the subject of each failure that counts.
     pub(super) fn counted_subjects(&self) -> impl Iterator<Item = Subject> {
         self.failing()
             .filter_map(|(history, of, _)| (history.remedy() != Remedy::Nothing).then_some(of))
@@ -163,7 +173,8 @@ impl Probes {
             .filter_map(|(history, of, why)| (history.is_suspect() || history.is_ignored()).then_some((of, why)))
     }
 
-    /// Decides about a subject that runs, but has a fault.
+    /// Returns the strongest remedy for a subject that runs but has a fault, or `Restart` if none of its probes fails.
+    /// This node gives up at once on each failing probe that allows no restart.
     pub(super) fn judge(&mut self, subject: Subject) -> Remedy {
         let remedies = self.failing_mut(subject).map(|history| {
             if history.remedy() != Remedy::Restart {
@@ -179,7 +190,7 @@ impl Probes {
         self.failing().any(|(history, ..)| history.has_passed)
     }
 
-    /// `holdfast clear` says that the cause is repaired, so a probe that used to pass is believed again.
+    /// Trusts each probe that used to pass again, because `holdfast clear` declares the cause repaired.
     pub(super) fn clear(&mut self) {
         self.histories
             .iter_mut()

@@ -1,4 +1,5 @@
-//! Whatever the daemon says and however time passes: `World::suspect` and `suspect_all` hold at every step.
+//! Property tests: the invariants in `World::suspect` and `World::suspect_all` hold at every step, whatever the daemon
+//! reports and however time passes.
 
 use proptest::prelude::*;
 
@@ -16,7 +17,7 @@ enum Happening {
         writable: bool,
         grace_ms: u64,
     },
-    /// The daemon renews the lease for so long.
+    /// The daemon renews the lease for this many milliseconds.
     Leased {
         role: Role,
         millis: u64,
@@ -27,7 +28,7 @@ enum Happening {
     Stall(u64),
     UnitsTake(u64),
     Vanishes,
-    /// Another machine has the address for so long.
+    /// Another machine has the VIP for this many milliseconds.
     OtherHas(u64),
     Breaks(usize),
     Maintenance(bool),
@@ -123,7 +124,7 @@ fn happens(world: &mut World, term: &mut u64, happening: &Happening) {
         Happening::UnitsTake(millis) => world.unit_takes = millis,
         Happening::Vanishes => world.address_until = None,
         Happening::OtherHas(millis) => {
-            // A pause too short for two questions is none.
+            // A gap that is too short for two probes does not count as one.
             let goes_on = world.now < world.other.1 + 200;
             let since = if goes_on { world.other.0 } else { world.now };
             world.other = (since, world.now + millis);
@@ -161,7 +162,7 @@ proptest! {
         }
     }
 
-    /// However it got there, a node that stays without a role ends with nothing, and says so.
+    /// However it got there, a node that stays without a role ends without the VIP and the PBX, and reports that.
     #[test]
     fn without_a_role_nothing_is_left(happenings in prop::collection::vec(happening(), 1..30)) {
         let (mut world, mut term) = (with_services(), 5);
@@ -176,7 +177,7 @@ proptest! {
         prop_assert!(world.core.released_term() >= world.core.role_term);
     }
 
-    /// However it got there, an active node whose PBX is well ends up with all of it.
+    /// However it got there, an active node whose PBX is healthy ends up with the VIP and all units.
     #[test]
     fn a_lasting_role_ends_with_everything_held(happenings in prop::collection::vec(happening(), 1..30)) {
         let (mut world, mut term) = (with_services(), 5);

@@ -1,12 +1,15 @@
-//! Notices that an acquired address has gone elsewhere, as after a late request of the previous node, and takes it back.
+//! Takes the VIP back if an API has moved it to another machine after this node's `acquire` command succeeded. A late
+//! request of the previous node can cause that (docs/vip.md, "When the address has gone elsewhere").
 //!
-//! 1. The address counts as lost while the standbys' probes fail, or the last `check` has failed.
-//! 2. `acquire` is then repeated, but only with the lease of a quorum. Two sides would otherwise take it from each other.
-//! 3. The pause after a repeat doubles, until the address has not counted as lost for a minute.
-//! 4. Failing probes cause no failover until the first repeat has had its time.
-//! 5. A failed repeat is an alarm, and nothing more.
-//! 6. The answers to a lost address go elsewhere too, so the node sends from its own address during a repeat. That would
-//!    harm a working PBX, so it begins only when no packet arrives for the VIP, and ends with the first one.
+//! 1. The VIP counts as lost while the standbys' probes of it fail, or the last `check` command has failed.
+//! 2. `acquire` is then repeated, but only with the lease of a quorum. Two sides of a partition would otherwise take
+//!    the VIP from each other.
+//! 3. The pause after each repeat doubles, until the VIP has not counted as lost for a minute.
+//! 4. Failing probes cause no failover until the pause after the first repeat has ended.
+//! 5. A failed repeat only raises an alarm.
+//! 6. The API's answers to a lost VIP go elsewhere too, so the node sends from its own address during a repeat: the
+//!    source is *lifted*. That would harm a working PBX, so it begins only when no packet arrives for the VIP, and ends
+//!    with the first packet that does.
 
 use std::time::Duration;
 
@@ -18,19 +21,23 @@ use crate::clock::{BootMs, Now};
 use crate::notices::Notices;
 
 const CHECK_EVERY: Duration = Duration::from_secs(10);
-/// An API may answer before it has moved the address.
+/// The pause after an `acquire` before it is checked or repeated. An API may answer before it has moved the VIP.
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+/// The pause of rule 3 is reset when the VIP has not counted as lost for this long.
 const CALM_AFTER: Duration = Duration::from_secs(60);
 /// How long no packet must arrive for rule 6. A standby's probe would arrive within this time.
 pub const VIP_SILENT_AFTER: Duration = Duration::from_millis(2500);
-/// A repeat waits no longer than this for rule 6.
+/// A repeat waits at most this long for the source to be as rule 6 requires.
 const PREPARE_MAX: Duration = Duration::from_secs(5);
 
+/// The inputs from the rest of the core, which sets them in each step.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Evidence {
     pub has_quorum: bool,
+    /// The standbys get no answer at the VIP.
     pub probes_fail: bool,
+    /// The routes have their own source back.
     pub is_source_lifted: bool,
 }
 
@@ -38,7 +45,7 @@ pub(super) struct Evidence {
 #[derive(Debug, Clone, Copy)]
 struct Watch {
     since: BootMs,
-    /// `None` until the first report.
+    /// Whether no packet has arrived for the VIP. It is `None` until the first report.
     is_silent: Option<bool>,
 }
 
@@ -48,16 +55,18 @@ pub(super) struct Reacquire {
     has_check: bool,
     command_timeout: Duration,
     watch: Option<Watch>,
-    /// The driver has yet to begin the watch.
+    /// The agent's loop has yet to begin watching the VIP's traffic.
     is_watch_new: bool,
     pub evidence: Evidence,
     running: Option<VipCommand>,
-    /// `None` until the first step after the address was acquired.
+    /// When the next `check` is due. It is `None` until the first step after an `acquire`.
     check_at: Option<BootMs>,
     /// A `check` has failed since the last repeat.
     has_check_failed: bool,
     repeats: u32,
+    /// The earliest time of the next repeat.
     repeat_at: Option<BootMs>,
+    /// When the VIP last counted as lost.
     lost_at: Option<BootMs>,
 }
 
@@ -100,7 +109,8 @@ impl Reacquire {
         self.running
     }
 
-    /// Returns true once the routes are as rule 6 wants them for a repeat.
+    /// Begins to watch the VIP's traffic if necessary. Returns true once the source is as rule 6 requires for a repeat,
+    /// or `PREPARE_MAX` has passed.
     fn prepare(&mut self, now: BootMs) -> bool {
         self.is_watch_new |= self.watch.is_none();
         let watch = self.watch.get_or_insert(Watch {
@@ -114,13 +124,14 @@ impl Reacquire {
         PREPARE_MAX + self.command_timeout
     }
 
-    /// Returns for how long the driver must watch the VIP's traffic from now on.
+    /// Returns for how long the agent's loop must watch the VIP's traffic, once for each new watch.
     pub(super) fn take_new_watch(&mut self) -> Option<Duration> {
         std::mem::take(&mut self.is_watch_new).then(|| self.watch_lasts())
     }
 
     pub(super) fn hear_traffic(&mut self, is_silent: bool) {
         if let Some(watch) = &mut self.watch {
+            // One packet ends the silence for the rest of this watch.
             watch.is_silent = Some(is_silent && watch.is_silent != Some(false));
         }
     }
@@ -155,7 +166,7 @@ impl Reacquire {
         }
     }
 
-    /// Applies rule 4.
+    /// Applies rule 4. Returns true while a repeat may still bring the VIP back, so that a failover must wait.
     pub(super) fn may_repair(&self, now: BootMs) -> bool {
         self.has_acquire && self.evidence.has_quorum && self.repeats <= 1 && self.repeat_at.is_none_or(|at| now < at)
     }

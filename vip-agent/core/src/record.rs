@@ -1,4 +1,7 @@
-//! What an agent keeps in the register for the next agent on its node (docs/formats.md).
+//! The record that an agent leaves for the next agent on its node (docs/formats.md).
+//!
+//! It is stored as JSON in the register, the values that the nodes share outside the log. It survives a restart of the
+//! agent or the machine, so that no order is carried out twice and no failure is forgotten.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +16,25 @@ use crate::lease::{Facts, Standing};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
+    /// The operator's orders that have been carried out on this node.
     completed: Completed,
     /// The critical unit that has failed here, and why.
     failed_unit: Option<(String, String)>,
     /// How the VIP has failed here.
     vip_failures: Vec<String>,
-    /// For each unit, the time of this node's last stop that a skipped start has ended.
+    /// For each unit, the Unix time in milliseconds of this node's last stop that a skipped start has ended. See rule 3
+    /// in `starts`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     ended_stops: BTreeMap<String, u64>,
 }
 
 impl Core {
-    /// The first facts bring the previous agent's record. Later ones show whether the register has this agent's.
+    /// Reads this node's record from the facts. The first facts bring the previous agent's record, which is restored.
+    /// Later ones only show whether the register has this agent's record yet.
     pub(super) fn hear_record(&mut self, facts: &Facts) {
         let key = keys::Record::Agent(&facts.node).to_string();
         let text = facts.records.get(&key);
+        // Parse the record only when it has changed.
         if self.facts.as_ref().is_some_and(|last| last.records.get(&key) == text) {
             return;
         }
@@ -44,7 +51,7 @@ impl Core {
         self.earlier_vip_failures = record.vip_failures;
     }
 
-    /// Returns the key and the value of the record, unless the register has it.
+    /// Returns the key and the value of the record, unless the register already has that value.
     pub(super) fn changed_record(&self) -> Option<(String, String)> {
         let key = keys::Record::Agent(&self.facts.as_ref()?.node).to_string();
         let is_standby = self.standing(self.last_step) == Standing::Idle;

@@ -1,17 +1,19 @@
-//! Decides until when the gate drops the kernel's refusals of TCP connections to the VIPs.
+//! Decides until when the gate, the VIPs' packet filter, drops *refusals*: the resets with which the kernel answers a
+//! TCP connection to a port that does not listen (docs/adr/0030-vip-gate.md).
 //!
 //! A caller that is refused fails at once, and a trunk then pauses its registration for a minute. A caller that gets no
 //! answer repeats its SYN, and is connected once the PBX listens.
 //!
 //! 1. Refusals are dropped only while the PBX starts: this node is active, and a critical unit is starting, is about to
 //!    start, or is being restarted. That is decided no later than the VIP is added.
-//! 2. They are dropped for at most 30 s from the moment at which the starting PBX has a VIP. Neither further attempts to
-//!    start it nor a suspension extend that time.
-//! 3. Nothing starts after `holdfast pbx stop`, or when a critical unit has failed or is left alone. During maintenance,
-//!    only a start that is under way counts.
+//! 2. They are dropped for at most 30 s from the moment at which the starting PBX has a VIP. Neither further attempts
+//!    to start it nor a suspension extend that time.
+//! 3. Nothing starts after `holdfast pbx stop`, or when a critical unit has failed or is left alone. During
+//!    maintenance, only a start that is under way counts.
 //! 4. A unit that a new agent adopts is not starting, although it is reported so until its first check has passed.
-//! 5. A switchover is a restart whose start takes place on another node, so the old node drops refusals too. Its clients
-//!    reconnect as soon as the stopping PBX closes their connections, and their repeated SYNs reach the new node.
+//! 5. A switchover is a restart whose start takes place on another node, so the old node drops refusals too. Its
+//!    clients reconnect as soon as the stopping PBX closes their connections, and their repeated SYNs reach the new
+//!    node.
 
 use std::time::Duration;
 
@@ -23,14 +25,16 @@ use crate::unit::State;
 /// SIP gives a request up after 32 s. A caller that is refused before then can still try another server.
 const DROPPED_FOR: Duration = Duration::from_secs(30);
 
+/// What happens to the kernel's refusals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refusals {
-    /// They are sent, and this agent has yet to see each critical unit healthy or any of them down.
+    /// Refusals are sent by rule 4. This agent has yet to see all critical units healthy, or any of them down.
     Adopting,
     Sent,
-    /// They are dropped, but the time does not count yet, because there is no VIP at which a caller could wait.
+    /// Refusals are dropped. The 30 s do not count yet, because there is no VIP at which a caller could wait.
     AwaitingVip,
-    /// The deadline stays after it has passed, so that the same start gets no second one.
+    /// Refusals are dropped until this deadline. It stays after it has passed, so that the same start gets no second
+    /// one.
     DroppedUntil(BootMs),
 }
 
@@ -51,7 +55,7 @@ impl Core {
             Standing::Holding => self.is_pbx_starting(now),
             Standing::Handover => !self.orders.current().intent().forbids_starts() && !self.pbx.is_left_alone(),
             Standing::Idle | Standing::Lost => false,
-            // Nothing is judged meanwhile. A start that was under way may continue afterwards.
+            // The units are not supervised in these standings. A start that was under way may continue afterwards.
             Standing::Waiting | Standing::Suspended | Standing::Held => {
                 matches!(self.refusals, Refusals::AwaitingVip | Refusals::DroppedUntil(_))
             }

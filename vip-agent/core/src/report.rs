@@ -1,4 +1,5 @@
-//! The part of the agent's report to the daemon that the simulation needs too.
+//! Builds the part of the agent's report to the daemon that follows from the core's state. The agent and the simulation
+//! both use it.
 
 use holdfast_proto::control::AgentReport;
 use holdfast_status::internal::{Fault, report_of};
@@ -6,7 +7,7 @@ use holdfast_status::internal::{Fault, report_of};
 use crate::Core;
 use crate::clock::Now;
 
-/// Returns the parts of a report on which the active role depends.
+/// Returns the fields of the report from which the daemon decides where the PBX runs.
 pub fn role_report(core: &Core, now: Now) -> AgentReport {
     role_report_with(core, now, [])
 }

@@ -1,11 +1,13 @@
 //! The restart budget of one unit or service, and the back-off that follows when it is used up.
+//!
+//! The *budget* allows `limit` restarts within any period of the length `window`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::clock::BootMs;
 
-/// The first retry waits long enough for the role to move, if it can.
+/// The delay of the first retry. It is long enough for a failover to begin, if one is possible.
 const BACKOFF_FIRST: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 
@@ -15,6 +17,7 @@ pub(super) struct Restarts {
     window: Duration,
     /// The most recent restarts and retries, oldest first; at most `limit` of them.
     recent: VecDeque<BootMs>,
+    /// How often the delay has been doubled.
     backoffs: u32,
 }
 
@@ -32,7 +35,7 @@ impl Restarts {
         (self.limit, self.window) = (limit as usize, window);
     }
 
-    /// Whether fewer than the allowed number of restarts fall within the window that ends now.
+    /// Returns true if fewer than the allowed number of restarts fall within the window that ends at `now`.
     pub(super) fn has_budget(&self, now: BootMs) -> bool {
         let within = self.recent.iter().filter(|at| now.since(**at) < self.window);
         within.count() < self.limit

@@ -1,12 +1,14 @@
-//! Supervises the services of a compose unit, each with its own restart budget and back-off.
+//! Supervises the services of a Docker Compose unit, each with its own restart budget and back-off (docs/units.md).
 //!
-//! 1. A service has a fault when its container has one, when its probes fail `health_failures` times in a row, or when it
-//!    is not up within the start timeout.
-//! 2. It is not judged while a critical service that it depends on is down. No other service has any effect on it.
+//! 1. A service has a fault when its container has one, when its probes fail `health_failures` times in a row, or when
+//!    it is not up within the start timeout.
+//! 2. Its faults do not count while a critical service that it depends on is down. No other service has any effect on
+//!    it.
 //! 3. It is restarted at once while it has a budget. After that it has failed, and is retried with a growing delay.
-//! 4. A critical service that has failed makes the unit fail. If no standby takes over, and its own restart has not made
-//!    its probe pass, the retry restarts the whole unit.
-//! 5. A service that is left alone is not judged. Its next start is no restart, and neither is that of its dependents.
+//! 4. A critical service that has failed makes the unit fail. If no standby takes over, and its own restart has not
+//!    made its probe pass, the retry restarts the whole unit.
+//! 5. A service that somebody has stopped or is restarting is *left alone*, and its faults do not count. Its next start
+//!    does not use the restart budget, and neither does that of its dependents.
 
 use holdfast_status::Kind;
 use holdfast_status::internal::UnitState;
@@ -20,13 +22,11 @@ use super::step::Step;
 use super::unit::{ServiceSeen, UnitPolicy, UnitReport, Verb};
 use crate::clock::{BootMs, UnixMs};
 
+/// What the unit must do for its services.
 pub(super) enum Action {
-    /// With `is_awaited`, the unit counts as starting until the service is back.
-    Restart {
-        id: u16,
-        verb: Verb,
-        is_awaited: bool,
-    },
+    /// Restart one service. With `is_awaited`, the unit counts as starting until the service is back.
+    Restart { id: u16, verb: Verb, is_awaited: bool },
+    /// Restart the whole unit for this reason, by rule 4.
     RestartUnit(String),
 }
 
@@ -35,7 +35,7 @@ struct Service {
     probe_error: Option<String>,
     /// Consecutive failed checks.
     failures: u32,
-    /// When it first ran and passed its probes since its last start.
+    /// When the service first ran and passed its probes since its last start.
     up_since: Option<BootMs>,
     /// The start timeout and the grace period count from here.
     judged_from: BootMs,
@@ -45,18 +45,18 @@ struct Service {
     exhausted: Option<String>,
     retry_at: Option<BootMs>,
     is_restart_ordered: bool,
-    /// It was down when its supervision began, so its next start is no restart.
+    /// The service was down when its supervision began, so its next start does not use the restart budget.
     is_start_due: bool,
     /// Its container has ended since the last step, and nobody had asked for that.
     has_crashed: bool,
-    /// It has not been healthy since it was restarted for a failed probe.
+    /// The service has not been healthy since it was restarted for a failed probe.
     is_restart_unconfirmed: bool,
-    /// The restart that is under way.
+    /// The job id of the restart that is under way.
     job: Option<u64>,
-    /// Checks with a lower job id began before the last restart ended.
+    /// Checks with a lower job id are ignored, because they began before the last restart ended.
     checks_from: u64,
     is_left_alone: bool,
-    /// It, or a service that it depends on, is left alone.
+    /// Rule 5 applies, because this service or one that it depends on is left alone.
     is_excused: bool,
 }
 
@@ -87,11 +87,12 @@ impl Service {
         self.seen.fault.is_none() && !self.seen.is_starting
     }
 
+    /// Returns true if the service is still coming up, and its container has no fault.
     fn has_live_start(&self) -> bool {
         self.up_since.is_none() && self.seen.fault.is_none()
     }
 
-    /// Why the service is not healthy at the moment.
+    /// Returns why the service is not healthy at the moment.
     fn trouble(&self) -> Option<&str> {
         let starting = self.seen.is_starting.then_some("it is still starting");
         self.seen.fault.as_deref().or(starting).or(self.probe_error.as_deref())
@@ -119,17 +120,20 @@ impl Service {
         }
     }
 
+    /// Treats the service as just started, with its whole start timeout.
     fn allow_start_time(&mut self, now: BootMs) {
         (self.up_since, self.judged_from, self.failures) = (None, now, 0);
         self.start_limit.begin();
     }
 
+    /// Discards what is known about the service, because it is about to be started.
     fn expect_start(&mut self, now: BootMs) {
         self.allow_start_time(now);
         (self.seen.fault, self.seen.is_starting) = (None, true);
         (self.retry_at, self.job, self.is_restart_ordered) = (None, None, false);
     }
 
+    /// Applies rule 1, and returns why the service needs a restart.
     fn fault(&self, policy: &UnitPolicy, now: BootMs) -> Option<String> {
         let (why, timeout) = (self.trouble()?, self.start_limit.timeout(policy.start_timeout));
         if self.seen.fault.is_some() || self.failures >= policy.health_failures {
@@ -139,8 +143,10 @@ impl Service {
             .then(|| format!("not healthy within {timeout:?} of its start: {why}"))
     }
 
+    /// Applies rules 3 and 4, and returns the restart that is due.
     fn supervise(&mut self, policy: &UnitPolicy, probes: &mut Probes, step: &mut Step<'_>) -> Option<Action> {
         let (now, id) = (step.now.boot, self.seen.id);
+        // A service that has been healthy for long enough is no longer failed, and later gets its budget back.
         if let Some(since) = self.up_since.filter(|_| self.trouble().is_none()) {
             self.exhausted.take_if(|_| now.since(since) >= policy.health_grace);
             if now.since(since) >= policy.restart_window {
@@ -151,6 +157,7 @@ impl Service {
         if std::mem::take(&mut self.is_start_due) {
             return Some(self.restart(Verb::RestartService(id), now));
         }
+        // If the container runs, only a probe has failed, and the probe's history decides whether to restart.
         let remedy = if self.runs() {
             probes.judge(Some(id))
         } else {
@@ -172,6 +179,7 @@ impl Service {
             )
             .advise(advice);
         } else {
+            // The service has failed. What follows is a retry, which waits for its back-off.
             self.exhausted = Some(why.clone());
             if self.runs() {
                 probes.give_up(Some(id));
@@ -211,15 +219,17 @@ impl Service {
     }
 }
 
+/// The services of one unit. Only a compose unit has any.
 #[derive(Default)]
 pub(super) struct Services {
     by_id: BTreeMap<u16, Service>,
-    /// False while a unit that this one comes after is down. A service that begins to fail then is not counted.
+    /// False while a unit that this one comes after is down. The failed checks of a service that was passing until then
+    /// are not counted.
     pub(super) may_begin_count: bool,
 }
 
 impl Services {
-    /// Takes in the result of the check with this job id.
+    /// Applies the result of the check whose job id is `check`.
     pub(super) fn observe(
         &mut self,
         policy: &UnitPolicy,
@@ -230,6 +240,7 @@ impl Services {
     ) {
         self.by_id.retain(|id, _| seen.iter().any(|service| service.id == *id));
         for seen in seen {
+            // A slow Docker health check counts as a failure only if a probe of the unit fails too.
             let hung = (seen.is_slow && probes.counted_failure().is_some())
                 .then_some("its container's health check does not end");
             let (service, probe_error) = (
@@ -247,7 +258,8 @@ impl Services {
         }
     }
 
-    /// Outside maintenance, the restart or the alarm that follows a crash reports it.
+    /// Reports the crashes during maintenance. At other times, the restart or the alarm that follows a crash reports
+    /// it.
     pub(super) fn report_crashes(&mut self, maintenance: bool, policy: &UnitPolicy, step: &mut Step<'_>) {
         for service in self.by_id.values_mut() {
             let has_crashed = std::mem::take(&mut service.has_crashed);
@@ -259,7 +271,8 @@ impl Services {
         }
     }
 
-    /// Without `may_blame_probes`, a unit that this one comes after may have caused the latest failures of the probes.
+    /// Returns the restarts that are due. Without `may_blame_probes`, a unit that this one comes after may have caused
+    /// the latest failures of the probes, so no running service is restarted.
     pub(super) fn supervise(
         &mut self,
         policy: &UnitPolicy,
@@ -267,6 +280,7 @@ impl Services {
         may_blame_probes: bool,
         step: &mut Step<'_>,
     ) -> Vec<Action> {
+        // Evaluate all dependencies first, because a restart below changes the state of its service.
         let surroundings = Vec::from_iter(self.by_id.values().map(|service| {
             let may_be_the_cause = |other: &Service| other.probe_error.is_some() && other.exhausted.is_none();
             (
@@ -303,11 +317,14 @@ impl Services {
         }
     }
 
+    /// Applies rule 5. `is_concerned` returns true for the name of a service that somebody has stopped or is
+    /// restarting.
     pub(super) fn leave_alone(&mut self, is_concerned: impl Fn(&str) -> bool, now: BootMs) {
         for service in self.by_id.values_mut() {
             service.is_left_alone = is_concerned(&service.seen.name);
         }
-        // Docker reports no stop for a container that is down already.
+        // Docker reports no stop for a container that is down already. When somebody has stopped everything else, a
+        // service that had failed therefore counts as stopped too.
         let is_all_stopped = self.is_critical_left_alone() && !self.by_id.values().any(Service::runs);
         let is_excused = |service: &Service| {
             (is_all_stopped && service.exhausted.is_some())
@@ -337,6 +354,7 @@ impl Services {
             .any(|service| service.is_restart_ordered || service.job.is_some())
     }
 
+    /// Returns the restarts that were ordered, with each service after those that it depends on.
     pub(super) fn take_ordered(&mut self, now: BootMs) -> Vec<Action> {
         let mut ordered = Vec::from_iter(self.by_id.values_mut().filter(|service| service.is_restart_ordered));
         ordered.sort_by_key(|service| service.seen.depends_on.len());
@@ -344,6 +362,7 @@ impl Services {
         ordered.into_iter().map(restart).collect()
     }
 
+    /// Notes the job that restarts the service with this id.
     pub(super) fn restarting(&mut self, id: u16, job: u64) {
         self.by_id.entry(id).and_modify(|service| service.job = Some(job));
     }
@@ -418,7 +437,8 @@ impl Services {
         service.seen.depends_on.iter().filter_map(|id| self.by_id.get(id))
     }
 
-    /// Describes a critical service for which `why` has a reason. It prefers one that others depend on.
+    /// Describes a critical service for which `why` returns a reason. It prefers the one with the fewest dependencies,
+    /// which is the likeliest cause.
     fn find<'a, T: AsRef<str>>(&'a self, why: impl Fn(&'a Service) -> Option<T>) -> Option<String> {
         let found = self
             .by_id
@@ -468,7 +488,8 @@ impl Services {
         self.find(|service| service.trouble().and(service.exhausted.as_ref()))
     }
 
-    /// The unit's own alarm covers the critical services.
+    /// Raises the alarms about slow health checks and failed non-critical services. The unit's own alarm covers the
+    /// failure of a critical service.
     pub(super) fn update_alarms(&self, policy: &UnitPolicy, step: &mut Step<'_>) {
         for service in self.by_id.values() {
             let path = service.path(policy);

@@ -1,7 +1,7 @@
-//! How long the start of a unit or service may take.
+//! Decides how long the start of a unit or service may take (docs/pressure.md, "Slow starts").
 //!
-//! 1. Its timeout does not run while it makes progress on the mount, for up to `START_EXTENSION_MAX`.
-//! 2. Nor does it while the name servers are silent for all nodes, until the start has taken `PATIENCE`.
+//! 1. The start timeout is paused while the start makes progress on the mount, for up to `START_EXTENSION_MAX`.
+//! 2. It is also paused while the name servers answer no node, until the start has taken `PATIENCE`.
 //! 3. Once the restarts are used up, each start that times out doubles the timeout of the next, up to `PATIENCE`.
 
 use std::time::Duration;
@@ -14,12 +14,13 @@ const PATIENCE: Duration = Duration::from_secs(15 * 60);
 /// The name servers are checked only while a start has taken at least this long.
 const SLOW: Duration = Duration::from_secs(5);
 
-/// Returns the most that the rules give a start with this configured timeout.
+/// Returns the longest time that the rules can give a start with this configured timeout.
 pub fn longest_start(configured: Duration) -> Duration {
     configured.max(PATIENCE) + START_EXTENSION_MAX
 }
 
-/// The timeout counts from a time that the caller keeps, `judged_from`. An extension moves that time.
+/// The extensions of one start timeout. The caller keeps the time from which the timeout counts, `judged_from`, and an
+/// extension moves that time forward.
 #[derive(Default)]
 pub(super) struct StartLimit {
     doublings: u32,
@@ -28,11 +29,13 @@ pub(super) struct StartLimit {
 }
 
 impl StartLimit {
+    /// Returns the timeout after the doublings of rule 3.
     pub(super) fn timeout(&self, configured: Duration) -> Duration {
         let doubled = configured.saturating_mul(2_u32.saturating_pow(self.doublings));
         doubled.min(PATIENCE).max(configured)
     }
 
+    /// Begins a new start. The doublings stay.
     pub(super) fn begin(&mut self) {
         self.extension = Duration::ZERO;
     }
@@ -45,10 +48,12 @@ impl StartLimit {
         now.since(judged_from) + self.extension >= SLOW
     }
 
+    /// Applies rule 1 to progress that has gone on for the duration `lasted`.
     pub(super) fn hear_progress(&mut self, judged_from: &mut BootMs, now: BootMs, lasted: Duration) {
         self.extend(judged_from, lasted.min(now.since(*judged_from)), START_EXTENSION_MAX);
     }
 
+    /// Applies rule 2.
     pub(super) fn wait_for_dns(&mut self, judged_from: &mut BootMs, now: BootMs, configured: Duration) {
         self.extend(
             judged_from,
@@ -57,6 +62,7 @@ impl StartLimit {
         );
     }
 
+    /// Moves `judged_from` forward by `by`, but only until the extensions of this start add up to `most`.
     fn extend(&mut self, judged_from: &mut BootMs, by: Duration, most: Duration) {
         let more = by.min(most.saturating_sub(self.extension));
         self.extension += more;

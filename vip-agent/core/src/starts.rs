@@ -1,10 +1,16 @@
 //! Decides whether others may start a unit through systemd, and what a skipped start means.
 //!
+//! systemd asks the agent before each start of a unit's service, and *skips* the start if the agent refuses
+//! (docs/units.md, "systemd units").
+//!
 //! 1. Nothing may start unless this node would run the PBX itself. A suspension changes nothing about that.
-//! 2. `holdfast pbx stop` forbids every start. During maintenance it leaves a start by hand, for the vendor's scripts.
-//! 3. A skipped start that somebody has requested by name ends the stop that was made on this node. Only the active node
-//!    changes the stops, so this node notes that in its own record. Without such a stop, the start is only reported.
-//! 4. A start that is skipped while the agent ends the unit is not reported. The service's `Restart=` can cause it.
+//! 2. `holdfast pbx stop` forbids every start. During maintenance it still allows a start by hand, for the vendor's
+//!    scripts.
+//! 3. If somebody has stopped the unit on this node, a skipped start by name ends that stop. Only the active node
+//!    changes the stops in the register, so this node notes the end in its own record. Without such a stop, the skipped
+//!    start is only reported.
+//! 4. A start that is skipped while the agent stops or kills the unit is not reported, because the service's `Restart=`
+//!    can cause it.
 
 use holdfast_status::Kind;
 
@@ -18,7 +24,7 @@ pub enum Starts {
     #[default]
     Unknown,
     Forbidden,
-    /// A boot, a target or a package may not.
+    /// An operator or a script may start a unit, but a boot, a target or a package may not.
     ByHand,
     Allowed,
 }
@@ -47,6 +53,7 @@ impl Core {
         };
     }
 
+    /// Applies rules 3 and 4 to the unit with this id.
     pub(super) fn hear_skipped_start(&mut self, now: Now, id: usize) {
         let Some((facts, (unit, ended))) = self.facts.as_ref().zip(self.pbx.end_own_stop(id)) else {
             return;

@@ -1,4 +1,4 @@
-//! What the supervision of a unit gets for one step of the core.
+//! The context that the supervision of each unit gets for one call of `Core::step`.
 
 use super::Duty;
 use super::notices::{Key, Notices};

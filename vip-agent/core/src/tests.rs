@@ -1,4 +1,4 @@
-//! The rules one by one, each in the simplest story that shows it.
+//! Tests each rule of the core in the simplest scenario that shows it.
 
 use super::world::{World, at};
 use super::*;
@@ -39,7 +39,7 @@ fn a_promotion_goes_address_announcement_source_units_in_order() {
     assert_eq!(world.core.not_eligible_because(at(world.now)), [""; 0]);
 }
 
-/// Whoever was out of reach then hears of it later.
+/// A device that missed the first announcements gets a later one.
 #[test]
 fn the_address_is_announced_now_and_then() {
     let mut world = active(0);
@@ -49,7 +49,7 @@ fn the_address_is_announced_now_and_then() {
     assert!((2..=3).contains(&again), "{again}");
 }
 
-/// The thread stood still, or the kernel held it up: meanwhile the daemon has gone on, and says so in a moment.
+/// The agent's thread was paused or blocked. The daemon has renewed the lease meanwhile, and its facts arrive next.
 #[test]
 fn a_pause_of_the_agent_alone_kills_no_pbx() {
     let mut world = active(1);
@@ -61,14 +61,14 @@ fn a_pause_of_the_agent_alone_kills_no_pbx() {
     world.pass_leased(Role::Active, 7, 1000);
     assert_eq!(world.verbs(), []);
     assert!(world.core.vip_held());
-    // Nothing waits to be read: the role is over.
+    // No newer facts arrive, so the role is over.
     world.now += 8000;
     world.step(Event::Tick);
     world.pass(400);
     assert_eq!(world.verbs(), [(0, Verb::Kill)]);
 }
 
-/// Docker was away when it was told to stop its containers.
+/// Docker was unavailable when it was told to stop its containers.
 #[test]
 fn a_stop_that_failed_is_called_again() {
     let mut world = active(1);
@@ -228,7 +228,7 @@ fn a_unit_that_does_not_stop_in_time_is_killed() {
     world.pass(1);
     world.unit_takes = 30;
     world.pass(2500);
-    // Its stop was begun with 30 ms and done; a stop that hangs is another story:
+    // That stop took 30 ms and has completed. The rest tests a stop that hangs.
     assert_eq!(world.core.released_term(), 7);
     let mut world = active(1);
     world.unit_takes = 60_000;
@@ -330,7 +330,7 @@ fn a_unit_started_by_somebody_on_a_standby_is_killed_and_reported() {
     assert!(world.reports("vip-stray") && world.reports("unit-stray"));
 }
 
-/// The cable of the network that the PBX serves, where the nodes speak to each other over another one.
+/// The phones' network loses its link, while the nodes communicate over another network.
 #[test]
 fn an_interface_without_link_is_reported_and_asks_for_a_switchover() {
     let mut world = active(1);
@@ -351,7 +351,7 @@ fn an_interface_without_link_is_reported_and_asks_for_a_switchover() {
     assert!(!said(&world) && !world.core.gives_up(at(world.now)));
 }
 
-/// Its processes wait in the kernel, or its `kill` doesn't reach them.
+/// The unit's processes are blocked in the kernel, or its `kill` command does not reach them.
 #[test]
 fn a_unit_that_outlives_its_kill_is_given_up() {
     let mut world = active(1);
@@ -366,7 +366,7 @@ fn a_unit_that_outlives_its_kill_is_given_up() {
     assert!(world.reports("unit-kill-failed"));
 }
 
-/// Docker is started anew, or is gone for good.
+/// Docker is restarting, or is down permanently.
 #[test]
 fn a_unit_of_which_nobody_can_say_how_it_is_is_left_alone_for_a_minute() {
     let mut world = active(1);
@@ -415,7 +415,7 @@ fn a_standby_that_can_not_ask_its_units_serves_only_where_nobody_else_can() {
     assert!(!world.core.is_last_resort(at(world.now)));
 }
 
-/// One container of many: the calls go through the others.
+/// One container of many has ended, and the others still carry calls.
 #[test]
 fn what_of_a_unit_has_ended_is_started_again_without_the_rest() {
     let unit = UnitPolicy {
@@ -434,7 +434,7 @@ fn what_of_a_unit_has_ended_is_started_again_without_the_rest() {
     world.pass_leased(Role::Active, 7, 5000);
     assert_eq!(world.verbs(), [(0, Verb::Abort), (0, Verb::Start)]);
     assert_eq!(world.state(0), "failed");
-    // If nothing of it runs, there is nothing to be spared.
+    // If nothing of the unit runs, a full restart interrupts nothing.
     let mut world = activated(World::of(vec![UnitPolicy {
         can_revive: true,
         ..world::unit("pbx")

@@ -1,5 +1,13 @@
-//! The life cycle of one unit: its state, the job and the probe under way, and how it is stopped and killed.
-//! What happens when it fails is decided in `recovery`.
+//! The life cycle of one unit of the PBX: its state, the job and the check under way, and how it is stopped and killed.
+//! `recovery` decides how it is started and what happens when it fails. docs/units.md describes units for the operator.
+//!
+//! * A *job* is one `Duty::Unit`. Its outcome comes back with the same id, so the outcome of an abandoned job is
+//!   ignored.
+//! * A *check* is a job that only asks for the unit's state: `Verb::Look`, or `Verb::Check`, which also runs the
+//!   probes.
+//! * A *probe* is one of the unit's configured health tests, such as a SIP request.
+//! * A *service* is one container service of a compose unit.
+//! * The *engine* is Docker or systemd.
 
 mod alarms;
 mod crashes;
@@ -31,14 +39,15 @@ use holdfast_status::internal::{Fault, UnitState};
 
 pub(super) use recovery::Context;
 
-/// How often a unit is asked while somebody waits for it to start or stop.
+/// How often a unit is checked while somebody waits for it to start or stop.
 const POLL: Duration = Duration::from_millis(100);
-/// How often a stopped unit is looked at, in case something else has started it.
+/// How often a stopped unit is checked on a standby, in case something else has started it.
 const PATROL_STANDBY: Duration = Duration::from_secs(5);
+/// How often a stopped unit is checked on the active node, and on a standby while its engine is down.
 const PATROL_ACTIVE: Duration = Duration::from_secs(1);
-/// How often a unit is looked at while its stop waits for a vendor's script.
+/// How often a unit is checked while its stop waits for a vendor's script.
 const WATCH_SCRIPT: Duration = Duration::from_millis(250);
-/// Longer than a `kill` command may take, which would otherwise never reach its end.
+/// A kill is repeated after this time. It is longer than a `kill` command may take, which could otherwise never finish.
 const KILL_AGAIN: Duration = Duration::from_secs(6);
 /// A unit that still runs this long after the first kill cannot be killed.
 const UNKILLABLE_AFTER: Duration = Duration::from_secs(15);
@@ -48,11 +57,12 @@ const SHORT_STOP: Duration = Duration::from_secs(1);
 const STOP_AGAIN: Duration = Duration::from_secs(1);
 /// A stop that interrupted a start is repeated after this time, because the start may have gone on.
 const STOP_AGAIN_AFTER_START: Duration = Duration::from_secs(5);
-/// A question that is unanswered this long after the probe's own timeout is asked again.
+/// A check that is still unanswered this long after the probes' own timeout is repeated.
 const ANSWER_LOST: Duration = Duration::from_secs(30);
 /// Docker and systemd give no answers while they restart, so a shorter silence is not reported.
 const UNCLEAR_REPORTED_AFTER: Duration = Duration::from_secs(15);
 
+/// A duty that has been issued and whose outcome has not arrived.
 #[derive(Debug, Clone, Copy)]
 struct Job {
     id: u64,
@@ -60,32 +70,34 @@ struct Job {
     began: BootMs,
 }
 
-/// What holds only for the current state. Entering another state resets all of it.
+/// What is known about the unit since it entered its current `State`. Entering another state resets all of it.
 #[derive(Default)]
 struct Episode {
+    /// The check that is under way. Clearing this discards its answer.
     probe: Option<Job>,
+    /// When the last check was requested. `None` makes the next one due at once.
     probed: Option<BootMs>,
-    /// When the last question that has been answered was asked.
+    /// When the last check that has been answered was requested.
     answered: Option<BootMs>,
-    /// The dependencies were healthy when the last question was asked.
+    /// The unit's dependencies were healthy when the last check was requested.
     is_probe_fair: bool,
-    /// They were so for the latest answer, and have been since it came.
+    /// The dependencies were healthy when the last answered check was requested, and have been since its answer.
     was_probed_fairly: bool,
-    /// The latest answer that said something about the unit.
+    /// The result of the latest check that could determine the unit's health.
     seen: Option<Seen>,
-    /// Why the unit is not running, if that answer was certain of it.
+    /// Why the unit is not running, if the latest check was certain that nothing is about to start it.
     death: Option<String>,
-    /// The unit's own kind has reported it up.
+    /// The unit has been reported as up by what controls it, such as systemd or its `status` command.
     was_up: bool,
-    /// The latest answer has found it passing its probes while systemd was still starting it.
+    /// The latest check has found the unit passing its probes while systemd was still starting it.
     is_ready_early: bool,
-    /// How its program has last ended, with its last output.
+    /// How the unit's program has last ended, with its last output.
     last_error: Option<String>,
     /// Consecutive failed checks.
     failures: u32,
     /// Since when the probes have failed although the unit has calls.
     overloaded_since: Option<BootMs>,
-    /// The unit answers 503 and has calls.
+    /// The unit answers SIP probes with 503 and has calls.
     is_busy: bool,
     /// Since when the unit has not passed its probes, if it has answered 503 while its calls could not be counted.
     refusing_since: Option<BootMs>,
@@ -95,19 +107,23 @@ struct Episode {
     again_at: Option<BootMs>,
     /// The stop interrupted a start.
     start_interrupted: bool,
-    /// This start follows a crash that has used a restart of the budget.
+    /// This start follows a crash that has already used one restart of the budget.
     is_restart_counted: bool,
-    /// Until then, a unit that has crashed without a budget stays failed even if it is back.
+    /// Until this time, a unit that has crashed with no restart left stays failed, even if it runs again.
     fails_until: Option<BootMs>,
     /// Writes have failed for lack of space during this start, and work again.
     has_lacked_space: bool,
 }
 
+/// The state of one unit.
 pub(super) struct Track {
+    /// The number by which duties and events name the unit.
     pub(super) id: usize,
     pub(super) policy: UnitPolicy,
     pub(super) state: State,
+    /// When the unit entered `state`.
     since: Now,
+    /// The explanation of `state` that status shows.
     pub(super) detail: String,
     goal: Goal,
     episode: Episode,
@@ -119,19 +135,22 @@ pub(super) struct Track {
     /// The start timeout and the grace period count from here.
     judged_from: BootMs,
     start_limit: StartLimit,
+    /// The budget for restarts of the whole unit.
     restarts: Restarts,
+    /// The budget for runs of the unit's `revive` command.
     revivals: Restarts,
     crashes: Crashes,
     dependencies: Dependencies,
     /// Why the unit used up its restarts. It stays set through the retries, until the unit is healthy.
     exhausted: Option<String>,
-    /// The agent stopped the unit, or an operator asked for a start, so it starts even during maintenance.
+    /// The agent has stopped the unit, or an operator has asked for a start. The unit then starts even during
+    /// maintenance.
     start_due: bool,
     /// `holdfast pbx restart NAME` has named this unit.
     is_restart_ordered: bool,
     /// The end of a full disk has given the unit a new try since it was last healthy.
     was_retried_for_space: bool,
-    /// The latest answer has found a vendor's script at work.
+    /// The latest check has found that a script of the PBX's vendor, such as an upgrade, runs the unit's containers.
     is_script_at_work: bool,
     /// Since when and why Docker or systemd does not answer.
     engine_down: Option<(BootMs, String)>,
@@ -173,6 +192,7 @@ impl Track {
         }
     }
 
+    /// Sets the goal. A change of it discards the checks so far, and restarts the timeout of a start that is under way.
     pub(super) fn set_goal(&mut self, goal: Goal, now: Now) {
         if std::mem::replace(&mut self.goal, goal) == goal {
             return;
@@ -212,11 +232,13 @@ impl Track {
         }
     }
 
-    /// Whether a retiring unit can be forgotten. One whose state could never be determined was not started by this agent.
+    /// Returns true if a unit that a reload has removed can be forgotten. That includes a unit whose state could never
+    /// be determined, because this agent has not started it.
     pub(super) fn is_gone(&self) -> bool {
         self.state == State::Stopped || (self.state == State::Unknown && self.unclear.is_some())
     }
 
+    /// Gives a start more time, because programs have been working on the mount for the duration `lasted`.
     pub(super) fn hear_progress(&mut self, now: BootMs, lasted: Duration) {
         if self.state == State::Starting {
             self.start_limit.hear_progress(&mut self.judged_from, now, lasted);
@@ -230,6 +252,7 @@ impl Track {
             || (is_up && self.services.has_slow_start(now))
     }
 
+    /// Gives a start more time, because the name servers answer no node.
     pub(super) fn wait_for_dns(&mut self, now: BootMs) {
         if self.has_live_start() {
             self.start_limit
@@ -242,8 +265,8 @@ impl Track {
         self.start_due = true;
     }
 
-    /// Restarts the unit, or one of its services, gracefully. It does so during maintenance too. Returns false if a new
-    /// agent has yet to see the unit or its services.
+    /// Orders a graceful restart of the unit or of one of its services, which takes place during maintenance too.
+    /// Returns false if a new agent has yet to check the unit or its services.
     pub(super) fn order_restart(&mut self, service: Option<&str>) -> bool {
         let is_up = matches!(self.state, State::Starting | State::Healthy);
         match service {
@@ -268,7 +291,7 @@ impl Track {
             || self.services.is_restarting()
     }
 
-    /// Kills a unit that has had a moment to stop.
+    /// Kills the unit if it has been stopping for `SHORT_STOP`.
     pub(super) fn cut_stop_short(&mut self, step: &mut Step<'_>) {
         if self.state == State::Stopping && step.now.boot.since(self.since.boot) >= SHORT_STOP {
             self.begin_kill(step);
@@ -293,7 +316,8 @@ impl Track {
         }
     }
 
-    /// Waits while a vendor's script is at work, and returns true if so. Stopping its converter would damage the data.
+    /// Returns true if the stop must wait for a vendor's script, and keeps checking the unit meanwhile. The script may
+    /// be converting the data for an upgrade, and stopping it would damage the data.
     pub(super) fn wait_for_script(&mut self, step: &mut Step<'_>) -> bool {
         let waits = self.is_script_at_work && self.state == State::Starting;
         if waits {
@@ -304,6 +328,7 @@ impl Track {
         waits
     }
 
+    /// Kills the unit if it runs. A stopped unit is checked periodically, in case something else starts it.
     pub(super) fn kill(&mut self, step: &mut Step<'_>) {
         match self.state {
             State::Stopped if self.engine_down.is_some() => self.ask(Verb::Look, PATROL_ACTIVE, step),
@@ -350,6 +375,7 @@ impl Track {
         }
     }
 
+    /// Applies the outcome of the job with this id.
     pub(super) fn hear(&mut self, now: Now, job: u64, outcome: Outcome, notices: &mut Notices) {
         if let Outcome::Freezer(outcome) = outcome {
             self.hear_freezer(now, job, outcome);
@@ -361,11 +387,12 @@ impl Track {
                 self.episode.answered = Some(question.began);
             }
         } else {
+            // The job has either restarted a single service or been abandoned.
             self.services.restarted(job, self.next_job);
         }
     }
 
-    /// Returns `None` for an outcome that answers no question.
+    /// Converts the outcome of a check to a `Check`. Returns `None` for any other outcome.
     fn verdict(&mut self, outcome: Outcome) -> Option<Check> {
         match outcome {
             Outcome::Observed(observation) => {
@@ -382,13 +409,17 @@ impl Track {
         }
     }
 
+    /// Applies the result of the check with this job id.
     fn hear_answer(&mut self, now: Now, job: u64, mut check: Check, notices: &mut Notices) {
+        // Note what others have done to the unit first, because a requested stop must not count as a fault below.
         self.observe_interventions(&check, now);
         self.observe_freezer(&check);
         self.episode.is_ready_early = check.is_ready_early;
         if !matches!(check.seen, Seen::Unclear(_)) {
             self.is_script_at_work = check.is_script_at_work;
         }
+
+        // If the program has ended since the last check, the rest of this check may describe the old process.
         if self.hear_ends(now, &check.ends, notices) {
             return;
         }
@@ -398,13 +429,14 @@ impl Track {
         self.episode.death = check.death.take();
         let seen = self.combine(now.boot, job, check);
         if !self.discount(now, &seen) {
+            // `hear_seen` counts a failed probe, and `spare_calls` takes that back if the unit is only overloaded.
             self.hear_seen(now, seen, notices);
             self.spare_calls(now, has_calls, are_calls_unknown);
         }
         self.episode.was_probed_fairly = is_fair;
     }
 
-    /// Passes the parts of a check on, and returns the state of the unit as a whole.
+    /// Passes the results of the probes and services to their owners, and returns the state of the unit as a whole.
     fn combine(&mut self, now: BootMs, job: u64, check: Check) -> Seen {
         self.probes.observe(&self.policy.probes, &check);
         let since = self.engine_down.take().map_or(now, |(since, _)| since);
@@ -425,6 +457,8 @@ impl Track {
         }
     }
 
+    /// Applies the outcome of a start, stop or kill. A success does not change `state`, because only a check can
+    /// confirm it.
     fn hear_job(&mut self, now: Now, verb: Verb, outcome: Outcome) {
         self.services.excuse(now.boot);
         if self.state == State::Stopping {
@@ -445,14 +479,15 @@ impl Track {
             Outcome::Stopped(Err(why)) | Outcome::Killed(Err(why)) => self.detail = why,
             _ => {}
         }
-        // What was asked while the job ran is out of date.
+        // A check that was requested while the job ran is out of date.
         (self.episode.probe, self.episode.probed, self.episode.seen) = (None, None, None);
     }
 
+    /// Moves the unit to the state that a check has found.
     fn hear_seen(&mut self, now: Now, seen: Seen, notices: &mut Notices) {
         let since = self.unclear.take().map_or(now.boot, |(since, _)| since);
         if let Seen::Unclear(why) = seen {
-            // A node without a role has started nothing. The patrol kills the unit if it turns out to run.
+            // A node without a role has started nothing. If a later check finds the unit running, it is killed.
             if self.state == State::Unknown && self.goal == Goal::Kill {
                 self.enter(now, State::Stopped, "");
             }
@@ -472,7 +507,7 @@ impl Track {
             State::Starting if self.goal == Goal::Stop && seen == Seen::NotRunning => {
                 self.enter(now, State::Stopped, "");
             }
-            // An earlier agent has held the unit.
+            // An earlier agent has frozen the unit for a hold.
             State::Unknown | State::Stopped if seen == Seen::Frozen => {
                 self.enter(now, State::Starting, "");
                 self.freezer = Freezer::Frozen;
@@ -484,7 +519,8 @@ impl Track {
         }
     }
 
-    /// The next step kills the unit, because there is no file system to stop it on.
+    /// Reports a unit that runs on a node without a role. The next step kills it, because a graceful stop needs the
+    /// file system.
     fn found_stray(&mut self, now: Now, notices: &mut Notices) {
         let name = &self.policy.name;
         let what = format!("unit {name} was found running although this node is not active");
@@ -492,7 +528,10 @@ impl Track {
         self.enter(now, State::Failed, "found running although this node is not active");
     }
 
+    /// Sets the state and its explanation. If the state changes, a new `Episode` begins.
     fn enter(&mut self, now: Now, state: State, detail: impl Into<String>) {
+        // The old processes are ending or new ones are starting, so the results of the services and probes are out of
+        // date.
         if matches!(state, State::Stopping | State::Killing | State::Stopped) || self.state == State::Stopped {
             self.services.expect_start(now.boot);
             self.probes.forget();
@@ -517,6 +556,8 @@ impl Track {
         self.start_limit.begin();
     }
 
+    /// Stops a working unit. A graceful stop hangs up the calls, so a unit that restores its calls after a crash is
+    /// killed if it will be started again. It keeps running until that is known.
     fn begin_planned_stop(&mut self, after: AfterStop, detail: &str, step: &mut Step<'_>) {
         match (self.policy.restores_calls, after) {
             (true, AfterStop::Undecided) => {}
@@ -545,7 +586,7 @@ impl Track {
         self.job = Some(issue(self.id, &mut self.next_job, verb, step));
     }
 
-    /// Asks a question if the last one is answered and was asked at least `every` ago.
+    /// Requests a check, unless the last one is still under way or was requested less than `every` ago.
     fn ask(&mut self, verb: Verb, every: Duration, step: &mut Step<'_>) {
         let now = step.now.boot;
         let lost_after = self.policy.health_timeout + ANSWER_LOST;
@@ -561,13 +602,13 @@ impl Track {
         }
     }
 
-    /// Why the unit's state has been unknown for at least this long.
+    /// Returns why the unit's state cannot be determined, if that has lasted for `at_least`.
     fn unclear_for(&self, now: BootMs, at_least: Duration) -> Option<&str> {
         let (since, why) = self.unclear.as_ref()?;
         (now.since(*since) >= at_least).then_some(why)
     }
 
-    /// Returns what this unit has against its standby.
+    /// Returns why this unit makes its node, as a standby, unfit to take over.
     pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<Fault> {
         let (name, is_stopped) = (&self.policy.name, self.state == State::Stopped);
         let finding = if is_stopped {
@@ -589,6 +630,7 @@ impl Track {
         Some(Fault::found(finding, why))
     }
 
+    /// Returns the unit's state as status shows it.
     pub(super) fn report(&self, now: BootMs) -> UnitReport {
         let is_up = matches!(self.state, State::Starting | State::Healthy | State::Failed);
         let failure = self.services.failure().filter(|_| is_up);
@@ -634,6 +676,7 @@ impl Track {
     }
 }
 
+/// Appends a duty for the unit with a new job id.
 fn issue(unit: usize, next_job: &mut u64, verb: Verb, step: &mut Step<'_>) -> Job {
     let id = std::mem::replace(next_job, *next_job + 1);
     step.duties.push(Duty::Unit { unit, job: id, verb });

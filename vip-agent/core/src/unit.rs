@@ -1,4 +1,5 @@
-//! What the core knows about a unit, what it can ask of one, and what comes back.
+//! The types with which the core and the agent talk about a *unit*, a part of the PBX (docs/units.md): its settings
+//! (`UnitPolicy`), the actions that the core requests (`Verb`), and their results (`Outcome`).
 
 pub(crate) mod observation;
 
@@ -19,7 +20,7 @@ pub struct UnitPolicy {
     pub health_failures: u32,
     pub start_timeout: Duration,
     pub stop_timeout: Duration,
-    /// Has no effect.
+    /// This field has no effect.
     pub internal: bool,
     /// The unit has a `revive` command.
     pub can_revive: bool,
@@ -38,12 +39,12 @@ pub struct UnitPolicy {
 pub struct ProbePolicy {
     /// The compose service that the probe tests.
     pub service: Option<String>,
-    /// Changes when the probe's target does.
+    /// A hash that changes when the probe's target does.
     pub fingerprint: String,
 }
 
 impl UnitPolicy {
-    /// The policy of a unit whose configuration sets nothing but a name.
+    /// Returns the policy of a unit whose configuration sets nothing but a name.
     pub fn named(name: &str) -> Self {
         Self::from(&Unit::new(name, UnitControl::Systemd { unit: String::new() }))
     }
@@ -77,7 +78,8 @@ impl From<&Unit> for UnitPolicy {
     }
 }
 
-/// What follows a stop. A unit that restores its calls is killed before a start, because a graceful stop hangs them up.
+/// Whether a unit is started again after its stop. A unit that restores its calls after a crash is killed if so,
+/// because a graceful stop hangs them up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum AfterStop {
     #[default]
@@ -88,7 +90,7 @@ pub(crate) enum AfterStop {
     Undecided,
 }
 
-/// What the core can ask of a unit. Each verb answers with an `Outcome`.
+/// An action that the core requests on a unit. Each is answered with an `Outcome`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Verb {
     Start,
@@ -98,12 +100,12 @@ pub enum Verb {
     Stop,
     /// Sends SIGKILL and uses no file system. Any job under way for the unit is abandoned.
     Kill,
-    /// Kills a unit that is dead, is hung or must not hang up its calls, then runs its stop action to clean up. Answers with
-    /// `Outcome::Stopped`.
+    /// Kills a unit that is dead, is hung or must not hang up its calls, then runs its stop action to clean up. Answers
+    /// with `Outcome::Stopped`.
     Abort,
     /// The core never asks for this. It stays for programs that name it.
     RestartBroken,
-    /// Kills the faulty service with this id and those that cannot outlast it, and starts them again.
+    /// Kills the faulty service with this id and the dependents that must restart with it, and starts them again.
     RestartService(u16),
     /// Stops only the service with this id gracefully, and starts it again.
     RestartServiceGracefully(u16),
@@ -111,7 +113,7 @@ pub enum Verb {
     Look,
     /// Asks whether the unit runs and is healthy.
     Check,
-    /// Keeps every process of the unit from running. It runs beside a start that is under way.
+    /// Keeps every process of the unit from running. It does not cancel a start that is under way.
     Freeze,
     Thaw,
 }
@@ -138,14 +140,14 @@ pub enum Outcome {
     },
 }
 
-/// Everything that one question has found out.
+/// Everything that one `Verb::Look` or `Verb::Check` has found out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
     /// The state of the unit, apart from its probes and services.
     pub seen: Seen,
     /// Why each probe has failed, in the order of `UnitPolicy::probes`. It is empty if they were not run.
     pub probes: Vec<Option<String>>,
-    /// What has caused each of these failures, in the same order. The unit is the cause of one without an entry.
+    /// The cause of each of these failures, in the same order. A missing entry means `ProbeCause::Unit`.
     #[doc(hidden)]
     pub causes: Vec<ProbeCause>,
     /// Why the unit is not running, if it is certain that nothing is about to start it.
@@ -154,9 +156,9 @@ pub struct Check {
     #[doc(hidden)]
     pub ends: Ends,
     pub services: Vec<ServiceSeen>,
-    /// Why Docker or systemd does not answer. The rest then comes from the kernel.
+    /// Why Docker or systemd does not answer. The other fields then come from the kernel.
     pub engine_error: Option<String>,
-    /// The unit has reported calls. It is asked only if a probe fails or is slow.
+    /// The unit's `calls_command` has reported calls. It is run only if a probe fails or is slow.
     pub has_calls: bool,
     /// The unit has no `calls_command`, or that has given no count.
     #[doc(hidden)]
@@ -194,11 +196,13 @@ impl Ends {
     }
 }
 
+/// Why a probe has failed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ProbeCause {
+    /// The unit has not passed the probe, and neither of the other causes applies.
     #[default]
     Unit,
-    /// The unit has answered 503.
+    /// The unit has answered a SIP probe with 503.
     Busy,
     /// The kernel has refused the probe, for this reason.
     Kernel(String),
@@ -209,12 +213,12 @@ pub enum ProbeCause {
 pub enum Intervention {
     /// A stop or a start is under way, or a start has ended since the last check.
     Restart,
-    /// A package update has stopped it, and still goes on.
+    /// A package update has stopped the unit or service, and is still running.
     Update,
-    /// It was stopped. The number tells one stop from the next.
+    /// The unit or service was stopped. The number distinguishes one stop from the next.
     Stop(u64),
-    /// A job has found it down and left it so. A `try-restart` looks the same, so this counts as a stop only while the unit
-    /// has failed and waits for its retry.
+    /// A systemd job has found the unit down and left it down. A `try-restart` looks the same, so this counts as a stop
+    /// only while the unit has failed and waits for its retry.
     StopWhileDown(u64),
 }
 
@@ -237,9 +241,11 @@ impl From<Seen> for Check {
     }
 }
 
+/// The state of a unit as one check has found it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Seen {
     NotRunning,
+    /// Something of the unit runs, and its health was not checked.
     Running,
     /// The unit exists and needs a thaw. Only `Look` answers this.
     Frozen,
@@ -248,18 +254,19 @@ pub enum Seen {
     Unhealthy(String),
     /// A fault that counts at once, although something of the unit still runs.
     Broken(String),
-    /// The question itself failed, which says nothing about the unit.
+    /// The check itself has failed, so the unit's state is unknown.
     Unclear(String),
 }
 
+/// The state of one service of a compose unit, as one check has found it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceSeen {
-    /// The same for a service in every check.
+    /// Identifies the service. It is the same in every check.
     pub id: u16,
     pub name: String,
     /// Why the service needs a restart. `None` if it is starting, healthy or has completed.
     pub fault: Option<String>,
-    /// It waits for its start, or has yet to pass its Docker health check.
+    /// The service waits for its start, or has yet to pass its Docker health check.
     pub is_starting: bool,
     pub critical: bool,
     /// The critical services that it depends on, directly or through others.
@@ -269,9 +276,10 @@ pub struct ServiceSeen {
     pub is_slow: bool,
 }
 
+/// Where a unit is in its life cycle, as the core sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// Not looked at yet.
+    /// The unit has not been checked yet.
     Unknown,
     Stopped,
     Starting,
@@ -282,6 +290,7 @@ pub enum State {
     Failed,
 }
 
+/// The state of a unit or service as status shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitReport {
     pub name: String,

@@ -1,4 +1,8 @@
-//! What the core decides about all VIPs together: their gate, their reachability, and how long the loop may sleep.
+//! The decisions of `Core` about all VIPs together: when their gate closes, which of them are new, whether phones can
+//! reach them, and how long the agent's loop may sleep.
+//!
+//! The *gate* is the packet filter with which the kernel silences the VIPs when the lease ends
+//! (docs/adr/0030-vip-gate.md).
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,9 +15,9 @@ use super::{Address, AddressEvent, Core, Duty, Event, VipCommand, Want};
 use crate::clock::{BootMs, Now};
 use crate::lease::Standing;
 
-/// Duties that depend on time alone are at most this late while anything is changing.
+/// The interval of the ticks while anything is changing. A duty that depends on time alone is at most this late.
 const TICK: Duration = Duration::from_millis(20);
-/// The interval while nothing is changing. It is shorter than the pause that counts as having stood still.
+/// The interval while nothing is changing. It must be shorter than `STOOD_STILL`, or it would count as a pause.
 const CALM_TICK: Duration = Duration::from_millis(200);
 
 /// A closed gate stops filtering after a minute, so a hold closes it again at this interval.
@@ -26,23 +30,24 @@ impl Core {
         self.additional.take_duties()
     }
 
-    /// Whether the kernel has each address, in the order of `Vip::addresses`.
+    /// Returns whether the kernel has each VIP, in the order of `Vip::addresses`.
     pub fn vips_held(&self) -> impl Iterator<Item = bool> {
         self.addresses().map(Address::held)
     }
 
-    /// Whether this node has the lease, and no `acquire` command has yet to bring the traffic here.
+    /// Returns true if this node has the lease, and is not waiting for its `acquire` command.
     pub fn is_serving(&self, now: BootMs) -> bool {
         matches!(self.standing(now), Standing::Holding | Standing::Handover)
             && !self.commands.is_pending(VipCommand::Acquire)
     }
 
-    /// Whether an add or a renewal that was decided in an earlier step is still allowed.
+    /// Returns true if an add or a renewal that was decided in an earlier step is still allowed.
     pub fn may_renew(&self, now: BootMs) -> bool {
         !self.lacks_gate(now) && matches!(self.want_address(now, self.standing(now)), Want::Hold | Want::Keep)
     }
 
-    /// Lets the core tell which VIPs are new. They are in the order of `Vip::addresses`.
+    /// Gives the core the VIPs in the order of `Vip::addresses`, so that it can tell which are new to the cluster. With
+    /// `may_wait`, a new VIP waits for another host that answers for it.
     #[doc(hidden)]
     pub fn name_vips(&mut self, vips: &[IpAddr], may_wait: bool) {
         self.claims = Some(Claims::new(vips, may_wait));
@@ -57,6 +62,7 @@ impl Core {
         }
     }
 
+    /// Updates which VIPs are new or ceded to another PBX, by the rules in `claims`.
     pub(super) fn follow_claims(&mut self, event: &Event) {
         let Some(claims) = &mut self.claims else { return };
         match event {
@@ -102,18 +108,18 @@ impl Core {
         self.addresses().any(Address::lacks_carrier)
     }
 
-    /// Whether the gate covered the VIPs at its last check.
+    /// Returns true if the gate covered the VIPs at its last check.
     pub fn is_gated(&self) -> bool {
         self.is_gated
     }
 
-    /// When the gate must close. It has to be set before the duties of a step are done. Zero means that there is nothing
-    /// to silence, and `None` that the gate of an earlier agent stays as it is.
+    /// Returns when the gate must close. The gate has to be set before the duties of a step are carried out. Zero means
+    /// that there is nothing to silence, and `None` that the gate of an earlier agent stays as it is.
     pub fn gate_closes_at(&self) -> Option<BootMs> {
         self.gate_closes_at
     }
 
-    /// How long the next `Event::Tick` may wait.
+    /// Returns how long the next `Event::Tick` may wait.
     pub fn next_tick_in(&self, now: BootMs) -> Duration {
         let calm = match self.standing(now) {
             _ if self.shutdown || self.exit_notice.is_some() => Duration::ZERO,
@@ -129,7 +135,7 @@ impl Core {
         calm.clamp(TICK, CALM_TICK)
     }
 
-    /// The input takes effect with the next step.
+    /// Takes an input of the network checks. It has its effect in the next step.
     #[doc(hidden)]
     pub fn hear_reach(&mut self, now: BootMs, input: Input) {
         if let (Input::OtherPbx, Some(claims)) = (&input, &mut self.claims) {
@@ -141,6 +147,7 @@ impl Core {
         self.reach.hear(now, input);
     }
 
+    /// Takes the number of calls that the PBX reports, if it reports one.
     #[doc(hidden)]
     pub fn hear_calls(&mut self, count: Option<u64>) {
         self.reach.calls = count;
@@ -161,8 +168,8 @@ impl Core {
         (self.address.is_some() && !self.is_off_network()).then(|| self.reach.report.clone())
     }
 
-    /// Returns true on a standby without an interface for the VIP, such as a remote one. What it reaches says nothing about
-    /// the phones' network, so the other nodes treat it as absent.
+    /// Returns true on a standby without an interface for the VIP, such as a remote one. What it reaches says nothing
+    /// about the phones' network, so the other nodes treat it as absent.
     fn is_off_network(&self) -> bool {
         self.address
             .as_ref()
@@ -194,7 +201,7 @@ impl Core {
         self.address.iter_mut().chain(self.additional.addresses_mut())
     }
 
-    /// The `acquire` command must reach its API from the node's own address.
+    /// Keeps the VIPs from being the routes' source while `acquire` needs the node's own address to reach its API.
     pub(super) fn defer_sources(&mut self, now: BootMs) {
         if let Some(address) = &mut self.address {
             address.lift_source(self.commands.reacquire.lifts_source(now));
@@ -204,23 +211,26 @@ impl Core {
             .for_each(|address| address.defer_source(is_deferred));
     }
 
-    /// Whether the lease may be used only behind a gate that this node does not have. The next holder would then not
-    /// wait for the addresses to expire, so they must be removed at once.
+    /// Returns true if the lease may be used only behind a gate that this node does not have. The next holder would
+    /// then not wait for the VIPs to expire, so they must be removed at once.
     pub(super) fn lacks_gate(&self, now: BootMs) -> bool {
         let needed_after = self.facts.as_ref().and_then(|facts| facts.gate_needed_after);
         let least = self.address.as_ref().map_or(Duration::ZERO, Address::renew_min_lease);
         !self.is_gated && needed_after.is_some_and(|after| after.since(now) < least)
     }
 
-    /// The gate stays closed until the PBX is gone too, because NAT can send from an address that was removed.
+    /// Decides when the gate closes. Without a lease it stays closed until the PBX is gone too, because NAT can send
+    /// from an address that was removed.
     pub(super) fn update_gate(&mut self, now: BootMs, standing: Standing) {
         let lease_until = self.facts.as_ref().and_then(|facts| facts.lease_until);
         self.gate_closes_at = match standing {
             Standing::Waiting => None,
             Standing::Holding | Standing::Handover => lease_until,
             Standing::Suspended if self.is_stalled(now) => lease_until,
+            // The time is never in the future, and never zero, which would open the gate.
             Standing::Held => Some(BootMs(now.0 - now.0 % CLOSE_AGAIN_MS).max(BootMs(1))),
             _ if self.address_gone() && self.pbx.all_stopped() => Some(BootMs(0)),
+            // Close the gate at once, or keep the earlier time at which it has closed.
             _ => Some(self.gate_closes_at.filter(|at| at.0 > 0).map_or(now, |at| at.min(now))),
         };
     }

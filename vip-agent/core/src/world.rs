@@ -1,4 +1,5 @@
-//! A kernel, a PBX and a daemon in memory, for the tests: does the core's duties and looks at each with suspicion.
+//! A simulated kernel, PBX and daemon for the tests. `World` carries out the core's duties, and checks the invariants
+//! for each duty and after each step.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +15,7 @@ const VALID_MS: u64 = 1000;
 pub(super) struct Service {
     pub(super) seen: ServiceSeen,
     pub(super) is_hung: bool,
-    /// These two outlast a restart.
+    /// The service exits after each start. Like `never_starts`, this outlasts a restart.
     pub(super) crashes: bool,
     pub(super) never_starts: bool,
 }
@@ -26,24 +27,26 @@ impl Service {
     }
 }
 
+/// One node. Each `Vec` of facts about the units is indexed by the unit's id.
 pub(super) struct World {
     pub(super) core: Core,
     pub(super) now: u64,
-    /// When the kernel drops the address by itself; absent: it isn't there.
+    /// When the kernel lets the VIP expire, or `None` if the VIP is absent.
     pub(super) address_until: Option<u64>,
     pub(super) running: Vec<bool>,
+    /// The unit runs, but fails its checks.
     pub(super) sick: Vec<bool>,
-    /// Outlives whatever it is sent.
+    /// The unit survives every stop and kill.
     pub(super) immortal: Vec<bool>,
-    /// So many times its `stop` fails and does nothing.
+    /// How many of the unit's next stops fail and do nothing.
     pub(super) stop_fails: Vec<u32>,
-    /// So many times not all of it can be started.
+    /// How many of the unit's next starts fail although a part of it runs.
     pub(super) start_fails: Vec<u32>,
-    /// Nobody can say how it is.
+    /// The unit's state cannot be determined.
     pub(super) unclear: Vec<bool>,
-    /// It is as well again as it was when what of it had ended is started.
+    /// The unit's `revive` command makes it healthy.
     pub(super) revives: Vec<bool>,
-    /// It ends as soon as it is started.
+    /// The unit exits as soon as it is started.
     pub(super) refuses: Vec<bool>,
     /// The services of unit 0. Each has a probe if the policy names it.
     pub(super) services: Vec<Service>,
@@ -63,12 +66,13 @@ pub(super) struct World {
     probes: Vec<ProbePolicy>,
     pub(super) orders: Orders,
     pub(super) stable_elsewhere: bool,
-    /// Milliseconds that the thread stands still between a decision on the address and the kernel.
+    /// For how many milliseconds the thread is paused before the next add or renewal reaches the kernel.
     pub(super) stall: u64,
+    /// How many milliseconds each job on a unit takes.
     pub(super) unit_takes: u64,
-    /// Another machine answers for the address: since when, and until when.
+    /// From when and until when another machine answers for the VIP.
     pub(super) other: (u64, u64),
-    /// The first question about another owner in this role, since the address was last here.
+    /// When the first probe for another holder was sent in this role, since the VIP was last here.
     asking_since: Option<u64>,
     /// A suspended role continues long after the previous holder's time, so the next add needs no probes.
     is_resuming: bool,
@@ -78,9 +82,10 @@ pub(super) struct World {
     pub(super) source_error: Option<String>,
     pub(super) is_kernel_slow: bool,
     pub(super) has_default_route: bool,
-    /// Everything done since last taken, in order.
+    /// The duties since the last `take`, in order.
     pub(super) done: Vec<Duty>,
     needs_vip: Vec<bool>,
+    /// The jobs under way, by the time of their end, their unit and their id.
     pending: BTreeMap<(u64, usize, u64), Verb>,
 }
 
@@ -257,7 +262,7 @@ impl World {
         self.core.units(BootMs(self.now))[unit].state
     }
 
-    /// Verbs done since last taken, without looks and checks.
+    /// Takes the duties, and returns those on units, without `Look` and `Check`.
     pub(super) fn verbs(&mut self) -> Vec<(usize, Verb)> {
         let verbs = self.take().into_iter().filter_map(|duty| match duty {
             Duty::Unit { unit, verb, .. } => Some((unit, verb)),
@@ -466,7 +471,7 @@ impl World {
         }
     }
 
-    /// What must be so of every duty, at the moment it is decided.
+    /// Asserts the invariants of a duty, at the moment at which it is decided.
     fn suspect(&self, duty: Duty) {
         let now = BootMs(self.now);
         let standing = self.core.standing(now);
@@ -488,7 +493,8 @@ impl World {
                         || (standing == Standing::Suspended && facts.stalled),
                     "{duty:?} while {standing:?}"
                 );
-                // Whoever has had it for some questions' time was seen, and waited for, but not for ever.
+                // Another holder that has had time to answer the probes must be waited for, but only for a limited
+                // time.
                 let seen = self.another_has_it() && self.now >= self.other.0 + 150;
                 let waited = self.asking_since.is_some_and(|since| self.now >= since + 3000);
                 assert!(
@@ -533,7 +539,7 @@ impl World {
         }
     }
 
-    /// What must be so after every step.
+    /// Asserts the invariants that must hold after every step.
     fn suspect_all(&self) {
         let now = BootMs(self.now);
         let standing = self.core.standing(now);

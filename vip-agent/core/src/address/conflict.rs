@@ -1,4 +1,4 @@
-//! Another host that uses the VIP: reporting it, and defending the address as in RFC 5227, section 2.4 (c).
+//! Reports another host that uses the VIP, and defends the VIP with announcements as in RFC 5227, section 2.4 (c).
 //!
 //! The VIP is never given up. A failover would not help, because the other host would conflict with the next node too.
 
@@ -13,7 +13,7 @@ use crate::notices::Notices;
 const DEFEND_INTERVAL_FIRST: Duration = Duration::from_secs(1);
 /// The RFC's DEFEND_INTERVAL. It keeps two hosts that both defend the address from flooding the network.
 const DEFEND_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// A host that still has the address answers several probes within this time.
+/// A conflict ends after this time without a claim. A host that still has the VIP answers several probes within it.
 const OVER_AFTER: Duration = Duration::from_secs(12);
 
 #[derive(Default)]
@@ -22,7 +22,9 @@ pub(super) struct Conflict {
     claim: Option<(String, BootMs)>,
     /// Other hosts may have cached the wrong MAC address since the last defence.
     needs_defence: bool,
+    /// The earliest time of the next defensive announcement.
     defend_at: BootMs,
+    /// The pause after the last defensive announcement.
     interval: Duration,
 }
 
@@ -46,7 +48,7 @@ impl Conflict {
         }
     }
 
-    /// Whether the VIP is to be announced now.
+    /// Returns true if a defensive announcement is due, and counts it as sent.
     pub(super) fn take_defence(&mut self, now: BootMs) -> bool {
         let is_due = self.needs_defence && now >= self.defend_at;
         if is_due {

@@ -1,6 +1,8 @@
-//! Whether phones can reach the VIP on this node, as opposed to whether the kernel has the address.
+//! Decides whether phones can reach the VIP on this node. That the kernel has the address is not enough: the link, the
+//! routes and the switch must work too.
 //!
-//! Some faults show only while the VIP is held. A node remembers those as a standby, or the role would go round for ever.
+//! Some faults show only while the node has the VIP. It remembers those as a standby, because a fault that all nodes
+//! share would otherwise cause failovers for ever.
 
 use holdfast_placement::Finding;
 use holdfast_status::Kind;
@@ -12,9 +14,11 @@ use super::witness::Witness;
 use crate::clock::{BootMs, Now};
 use crate::notices::Notices;
 
-/// Routes are briefly incomplete while a network manager applies its configuration.
+/// A problem with the routes counts after this time. They are briefly incomplete while a network manager applies its
+/// configuration.
 const FAULT_AFTER: Duration = Duration::from_secs(1);
-/// What the standbys report may predate the VIP on this node by a probe interval and a status round.
+/// The standbys' reports count once this node has had the VIP for this long. Until then they may be about the previous
+/// holder, because they lag by a probe interval and a round of status.
 const STANDBYS_COUNT_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +41,8 @@ impl Failure {
         }
     }
 
-    /// Without a default route, the VIP's own network still has service.
+    /// Returns the finding for this failure. A lost default route has its own, because the phones in the VIP's network
+    /// are still served. Every other failure gets `otherwise`.
     fn finding(&self, otherwise: Finding) -> Finding {
         if *self == Self::DefaultRouteLost {
             Finding::GatewayUnreachable
@@ -72,13 +77,14 @@ impl Failure {
 
 #[derive(Default)]
 pub(super) struct Reachability {
-    /// The VIP's interface, or why there is none. `None` until the first look.
+    /// The VIP's interface, or why there is none. It is `None` until the first read.
     interface: Option<Result<String, String>>,
     has_link: bool,
     /// Since when this node has wanted and had the VIP.
     held_since: Option<BootMs>,
-    /// What is wrong with the routes, and since when something has been.
+    /// The latest problem with the routes, and since when they have had any problem.
     routing: Option<(Failure, BootMs)>,
+    /// There has been a default route while this node had the VIP. A node that never had one has no fault.
     had_default_route: bool,
     standbys_get_no_answer: bool,
     /// The fault that has lasted long enough to count.
@@ -89,7 +95,7 @@ pub(super) struct Reachability {
 }
 
 impl Reachability {
-    /// Returns whether the link has come back.
+    /// Notes the VIP's interface and its link. Returns true if the link has come up.
     pub(super) fn hear_interface(&mut self, interface: Result<String, String>, has_link: bool) -> bool {
         self.interface = Some(interface);
         !std::mem::replace(&mut self.has_link, has_link) && has_link
@@ -101,13 +107,14 @@ impl Reachability {
         self.set_routing(now, problem.map(Failure::Route).or(lost));
     }
 
+    /// Notes the result of changing the routes' source. A success ends only an earlier failure of the same kind.
     pub(super) fn hear_source(&mut self, now: BootMs, error: Option<String>) {
         if error.is_some() || matches!(self.routing, Some((Failure::Source(_), _))) {
             self.set_routing(now, error.map(Failure::Source));
         }
     }
 
-    /// A fault that cannot be confirmed may have been repaired.
+    /// Forgets the problem with the routes. The kernel has not answered, and the problem may have been repaired.
     pub(super) fn hear_routes_unknown(&mut self) {
         self.routing = None;
     }
@@ -117,7 +124,7 @@ impl Reachability {
         self.routing = fault.map(|fault| (fault, since));
     }
 
-    /// Somebody has changed this node's routes or rules, which may have repaired them.
+    /// Forgets a past fault of the routes, because somebody has changed the routes or rules and may have repaired it.
     pub(super) fn hear_routes_changed(&mut self) {
         self.former_fault.take_if(|fault| *fault != Failure::Unanswered);
     }
@@ -133,12 +140,14 @@ impl Reachability {
         self.witness.forget();
     }
 
+    /// Notes that the VIP has been added or renewed.
     pub(super) fn hold(&mut self, now: BootMs) {
         self.held_since.get_or_insert(now);
         self.former_fault = None;
         self.witness.suspend();
     }
 
+    /// Notes that the VIP is being removed, and remembers the fault that it had.
     pub(super) fn release(&mut self) {
         if self.held_since.take().is_some() {
             self.former_fault = self.fault.clone();
@@ -201,6 +210,7 @@ impl Reachability {
         Some(format!("the VIP's interface {interface} has no link"))
     }
 
+    /// Describes an interface that has a link, but has stopped receiving the other nodes' frames.
     fn silence(&self) -> Option<String> {
         let interface = self.interface().filter(|_| self.witness.is_cut_off())?;
         Some(format!(
@@ -208,12 +218,13 @@ impl Reachability {
         ))
     }
 
-    /// Whether the routes are to be checked again soon.
+    /// Returns true if the routes have a problem, even one that is too recent to count. They are then checked more
+    /// often.
     pub(super) fn has_routing_fault(&self) -> bool {
         self.routing.is_some()
     }
 
-    /// Whether phones cannot reach the VIP here even if the kernel has it.
+    /// Returns true if phones cannot reach the VIP here even if the kernel has it.
     pub(super) fn is_faulty(&self) -> bool {
         (self.interface.is_some() && !self.has_link) || self.fault.is_some()
     }
@@ -222,7 +233,7 @@ impl Reachability {
         self.fault.as_ref().map(|fault| fault.finding(Finding::VipFailed))
     }
 
-    /// Returns what speaks against holding the VIP on this standby.
+    /// Returns why this standby should not take the VIP.
     pub(super) fn objection(&self) -> Option<Fault> {
         let former = self.former_fault.as_ref().map(|fault| {
             let why = format!(

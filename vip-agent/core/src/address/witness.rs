@@ -1,10 +1,11 @@
 //! What a standby learns about the VIP from the network.
 //!
-//! Every node probes for the VIP, so a standby receives the active node's answers and the other nodes' probes. Probes
-//! without answers mean that the active node is at fault. Neither means that the standby itself is cut off. Some networks
-//! never pass these frames between servers, so only frames that used to arrive and have stopped can move the PBX.
+//! Every node sends ARP or neighbour discovery probes for the VIP, so a standby receives two kinds of frames: the
+//! active node's answers, and the other nodes' probes. If probes arrive but no answers, the active node is at fault. If
+//! neither arrives, the standby itself is cut off. Some networks never pass these frames between servers, so only
+//! frames that used to arrive and have stopped can cause a failover.
 
-/// This many probes in a row must go unanswered.
+/// This many probes in a row must go unanswered before that counts.
 const MISSED_PROBES: u32 = 3;
 /// After this many answered probes in a row, the VIP evidently works on another node.
 const PROVEN_AFTER_ANSWERS: u32 = 15;
@@ -13,11 +14,15 @@ const PROVEN_AFTER_ANSWERS: u32 = 15;
 pub(super) struct Witness {
     /// The active node is a peer that holds the VIP and knows of no fault. Missed probes count only then.
     expects_answers: bool,
+    /// The VIP has answered a probe of this node at some time.
     ever_answered: bool,
+    /// A frame of either kind has arrived at some time.
     ever_heard: bool,
-    /// The probes that were sent since the last answer, and since the last frame of either kind.
+    /// How many probes this node has sent since the last answer.
     since_answer: u32,
+    /// How many probes this node has sent since the last frame of either kind.
     since_frame: u32,
+    /// How many answers have arrived since a probe last went unanswered.
     answers: u32,
 }
 
@@ -49,23 +54,23 @@ impl Witness {
         (self.ever_heard, self.since_frame) = (true, 0);
     }
 
-    /// Discards the counts. They say nothing while this node has the role or no link.
+    /// Discards the counts, which mean nothing while this node has the VIP or no link.
     pub(super) fn suspend(&mut self) {
         (self.since_answer, self.since_frame, self.answers) = (0, 0, 0);
     }
 
-    /// Accepts the network as it is now.
+    /// Forgets which frames used to arrive, so that the network is accepted as it is.
     pub(super) fn forget(&mut self) {
         self.suspend();
         (self.ever_answered, self.ever_heard) = (false, false);
     }
 
-    /// The other nodes' probes used to arrive, and now nothing does.
+    /// Returns true if frames used to arrive, and have stopped.
     pub(super) fn is_cut_off(&self) -> bool {
         self.ever_heard && self.since_frame > MISSED_PROBES
     }
 
-    /// The other nodes' probes arrive, but the VIP does not answer.
+    /// Returns true if the other nodes' probes arrive, but the VIP does not answer.
     fn misses_answers(&self) -> bool {
         self.ever_heard && self.since_answer > MISSED_PROBES && self.since_frame < MISSED_PROBES
     }

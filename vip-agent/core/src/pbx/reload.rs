@@ -1,8 +1,8 @@
 //! Changes the set of units while the PBX runs.
 //!
-//! A unit that is removed or replaced *retires*: it is stopped gracefully with its old settings, and then forgotten. New
-//! units wait for that, because they may need the same cgroup, ports or files. All other units keep running, as they do
-//! when a faulty unit is restarted.
+//! A unit that is removed or replaced *retires*: it is stopped gracefully with its old settings, and then forgotten.
+//! New units wait for that, because they may need the same cgroup, ports or files. All other units keep running, as
+//! they do when a faulty unit is restarted.
 
 use super::{Goal, Pbx, dependencies};
 use crate::clock::Now;
@@ -22,6 +22,7 @@ pub struct ReloadedUnit {
 }
 
 impl Pbx {
+    /// Replaces the set of units. A unit whose id stays keeps its state, and the other old units retire.
     pub(crate) fn reload(&mut self, now: Now, units: Vec<ReloadedUnit>, notices: &mut Notices) {
         let policies: Vec<UnitPolicy> = units.iter().map(|unit| unit.policy.clone()).collect();
         self.dependencies = dependencies(&policies);
@@ -59,7 +60,7 @@ impl Pbx {
         !self.retiring.is_empty()
     }
 
-    /// Stops the retiring units, the last one first.
+    /// Forgets the retiring units that have stopped, and stops the others, the last one first.
     pub(super) fn retire(&mut self, step: &mut Step<'_>) {
         for unit in self.retiring.extract_if(.., |unit| unit.is_gone()) {
             step.notices.clear_alarms_of(&unit.policy.name);

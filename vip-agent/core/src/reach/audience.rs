@@ -1,7 +1,9 @@
-//! The evidence that a port still serves other hosts, while the standbys' probes of it fail.
+//! The evidence that a port of the VIP still serves other hosts, while the standbys' probes of it fail. It prevents a
+//! failover when a firewall blocks only the standbys.
 //!
-//! One answer is evidence, however quiet the phones then are. It ends when nobody has been answered for a minute and a
-//! host that used to be answered has asked in vain. Strangers do not count for that, because the firewall may block them.
+//! One answer to any host is evidence, however quiet the phones are afterwards. The evidence ends when nobody has been
+//! answered for a minute, and a host that used to be answered has sent a request without getting an answer. The
+//! requests of other hosts do not count for that, because the firewall may block them on purpose.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,23 +14,28 @@ use crate::clock::BootMs;
 /// The traffic is watched in overlapping periods of this length.
 pub(super) const PERIOD: Duration = Duration::from_secs(10);
 const OVERLAP: Duration = Duration::from_secs(2);
+/// A request counts as unanswered after this time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const HOSTS_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct Audience {
+    /// When the latest period began.
     watched_from: Option<BootMs>,
+    /// The hosts that have been answered.
     served: BTreeSet<IpAddr>,
+    /// When any host was last answered.
     answered: Option<BootMs>,
-    /// When a served host first asked after the last answer.
+    /// When a served host first sent a request after the last answer.
     asked: Option<BootMs>,
-    /// The first and the last of any host's requests, since a whole period passed without one.
+    /// The times of the first and the last request of any host, since a whole period passed without one.
     requests: Option<(BootMs, BootMs)>,
 }
 
 impl Audience {
-    /// Continues with the evidence of this node's previous agent. Until the next answer, no host counts as a stranger.
+    /// Continues with the evidence of this node's previous agent. Until the next answer, the request of any host
+    /// counts.
     pub(super) fn inherited(now: BootMs) -> Self {
         Self {
             answered: Some(now),
@@ -59,6 +66,7 @@ impl Audience {
         }
     }
 
+    /// Returns when the present series of requests began.
     fn asked_since(&self, now: BootMs) -> Option<BootMs> {
         let (first, last) = self.requests?;
         (now.since(last) < PERIOD).then_some(first)
@@ -69,6 +77,7 @@ impl Audience {
         self.asked_since(now).is_some_and(|at| now.since(at) >= ANSWER_WITHIN)
     }
 
+    /// Returns true while the evidence lasts.
     pub(super) fn is_served(&self, now: BootMs) -> bool {
         let is_refused = self.asked.is_some_and(|at| now.since(at) >= ANSWER_WITHIN);
         self.answered

@@ -1,4 +1,4 @@
-//! One recurring network check: when it is due, and what its recent results amount to.
+//! One recurring network check: when it is due, and which state follows from its recent results.
 
 use std::time::Duration;
 
@@ -10,17 +10,20 @@ use super::routes::Gateway;
 use crate::clock::BootMs;
 
 pub(super) const EVERY: Duration = Duration::from_secs(2);
-/// An older result or report is no evidence.
+/// A result or a peer's report that is older than this is ignored.
 pub(super) const FRESH_FOR: Duration = Duration::from_secs(5);
 const STEADY_AFTER_PASSES: u32 = 3;
-/// This exceeds `EVERY` plus `LOCAL_TIMEOUT`, so the active node notices a hung PBX before a standby reports it.
+/// A check is `Failing` when it has failed for this long. This exceeds `EVERY` plus `LOCAL_TIMEOUT`, so the active node
+/// notices a hung PBX before a standby reports it.
 const FAILING_AFTER: Duration = Duration::from_secs(3);
 pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
-/// A PBX that is too slow for the standbys must fail on the active node too, or it would look like a firewall.
+/// The timeout of a probe on the active node. It is shorter than the standbys' `TIMEOUT`, because a PBX that is too
+/// slow for them must fail here too, or it would look like a firewall.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// A slow PBX gets few additional requests.
+/// The interval of a local probe that keeps failing, so that a slow PBX gets few additional requests.
 const LOCAL_BACKOFF: Duration = Duration::from_secs(10);
 
+/// What a check tests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     /// One of these gateways must answer ARP or neighbour discovery.
@@ -38,9 +41,11 @@ pub enum Subject {
     LocalProbe(Health),
     /// The traffic of a probe's port on the active node. It has no result, and reports `Input::Traffic` instead.
     Traffic(UnitProbe),
-    /// A unit's probe, or else SIP at its usual port, while another host has the VIP. It reports `Input::OtherPbx`.
+    /// Whether a PBX on another host answers at the VIP, tested with a unit's probe or else with SIP at its usual port.
+    /// It has no result, and reports `Input::OtherPbx` instead.
     OtherPbx(Option<Health>),
-    /// A unit's probe on a standby. Its results belong to one run of passes on the active node.
+    /// A unit's probe that a standby sends to the VIP. Its results belong to one term, and to one unbroken series of
+    /// passes on the active node, which `run` identifies.
     OutsideProbe {
         probe: Health,
         term: u64,
@@ -48,7 +53,7 @@ pub enum Subject {
     },
 }
 
-/// A check to run once. Its result must come back as `Input::Result`.
+/// A check to run once, with `within` as its timeout. Its result must come back as `Input::Result`.
 #[derive(Debug)]
 pub struct Job {
     pub id: u64,
@@ -57,18 +62,22 @@ pub struct Job {
 }
 
 pub(super) struct Check {
-    /// The same on every node.
+    /// The name by which the nodes match their checks.
     pub name: String,
     pub subject: Subject,
     /// Why the latest attempt failed.
     pub error: Option<String>,
     /// Why the kernel has refused the latest attempt.
     pub refusal: Option<String>,
-    /// The number of passes or failures in a row, and when the first of them began.
+    /// The number of passes or failures in a row.
     streak: u32,
+    /// When the first attempt of that streak began.
     pub since: BootMs,
+    /// When the latest attempt began.
     began: Option<BootMs>,
+    /// When the latest result arrived.
     ended: BootMs,
+    /// The id of the attempt that is under way.
     job: Option<u64>,
 }
 
@@ -121,7 +130,8 @@ impl Check {
         })
     }
 
-    /// The state becomes unknown. A local probe counts as passed instead, so that the standbys go on testing the VIP.
+    /// Notes that the kernel has refused the attempt, which makes the state unknown. A local probe counts as passed
+    /// instead, so that the standbys keep testing the VIP.
     pub(super) fn hear_refusal(&mut self, now: BootMs, job: u64, why: &str) {
         if matches!(self.subject, Subject::LocalProbe(_)) {
             self.hear(now, job, None);
@@ -142,6 +152,7 @@ impl Check {
     }
 }
 
+/// Returns the number of the interval of the length `every` that contains `time`.
 pub(super) fn round(time: BootMs, every: Duration) -> u64 {
     time.0 / every.as_millis() as u64
 }

@@ -3,6 +3,11 @@
 //! `address::reachability` judges each VIP on its own link. This module judges what lies beyond: the firewall in front
 //! of the PBX, the gateways, the routes and the targets of `vip.reach`. This file gathers the evidence, and `rules`
 //! draws the conclusions.
+//!
+//! Each node runs its checks and publishes their states in a `ReachReport`, which the daemons pass to the peers. A
+//! *probe* here is one of a unit's health probes. The active node sends it locally, and the standbys send it to the VIP
+//! from outside, which makes them its *witnesses*. A *run* is one unbroken series of local passes. docs/vip.md,
+//! "Reachability", describes the checks for the operator.
 
 mod audience;
 mod check;
@@ -32,7 +37,7 @@ use rules::{Cause, Verdict};
 /// Without new input, the rules are applied this often.
 const JUDGE_EVERY: Duration = Duration::from_secs(1);
 
-/// The name of the check of the name servers.
+/// The name under which the check of the name servers is reported.
 const DNS: &str = "DNS";
 
 /// A unit's network probe that a standby can send to a VIP.
@@ -40,11 +45,14 @@ const DNS: &str = "DNS";
 pub struct UnitProbe {
     pub name: String,
     pub vip: IpAddr,
+    /// The probe with the host that the configuration names.
     pub as_configured: Health,
+    /// The same probe with the VIP as its host.
     pub to_vip: Health,
     pub is_critical: bool,
 }
 
+/// What the agent tells the network checks.
 #[derive(Debug)]
 pub enum Input {
     /// The entries of `vip.reach` with their names.
@@ -62,7 +70,7 @@ pub enum Input {
         job: u64,
         why: String,
     },
-    /// Another host than a node has sent a request to this probe's port, or has been answered.
+    /// A host that is not a node has sent a request to this probe's port, or has been answered.
     Traffic {
         probe: String,
         host: IpAddr,
@@ -80,6 +88,7 @@ pub enum Input {
     ContainerSource(Option<String>),
 }
 
+/// The part that this node has in the checks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Position {
     /// The role is changing, or the VIP has a more basic fault. Nothing is checked.
@@ -91,6 +100,7 @@ pub(super) enum Position {
     },
 }
 
+/// The state of the rest of the core, as far as the checks depend on it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Situation {
     pub position: Position,
@@ -111,34 +121,40 @@ pub(super) struct Reach {
     container_source_error: Option<String>,
     may_need_bgp: bool,
     checks: Vec<Check>,
-    /// By the name of each probe that no standby confirms.
+    /// On the active node: whether other hosts are served, by the name of each probe that no standby confirms.
     audiences: BTreeMap<String, Audience>,
-    /// On a standby: the term in which each failing probe's port has served others. It outlasts the active node's agent.
+    /// On a standby: the term in which each failing probe's port has served other hosts. A new agent on the active node
+    /// gets this evidence back from the standbys.
     served_in: BTreeMap<String, u64>,
     /// The fresh reports of the peers.
     peers: Vec<ReachReport>,
-    /// Each peer's latest round, and when it was first heard.
+    /// Each peer's latest `ReachReport::round`, and when it first arrived. A report whose round stops changing is
+    /// stale.
     rounds: BTreeMap<String, (u64, BootMs)>,
     /// The last report of another active node. Its routes must still count in the election after it has failed.
     last_active: Option<ReachReport>,
-    /// The checks that are known to have passed on a standby, and on an active node.
+    /// The names of the checks that are known to have passed on a standby.
     passed_on_standby: BTreeSet<String>,
+    /// The names of the checks that are known to have passed on an active node.
     passed_on_active: BTreeSet<String>,
-    /// On a standby: true for a check that has passed here, and false for one that has passed only on the other standby.
+    /// On a standby: true for a check that has passed here, and false for one that has passed only on the other
+    /// standby.
     has_path: BTreeMap<String, bool>,
     /// Since when each route has differed. `None` means that the operator has accepted the difference.
     differences: BTreeMap<String, Option<BootMs>>,
-    /// Why this node gave up the role.
+    /// The failed check for which this node has given up the role.
     left_for: Option<Cause>,
     /// When this node was last trusted again without proof of a repair.
     forgiven_at: Option<BootMs>,
     verdict: Verdict,
-    /// `None` after new input.
+    /// The period of `JUDGE_EVERY` in which the rules were last applied. New input resets it.
     judged_in: Option<u64>,
     last_job: u64,
     /// The number of calls, if the PBX reports it.
     pub calls: Option<u64>,
+    /// The checks that the agent has yet to begin.
     pub jobs: Vec<Job>,
+    /// This node's report for its peers.
     pub report: ReachReport,
 }
 
@@ -174,6 +190,7 @@ impl Reach {
         }
     }
 
+    /// Requests a test of whether a PBX on another host answers at the VIP. It prefers a SIP probe.
     pub(super) fn look_for_other_pbx(&mut self) {
         let probe = self.probes.iter().min_by_key(|it| !matches!(it.to_vip, Health::Sip(_)));
         self.jobs.push(Job {
@@ -192,7 +209,7 @@ impl Reach {
         (self.left_for, self.forgiven_at, self.judged_in) = (None, None, None);
     }
 
-    /// Returns what the active node lacks and a standby has.
+    /// Returns the finding of the active node if a standby would serve the phones better.
     pub(super) fn fault(&self) -> Option<Finding> {
         self.verdict.leave_for.as_ref().map(|cause| cause.finding)
     }
@@ -202,7 +219,8 @@ impl Reach {
         self.verdict.fails_from_outside
     }
 
-    /// The daemon of an older release hands over whenever this is true, whatever the orders are.
+    /// Returns true if the active node asks for a failover. The orders are tested here, because the daemon of an older
+    /// release switches over whenever this is true.
     pub(super) fn gives_up(&self) -> bool {
         self.fault().is_some() && self.situation.may_move
     }
@@ -212,6 +230,7 @@ impl Reach {
         self.verdict.with_findings()
     }
 
+    /// Begins the checks that are due, renews this node's report and applies the rules.
     pub(super) fn update(&mut self, now: Now, situation: Situation, notices: &mut Notices) {
         let before = std::mem::replace(&mut self.situation, situation);
         let second = round(now.boot, JUDGE_EVERY);
@@ -224,6 +243,8 @@ impl Reach {
             self.audiences.clear();
             self.left_for = self.verdict.leave_for.take().or(self.left_for.take());
         }
+
+        // Drop the stale reports before anything uses them as evidence.
         self.peers
             .retain(|peer| now.boot.since(self.rounds[&peer.node].1) <= FRESH_FOR);
         if self.is_active() {
@@ -231,6 +252,8 @@ impl Reach {
         } else if let Some(active) = self.active_peer() {
             self.last_active = Some(active.clone());
         }
+
+        // The report is written before the steps after it, because they read this node's results from it like a peer's.
         self.plan(now.boot);
         self.write_report(now.boot);
         self.note_passes();
@@ -265,7 +288,8 @@ impl Reach {
         self.peers.iter().filter(|peer| !peer.active)
     }
 
-    /// Lists what is to be checked now. A fault that can explain others comes before them.
+    /// Lists the name and the subject of each check that this node should run. A check whose failure can explain the
+    /// failure of others comes before them.
     fn subjects(&self) -> Vec<(String, Subject)> {
         let asks_dns = self.situation.has_slow_start || self.active_peer().is_some_and(|it| find(it, DNS).is_some());
         let mut all = Vec::from_iter(asks_dns.then(|| (DNS.to_owned(), Subject::NameServers)));
@@ -302,9 +326,12 @@ impl Reach {
         all
     }
 
+    /// Returns how this node should check a unit's probe, if at all. A standby sends it only while it passes on the
+    /// active node.
     fn subject_of(&self, probe: &UnitProbe, routes: &Routes) -> Option<Subject> {
         if self.is_active() {
-            // A service that listens only on loopback never passes at the VIP, so the standbys leave it alone.
+            // Until a standby has had an answer, the probe goes to the VIP. A service that listens only on loopback
+            // never passes there, so the standbys leave it alone.
             let is_public = self.passed_on_standby.contains(&probe.name);
             let local = if is_public { &probe.as_configured } else { &probe.to_vip };
             return self.situation.pbx_is_up.then(|| Subject::LocalProbe(local.clone()));
@@ -318,6 +345,8 @@ impl Reach {
         })
     }
 
+    /// Brings `checks` in line with `subjects`, and begins those that are due. A check whose subject has changed loses
+    /// its results.
     fn plan(&mut self, now: BootMs) {
         let mut known = std::mem::take(&mut self.checks);
         for (name, subject) in self.subjects() {
@@ -332,7 +361,8 @@ impl Reach {
         }
     }
 
-    /// Watching costs time for every packet, so it lasts only while the standbys get no answer.
+    /// Requests a watch of the port of each probe that no standby confirms. Watching costs time for every packet, so it
+    /// lasts only while the standbys get no answer.
     fn watch_traffic(&mut self, now: BootMs) {
         for probe in &self.probes {
             let Some(local) = find(&self.report, &probe.name).filter(|_| self.is_active()) else {
@@ -401,6 +431,7 @@ impl Reach {
         self.report.routes = routes.filter(works).map(Route::report).collect();
     }
 
+    /// Updates `has_path`.
     fn note_paths(&mut self, now: BootMs) {
         for check in self
             .checks
@@ -417,6 +448,7 @@ impl Reach {
         }
     }
 
+    /// Updates `served_in`, `passed_on_standby` and `passed_on_active` from the reports.
     fn note_passes(&mut self) {
         for Check { name, subject, .. } in &self.checks {
             if passes(state(&self.report, name)) {
@@ -427,7 +459,8 @@ impl Reach {
             {
                 self.served_in.insert(name.clone(), active.term);
             }
-            // A firewall may drop the pings of one node on purpose.
+            // The pings of a gateway count only on the node that has sent them, because a firewall may drop those of
+            // one node on purpose.
             let peers = self
                 .peers
                 .iter()

@@ -19,11 +19,11 @@ pub struct Gateway {
 pub struct Route {
     pub network: IpAddr,
     pub prefix: u8,
-    /// Sorted. A directly connected network has none.
+    /// The next hops, sorted. A directly connected network has none.
     pub gateways: Vec<Gateway>,
-    /// False for a blackhole and the like.
+    /// False for a route that discards its packets, such as a blackhole.
     pub delivers: bool,
-    /// It is a default route, or leaves by a VIP's interface.
+    /// The route is a default route, or leaves by a VIP's interface.
     pub is_for_phones: bool,
 }
 
@@ -32,7 +32,8 @@ impl Route {
         self.gateways.iter().map(|it| it.address.to_string()).collect()
     }
 
-    /// The default gateway is named by its function, so that a node with a wrong one is compared with the others.
+    /// Returns the name of the check of this route's gateways. That of a default gateway has no address in it, so that
+    /// a node with a wrong default gateway is compared with the others.
     pub(super) fn gateway_name(&self) -> String {
         match self.prefix {
             0 if self.network.is_ipv4() => "the default gateway".to_owned(),
@@ -66,6 +67,7 @@ impl Routes {
             .take(ROUTES_MAX)
     }
 
+    /// Returns the most specific route that covers the whole network, unless it discards its packets.
     fn look_up(&self, network: IpAddr, prefix: u32) -> Option<&Route> {
         let covers = |it: &&Route| u32::from(it.prefix) <= prefix && same_network(it.network, it.prefix, network);
         self.table
@@ -79,7 +81,8 @@ impl Routes {
         self.look_up(host, u32::MAX).is_some_and(|it| it.gateways.is_empty())
     }
 
-    /// For a VIP that is not routed, a probe through a router would test only that router.
+    /// Returns true if a probe of the VIP from this node is meaningful. For a VIP that is not routed, a probe through a
+    /// router would test only that router.
     pub(super) fn can_probe(&self, vip: IpAddr) -> bool {
         self.is_connected_to(vip) || self.vips.iter().any(|it| it.0 == vip && is_routed(vip, it.1))
     }
@@ -102,7 +105,7 @@ impl Routes {
         let comes_with_vip = gateways.is_empty()
             && (self.vips.iter())
                 .any(|(vip, prefix)| same_network(*vip, *prefix, next_hop) && !self.is_connected_to(*vip));
-        // Between networks, it matters only that there is a route.
+        // With a routed VIP, the other node may be in another network with other gateways. Any route is then enough.
         let is_elsewhere = !self.is_connected_to(next_hop) && self.vips.iter().any(|it| is_routed(it.0, it.1));
         if own.as_ref().is_some_and(|own| is_elsewhere || own == gateways) || comes_with_vip {
             return None;

@@ -1,19 +1,24 @@
-//! The rules that turn the evidence into alarms, a failover or a standby's objection.
+//! The rules that turn the results of the network checks into alarms, a failover, or a fault of a standby.
 //!
-//! 1. Only fresh evidence counts. A standby's probe must also belong to this term and to the current run of local passes.
+//! A *probe* is a unit's health probe, which the active node sends locally and the standbys send to the VIP. A *run* is
+//! one unbroken series of local passes. A check is *steady* when it has passed three times in a row.
+//!
+//! 1. Only fresh evidence counts. A standby's probe must also belong to this term and to the current run.
 //! 2. The active node has a fault if a critical probe passes locally, fails from both standbys, has passed from a
-//!    standby before, and its port answers no other host. While one standby is away, a host that asks in vain stands in
-//!    for it, but only at zero calls, because that host may be a scanner. Anything less is only an alarm. A standby counts
-//!    as away if it cannot send the probe, or if that has only ever passed from the other standby's network.
-//! 3. It also has one if it fails to reach a gateway or target that a standby reaches steadily.
+//!    standby before, and its port answers no other host. While one standby is away, another host whose request goes
+//!    unanswered replaces it as the second witness. That needs zero calls, because the host may be a scanner. Anything
+//!    less is only an alarm. A standby counts as away if it cannot send the probe, or if the probe has only ever passed
+//!    from the other standby's network.
+//! 3. The active node also has a fault if it fails to reach a gateway or target that a standby reaches steadily.
 //! 4. A standby has a fault if another node reaches steadily what it does not.
 //! 5. A standby needs the routes of the active node, and above all its default route.
-//! 6. What has never worked is no fault: a gateway may ignore pings, and a trunk may answer only the VIP. A BGP
-//!    session is needed only once an active node has had one, because a routed VIP may be moved in another way.
-//! 7. A node that gave up objects until `holdfast clear`, so a fault on all nodes causes at most two failovers. After
-//!    rule 3 there are two more ways back. If the check fails on the standby too, rule 4 takes over. If it is steady here
-//!    and on the new active node, the node is forgiven, but only once an hour.
-//! 8. A check that the kernel refuses is only an alarm, and so are silent name servers.
+//! 6. A check that has never passed causes no fault: a gateway may ignore pings, and a trunk may answer only the VIP. A
+//!    BGP session is needed only once an active node has had one, because a routed VIP may be moved in another way.
+//! 7. A node that has given up the role keeps its fault until `holdfast clear`, so a fault on all nodes causes at most
+//!    two failovers. A fault of rule 3 can end in two more ways. If the check still fails when the node is a standby,
+//!    rule 4 applies instead. If it is steady here and on the new active node, the fault is forgotten, but only once an
+//!    hour.
+//! 8. A check that the kernel refuses is only an alarm, and so are name servers that do not answer.
 
 use std::time::Duration;
 
@@ -28,25 +33,30 @@ use super::{Position, Reach, Routes, UnitProbe, find, state};
 use crate::clock::{BootMs, Now};
 use crate::notices::Notices;
 
-/// By then the peers have reported a failure that began on all nodes at once.
+/// A failure is compared with the peers' results after this time. By then they have reported one that began on all
+/// nodes at once.
 const COMPARE_AFTER: Duration = Duration::from_secs(4);
-/// An operator changes the routes on one node after the other.
+/// Routes may differ for this long, because an operator changes them on one node after the other.
 const ROUTES_DIFFER_AFTER: Duration = Duration::from_secs(10);
-/// A network manager removes the default route for a moment when it applies its configuration.
+/// The default route may be missing for this long, because a network manager removes it for a moment when it applies
+/// its configuration.
 const NO_DEFAULT_ROUTE_AFTER: Duration = Duration::from_secs(1);
 const FORGIVE_EVERY: Duration = Duration::from_secs(3600);
 
-/// The check for which a node gives up.
+/// The failed check for which a node gives up the role.
 pub(super) struct Cause {
     name: String,
     pub finding: Finding,
 }
 
+/// The result of applying the rules once.
 #[derive(Default)]
 pub(super) struct Verdict {
+    /// Why the active node should give up the role.
     pub leave_for: Option<Cause>,
+    /// A probe passes locally, but fails from the standbys that send it.
     pub fails_from_outside: bool,
-    /// The finding of each is what it means for a standby.
+    /// The alarms to raise. One that has a finding also counts against this node as a standby.
     alarms: Vec<Fault>,
 }
 
@@ -65,6 +75,7 @@ impl Verdict {
         })
     }
 
+    /// Raises this verdict's alarms, and clears those that only the `earlier` verdict had.
     pub(super) fn raise(&self, earlier: &Self, now: Now, notices: &mut Notices) {
         for old in &earlier.alarms {
             if !self
@@ -82,6 +93,7 @@ impl Verdict {
 }
 
 impl Reach {
+    /// Applies all rules to the present evidence.
     pub(super) fn judge(&mut self, now: BootMs) -> Verdict {
         let mut verdict = Verdict::default();
         if self.situation.position == Position::Neither {
@@ -134,6 +146,7 @@ impl Reach {
         }
     }
 
+    /// Returns the finding for a check that fails here and passes elsewhere.
     fn finding_for(&self, check: &Check) -> Finding {
         let mut defaults = self
             .routes
@@ -160,6 +173,7 @@ impl Reach {
         self.standbys().filter(is_current).collect()
     }
 
+    /// Returns how many standbys are not away for this probe, in the sense of rule 2.
     fn possible_witnesses(&self, name: &String) -> usize {
         self.standbys().filter(|it| !it.no_witness_of.contains(name)).count()
     }
@@ -180,7 +194,8 @@ impl Reach {
         self.is_active() && self.checks.iter().any(is_open)
     }
 
-    /// The standbys remember it through a restart of this agent.
+    /// Returns true if the check has ever passed on a standby. Their reports preserve that through a restart of this
+    /// agent.
     pub(super) fn has_passed_outside(&self, name: &str) -> bool {
         self.passed_on_standby.contains(name)
             || self
@@ -192,7 +207,7 @@ impl Reach {
         self.audiences.get(name).is_some_and(|it| it.is_served(now))
     }
 
-    /// Applies rules 1 and 2. Returns true if the role should move.
+    /// Applies rules 1 and 2. Returns true if the PBX should fail over.
     fn judge_probe(&self, now: BootMs, probe: &UnitProbe, verdict: &mut Verdict) -> bool {
         let name = &probe.name;
         let Some(local) = find(&self.report, name).filter(|it| it.state() == State::Steady) else {
@@ -232,7 +247,8 @@ impl Reach {
     fn judge_target(&self, now: BootMs, check: &Check, verdict: &mut Verdict) -> bool {
         let name = &check.name;
         let fails = check.state(now) == State::Failing && now.since(check.since) >= COMPARE_AFTER;
-        // The daemon must not choose a standby that reaches it only now and then.
+        // The active node is failing this check, and the daemon must not choose a standby that passes it only now and
+        // then.
         let is_needed = !self.is_active() && self.active_peer().is_some_and(|it| state(it, name) == State::Failing);
         if !fails && (!is_needed || check.state(now) == State::Steady) {
             return false;
@@ -245,6 +261,7 @@ impl Reach {
             self.passed_on_active.contains(name),
             self.passed_on_standby.contains(name),
         );
+        // Apply rule 6. A failed ping is also left out if the gateway's own check already reports it as dead.
         let counts = match check.subject {
             _ if better.is_empty() && !self.is_active() => false,
             Subject::GatewayPing(gateway) => {
@@ -282,7 +299,7 @@ impl Reach {
         better.iter().any(|peer| !peer.active)
     }
 
-    /// Applies rule 7.
+    /// Applies rule 7 to the fault for which this node has given up the role.
     fn judge_past(&mut self, now: BootMs, verdict: &mut Verdict) {
         let Some(cause) = self.left_for.take() else { return };
         let name = &cause.name;
@@ -307,8 +324,8 @@ impl Reach {
         self.left_for = Some(cause);
     }
 
-    /// A standby needs the routes of the active node. The active node only reports a route that every standby has,
-    /// because the operator may be removing it.
+    /// Applies rule 5. The active node only reports a route that it lacks and every standby has, because the operator
+    /// may be removing that route.
     fn judge_routes(&mut self, now: BootMs, verdict: &mut Verdict) {
         let mut known = std::mem::take(&mut self.differences);
         let models = if self.is_active() {
@@ -341,6 +358,7 @@ impl Reach {
             }
             current.push((network, since));
         }
+        // Keep the differences that the operator has accepted, and those that still exist.
         known.retain(|_, since| since.is_none());
         known.extend(current);
         self.differences = known;

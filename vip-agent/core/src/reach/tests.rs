@@ -21,7 +21,7 @@ enum Fault {
     TrunkTires,
     /// The PBX answers after this many milliseconds.
     SlowPbx(u64),
-    /// The agent stands still, and its daemon repeats its last report.
+    /// The agent is frozen, and its daemon repeats its last report.
     Frozen,
     /// This standby's routers drop its probes.
     NoPath,

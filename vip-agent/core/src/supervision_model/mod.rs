@@ -1,7 +1,8 @@
 //! Supervises a database and a PBX that are modelled systemd services, with the Asterisk profile's timers.
 //!
-//! The model has jobs that wait for their permit, the settings of `Restart=`, the signals of two versions of systemd, and
-//! answers that come late. The real `History`, `Reading` and `Pbx` decide. Each seed plays one story and checks its rule.
+//! The model has jobs that wait for their permit, the settings of `Restart=`, the signals of two versions of systemd,
+//! and answers that come late. The real `History`, `Reading` and `Pbx` decide. Each seed plays one scenario and checks
+//! its rule.
 
 mod agent;
 mod service;

@@ -1,21 +1,25 @@
-//! Tells a requested stop or restart of one service from a crash, by the order of systemd's signals. It does no I/O.
+//! Distinguishes a requested stop or restart of one systemd service from a crash, by the order of systemd's D-Bus
+//! signals. It does no I/O: the agent passes each signal to a `hear_*` method. A *job* is systemd's term for a queued
+//! start, stop, restart or reload.
 //!
-//! 1. A job that takes a running service down is a stop, or an update's if a package's script has asked for it.
+//! 1. A job that takes a running service down is a stop. It is an update if a package's script has requested it.
 //! 2. A job that is under way, or has brought the service up, is a restart.
-//! 3. The jobs of this agent and those of `Restart=` are neither, and nor is a reload or a start that was skipped.
-//! 4. A service that goes down without such a job, or in the start that a job has made, has ended by itself. That is a
-//!    crash if systemd's result is a failure, unless this agent has killed it.
-//! 5. A restart joins a start that is under way without any signal. So an end during a start counts only when the job ends
-//!    with it, or `Restart=` acts on it.
+//! 3. The jobs of this agent and those of `Restart=` are neither a stop nor a restart. The same holds for a reload and
+//!    for a start that was skipped.
+//! 4. A service that goes down without such a job, or during the start that a job has made, has ended without a request
+//!    (`End`). That is a crash if systemd's result is a failure, unless this agent has killed the service.
+//! 5. systemd merges a restart into a start that is under way, and sends no signal for that. An end during a start
+//!    therefore counts only when the job ends with it, or `Restart=` acts on it.
 
 use crate::unit::Intervention;
 
-/// Nobody takes the ends of a service that is no unit, such as Docker's.
+/// Limits the list of ends. Nobody collects the ends of a service that is not a unit, such as Docker's.
 const ENDS_MAX: usize = 1000;
 
 /// Who has asked for a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Asker {
+    /// No package update is known to be behind the job.
     #[default]
     Anybody,
     /// An update is running, and nothing shows that somebody else has asked.
@@ -36,7 +40,8 @@ pub struct ServiceResult {
 }
 
 impl ServiceResult {
-    /// systemd also takes SIGHUP and SIGPIPE for a success, and any end of a command that begins with `-`.
+    /// Returns true for a failure, and for an end by any signal but SIGINT and SIGTERM. The result alone is not enough,
+    /// because systemd also reports a success for SIGHUP, SIGPIPE and any end of a command that begins with `-`.
     fn is_crash(&self) -> bool {
         const SIGINT: i32 = 2;
         const SIGTERM: i32 = 15;
@@ -59,7 +64,7 @@ impl ServiceResult {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct End {
     pub is_crash: bool,
-    /// Continues a sentence that begins with the service's name.
+    /// How the service has ended, as the rest of a sentence that begins with its name.
     pub what: String,
     /// The `InvocationID` of the run that has ended, in hexadecimal.
     pub invocation: String,
@@ -69,6 +74,7 @@ pub struct End {
 struct Job {
     id: u32,
     asker: Asker,
+    /// The service was down when the job began.
     found_it_down: bool,
     /// The service has had no process at some time during this job, so the job can only be starting it now.
     has_seen_it_dead: bool,
@@ -76,6 +82,7 @@ struct Job {
     is_skipped: bool,
 }
 
+/// What the signals so far have shown about one service.
 #[derive(Debug, Default)]
 pub struct History {
     /// `None` until the state is known.
@@ -85,7 +92,7 @@ pub struct History {
     /// The service has not been up all the time since the last job began. A reload leaves it up.
     was_interrupted: bool,
     job: Option<Job>,
-    /// The last job that counts as an intervention.
+    /// The id of the last job that counts as an intervention, and what it has done.
     outcome: Option<(u32, Intervention)>,
     /// How often the service has begun to start.
     pub starts: u64,
@@ -115,7 +122,7 @@ enum State {
 }
 
 impl History {
-    /// Takes over what was read before any signal came.
+    /// Starts from a state and a job that were read from systemd, unless a signal has already reported the state.
     pub fn adopt(&mut self, state: &str, detail: &str, job: Option<u32>) {
         if self.state.is_none() {
             self.hear_state(state, detail);
@@ -131,14 +138,14 @@ impl History {
         self.state.is_some()
     }
 
-    /// Signals may have been missed.
+    /// Notes that signals may have been missed.
     pub fn interrupt(&mut self) {
         self.state = None;
         self.job = None;
         self.may_have_missed_end |= std::mem::take(&mut self.is_alive);
     }
 
-    /// systemd announces this before the state that it explains.
+    /// Notes how the last run has ended. systemd sends this before the change of state that it explains.
     pub fn hear_result(&mut self, result: ServiceResult) {
         self.result = result;
     }
@@ -147,7 +154,7 @@ impl History {
         self.invocation = invocation;
     }
 
-    /// The count is the only trace of a crash whose signals were missed.
+    /// Notes the property `NRestarts`, which is the only trace of a crash whose signals were missed.
     pub fn hear_restart_count(&mut self, count: u32) {
         if std::mem::take(&mut self.may_have_missed_end) {
             for _ in self.restart_count..count {
@@ -206,6 +213,7 @@ impl History {
         }
     }
 
+    /// Notes the properties `ActiveState` and `SubState`.
     pub fn hear_state(&mut self, state: &str, detail: &str) {
         if let Some(job) = &mut self.job {
             job.is_reload |= state == "reloading";
@@ -227,6 +235,7 @@ impl History {
         self.state = Some(state);
     }
 
+    /// Notes that a job has begun.
     pub fn hear_job(&mut self, id: u32, asker: Asker) {
         self.was_interrupted = self.state != Some(State::Up);
         let found_it_down = self.state == Some(State::Down);
@@ -240,6 +249,7 @@ impl History {
         });
     }
 
+    /// Notes that the start of the present job has been skipped.
     pub fn hear_skip(&mut self) {
         if let Some(job) = &mut self.job {
             job.is_skipped = true;
@@ -250,6 +260,7 @@ impl History {
         self.is_recovering
     }
 
+    /// Notes that a job has ended with this result, and applies rules 1 to 3 to it.
     pub fn hear_end(&mut self, id: u32, result: &str) {
         let Some(job) = self.job.take_if(|job| job.id == id) else {
             return;
@@ -285,7 +296,7 @@ impl History {
         matches!(outcome, Intervention::Stop(_)).then_some(id)
     }
 
-    /// A restart that has ended is reported once.
+    /// Returns the latest intervention, unless `is_own` is true for its job. A restart that has ended is reported once.
     pub fn report(&mut self, is_own: impl Fn(u32) -> bool) -> Option<Intervention> {
         let restarted = self.outcome.take_if(|(_, outcome)| *outcome == Intervention::Restart);
         let under_way = self.job().filter(|_| self.was_interrupted && !self.is_recovering);

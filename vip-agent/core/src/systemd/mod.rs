@@ -1,4 +1,4 @@
-//! Interprets what systemd says about one service: its present state, and its signals.
+//! Interprets what systemd reports about one service: its present state (`Reading`), and its D-Bus signals (`History`).
 
 mod history;
 
@@ -31,7 +31,7 @@ impl Reading {
     }
 
     /// Returns true if the service is down and systemd is not going to start it. Before each start, a service is down
-    /// with a job while it waits for its permit.
+    /// with a job while it waits for the agent to permit the start.
     pub fn stays_down(&self) -> bool {
         self.is_down() && self.job.is_none()
     }
@@ -41,6 +41,7 @@ impl Reading {
         matches!(self.detail.as_str(), "start" | "start-post")
     }
 
+    /// Returns the state of the service with this name in the core's terms.
     pub fn report(&self, service: &str) -> Reported {
         if self.is_up() {
             Reported::Seen(Seen::Healthy)

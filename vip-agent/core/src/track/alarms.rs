@@ -6,7 +6,7 @@ use super::{Step, Track, UNCLEAR_REPORTED_AFTER};
 use crate::Goal;
 
 impl Track {
-    /// Keeps the alarms about this unit raised for as long as their cause lasts.
+    /// Keeps the alarms about this unit raised for as long as their causes last.
     pub(crate) fn update_alarms(&self, maintenance: bool, step: &mut Step<'_>) {
         let name = &self.policy.name;
         let is_supervised = matches!(self.goal, Goal::Run | Goal::Leave) && !maintenance;

@@ -1,12 +1,15 @@
-//! Counts the crashes of a unit that systemd or `safe_asterisk` may restart before any check sees it down.
+//! Counts the crashes of a unit, even if systemd or `safe_asterisk` restarts it before any check sees it down.
 //!
-//! 1. Every crash is an event. An orderly exit is none, unless it ends a start.
-//! 2. The start that follows a crash or an orderly exit has the time and the grace period of any other start.
-//! 3. Each crash uses one restart of the budget, except during maintenance. If nothing restarts the unit, the agent does,
-//!    and that is the same restart. All crashes while a dependency is down, and in the grace period after that, count as
-//!    one. A crash is therefore counted only when each dependency has been checked since.
-//! 4. A crash without a budget makes the unit fail for `FAILOVER_WITHIN`, however quickly it is back. Its start goes on.
-//! 5. A unit without a budget that dies in its start is stopped until its next retry.
+//! The *budget* is the number of restarts that a unit is allowed within its restart window.
+//!
+//! 1. Every crash is reported as an event. An exit without an error is not, unless it happens during a start.
+//! 2. The start that follows a crash or an exit has the timeout and the grace period of any other start.
+//! 3. Each crash uses one restart of the budget, except during maintenance. If nothing else restarts the unit, the
+//!    agent does, which uses no second one. All crashes while a dependency is down, and in the grace period after that,
+//!    count as one. A crash is therefore counted only when each dependency has been checked since.
+//! 4. A crash with no budget left makes the unit fail for `FAILOVER_WITHIN`, however quickly it runs again. Its start
+//!    is not interrupted.
+//! 5. A unit with no budget left that dies during its start is stopped until its next retry.
 
 use std::time::Duration;
 
@@ -19,20 +22,20 @@ use crate::mutation::Mutation;
 use crate::notices::Notices;
 use crate::unit::{Ends, State, Verb};
 
-/// The daemon has begun a failover by then, if a standby is better.
+/// The daemon begins a failover within this time, if a standby is better.
 const FAILOVER_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Crashes {
-    /// The totals in the latest check.
+    /// The totals of crashes and exits in the latest check.
     heard: Ends,
-    /// The crashes that have not been set against the budget yet.
+    /// How many crashes have not been charged to the budget yet.
     uncounted: u64,
-    /// One of those has ended a start.
+    /// One of the uncounted crashes happened during a start.
     has_ended_a_start: bool,
-    /// When the first of those was heard.
+    /// When the first of the uncounted crashes was noticed.
     heard_at: Option<BootMs>,
-    /// Until then, a dependency's outage may explain further crashes.
+    /// Until this time, a dependency's outage may explain further crashes.
     explained_until: Option<BootMs>,
 }
 
@@ -43,7 +46,8 @@ impl Crashes {
         self.heard_at = None;
     }
 
-    /// A crash may have been caused by something else that is down, and is then repeated until that is back.
+    /// Merges the uncounted crashes, and those before `until`, into one. Something else that is down may have caused
+    /// them, and the unit then keeps crashing until that is back.
     pub(super) fn count_as_one(&mut self, until: BootMs) {
         self.uncounted = self.uncounted.min(1);
         self.has_ended_a_start = false;
@@ -52,7 +56,8 @@ impl Crashes {
 }
 
 impl Track {
-    /// Returns true if the unit's program has ended since the last check. This check may then describe the old process.
+    /// Applies rules 1 and 2 to the totals in a check. Returns true if the unit counts as starting again because its
+    /// program has ended since the last check. The rest of this check may then describe the old process.
     pub(super) fn hear_ends(&mut self, now: Now, ends: &Ends, notices: &mut Notices) -> bool {
         let crashes = ends.crashes.saturating_sub(self.crashes.heard.crashes);
         let exits = ends.exits.saturating_sub(self.crashes.heard.exits);
@@ -81,6 +86,7 @@ impl Track {
             self.crashes.uncounted += faults;
             self.crashes.heard_at.get_or_insert(now.boot);
         }
+        // Of two crashes between two checks, the second has ended the start that followed the first.
         self.crashes.has_ended_a_start |= faults > 1 || (faults > 0 && was_starting);
         true
     }
@@ -142,7 +148,7 @@ impl Track {
         }
     }
 
-    /// Ends the time of rule 4. A unit that nothing has restarted goes on waiting for its retry.
+    /// Ends the failure of rule 4 when its time is over. A unit that nothing has restarted keeps waiting for its retry.
     pub(super) fn resume_after_crash(&mut self, now: Now) {
         let is_over = self.episode.fails_until.take_if(|until| now.boot >= *until).is_some();
         if is_over && self.episode.death.is_none() {

@@ -1,11 +1,12 @@
-//! A unit may fail its probes only because a unit that it comes after does.
+//! The rules for a unit whose *dependencies*, the units that it comes after, are unhealthy. Its own probes may fail for
+//! that reason alone, and restarting it would then not help.
 //!
-//! 1. It is not restarted while such a dependency is down or fails a check.
+//! 1. The unit is not restarted while a dependency is down or fails a check.
 //! 2. If it passed its checks until the dependency went down, it gets a new grace period when that is back.
-//! 3. If it was failing already, it keeps its count, so that two hangs do not add up. It is restarted only after one whole
-//!    probe has failed with its dependencies healthy.
-//! 4. A critical unit starts as soon as its dependencies pass their probes, even if systemd is still starting one. For the
-//!    other rules, that dependency is down until systemd has finished.
+//! 3. If it was failing already, it keeps its count of failed checks, so that the times to detect two hangs do not add
+//!    up. It is restarted only after one whole probe has failed with its dependencies healthy.
+//! 4. A critical unit starts as soon as its dependencies pass their probes, even if systemd is still starting one. For
+//!    the other rules, that dependency is down until systemd has finished.
 
 use super::{Context, Track};
 use crate::clock::BootMs;
@@ -17,18 +18,20 @@ use crate::unit::{State, UnitPolicy};
 pub(super) enum Dependencies {
     #[default]
     Healthy,
-    /// The latest check of one has failed.
+    /// All are up, but the latest check of one has failed.
     Suspect,
+    /// At least one is not in the state `Healthy`.
     Down,
 }
 
 impl Track {
-    /// Applies rule 4 to a unit that comes after this one.
+    /// Applies rule 4. Returns true if this unit is far enough up for `follower`, which comes after it, to start.
     pub(crate) fn allows_start_of(&self, follower: &UnitPolicy) -> bool {
         let is_ready_early = self.state == State::Starting && self.episode.is_ready_early;
         self.state == State::Healthy || (is_ready_early && follower.critical)
     }
 
+    /// Notes the state of the dependencies in this step.
     pub(super) fn follow_dependencies(&mut self, context: Context) {
         let was_down = self.dependencies == Dependencies::Down;
         self.dependencies = if !context.dependencies_up {
@@ -41,14 +44,15 @@ impl Track {
         if self.dependencies != Dependencies::Healthy {
             self.episode.was_probed_fairly = false;
         } else if was_down && (self.episode.failures > 0 || self.services.is_any_failing()) {
-            // The check that is under way cannot count, so the next one need not wait for it.
+            // The check that is under way began while a dependency was down and cannot count. Request the next one at
+            // once.
             self.episode.probe = None;
             self.episode.probed = None;
         }
     }
 
-    /// Returns true if a check of this unit that was asked at this time or later has been answered. If none has even been
-    /// asked, the next one is due at once.
+    /// Returns true if a check of this unit that was requested at this time or later has been answered. If none has
+    /// even been requested, this makes the next one due at once.
     pub(crate) fn check_since(&mut self, time: BootMs) -> bool {
         self.episode.probed.take_if(|asked| *asked < time);
         self.episode.answered.is_some_and(|asked| asked >= time)

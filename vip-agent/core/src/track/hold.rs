@@ -1,9 +1,10 @@
-//! Freezes a unit during a hold (docs/adr/0038-hold.md).
+//! Freezes a unit during a *hold*: the time after the grace period in which a node without a lease waits for the quorum
+//! to return (docs/adr/0038-hold.md).
 //!
 //! 1. A unit that is starting or healthy is frozen. Any other is killed, and so is one that cannot be frozen or thawed.
 //! 2. A frozen unit is thawed only in order to run or to stop gracefully. Both need the lease and the unit's own mount.
 //! 3. A kill needs no thaw, so a unit whose mount has ended never runs again.
-//! 4. Nothing is judged until the thaw, after which the unit gets a new grace period.
+//! 4. No failure counts until the thaw, after which the unit gets a new grace period.
 //! 5. A unit that something else thaws or starts is frozen again. If systemd has done that to stop it, it is killed.
 
 use std::time::Duration;
@@ -14,17 +15,20 @@ use super::{POLL, Step, Track, issue};
 use crate::clock::Now;
 use crate::{Check, Goal, Seen, State, Verb};
 
-/// How often a held unit is looked at.
+/// How often a unit is checked during a hold.
 const PATROL: Duration = Duration::from_millis(250);
 
+/// Whether the unit's processes are frozen.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Freezer {
     #[default]
     Thawed,
-    /// These two wait for the job with this number.
+    /// The job with this id is freezing the unit.
     Freezing(u64),
+    /// The job with this id is thawing the unit.
     Thawing(u64),
     Frozen,
+    /// The unit could not be frozen, kept frozen or thawed, so it must be killed.
     Failed(String),
 }
 
@@ -64,6 +68,7 @@ impl Track {
         }
     }
 
+    /// Applies rule 5.
     pub(super) fn observe_freezer(&mut self, check: &Check) {
         if self.freezer == Freezer::Frozen && self.goal == Goal::Hold && check.seen == Seen::Running {
             self.freezer = match check.intervention {

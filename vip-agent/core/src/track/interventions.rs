@@ -1,4 +1,7 @@
-//! Leaves a unit alone where `Interventions` says so.
+//! Keeps a unit from being restarted or counted as faulty while somebody else has stopped or is restarting it, through
+//! systemd or Docker. `crate::interventions` has the rules and keeps their state.
+//!
+//! A *part* is the unit as a whole or one of its compose services. It is *left alone* while such an intervention lasts.
 
 use super::{Step, Track};
 use crate::Goal;
@@ -8,17 +11,20 @@ use crate::lease::Facts;
 use crate::unit::{Check, Intervention, Seen, State};
 
 impl Track {
+    /// Reads the stops in force from the facts, and lets the parts start whose stop has ended.
     pub(crate) fn hear_stops(&mut self, facts: &Facts) {
         let ended = self.interventions.hear_records(&self.policy.name, facts);
         self.start_again(&ended);
     }
 
+    /// Ends the stops that were made without a quorum, and lets their parts start.
     pub(crate) fn end_local_stops(&mut self) {
         let ended = self.interventions.end_local();
         self.start_again(&ended);
     }
 
-    /// A stop is recorded without waiting for a check, because a switchover or a reboot may follow it at once.
+    /// Applies a stop, or a start that ends one. This does not wait for a check, because a switchover or a reboot may
+    /// follow a stop at once.
     pub(crate) fn hear_intervention(&mut self, now: Now, service: Option<&str>, intervention: Intervention) {
         let part = service.unwrap_or(WHOLE);
         let intervention = match intervention {
@@ -35,6 +41,7 @@ impl Track {
         }
     }
 
+    /// Applies the interventions that a check has found, for each service if the unit has any.
     pub(super) fn observe_interventions(&mut self, check: &Check, now: Now) {
         let counts = !matches!(self.goal, Goal::Stop | Goal::Kill);
         if check.services.is_empty() {
@@ -68,18 +75,21 @@ impl Track {
         self.interventions.concerns(WHOLE) || self.services.is_critical_left_alone()
     }
 
-    /// Returns true if the role must stay where it is.
+    /// Returns true if this unit is critical, and is down on purpose or has an unfinished upgrade. That must not cause
+    /// a failover.
     pub(crate) fn is_left_alone(&self) -> bool {
         self.policy.critical && (self.is_down_on_purpose() || self.interventions.is_upgrading())
     }
 
-    /// A start that is due leaves out the services that are kept stopped.
+    /// Returns true if an intervention or an unfinished upgrade forbids starting the unit. Stopped services do not
+    /// forbid a start that is due, because that start leaves them out.
     pub(super) fn is_kept_down(&self) -> bool {
         let all = &self.interventions;
         all.is_upgrading() || all.concerns(WHOLE) || (all.concerns_any() && !self.start_due)
     }
 
-    /// Returns true if an intervention explains what a check has seen, which then is no fault.
+    /// Returns true if an intervention explains what a check has seen, so that it is not a fault. The unit then counts
+    /// as stopped or starting.
     pub(super) fn discount(&mut self, now: Now, seen: &Seen) -> bool {
         if self.goal != Goal::Run || !matches!(self.state, State::Starting | State::Healthy | State::Failed) {
             return false;
@@ -92,7 +102,7 @@ impl Track {
             self.start_due = false;
             self.enter(now, State::Stopped, "");
         } else if self.is_down_on_purpose() {
-            // When it is back, it gets the time of a start.
+            // The unit gets its whole start timeout once the intervention has ended.
             self.enter(now, State::Starting, "");
             (self.episode.seen, self.episode.start_error, self.unclear) = (None, None, None);
         } else {

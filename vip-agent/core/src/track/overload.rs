@@ -1,9 +1,10 @@
-//! A restart would end the calls of a PBX that is only struggling. Failing probes are therefore only an alarm:
+//! Keeps a PBX that is only overloaded from being restarted, which would end its calls. Failing probes only raise an
+//! alarm in these cases:
 //!
-//! 1. while the unit answers 503 and reports calls;
-//! 2. while the kernel refuses them, if the unit has come up or reports calls;
+//! 1. while the unit answers SIP probes with 503 and reports calls;
+//! 2. while the kernel refuses the probes, if the unit has come up or reports calls;
 //! 3. for up to `health_overload` while the unit reports calls, whatever the failure is;
-//! 4. for up to `REFUSAL_PATIENCE` while it answers 503, if it has come up and its calls cannot be counted.
+//! 4. for up to `REFUSAL_PATIENCE` while the unit answers 503, if it has come up and its calls cannot be counted.
 
 use std::time::Duration;
 
@@ -17,15 +18,16 @@ use crate::unit::{ProbeCause, State};
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(10 * 60);
 
 impl Track {
-    /// Takes back the failure that a check has just counted.
+    /// Resets the count of failed checks if one of the cases above applies to the latest check.
     pub(super) fn spare_calls(&mut self, now: Now, has_calls: bool, are_calls_unknown: bool) {
+        // Cases 1 and 2. This is also true if no probe fails.
         let is_explained = self.probes.counted_causes().all(|cause| match cause {
             ProbeCause::Busy => has_calls,
             ProbeCause::Kernel(_) => has_calls || self.state == State::Healthy,
             ProbeCause::Unit => false,
         });
         if is_explained && self.state == State::Starting && self.probes.counted_failure().is_some() {
-            // Its calls show that it has come up, as when a new agent adopts it.
+            // The unit's calls show that it has come up, as when a new agent adopts it.
             let seen = self.episode.seen.take();
             self.enter(now, State::Healthy, self.detail.clone());
             (self.episode.seen, self.exhausted) = (seen, None);
@@ -48,7 +50,7 @@ impl Track {
         }
     }
 
-    /// Returns true if everything that fails a probe has come up, and still answers.
+    /// Returns true if everything that fails a probe has come up, and each failure is a 503 or a refusal by the kernel.
     fn is_refusing(&self) -> bool {
         let have_come_up = self.probes.counted_subjects().all(|subject| match subject {
             Some(service) => self.services.has_come_up(service),

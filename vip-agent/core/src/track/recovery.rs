@@ -1,9 +1,9 @@
 //! The restart policy for a unit that should run. docs/units.md has the same rules as a table.
 //!
-//! A unit has a fault when it is dead, even during its start, fails `health_failures` checks in a row, or does not become
-//! healthy within its start timeout. It is then restarted at once, up to `restarts` times within the restart window. After
-//! that it has failed: it is retried with a growing delay, and if it is critical, `Pbx` asks for the role to be moved.
-//! `crashes` and `dependencies` add their own rules.
+//! A unit has a fault when it is dead, even during its start, fails `health_failures` checks in a row, or does not
+//! become healthy within its start timeout. It is then restarted at once, up to `restarts` times within the restart
+//! window. After that it has failed: it is retried with a growing delay, and if it is critical, `Pbx` asks for a
+//! failover. `crashes`, `dependencies` and `overload` add their own rules.
 
 use holdfast_status::Kind;
 
@@ -24,43 +24,45 @@ const REVIVE_AFTER_START: Duration = Duration::from_secs(15);
 /// A unit whose state cannot be determined for this long has failed. A restart would need the same broken tool.
 const UNCLEAR_FAILS_AFTER: Duration = Duration::from_secs(60);
 
-/// How often a unit is checked while it is left alone.
+/// How often a unit is checked while somebody else has stopped it or is restarting it.
 const WATCH: Duration = Duration::from_millis(500);
 
 /// A faulty unit waits this long for Docker or systemd, which may only be restarting, before it has failed.
 const ENGINE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What surrounds a unit that should run.
+/// What a unit that should run needs to know about the other units and the orders. Its *dependencies* are the units
+/// that it comes after.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Context {
-    /// Every unit that this one comes after has become healthy.
+    /// Every dependency has become healthy.
     pub dependencies_up: bool,
-    /// Those units allow this one to start. See `Track::allows_start_of`.
+    /// The dependencies allow this unit to start. See `Track::allows_start_of`.
     pub is_its_turn: bool,
-    /// The latest check of one of those units failed, which may be why this unit's probes fail.
+    /// The latest check of a dependency has failed, which may be why this unit's probes fail.
     pub dependency_suspect: bool,
-    /// Each of them has answered a check that was asked after this unit's uncounted crash.
+    /// Each dependency has answered a check that was requested after this unit's uncounted crash.
     pub are_dependencies_checked: bool,
     pub maintenance: bool,
-    /// False after `holdfast pbx stop`.
+    /// False after `holdfast pbx stop`, and while this node may have missed an order.
     pub may_start: bool,
 }
 
 impl Track {
+    /// Issues the duties of one step for `Goal::Run`.
     pub(crate) fn run(&mut self, context: Context, step: &mut Step<'_>) {
         self.follow_interventions(step.now);
         self.follow_dependencies(context);
         let may_start = context.may_start && (self.start_due || !context.maintenance) && !self.is_kept_down();
         let is_restart_ordered = std::mem::take(&mut self.is_restart_ordered);
         match self.state {
-            // Whether it runs is asked first, because a probe may pass without it.
+            // First find out whether the unit runs, because a probe may pass without it.
             State::Unknown => self.ask(Verb::Look, POLL, step),
             State::Stopped if may_start && context.is_its_turn => {
                 self.start_due = false;
                 self.enter(step.now, State::Starting, "");
                 self.begin(Verb::Start, step);
             }
-            // Only a check tells of the single services.
+            // Only `Verb::Check` reports the individual services.
             State::Stopped if self.interventions.concerns_any() => self.ask(Verb::Check, WATCH, step),
             State::Stopped if context.maintenance || self.interventions.is_upgrading() => {
                 self.ask(Verb::Look, PATROL_ACTIVE, step);
@@ -79,6 +81,7 @@ impl Track {
         }
     }
 
+    /// Supervises a unit that is starting, healthy or failed: repairs it if that is allowed, and keeps checking it.
     fn supervise(&mut self, context: Context, step: &mut Step<'_>) {
         let now = step.now.boot;
         let (is_upgrading, is_down_on_purpose) = (self.interventions.is_upgrading(), self.is_down_on_purpose());
@@ -87,12 +90,17 @@ impl Track {
             (self.judged_from, self.episode.failures) = (now, 0);
             self.services.excuse(now);
         }
+
+        // The restarts that an operator has ordered come before the test for maintenance, because they apply then too.
         if self.engine_down.is_none() && !is_upgrading {
             let ordered = self.services.take_ordered(now);
             self.carry_out(ordered, step);
         }
         self.resume_after_crash(step.now);
         self.services.report_crashes(context.maintenance, &self.policy, step);
+
+        // Repair the unit unless something rules that out. During maintenance, a unit that has ended just stays
+        // stopped.
         if context.maintenance {
             self.crashes.forget_uncounted();
             if self.has_ended() && (self.state == State::Failed || self.fault(now).is_some()) {
@@ -117,6 +125,8 @@ impl Track {
         if self.is_stable(now) {
             self.restarts.reset();
         }
+
+        // Request the next check last, because its interval depends on the state that a repair has left.
         match self.state {
             State::Starting if is_down_on_purpose => self.ask(Verb::Check, WATCH, step),
             State::Starting if !context.maintenance || self.job.is_some() => self.ask(Verb::Check, POLL, step),
@@ -128,6 +138,8 @@ impl Track {
     /// Restarts as little as the faults allow: single services first, and then the whole unit.
     fn repair(&mut self, context: Context, step: &mut Step<'_>) {
         let now = step.now.boot;
+
+        // Count the crashes first, because they may use up the budget that the restarts below need.
         self.settle_crashes(context, step);
         let is_down = self.episode.start_error.is_some() || (self.state != State::Starting && self.has_ended());
         if self.job.is_none() && !is_down {
@@ -178,6 +190,7 @@ impl Track {
         }
     }
 
+    /// Returns what the unit's fault calls for. A failed start calls for a restart, whatever the probes' history is.
     fn remedy(&mut self) -> Remedy {
         if self.episode.start_error.is_some() {
             Remedy::Restart
@@ -186,7 +199,7 @@ impl Track {
         }
     }
 
-    /// Why a starting or healthy unit needs to be recovered now.
+    /// Returns why a starting or healthy unit needs to be recovered at `now`.
     fn fault(&self, now: BootMs) -> Option<String> {
         let timeout = self.start_limit.timeout(self.policy.start_timeout);
         match (self.state, &self.episode.start_error) {
@@ -205,13 +218,15 @@ impl Track {
         }
     }
 
+    /// Takes the smallest action against a fault that is still allowed: `revive`, a restart, or failing the unit.
     fn recover(&mut self, why: &str, step: &mut Step<'_>) {
         let remedy = self.remedy();
         let (now, name) = (step.now.boot, &self.policy.name);
         if self.episode.is_restart_counted && (self.has_ended() || self.episode.start_error.is_some()) {
-            // Nothing else has restarted the unit after its crash.
+            // Nothing else has restarted the unit after its crash, which has already been charged to the budget.
             self.begin_restart(why, step);
         } else if remedy == Remedy::Nothing {
+            // The failing probe is probably wrong.
             (self.judged_from, self.episode.failures) = (now, 0);
         } else if remedy == Remedy::Restart && self.can_revive(now) {
             let what = format!("unit {name} was unhealthy, and its `revive` command was run: {why}");
@@ -243,8 +258,9 @@ impl Track {
         }
     }
 
-    /// Gives the unit up until its next retry.
+    /// Marks the unit as failed until its next retry.
     pub(super) fn fail(&mut self, why: &str, now: Now) {
+        // `enter` resets the episode, but these must outlast that.
         let seen = self.episode.seen.take();
         let start_error = self.episode.start_error.take();
         let last_error = self.episode.last_error.take();
@@ -268,11 +284,12 @@ impl Track {
         self.begin_stop(Verb::Abort, &format!("being restarted: {why}"), step);
     }
 
-    /// Takes in the answer to a check of a unit that is starting, healthy or failed.
+    /// Applies the result of a check of a unit that is starting, healthy or failed.
     pub(super) fn hear_check(&mut self, now: Now, seen: Seen) {
         match &seen {
             Seen::Running | Seen::Frozen | Seen::Unclear(_) => return,
-            // The role has yet to move for its crash, or it is being stopped until its retry.
+            // The state must not change while a crash waits for its failover, or while the unit is being stopped until
+            // its retry.
             Seen::Healthy | Seen::Unhealthy(_) if self.episode.fails_until.is_some() || self.is_being_aborted() => {}
             Seen::Healthy => {
                 self.enter(now, State::Healthy, "");
@@ -311,7 +328,8 @@ impl Track {
         self.episode.seen == Some(Seen::NotRunning)
     }
 
-    /// While the start's job is under way, the unit may not have been launched yet.
+    /// Returns true if the unit is certainly dead. While the start's job is under way, it may not have been launched
+    /// yet.
     fn has_died_in_start(&self) -> bool {
         self.job.is_none() && self.has_ended() && self.episode.death.is_some() && !Mutation::DeadStartIsAwaited.is_on()
     }
@@ -324,7 +342,7 @@ impl Track {
         matches!(self.episode.seen, Some(Seen::Broken(_)))
     }
 
-    /// The latest check failed.
+    /// Returns true if the latest check has failed.
     pub(crate) fn is_suspect(&self) -> bool {
         self.episode.seen.as_ref().is_some_and(|seen| *seen != Seen::Healthy)
     }
@@ -333,17 +351,17 @@ impl Track {
         self.policy.can_revive && self.exhausted.is_none() && !self.has_ended() && self.revivals.has_budget(now)
     }
 
-    /// The unit has come up, and none of its critical services has failed.
+    /// Returns true if the unit has come up, and none of its critical services has failed.
     pub(crate) fn is_healthy(&self) -> bool {
         self.state == State::Healthy && self.services.exhausted().is_none()
     }
 
-    /// The unit has been healthy for its whole restart window.
+    /// Returns true if the unit has been healthy for its whole restart window.
     pub(crate) fn is_stable(&self, now: BootMs) -> bool {
         self.is_healthy() && now.since(self.since.boot) >= self.policy.restart_window
     }
 
-    /// Why restarting the unit on this node does not help.
+    /// Returns why the unit has failed in a way that restarts on this node do not repair.
     pub(crate) fn failure(&self, now: BootMs) -> Option<String> {
         if self.state == State::Killing && now.since(self.since.boot) >= UNKILLABLE_AFTER {
             return Some("it still runs although it was killed".to_owned());
@@ -375,14 +393,15 @@ impl Track {
         self.exhausted = None;
     }
 
-    /// Retries a unit that is not healthy when a full disk has space again, and returns true if so. It does so only once,
-    /// or a disk that keeps filling up would prevent a failover.
+    /// Retries a unit that is not healthy when a full disk has space again, and returns true if so. It does so only
+    /// once, or a disk that keeps filling up would prevent a failover.
     pub(crate) fn hear_free_space(&mut self, now: Now) -> bool {
         if self.is_healthy() || std::mem::replace(&mut self.was_retried_for_space, true) {
             return false;
         }
         self.forget_failures(now);
-        // A start may wait long before it tries a write again. A unit with services also has some that work.
+        // Repeat a start that is under way, because it may wait long before it tries to write again. A unit with
+        // services is not restarted, because some of them work.
         self.episode.has_lacked_space = self.state == State::Starting && self.services.report().is_empty();
         true
     }

@@ -1,12 +1,14 @@
-//! Turns what the agent has observed about a unit into the verdict of a check.
+//! Turns the raw facts that the agent has gathered about a unit (`Observation`) into the result of a check (`Check`).
 //!
 //! 1. Probes that pass do not make a stopped unit healthy, because another process may be answering them.
 //! 2. If the unit's state cannot be determined, the probes decide, unless they cannot tell either.
-//! 3. A `status` command may fail for reasons of its own. While all probes pass, that is one failed check and no death.
-//! 4. A PBX that answers 503 may be too slow to count its calls, so its last count stands.
+//! 3. A `status` command may fail for reasons of its own. While all probes pass, that counts as one failed check, and
+//!    not as a unit that has died.
+//! 4. A PBX that answers 503 may be too slow to count its calls, so its last count still applies.
 //! 5. A `status` command may lag behind a start, so it proves a death only if it has reported the unit up since.
 //! 6. A start that somebody else has requested is left alone for the start timeout, and for at least 90 seconds.
-//! 7. Probes that pass while systemd is still starting the service do not make it healthy, but let critical units follow.
+//! 7. Probes that pass while systemd is still starting the service do not make it healthy, but allow the critical units
+//!    after it to start.
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use super::{Check, Ends, Intervention, ProbeCause, Seen, ServiceSeen, UnitPolicy
 /// systemd's default limit for a start. Holdfast's drop-in raises it, so the core must end a start that hangs.
 const REQUESTED_START_MIN: Duration = Duration::from_secs(90);
 
-/// What a unit's own kind says about its state, apart from the probes.
+/// The state of a unit as systemd, Docker or its `status` command reports it, without the probes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reported {
     Seen(Seen),
@@ -68,7 +70,7 @@ pub enum Calls {
 pub struct Observation {
     pub reported: Reported,
     pub services: Vec<ServiceSeen>,
-    /// Why Docker or systemd does not answer. The rest then comes from the kernel.
+    /// Why Docker or systemd does not answer. The other fields then come from the kernel.
     pub engine_error: Option<String>,
     /// The result of each probe, in the order of `UnitPolicy::probes`. It is empty if they were not run.
     pub probes: Vec<Result<(), ProbeFailure>>,
@@ -104,7 +106,7 @@ impl From<Seen> for Observation {
 }
 
 impl Observation {
-    /// Returns true if the unit's own kind reports that it is up.
+    /// Returns true if the unit is reported as up, whatever its probes find.
     pub fn is_up(&self) -> bool {
         self.reported == Reported::Seen(Seen::Healthy)
     }
@@ -127,7 +129,7 @@ impl Observation {
         !self.probes.is_empty() && self.failures().next().is_none()
     }
 
-    /// Applies rules 1 to 3. The track later adds the failures of the probes that it believes.
+    /// Applies rules 1 to 3. A failing probe is left out here, because `Probes` decides later whether it counts.
     fn state(&self) -> Seen {
         let do_all_probes_pass = self.do_all_probes_pass();
         let does_a_probe_tell = do_all_probes_pass || self.failures().any(|failure| !failure.is_inconclusive);
@@ -150,7 +152,7 @@ impl Observation {
         }
     }
 
-    /// `was_up` tells whether an earlier observation since the unit's start has found it up.
+    /// Returns the result of the check. `was_up` is true if an observation since the unit's start has found it up.
     pub fn verdict(self, policy: &UnitPolicy, was_up: bool) -> Check {
         let mut check = Check::from(self.state());
         check.death = match &self.reported {
