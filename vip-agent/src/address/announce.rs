@@ -1,4 +1,4 @@
-//! Telling the network where the address now is: gratuitous ARP, or unsolicited neighbour advertisement.
+//! Announces that this node has the VIP, with a gratuitous ARP or an unsolicited neighbour advertisement.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -27,7 +27,8 @@ pub(crate) fn announce(address: IpAddr, interface: &Interface) -> Result<()> {
     Ok(())
 }
 
-/// Both forms of ARP: some switches and phones heed only requests, others only replies.
+/// Returns the frames of one announcement. IPv4 gets both an ARP request and an ARP reply, because some switches and
+/// phones accept only one of the two.
 fn frames(address: IpAddr, mac: Mac) -> Vec<Vec<u8>> {
     match address {
         IpAddr::V4(address) => [(1, [0; 6]), (2, BROADCAST)]

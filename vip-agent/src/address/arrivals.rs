@@ -1,4 +1,6 @@
 //! Notices that packets of one kind arrive for the VIPs, without reading them all.
+//!
+//! Each VIP gets a packet socket with a classic BPF filter and a minimal buffer. Only its readiness is used.
 
 use std::io::{self, Read as _};
 use std::net::IpAddr;
@@ -10,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 use crate::address::frames::{IPV4, IPV6};
 
 const SYN: u32 = 0x02;
-/// Every other interface has a higher index.
+/// The index of the loopback interface. Every other interface has a higher one.
 const LOOPBACK_INDEX: u32 = 1;
 
 pub(super) struct Arrivals(Vec<AsyncFd<Socket>>);
@@ -24,7 +26,7 @@ impl Arrivals {
 
     /// Waits for any packet that arrives from another host from now on.
     pub(super) fn from_outside(vip: IpAddr) -> io::Result<Self> {
-        // A socket receives everything until it has its filter.
+        // A socket receives everything until it has its filter, so discard what has arrived so far.
         Self::open(&[vip], outside_filter).inspect(Self::forget)
     }
 
@@ -54,6 +56,7 @@ impl Arrivals {
         }
     }
 
+    /// Discards the packets that have arrived.
     pub(super) fn forget(&self) {
         for socket in &self.0 {
             let mut socket = socket.get_ref();
@@ -71,6 +74,8 @@ fn load(mode: u32, at: u32) -> SockFilter {
     instruction(libc::BPF_LD | mode, 0, at)
 }
 
+/// Returns an instruction that skips the next `skip` instructions unless the loaded value passes the test. The filters
+/// below use it to jump to their last instruction, which rejects the packet.
 fn require(test: u32, value: u32, skip: u8) -> SockFilter {
     instruction(libc::BPF_JMP | test | libc::BPF_K, skip, value)
 }
@@ -99,6 +104,7 @@ fn outside_filter(vip: IpAddr) -> Vec<SockFilter> {
 /// Accepts the TCP segments with a SYN whose destination ends in the same four bytes as `vip`.
 fn syn_filter(vip: IpAddr) -> Vec<SockFilter> {
     let (destination_at, word) = destination(vip);
+    // `header_length` loads the length of the IP header into the index register. The TCP flags are 13 bytes after it.
     let (protocol_at, header_length) = match vip {
         IpAddr::V4(_) => (9, instruction(libc::BPF_LDX | libc::BPF_B | libc::BPF_MSH, 0, 0)),
         IpAddr::V6(_) => (6, instruction(libc::BPF_LDX | libc::BPF_IMM, 0, 40)),

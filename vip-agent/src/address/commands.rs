@@ -1,4 +1,5 @@
-//! Runs the `acquire`, `check` and `release` commands of `[vip]` on the ordinary runtime, one at a time.
+//! Runs the `acquire`, `check` and `release` commands of `[vip]`, which move the VIP through an API. They run one at a
+//! time on the agent's main runtime, so that they cannot delay the thread that renews the VIP.
 
 use holdfast_config::{Config, VipCommands};
 use tokio::runtime::Handle;
@@ -42,7 +43,7 @@ impl CommandRunner {
         earlier.iter().for_each(JoinHandle::abort);
         self.running = Some(self.runtime.spawn(async move {
             if let Some(earlier) = earlier {
-                // Its processes have been killed when it has ended.
+                // Wait until the aborted task has ended. Its processes have been killed by then.
                 let _ = earlier.await;
             }
             let mut error = None;
@@ -57,7 +58,7 @@ impl CommandRunner {
                     None => info!("the VIP's {} command succeeded", command.name()),
                 }
             }
-            // Nobody listens any more only when the agent ends.
+            // A send fails only when the agent is exiting.
             let _ = events.send(Event::VipCommand { job, error });
         }));
     }

@@ -1,4 +1,5 @@
-//! Whole Ethernet frames to and from a raw packet socket: they go out and come in whatever routes and tables say.
+//! Builds Ethernet frames for ARP and IPv6 neighbour discovery, and opens the raw packet sockets that send and receive
+//! them. Such frames bypass the node's routes and its IP firewall.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
@@ -17,11 +18,13 @@ pub(crate) const ICMPV6: u8 = 58;
 pub(crate) const SOLICITATION: u8 = 135;
 pub(crate) const ADVERTISEMENT: u8 = 136;
 
+/// Returns an Ethernet header. `kind` is the EtherType.
 pub(crate) fn ethernet(to: Mac, from: Mac, kind: u16) -> Vec<u8> {
     [to.as_slice(), &from, &kind.to_be_bytes()].concat()
 }
 
-/// An ARP packet for Ethernet and IPv4: (MAC, address) of sender and target.
+/// Returns the frame of an ARP packet. `operation` is 1 for a request and 2 for a reply. `sender` and `target` are each
+/// a MAC address and an IPv4 address.
 pub(crate) fn arp(to: Mac, operation: u16, sender: (Mac, [u8; 4]), target: (Mac, [u8; 4])) -> Vec<u8> {
     let mut frame = ethernet(to, sender.0, ARP);
     frame.extend([0, 1, 8, 0, 6, 4]); // Ethernet and IPv4, with the lengths of their addresses
@@ -33,11 +36,13 @@ pub(crate) fn arp(to: Mac, operation: u16, sender: (Mac, [u8; 4]), target: (Mac,
     frame
 }
 
-/// An ICMPv6 message of neighbour discovery; its checksum, at bytes 2 and 3, is filled in.
+/// Returns the frame of a neighbour discovery message, and fills in its checksum at bytes 2 and 3. `macs` is the source
+/// and then the destination.
 pub(crate) fn icmpv6(macs: (Mac, Mac), from: Ipv6Addr, to: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
     let checksum = icmpv6_checksum(from, to, &message);
     message[2..4].copy_from_slice(&checksum.to_be_bytes());
     let mut frame = ethernet(macs.1, macs.0, IPV6);
+    // The IPv6 header: version, payload length, next header, and the hop limit that neighbour discovery requires.
     frame.extend([0x60, 0, 0, 0, 0, message.len() as u8, ICMPV6, 255]);
     frame.extend(from.octets());
     frame.extend(to.octets());
@@ -67,19 +72,19 @@ pub(crate) fn checksum(bytes: &[u8]) -> u16 {
     !((folded & 0xffff) + (folded >> 16)) as u16
 }
 
-/// The multicast group to which solicitations for this address go, and the group's MAC address.
+/// Returns the multicast group to which solicitations for this address go, and the group's MAC address.
 pub(crate) fn solicited_node(address: Ipv6Addr) -> (Ipv6Addr, Mac) {
     let [.., a, b, c] = address.octets();
     let group = Ipv6Addr::from([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c]);
     (group, [0x33, 0x33, 0xff, a, b, c])
 }
 
-/// A socket that only sends. With protocol 0 it receives nothing until it is bound.
+/// Opens a socket that only sends. With protocol 0 it receives nothing until it is bound.
 pub(crate) fn sender() -> io::Result<Socket> {
     Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None::<Protocol>)
 }
 
-/// A socket on this interface that also receives the ARP or neighbour discovery frames that name `vip`.
+/// Opens a socket on this interface that also receives the ARP or neighbour discovery frames that name `vip`.
 pub(crate) fn listener(index: u32, vip: IpAddr) -> io::Result<Socket> {
     let socket = sender()?;
     // The filter comes before the bind, so that the node's other traffic never fills the buffer.
@@ -147,14 +152,16 @@ fn filter(vip: IpAddr) -> Vec<SockFilter> {
     program
 }
 
-/// Where a frame is sent through.
+/// Returns the socket address for sending a frame through the interface with this index.
 pub(crate) fn through(index: u32) -> io::Result<SockAddr> {
     address(index, 0)
 }
 
+/// Returns the socket address of an interface and an EtherType.
 fn address(index: u32, kind: u16) -> io::Result<SockAddr> {
     let mut storage = SockAddrStorage::zeroed();
-    // SAFETY: all bytes zero is a valid sockaddr_ll, and sockaddr_storage is large and aligned enough for any address type.
+    // SAFETY: all bytes zero is a valid sockaddr_ll, and sockaddr_storage is large and aligned enough for any address
+    // type.
     let link = unsafe { storage.view_as::<libc::sockaddr_ll>() };
     link.sll_family = libc::AF_PACKET as u16;
     link.sll_protocol = kind.to_be();

@@ -1,5 +1,8 @@
-//! Probing for the VIP and listening to what the other hosts on its network say about it, by ARP (RFC 5227) or IPv6
-//! neighbour discovery (RFC 4861). The answers come from kernels, so a node whose user space hangs answers too.
+//! Asks the local network which host has an address, and listens to the answers, by ARP (RFC 5227) or IPv6 neighbour
+//! discovery (RFC 4861). The answers come from kernels, so a node whose user space hangs answers too.
+//!
+//! The address is usually a VIP, and `reach::gateway` uses this for gateways. The offsets into a frame count from the
+//! start of its Ethernet header.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, Ipv6Addr};
@@ -12,13 +15,13 @@ use crate::netlink::Attachment;
 
 /// At most this many frames are read at once, so that a flood cannot delay a renewal.
 const FRAMES_MAX: usize = 256;
-/// A nonce option (RFC 3971) that tells the nodes' solicitations from those of phones and routers.
+/// A nonce option (RFC 3971) that distinguishes the nodes' solicitations from those of phones and routers.
 const PROBE_MARK: &[u8; 8] = b"\x0e\x01holdfa";
 
-/// What has arrived since the last look.
+/// A summary of the frames that one call of `Neighbours::listen` has read.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Heard {
-    /// Another host that says it has the VIP.
+    /// The MAC address of another host that claims the address.
     pub claimant: Option<Mac>,
     /// That claim was an answer to this node's probe.
     pub answer: bool,
@@ -26,9 +29,12 @@ pub(crate) struct Heard {
     pub probe: bool,
 }
 
+/// A packet socket for the frames about one address on one interface.
 pub(crate) struct Neighbours {
     address: IpAddr,
+    /// The index of the interface.
     index: u32,
+    /// The MAC address of the interface.
     own: Mac,
     socket: Socket,
 }
@@ -49,6 +55,7 @@ impl Neighbours {
         })
     }
 
+    /// Returns true if the socket was opened for this interface and its present MAC address.
     pub(crate) fn is_on(&self, attachment: &Attachment) -> bool {
         (self.index, Some(self.own)) == (attachment.interface.index, attachment.interface.mac)
     }
@@ -71,7 +78,8 @@ impl Neighbours {
         self.ask_from(None)
     }
 
-    /// With a source, this is an ordinary ARP request. A router may take a probe for its address as a conflict.
+    /// Asks who has the address. With an IPv4 source, this sends an ordinary ARP request instead of a probe, because a
+    /// router may take a probe for its own address as a conflict.
     pub(crate) fn ask_from(&self, source: Option<IpAddr>) -> Result<()> {
         let frame = match (source, self.address) {
             (Some(IpAddr::V4(from)), IpAddr::V4(to)) => {
@@ -92,6 +100,7 @@ impl Heard {
         let is_own = |at: usize| own_macs.iter().any(|mac| frame.get(at..at + 6) == Some(mac));
         // A switch that suppresses ARP answers from its own MAC address, but names this node inside the packet.
         let named_at = if address.is_ipv4() { 22 } else { 80 };
+        // The Ethernet source is at offset 6.
         if is_own(6) || is_own(named_at) {
             return;
         }
@@ -107,7 +116,7 @@ pub(crate) fn mac_text(mac: Mac) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
-/// A probe never has the VIP as its sender, so no host caches anything about the VIP from it.
+/// Returns the frame of a probe. It never has the VIP as its sender, so no host caches anything about the VIP from it.
 fn probe(address: IpAddr, own: Mac) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => frames::arp(BROADCAST, 1, (own, [0; 4]), ([0; 6], address.octets())),
@@ -126,15 +135,18 @@ fn probe(address: IpAddr, own: Mac) -> Vec<u8> {
     }
 }
 
+/// Returns true if the frame is another node's probe for the address.
 fn is_probe(address: IpAddr, frame: &[u8]) -> bool {
     let has = |at: usize, bytes: &[u8]| frame.get(at..at + bytes.len()) == Some(bytes);
     match address {
+        // The EtherType, an all-zero sender address, and the target address.
         IpAddr::V4(address) => has(12, &ARP.to_be_bytes()) && has(28, &[0; 4]) && has(38, &address.octets()),
+        // The ICMPv6 type, the target address, and the last option.
         IpAddr::V6(address) => has(54, &[SOLICITATION]) && has(62, &address.octets()) && has(86, PROBE_MARK),
     }
 }
 
-/// The host that says with this frame that it has the address.
+/// Returns the sender of the frame if the frame claims the address.
 pub(crate) fn claimant(address: IpAddr, frame: &[u8]) -> Option<Mac> {
     let kind = u16::from_be_bytes(frame.get(12..14)?.try_into().ok()?);
     let sender: Mac = frame.get(6..12)?.try_into().ok()?;
@@ -142,6 +154,7 @@ pub(crate) fn claimant(address: IpAddr, frame: &[u8]) -> Option<Mac> {
         // Answers, announcements and requests for other addresses all carry the sender's own address.
         IpAddr::V4(address) => (kind == ARP && frame.get(28..32)? == address.octets()).then_some(sender),
         IpAddr::V6(address) => {
+            // An advertisement claims its target address, and a solicitation its source address.
             let claimed = match (kind, *frame.get(20)?, *frame.get(54)?) {
                 (IPV6, ICMPV6, ADVERTISEMENT) => frame.get(62..78)?,
                 (IPV6, ICMPV6, SOLICITATION) => frame.get(22..38)?,

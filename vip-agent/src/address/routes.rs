@@ -1,6 +1,7 @@
-//! Keeps the routes of one VIP on the ordinary runtime, so that their number cannot delay a renewal.
+//! Makes one VIP the source address of the node's routes, and undoes that. A task on the agent's main runtime does the
+//! work, so that a large routing table cannot delay the thread that renews the VIP.
 //!
-//! The core repeats a duty until it hears the result, so only the latest order is carried out.
+//! The core repeats a duty until it gets the result, so only the latest request is carried out.
 
 use holdfast_config::Vip;
 use tokio::runtime::Handle;
@@ -11,20 +12,24 @@ use crate::core::{AddressEvent, Duty};
 use crate::error::Result;
 use crate::netlink::{Attachment, Netlink, Sibling};
 
+/// The latest request to the task.
 #[derive(Clone, Default)]
 struct Order {
     /// `SetSource` or `ClearSource`.
     duty: Option<Duty>,
-    /// Counts the additions and removals of the VIP. Each makes the result of an earlier order void.
+    /// Counts the additions and removals of the VIP. Each invalidates the result of an earlier request.
     generation: u64,
+    /// The VIP's interface, as the renewing thread knows it.
     attachment: Option<Attachment>,
+    /// All VIPs of the node, among which each route's source is chosen.
     siblings: Vec<Sibling>,
 }
 
 pub(super) struct RouteKeeper(watch::Sender<Order>);
 
 impl RouteKeeper {
-    /// `renewer` is the connection that renews the VIP. It learns which further instances the routes need.
+    /// Starts the task, which sends its results to `report`. `renewer` is the netlink connection that renews the VIP.
+    /// It shares `peers` with the task, and so learns which further instances of the VIP the routes need.
     pub(super) fn start(
         vip: &Vip,
         renewer: &Netlink,
@@ -38,6 +43,7 @@ impl RouteKeeper {
         Ok(Self(sender))
     }
 
+    /// Requests `Duty::SetSource` or `Duty::ClearSource`, in place of any request that has not begun.
     pub(super) fn order(&self, duty: Duty, renewer: &Netlink) {
         self.0.send_modify(|order| {
             order.duty = Some(duty);
@@ -46,10 +52,11 @@ impl RouteKeeper {
         });
     }
 
-    /// Call this before the VIP is added or removed.
+    /// Keeps the result of the request under way from being reported. Call this before the VIP is added or removed.
     pub(super) fn void_results(&self) {
         self.0.send_if_modified(|order| {
             order.generation += 1;
+            // Do not wake the task, because there is nothing new to do.
             false
         });
     }
@@ -70,6 +77,7 @@ async fn follow(mut netlink: Netlink, mut orders: watch::Receiver<Order>, report
                 false => AddressEvent::SourceFailed { what },
             }]
         });
+        // Report the result only if neither the duty nor the VIP has changed meanwhile.
         let latest = orders.borrow().clone();
         if (latest.duty, latest.generation) == (order.duty, order.generation) {
             events.into_iter().for_each(&report);
@@ -77,6 +85,7 @@ async fn follow(mut netlink: Netlink, mut orders: watch::Receiver<Order>, report
     }
 }
 
+/// Carries out `Duty::SetSource`, and checks the routes afterwards.
 async fn set(netlink: &mut Netlink) -> Result<Vec<AddressEvent>> {
     if let Err(error) = netlink.drop_duplicates().await {
         warn!("{}", error.sentence());

@@ -1,5 +1,8 @@
-//! Carries out the core's duties on one VIP and reports what it finds. It runs on the thread that renews the VIP and
-//! uses only netlink and non-blocking packet sockets.
+//! Carries out the core's duties on one virtual IP address (VIP), and reports the results as `AddressEvent`s.
+//!
+//! This code runs on the thread that renews the VIP, which nothing may delay. It therefore uses only netlink and
+//! non-blocking packet sockets, and leaves the routes to a task on another thread. The *attachment* is the interface on
+//! which the VIP belongs, as `Netlink` has last found it.
 
 use std::time::Duration;
 
@@ -16,7 +19,7 @@ use crate::core::{AddressEvent, Duty};
 use crate::error::{Error, Result};
 use crate::netlink::{Links, Netlink, Sibling};
 
-/// The kernel reports the changes of its interfaces, so they are listed this rarely without a report.
+/// How long the VIP's interface is cached. It can be long, because a notification from the kernel clears the cache.
 const LIST_INTERFACES_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct VipDriver {
@@ -25,20 +28,24 @@ pub(crate) struct VipDriver {
     prefix: u8,
     /// The name of the interface and when it was found, unless the kernel has reported a change since.
     found: Option<(String, BootMs)>,
-    /// The index and the MAC address of the interface, as the core knows them.
+    /// The index and the MAC address of the interface at the last read. A change causes `AddressEvent::Moved`.
     identity: Option<(u32, Option<Mac>)>,
-    /// The last duty was a renewal, and the kernel has reported no change since then.
+    /// The last duty has added or renewed the VIP, and the kernel has reported no change since then.
     is_confirmed: bool,
+    /// ARP or neighbour discovery may be used to find another holder of the VIP.
     may_probe: bool,
+    /// The socket for those probes. It is `None` without `may_probe`, and until it could be opened on the VIP's
+    /// interface.
     neighbours: Option<Neighbours>,
-    /// The host that has claimed the VIP since the last probe.
+    /// The MAC address of the host that has claimed the VIP since the last probe.
     claimant: Option<Mac>,
     /// The last warning, so that one that recurs every few seconds is logged once.
     warned: String,
 }
 
 impl VipDriver {
-    /// The routes are kept on `runtime`, and their events go to `report`.
+    /// Opens the sockets for `address`, which is one of the addresses of `vip`. The routes are maintained on `runtime`,
+    /// and their events go to `report`.
     pub(crate) fn open(
         vip: &Vip,
         address: &VipAddress,
@@ -67,10 +74,12 @@ impl VipDriver {
         })
     }
 
+    /// Discards what is cached, because the kernel has reported a change of its interfaces, addresses or routes.
     pub(crate) fn changed(&mut self) {
         (self.found, self.is_confirmed) = (None, false);
     }
 
+    /// Lists the node's interfaces, for the gate.
     pub(crate) async fn links(&self) -> Result<Links> {
         self.netlink.classify_links().await
     }
@@ -84,6 +93,7 @@ impl VipDriver {
         self.as_sibling().interface
     }
 
+    /// Describes this VIP for the code that chooses the source of each route among all VIPs.
     pub(crate) fn as_sibling(&self) -> Sibling {
         Sibling {
             address: self.netlink.address(),
@@ -99,13 +109,16 @@ impl VipDriver {
         self.netlink.siblings = siblings;
     }
 
+    /// Carries out one duty, and returns the events that report its result. The result of a duty on the routes arrives
+    /// later, through the `report` function of `open`.
     pub(crate) async fn perform(&mut self, duty: Duty) -> Vec<AddressEvent> {
         let was_confirmed = std::mem::take(&mut self.is_confirmed);
+        // Do this before the VIP changes, so that a result about the old routes cannot be taken for one about the new.
         if matches!(duty, Duty::AddVip | Duty::DropVip) {
             self.routes.void_results();
         }
         let done = match duty {
-            // Listing the addresses would tell nothing new.
+            // The kernel has just accepted the VIP, so listing the addresses would show nothing new.
             Duty::ReadVip if was_confirmed => Ok(self.inspect(true).await),
             Duty::AddVip | Duty::RenewVip => self.put(duty).await,
             Duty::DropVip => match self.netlink.drop_address().await {
@@ -124,7 +137,7 @@ impl VipDriver {
         done.unwrap_or_else(|error| vec![failed(&error)])
     }
 
-    /// Returns what the other hosts have said about the VIP since the last call.
+    /// Returns the claims and probes for the VIP that other hosts have sent since the last call.
     pub(crate) fn listen(&mut self) -> Vec<AddressEvent> {
         let (Some(neighbours), Some(attachment)) = (&self.neighbours, self.netlink.known_attachment()) else {
             return Vec::new();
@@ -141,10 +154,13 @@ impl VipDriver {
             .collect()
     }
 
+    /// Adds or renews the VIP. Both are the same request to the kernel.
     async fn put(&mut self, duty: Duty) -> Result<Vec<AddressEvent>> {
+        // Read the clock before the request, so that the core never assumes a later expiry than the kernel does.
         let asked = clock::now().boot;
         if self.netlink.known_attachment().is_none() {
-            // An interface that has appeared only now is not behind the gate yet.
+            // Only look for the interface. One that has just appeared is not behind the gate yet, so it must not get
+            // the VIP.
             return self.read().await;
         }
         self.netlink.put_address().await.inspect_err(|_| self.found = None)?;
@@ -156,6 +172,7 @@ impl VipDriver {
         Ok(events)
     }
 
+    /// Reads whether the kernel has the VIP. A kernel that is short of time or resources is no failure of the VIP.
     async fn read(&mut self) -> Result<Vec<AddressEvent>> {
         match self.netlink.read_address().await {
             Err(error) if error.is_shortage() => Ok(vec![AddressEvent::ReadUnknown { what: error.sentence() }]),
@@ -163,11 +180,14 @@ impl VipDriver {
         }
     }
 
-    /// Finds the VIP's interface again, and follows it if it is another one or has another MAC address.
+    /// Returns the `Read` event for a VIP that is `present` or not. It finds the VIP's interface again, and adds a
+    /// `Moved` event if that is another one or has another MAC address.
     async fn inspect(&mut self, present: bool) -> Vec<AddressEvent> {
         let interface = self.interface_name().await;
         let attachment = self.netlink.known_attachment();
         let has_link = attachment.is_some_and(|attachment| attachment.interface.has_link);
+
+        // The socket for the probes belongs to one interface and MAC address, so reopen it when those change.
         self.neighbours
             .take_if(|open| !attachment.is_some_and(|attachment| open.is_on(attachment)));
         if let (None, Some(attachment)) = (&self.neighbours, attachment.filter(|_| self.may_probe)) {
@@ -191,6 +211,7 @@ impl VipDriver {
             .collect()
     }
 
+    /// Returns the name of the VIP's interface, or why there is none.
     async fn interface_name(&mut self) -> std::result::Result<String, String> {
         let now = clock::now().boot;
         self.found.take_if(|(_, at)| now.since(*at) >= LIST_INTERFACES_EVERY);
@@ -199,14 +220,17 @@ impl VipDriver {
         }
         match (self.netlink.refresh_attachment().await, self.netlink.known_attachment()) {
             (Ok(name), _) => Ok(self.found.insert((name, now)).0.clone()),
-            // A busy kernel says nothing about the interface.
+            // An error of a busy kernel does not mean that the interface is gone.
             (Err(error), Some(attachment)) if !error.is_missing_interface() => Ok(attachment.interface.name.clone()),
             (Err(error), _) => Err(error.sentence()),
         }
     }
 
-    /// Where no probe can be sent, nobody answers, and only the lease and the lifetimes keep the VIP unique.
+    /// Reports who has claimed the VIP since the previous probe, unless `anew` is set, and sends the next probe.
+    ///
+    /// If no probe can be sent, nobody answers. Only the lease and the lifetimes keep the VIP unique then.
     fn probe(&mut self, anew: bool) -> Vec<AddressEvent> {
+        // Collect the answers to the previous probe before sending the next, because this thread must not wait for one.
         let mut events = self.listen();
         let other = self.claimant.take().filter(|_| !anew).map(mac_text);
         if let Some(sent) = self
@@ -235,6 +259,7 @@ impl VipDriver {
             .is_some_and(|attachment| attachment.interface.has_link)
     }
 
+    /// Returns the value of a success. An error is logged, unless it is the same as the last one.
     fn warn_once<T>(&mut self, result: Result<T>) -> Option<T> {
         if let Some(text) = result.as_ref().err().map(Error::sentence)
             && text != self.warned

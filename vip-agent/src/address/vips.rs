@@ -1,4 +1,7 @@
-//! All VIPs of this node behind their common gate. It runs on the thread that renews them.
+//! Carries out the core's duties on all VIPs of this node, and keeps their common gate attached to the interfaces.
+//!
+//! The *gate* is the packet filter that silences the VIPs when the lease ends; see `gate`. This code runs on the thread
+//! that renews the VIPs.
 
 use std::net::IpAddr;
 
@@ -15,12 +18,13 @@ use crate::error::Result;
 use crate::netlink::{Links, Sibling};
 
 pub(crate) struct Vips {
-    /// In the order of `Vip::addresses`.
+    /// One driver for each VIP, in the order of `Vip::addresses`. A VIP's *position* is its index here.
     drivers: Vec<VipDriver>,
     /// The gate, or why there can be none.
     gate: std::result::Result<Gate, String>,
     /// Why the gate did not cover the VIPs at the last check.
     problem: Option<String>,
+    /// The node's interfaces as they were last listed.
     links: Links,
     /// The kernel has reported a change since the interfaces were listed.
     links_are_stale: bool,
@@ -33,7 +37,7 @@ impl Vips {
         let addresses = vip.addresses();
         let drivers = addresses.iter().enumerate().map(|(position, address)| {
             let events = events.clone();
-            // Nobody listens any more only when the agent ends.
+            // A send fails only when the agent is exiting.
             VipDriver::open(vip, address, runtime, move |event| {
                 drop(events.send(event_of(position, event)));
             })
@@ -92,6 +96,8 @@ impl Vips {
         }
     }
 
+    /// Attaches the gate wherever it is missing: first on the VIPs' own interfaces, and then on all others that can
+    /// send. Returns why that has failed.
     async fn cover(&mut self) -> std::result::Result<(), String> {
         let gate = self.gate.as_ref().map_err(String::clone)?;
         let mut own = Vec::new();
@@ -105,7 +111,8 @@ impl Vips {
             && let Ok(links) = self.drivers[0].links().await
         {
             let is_other = |index: &u32| !own.contains(index);
-            // A port carries the frames of other hosts too. This node's own pass the bridge or bond above it.
+            // Remove the gate from an interface that has become a port of a bridge or bond. A port carries the frames
+            // of other hosts too, and this node's own frames pass the bridge or bond above it.
             let new_ports = links.ports.iter().filter(|port| !self.links.ports.contains(port));
             new_ports.copied().filter(is_other).for_each(gate::remove);
             self.links = links;
@@ -117,7 +124,8 @@ impl Vips {
         Ok(())
     }
 
-    /// Call this once the core has decided about the addresses that an earlier agent has left.
+    /// Removes an earlier agent's gate if this agent has none to replace it. Call this only once the core has decided
+    /// about the VIPs that the earlier agent has left.
     pub(crate) fn remove_leftover_gate(&mut self) {
         if std::mem::take(&mut self.may_have_leftover) {
             self.remove_gate();
@@ -128,12 +136,15 @@ impl Vips {
         self.links.all().into_iter().for_each(gate::remove);
     }
 
+    /// Carries out a duty on the VIP at this position, and returns the events that report its result.
     pub(crate) async fn perform(&mut self, position: usize, duty: Duty) -> Vec<Event> {
+        // Check the gate before each add or renewal, because the lease may allow the VIP only behind a working gate.
         if matches!(duty, Duty::AddVip | Duty::RenewVip) {
             let had_gate = self.problem.is_none();
             let checked = self.check_gate().await;
             if had_gate != self.problem.is_none() {
-                // The core decided without knowing this. It repeats the duty if the lease still allows it.
+                // The core has decided without knowing of this change. It repeats the duty if the lease still allows
+                // it.
                 return vec![checked];
             }
         }
@@ -145,7 +156,7 @@ impl Vips {
         events.into_iter().map(|event| event_of(position, event)).collect()
     }
 
-    /// Returns what the other hosts have said about the VIPs since the last call.
+    /// Returns the claims and probes for the VIPs that other hosts have sent since the last call.
     pub(crate) fn listen(&mut self) -> Vec<Event> {
         let heard = self.drivers.iter_mut().map(VipDriver::listen).enumerate();
         heard

@@ -2,7 +2,7 @@
 //!
 //! While this node serves, it publishes its connections to the daemon, which passes them to the standbys. When it gets
 //! a VIP, it provokes a reset of the connections that its peers had, each as soon as its port listens here. All of this
-//! runs on the ordinary runtime.
+//! runs on the agent's main runtime, apart from the thread that renews the VIPs.
 
 mod tickle;
 
@@ -23,12 +23,13 @@ use crate::clock;
 use crate::daemon::follow;
 use crate::sockets::{list, scan};
 
-/// The pauses after the rounds of tickle ACKs. Linux answers one of them in 0.5 s, so the early ones cover a lost
-/// segment and the late ones a client that still sent its answer to the old holder.
+/// The pause after each round of tickle ACKs; see `tickle`. A Linux client answers only one such ACK in 0.5 s. The
+/// early rounds cover a lost segment, and the late ones a client that still sent its answer to the old holder.
 const TICKLE_PAUSES_MS: [u64; 6] = [100, 150, 300, 600, 2000, 0];
-/// How often the ports are looked at while clients wait for their reset.
+/// How often the listening ports are listed while clients wait for their reset.
 const LISTEN_POLL: Duration = Duration::from_millis(50);
-/// The clients of a port that still does not listen are reset anyway, so that they can try another server.
+/// After this time, the clients of a port that still does not listen are reset anyway, so that they can try another
+/// server.
 const LISTENS_WITHIN: Duration = Duration::from_secs(300);
 /// A scan follows a SYN by this time, in which the handshake has usually ended.
 const AFTER_SYN: Duration = Duration::from_millis(20);
@@ -45,8 +46,10 @@ const DAEMON_ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 type Client = ConnectionsClient<Channel>;
 
-/// Must be called inside a runtime. The returned sender takes the VIPs that this node serves, once they are announced.
-/// `pbx_is_up` tells when to reset the connections that have no listening socket.
+/// Starts the tasks that publish and reset connections. It must be called inside a runtime.
+///
+/// `socket` is the daemon's. The returned sender takes the VIPs that this node serves, once they are announced. The
+/// connections that have no listening socket are reset when `pbx_is_up` is true.
 pub(crate) fn start(socket: PathBuf, pbx_is_up: watch::Receiver<bool>) -> watch::Sender<Vec<IpAddr>> {
     let (sender, held) = watch::channel(Vec::new());
     let client = ConnectionsClient::new(follow::endpoint().connect_with_connector_lazy(follow::connector(socket)));
@@ -55,8 +58,8 @@ pub(crate) fn start(socket: PathBuf, pbx_is_up: watch::Receiver<bool>) -> watch:
     sender
 }
 
-/// Destroys this node's sockets that are connected from a VIP each time that the returned sender becomes true. Their
-/// programs would otherwise wait for many minutes.
+/// Destroys this node's sockets that are connected from a VIP, each time that the returned sender becomes true because
+/// another node has taken over. Their programs would otherwise wait for many minutes.
 pub(crate) fn end_when_succeeded(vips: Vec<IpAddr>) -> watch::Sender<bool> {
     let (sender, mut is_succeeded) = watch::channel(false);
     tokio::spawn(async move {
@@ -72,6 +75,7 @@ pub(crate) fn end_when_succeeded(vips: Vec<IpAddr>) -> watch::Sender<bool> {
     sender
 }
 
+/// Resets the previous holder's connections to each VIP that this node gains, and stops when it has no VIP left.
 async fn reset_inherited(client: Client, mut held: watch::Receiver<Vec<IpAddr>>, pbx_is_up: watch::Receiver<bool>) {
     let (mut before, mut rounds) = (Vec::new(), JoinSet::new());
     while held.changed().await.is_ok() {
@@ -87,6 +91,8 @@ async fn reset_inherited(client: Client, mut held: watch::Receiver<Vec<IpAddr>>,
     }
 }
 
+/// Gets the previous holder's connections to the VIP from the daemon, and retries until it answers. A daemon of an
+/// older release has none.
 async fn inherit(mut client: Client, vip: IpAddr) -> Vec<list::Connection> {
     loop {
         match timeout(DAEMON_ANSWERS_WITHIN, client.inherit(InheritRequest {})).await {
@@ -102,7 +108,8 @@ async fn inherit(mut client: Client, vip: IpAddr) -> Vec<list::Connection> {
     }
 }
 
-/// A phone reconnects once when it is reset. If that is refused, it waits for up to five minutes.
+/// Resets each inherited connection once its client could connect again. A phone reconnects once when it is reset, and
+/// if that is refused, it waits for up to five minutes.
 async fn reset_when_ready(client: Client, vip: IpAddr, pbx_is_up: watch::Receiver<bool>) {
     let (mut waiting, mut resets, began) = (inherit(client, vip).await, JoinSet::new(), clock::now().boot);
     while !waiting.is_empty() {
@@ -133,6 +140,7 @@ async fn reset(vip: IpAddr, connections: Vec<list::Connection>) {
     }
 }
 
+/// Keeps the daemon's list of this node's connections current, for the VIPs in `held`.
 async fn publish_own(mut client: Client, mut held: watch::Receiver<Vec<IpAddr>>) {
     loop {
         let vips = held.borrow_and_update().clone();
@@ -154,11 +162,13 @@ async fn publish_own(mut client: Client, mut held: watch::Receiver<Vec<IpAddr>>)
     }
 }
 
+/// Scans and publishes the connections after each SYN, and otherwise at long intervals. It never returns.
 async fn keep_publishing(client: &mut Client, vips: &[IpAddr]) {
     let arrivals =
         Arrivals::of_syns(vips).inspect_err(|error| warn!(%error, "cannot notice new TCP connections at once"));
     let (mut logged, mut is_follow_up_due) = (None, false);
     loop {
+        // Discard the earlier SYNs before the scan, so that one that arrives during it causes another scan.
         arrivals.iter().for_each(Arrivals::forget);
         let addresses = vips.to_vec();
         let found = spawn_blocking(move || scan::scan(&addresses)).await.unwrap_or_default();
@@ -183,7 +193,8 @@ async fn keep_publishing(client: &mut Client, vips: &[IpAddr]) {
     }
 }
 
-/// Returns false if it is worth trying again soon. A daemon of an older release lacks the service.
+/// Sends the list to the daemon. Returns false if it is worth trying again soon, which it is not if the daemon is of an
+/// older release and lacks the service.
 async fn publish(client: &mut Client, list: ConnectionList) -> bool {
     match timeout(DAEMON_ANSWERS_WITHIN, client.publish(list)).await {
         Ok(Ok(_)) => true,

@@ -1,4 +1,5 @@
-//! Sends tickle ACKs, as CTDB does.
+//! Sends *tickle ACKs*, which make a client notice that its TCP connection to the VIP's previous holder is gone.
+//! Samba's CTDB does the same.
 //!
 //! The new holder knows no sequence numbers, so a client would ignore its reset. It sends an ACK with wrong numbers
 //! instead. The client answers with the right ones (RFC 9293, section 3.10.7.4), and the kernel, which does not know
@@ -15,12 +16,13 @@ use crate::address::frames;
 use crate::sockets::list::{Connection, octets};
 
 const ACK: u8 = 0x10;
-/// A router that tracks connections passes only numbers that lie behind the true ones, which one of these pairs does.
+/// The sequence and acknowledgement numbers to send. A router that tracks connections passes only numbers that lie
+/// behind the true ones, which one of these pairs does.
 const NUMBERS: [[u32; 2]; 4] = [[0, 0], [0, 1 << 31], [1 << 31, 0], [1 << 31, 1 << 31]];
 /// A pause after this many segments keeps them and their answers from overflowing a queue.
 const BURST: usize = 128;
 const BURST_PAUSE: Duration = Duration::from_millis(1);
-/// A segment for a client that is gone counts against the buffer until its neighbour lookup fails.
+/// The buffer is large, because a segment for a client that is gone stays in it until its neighbour lookup fails.
 const SEND_BUFFER_BYTES: libc::c_int = 32 << 20;
 
 /// Sends four tickle ACKs for each connection. They must all belong to `vip`, which must be on this node.
@@ -60,7 +62,7 @@ fn open(vip: IpAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// A TCP header with these sequence and acknowledgement numbers.
+/// Returns the TCP header of an ACK with these sequence and acknowledgement numbers.
 fn segment(Connection { vip, client, .. }: &Connection, numbers: [u32; 2]) -> [u8; 20] {
     let mut segment = [0; 20];
     segment[0..2].copy_from_slice(&vip.port().to_be_bytes());

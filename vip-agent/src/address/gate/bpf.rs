@@ -1,4 +1,7 @@
-//! The commands of bpf(2) that the gate needs. The offsets are those of `union bpf_attr` in linux/bpf.h.
+//! The commands of bpf(2) that the gate needs: creating its map, and loading, attaching and inspecting its programs.
+//!
+//! Each command takes a `union bpf_attr` of linux/bpf.h, which `Fields` builds from byte offsets. The comments name the
+//! fields at those offsets, in the order in which the code sets them.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -32,7 +35,8 @@ const F_MMAPABLE: u32 = 1 << 10;
 /// The kernel attaches at most this many programs to one hook.
 const ATTACHED_MAX: usize = 64;
 
-/// The argument of a command, or a `struct bpf_prog_info`. The kernel requires the unused fields to be zero.
+/// The bytes of a command's argument, or of a `struct bpf_prog_info` or `struct bpf_map_info`. The kernel requires the
+/// unused fields to be zero.
 #[repr(C, align(8))]
 struct Fields([u8; 128]);
 
@@ -41,6 +45,7 @@ impl Fields {
         Self([0; 128])
     }
 
+    /// Sets the field at the byte offset `at`. `word`, `fd` and `pointer` do the same for their types.
     fn bytes(mut self, at: usize, bytes: &[u8]) -> Self {
         self.0[at..at + bytes.len()].copy_from_slice(bytes);
         self
@@ -91,6 +96,7 @@ pub(super) struct Map {
 impl Map {
     pub(super) fn create() -> io::Result<Self> {
         let size = size_of::<Shared>();
+        // map_type, key_size, value_size and max_entries, and below map_flags and map_name.
         let fields = Fields::new()
             .word(0, MAP_TYPE_ARRAY)
             .word(4, 4)
@@ -141,6 +147,7 @@ impl Hook {
     /// Returns the ids of the attached programs, in the order in which they run.
     pub(super) fn attached(self) -> io::Result<Vec<u32>> {
         let mut ids = vec![0; ATTACHED_MAX];
+        // target_ifindex, attach_type, prog_ids and count. The kernel replaces the count with the number of programs.
         let fields = Fields::new().word(0, self.interface).word(4, self.attach_type());
         let mut fields = fields.pointer(16, ids.as_mut_ptr()).word(24, ATTACHED_MAX as u32);
         // SAFETY: `ids` has room for as many ids as the fields state.
@@ -152,7 +159,7 @@ impl Hook {
         Ok(ids)
     }
 
-    /// Returns the attached program of this or an earlier agent.
+    /// Returns the gate's program on this hook, whether this agent or an earlier one has attached it.
     pub(super) fn gate(self) -> io::Result<Option<Program>> {
         let mut programs = self.attached()?.into_iter().filter_map(|id| Program::by_id(id).ok());
         Ok(programs.find(|program| program.is_gate))
@@ -160,6 +167,7 @@ impl Hook {
 
     /// Replaces `old` atomically, or attaches the program before all others.
     pub(super) fn attach(self, program: &Program, old: Option<&Program>) -> io::Result<()> {
+        // attach_flags and replace_bpf_fd.
         let mut fields = match old {
             Some(old) => self.fields(program).word(12, F_REPLACE).fd(16, &old.fd),
             None => self.fields(program).word(12, F_BEFORE),
@@ -173,6 +181,7 @@ impl Hook {
         unsafe { self.fields(program).run(PROG_DETACH) }.map(drop)
     }
 
+    /// Returns the fields that attaching and detaching share: target_ifindex, attach_bpf_fd and attach_type.
     fn fields(self, program: &Program) -> Fields {
         Fields::new()
             .word(0, self.interface)
@@ -181,15 +190,19 @@ impl Hook {
     }
 }
 
+/// A BPF program that is loaded in the kernel.
 pub(super) struct Program {
     fd: OwnedFd,
     pub(super) id: u32,
+    /// The program has the name `NAME`.
     is_gate: bool,
+    /// The id of the program's first map.
     map_id: u32,
 }
 
 impl Program {
     pub(super) fn load(code: &[[u8; 8]]) -> io::Result<Self> {
+        // prog_type, insn_cnt, insns, license and prog_name.
         let fields = Fields::new().word(0, PROG_TYPE_SCHED_CLS).word(4, code.len() as u32);
         let fields = fields
             .pointer(8, code.as_ptr())
@@ -204,9 +217,12 @@ impl Program {
         Self::of(unsafe { Fields::new().word(0, id).open(PROG_GET_FD_BY_ID) }?)
     }
 
+    /// Asks the kernel for the id, the name and the map of an open program.
     fn of(fd: OwnedFd) -> io::Result<Self> {
         let mut map_id = 0_u32;
+        // nr_map_ids and map_ids of `bpf_prog_info`, in which the kernel returns the id at 4 and the name at 64.
         let mut info = Fields::new().word(52, 1).pointer(56, &raw mut map_id);
+        // bpf_fd, info_len and info.
         let fields = Fields::new().fd(0, &fd).word(4, info.0.len() as u32);
         // SAFETY: `info` has the stated size, and `map_id` has room for the one id that it asks for.
         unsafe { fields.pointer(8, &raw mut info).run(OBJ_GET_INFO_BY_FD) }?;
@@ -222,6 +238,9 @@ impl Program {
     pub(super) fn lease_end(&self) -> io::Result<u64> {
         // SAFETY: there is no pointer in the fields.
         let map = unsafe { Fields::new().word(0, self.map_id).open(MAP_GET_FD_BY_ID) }?;
+
+        // Another release may have created the map, so ask for its layout before reading it. `bpf_map_info` has the
+        // type at 0, key_size at 8 and value_size at 12.
         let mut info = Fields::new();
         let fields = Fields::new().fd(0, &map).word(4, 20);
         // SAFETY: `info` is larger than the 20 bytes that are asked for, which include the sizes of a key and a value.
@@ -229,6 +248,9 @@ impl Program {
         if (info.read(0), info.read(8)) != (MAP_TYPE_ARRAY, 4) {
             return Err(io::ErrorKind::InvalidData.into());
         }
+
+        // Look up the only entry with map_fd, key and value. Every release keeps the end of the lease in its first
+        // eight bytes.
         let (key, mut value) = (0_u32, vec![0_u64; info.read(12) as usize / 8 + 1]);
         let fields = Fields::new().fd(0, &map).pointer(8, &raw const key);
         // SAFETY: the key and the value are at least as large as the map's.
@@ -238,6 +260,7 @@ impl Program {
 
     /// Returns the verdict for an Ethernet frame, without sending it.
     pub(super) fn verdict(&self, frame: &[u8]) -> io::Result<i32> {
+        // prog_fd, data_size_in and data_in. The kernel returns the verdict in retval, at 4.
         let mut fields = Fields::new()
             .fd(0, &self.fd)
             .word(8, frame.len() as u32)

@@ -5,6 +5,9 @@
 //!
 //! Until a second deadline, the filter drops the kernel's refusals of TCP connections to the VIPs, so that callers wait
 //! for a PBX that is starting.
+//!
+//! The filter is a pair of BPF programs, for incoming and outgoing packets. `program` assembles them, and `bpf` has the
+//! system calls. The agent sets both deadlines in a BPF map that it shares with the programs.
 
 mod bpf;
 mod program;
@@ -22,11 +25,12 @@ use crate::error::{Error, Result};
 use bpf::{Hook, Map, Program};
 use program::{DROP, Direction, assemble};
 
-/// Stands for the interface of a VIP that has none. Zero would match the packets that this node creates.
+/// The interface index of a VIP that has no interface. Zero would match the packets that this node creates.
 const NO_INTERFACE: u32 = u32::MAX;
 /// The self-test accepts a kernel whose clock is at most this far ahead of the agent's.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
+/// The loaded programs and their map. Dropping this does not detach the programs; `remove` does.
 pub(crate) struct Gate {
     map: Map,
     ingress: Program,
@@ -43,10 +47,15 @@ impl Gate {
         };
         let (ingress, egress) = (load(Direction::Ingress)?, load(Direction::Egress)?);
         let gate = Self { map, ingress, egress };
+
+        // A new map holds zeros, so mark every VIP as having no interface before the programs first run.
         for position in 0..addresses.len() {
             gate.set_interface(position, None);
         }
         addresses.iter().try_for_each(|address| gate.test(*address))?;
+
+        // The test has overwritten the end of the lease, so set the real one last. If that of an earlier gate cannot be
+        // read, close this gate at once.
         let earlier = interfaces
             .iter()
             .filter_map(|index| egress_of(*index).gate().ok().flatten());
@@ -55,7 +64,7 @@ impl Gate {
         Ok(gate)
     }
 
-    /// Checks that the gate closes by the agent's clock. It does not in a time namespace with an offset.
+    /// Checks that the gate closes by the agent's clock. The two clocks differ in a time namespace with an offset.
     fn test(&self, address: IpAddr) -> Result<()> {
         let drops = |after: Duration| {
             self.close_at(clock::now().boot.plus(after));
@@ -64,14 +73,15 @@ impl Gate {
                 .map(|verdict| verdict == DROP)
                 .map_err(failed("testing its BPF program"))
         };
-        // The second test is repeated, because this thread may be delayed during it.
+        // The gate must be closed when the lease ends, and open before. The second test is repeated, because this
+        // thread may be delayed until the lease has ended.
         if drops(Duration::ZERO)? && !(drops(CLOCK_TOLERANCE)? && drops(CLOCK_TOLERANCE)?) {
             return Ok(());
         }
         Err(Error::GateClock)
     }
 
-    /// Zero means that there is nothing to silence.
+    /// Sets the time from which the VIPs are silenced. Zero means that there is nothing to silence.
     pub(crate) fn close_at(&self, lease_end: BootMs) {
         self.map.shared().lease_end.store(lease_end.0, Ordering::SeqCst);
     }
@@ -85,15 +95,18 @@ impl Gate {
         self.map.shared().interfaces[position].store(interface.unwrap_or(NO_INTERFACE), Ordering::SeqCst);
     }
 
-    /// Makes sure that both directions of a VIP's own interface are filtered.
+    /// Makes sure that both directions of a VIP's own interface are filtered. `position` is the VIP's index in the
+    /// `addresses` of `load`.
     pub(crate) fn cover_vip(&self, position: usize, interface: Option<u32>) -> Result<()> {
         self.set_interface(position, interface);
         let mut hooks = interface.into_iter().flat_map(hooks_of);
         hooks.try_for_each(|hook| self.attach(hook))
     }
 
-    /// Makes sure that no VIP can send through this interface. Linux answers ARP for an address on all of them.
+    /// Makes sure that no VIP can send through an interface that is not its own. Linux answers ARP for an address on
+    /// every interface.
     pub(crate) fn cover_other(&self, interface: u32) -> Result<()> {
+        // Incoming packets are filtered only on a VIP's own interface, which this one may have been before.
         let _ = remove_from(Hook {
             interface,
             direction: Direction::Ingress,
@@ -101,6 +114,7 @@ impl Gate {
         self.attach(egress_of(interface))
     }
 
+    /// Attaches the program unless it is attached already, and checks that it runs first on the hook.
     fn attach(&self, hook: Hook) -> Result<()> {
         let program = match hook.direction {
             Direction::Ingress => &self.ingress,
@@ -109,6 +123,7 @@ impl Gate {
         let attach = || {
             let mut attached = hook.attached()?;
             if !attached.contains(&program.id) {
+                // An earlier agent's gate is replaced atomically, so that no packet passes unfiltered.
                 hook.attach(program, hook.gate()?.as_ref())?;
                 attached = hook.attached()?;
             }
@@ -116,7 +131,7 @@ impl Gate {
         };
         match attach() {
             Ok(true) => Ok(()),
-            // The other program could accept a packet before the gate sees it.
+            // Another program runs first, and could accept a packet before the gate sees it.
             Ok(false) => Err(Error::GateNotFirst { index: hook.interface }),
             // The interface has just been deleted, together with its addresses.
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
@@ -128,7 +143,8 @@ impl Gate {
 /// Removes the gate of this or an earlier agent from an interface.
 pub(crate) fn remove(interface: u32) {
     for hook in hooks_of(interface) {
-        // A kernel that refuses this has no gate, and one that is left behind stops filtering within a minute.
+        // An error is ignored. A kernel without these hooks has no gate, and a gate that is left behind stops filtering
+        // within a minute.
         let _ = remove_from(hook);
     }
 }
@@ -157,7 +173,7 @@ fn hooks_of(interface: u32) -> [Hook; 2] {
     [Direction::Egress, Direction::Ingress].map(|direction| Hook { interface, direction })
 }
 
-/// An Ethernet frame with an IP header that has nothing but its source address.
+/// Returns an Ethernet frame whose IP header is empty except for this source address.
 fn frame_from(address: IpAddr) -> Vec<u8> {
     let (protocol, source_at, source) = match address {
         IpAddr::V4(address) => (IPV4, 12, address.octets().to_vec()),
@@ -168,6 +184,7 @@ fn frame_from(address: IpAddr) -> Vec<u8> {
     [frames::ethernet([0; 6], [0; 6], protocol), packet.into()].concat()
 }
 
+/// Returns a function that adds to an I/O error what the gate was `doing`.
 fn failed(doing: &'static str) -> impl Fn(io::Error) -> Error {
     move |source| Error::Io {
         doing: doing.to_owned(),

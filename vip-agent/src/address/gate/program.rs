@@ -1,7 +1,8 @@
 //! The gate's BPF programs. They are assembled here, because the addresses are part of the code.
 //!
-//! Both programs read the value `Shared`, and drop the traffic of the VIPs from the end of the lease. Before that they
-//! let everything pass, except that the egress program drops refusals of TCP connections until their deadline.
+//! One program filters incoming packets (ingress), and one outgoing packets (egress). Both read `Shared`, and drop the
+//! traffic of the VIPs from the end of the lease. Before that they let everything pass, except that the egress program
+//! drops refusals of TCP connections until their deadline.
 
 use std::mem::offset_of;
 use std::net::IpAddr;
@@ -30,8 +31,10 @@ pub(super) enum Direction {
 /// The value that the agent shares with the programs. Its times are CLOCK_BOOTTIME in milliseconds.
 #[repr(C)]
 pub(super) struct Shared {
-    /// This must stay first, because the agents of all releases read it from their predecessor's gate.
+    /// The VIPs are silenced from this time, unless it is zero. This field must stay first, because the agents of all
+    /// releases read it from their predecessor's gate.
     pub(super) lease_end: AtomicU64,
+    /// Refusals of TCP connections are dropped until this time.
     pub(super) refusals_deadline: AtomicU64,
     /// The index of each VIP's interface.
     pub(super) interfaces: [AtomicU32; VIPS_MAX],
@@ -77,7 +80,8 @@ const PROTOCOL: i16 = 16;
 const INGRESS_INTERFACE: i16 = 36;
 const INTERFACE: i16 = 40;
 
-// A call takes its arguments in registers 1 to 5, returns in register 0 and preserves these.
+// The registers with a fixed use. A call preserves these. It takes its arguments in registers 1 to 5, and returns its
+// result in register 0.
 const PACKET: u8 = 6;
 const SHARED: u8 = 7;
 const LEASE_END: u8 = 8;
@@ -90,16 +94,20 @@ struct Pattern {
     fields: Vec<(i32, Vec<u8>)>,
 }
 
-/// Only what the VIP sends and what is addressed to it matches, so this node can still be a client of another holder.
+/// Returns the patterns that a closed gate drops. Only what the VIP sends and what is addressed to it on this node
+/// matches, so this node can still be a client of another holder.
 fn patterns(direction: Direction, address: IpAddr) -> Vec<Pattern> {
     let pattern = |protocol, fields| Pattern { protocol, fields };
     match (direction, address) {
+        // The destination address of an IP packet.
         (Direction::Ingress, IpAddr::V4(vip)) => vec![pattern(IPV4, vec![(16, vip.octets().into())])],
         (Direction::Ingress, IpAddr::V6(vip)) => vec![pattern(IPV6, vec![(24, vip.octets().into())])],
+        // The source address of an IP packet, and the sender's address of an ARP frame.
         (Direction::Egress, IpAddr::V4(vip)) => vec![
             pattern(IPV4, vec![(12, vip.octets().into())]),
             pattern(ARP, vec![(14, vip.octets().into())]),
         ],
+        // The source address of an IP packet, and the target address of a neighbour advertisement.
         (Direction::Egress, IpAddr::V6(vip)) => vec![
             pattern(IPV6, vec![(8, vip.octets().into())]),
             pattern(
@@ -112,9 +120,10 @@ fn patterns(direction: Direction, address: IpAddr) -> Vec<Pattern> {
 
 /// Matches the reset with which a closed port of the VIP answers a SYN (RFC 9293, section 3.10.7.1).
 ///
-/// It has the flag ACK and the sequence number 0. The reset that answers a segment of an old connection lacks that flag,
-/// the one that aborts a connection has that connection's sequence number, and a tickle ACK is no reset.
+/// It has the flag ACK and the sequence number 0. The reset that answers a segment of an old connection lacks that
+/// flag, the one that aborts a connection has that connection's sequence number, and a tickle ACK is no reset.
 fn refusal(address: IpAddr) -> Pattern {
+    // The fields are the protocol, the source address, and after the IP header the TCP flags and the sequence number.
     match address {
         IpAddr::V4(vip) => Pattern {
             protocol: IPV4,
@@ -138,6 +147,7 @@ fn refusal(address: IpAddr) -> Pattern {
     }
 }
 
+/// Builds a BPF program. All jumps go forward: `jump` leaves its target open, and `land` fills it in.
 #[derive(Default)]
 struct Assembler {
     code: Vec<[u8; 8]>,
@@ -146,6 +156,7 @@ struct Assembler {
 }
 
 impl Assembler {
+    /// Appends one `struct bpf_insn`. `target` and `source` are registers, and `value` is the immediate operand.
     fn emit(&mut self, operation: u8, target: u8, source: u8, offset: i16, value: i32) {
         let registers = if cfg!(target_endian = "little") {
             source << 4 | target
@@ -164,11 +175,14 @@ impl Assembler {
         self.emit(CALL, 0, 0, 0, helper);
     }
 
+    /// Appends a conditional jump to the next `land`. Depending on `condition`, it compares the register `left` with
+    /// the register `right` or with `value`.
     fn jump(&mut self, condition: u8, left: u8, right: u8, value: i32) {
         self.jumps.push(self.code.len());
         self.emit(condition, left, right, 0, value);
     }
 
+    /// Makes the next instruction the target of all open jumps.
     fn land(&mut self) {
         for jump in std::mem::take(&mut self.jumps) {
             let distance = (self.code.len() - jump - 1) as i16;
@@ -184,6 +198,7 @@ impl Assembler {
     /// Fills the registers `PACKET` and `SHARED`.
     fn begin(&mut self, map: RawFd) {
         self.emit(COPY, PACKET, 1, 0, 0);
+        // A wide load takes two instruction slots. The second holds the offset into the map's value.
         self.emit(LOAD_WIDE, SHARED, PSEUDO_MAP_VALUE, 0, map);
         self.emit(0, 0, 0, 0, 0);
     }
@@ -219,6 +234,7 @@ impl Assembler {
         self.jump(IF_EQUAL, LEASE_END, 0, 0);
         self.read_clock();
         self.jump(IF_LESS_REGISTER, 0, LEASE_END, 0);
+        // The lease has ended. The packet still passes if that was `CLOSED_FOR` ago or longer.
         self.emit(SUBTRACT_REGISTER, 0, LEASE_END, 0, 0);
         self.jump(IF_AT_LEAST, 0, 0, CLOSED_FOR.as_millis() as i32);
         // The gate is closed, so the two instructions of the verdict are skipped.
@@ -227,7 +243,7 @@ impl Assembler {
         self.exit(PASS);
     }
 
-    /// A driver may leave the IP header outside the part of the packet that `compare` can read.
+    /// Makes the IP header readable. A driver may leave it outside the part of the packet that `compare` can read.
     fn pull_headers(&mut self) {
         for ethernet_and_ip_bytes in [14 + 20, 14 + 40] {
             self.emit(COPY, 1, PACKET, 0, 0);
@@ -248,15 +264,17 @@ impl Assembler {
         self.land();
     }
 
-    /// Jumps if the packet is another holder's, which this node forwards for a client such as a container.
+    /// Jumps if the packet belongs to another holder of the VIP, and this node only forwards it for a client such as a
+    /// container.
     fn jump_if_forwarded(&mut self, direction: Direction, position: usize) {
         let interface_at = offset_of!(Shared, interfaces) + size_of::<AtomicU32>() * position;
+        // Register 1 gets the VIP's interface, and register 2 the one that the packet is passing.
         self.emit(LOAD_U32, 1, SHARED, interface_at as i16, 0);
         self.emit(LOAD_U32, 2, PACKET, INTERFACE, 0);
         match direction {
             Direction::Ingress => self.jump(IF_NOT_EQUAL_REGISTER, 1, 2, 0),
             Direction::Egress => {
-                // It came in through the VIP's interface and leaves through another one.
+                // The packet is forwarded if it came in through the VIP's interface and leaves through another one.
                 self.emit(IF_EQUAL_REGISTER, 1, 2, 2, 0);
                 self.emit(LOAD_U32, 2, PACKET, INGRESS_INTERFACE, 0);
                 self.jump(IF_EQUAL_REGISTER, 1, 2, 0);
@@ -264,8 +282,10 @@ impl Assembler {
         }
     }
 
-    /// Jumps unless the packet has these bytes, which are one byte or up to four words.
+    /// Jumps unless the packet has these bytes at this offset from its network header. They must be one byte, or up to
+    /// four 32-bit words.
     fn compare(&mut self, offset: i32, bytes: &[u8]) {
+        // Copy the packet's bytes to the stack. The helper fails if the packet is too short.
         self.emit(COPY, 1, PACKET, 0, 0);
         self.set(2, offset);
         self.emit(COPY, 3, STACK, 0, 0);
@@ -274,6 +294,8 @@ impl Assembler {
         self.set(5, FROM_NETWORK_HEADER);
         self.call(SKB_LOAD_BYTES_RELATIVE);
         self.jump(IF_NOT_EQUAL_U32, 0, 0, 0);
+
+        // Compare the copy word by word.
         for (at, part) in (-16..).step_by(4).zip(bytes.chunks(4)) {
             let (load, value) = match part.try_into() {
                 Ok(word) => (LOAD_U32, i32::from_ne_bytes(word)),
@@ -285,12 +307,15 @@ impl Assembler {
     }
 }
 
+/// Returns the instructions of the program for one direction. `map` is the BPF map that holds `Shared`.
 pub(super) fn assemble(direction: Direction, addresses: &[IpAddr], map: RawFd) -> Vec<[u8; 8]> {
     let mut program = Assembler::default();
     program.begin(map);
+    // Refusals are dropped while the gate is open too, so this comes before the exit for an open gate.
     if direction == Direction::Egress {
         program.drop_refusals(addresses);
     }
+    // Nearly all packets leave the program here. Only a closed gate compares them with the VIPs.
     program.pass_while_open();
     if direction == Direction::Ingress {
         program.pull_headers();

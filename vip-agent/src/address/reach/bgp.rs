@@ -5,7 +5,8 @@ use crate::sockets::scan::has_connection_on;
 
 const PORT: u16 = 179;
 
-/// A router closes the connection of a session that has failed or timed out.
+/// Succeeds if there is a TCP connection on the BGP port. That is enough, because a router closes the connection of a
+/// session that has failed or timed out.
 pub(super) async fn find_session() -> Result<()> {
     let listed = tokio::task::spawn_blocking(|| has_connection_on(PORT)).await;
     match listed.unwrap_or_else(|error| Err(error.into())) {

@@ -1,8 +1,9 @@
 //! Gives the IPv4 traffic of containers on a bridge network the VIP as its source.
 //!
-//! Masquerading ignores a route's source address, so an nftables rule translates that traffic first. The rule matches the
-//! realm of the VIP's routes, which the kernel deletes with the VIP. It therefore has no effect on a node without the VIP,
-//! even if the agent is dead, and can stay in place on every node.
+//! Masquerading ignores a route's source address, so an nftables rule translates that traffic first. The rule matches
+//! the realm of the VIP's routes, a tag that nftables calls `rt classid`. The kernel deletes those routes with the VIP.
+//! The rule therefore has no effect on a node without the VIP, even if the agent is dead, and can stay in place on
+//! every node.
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ pub(super) struct ContainerSource {
     /// The rules that were last loaded or tried.
     rules: Vec<String>,
     error: Option<String>,
+    /// How many calls of `repair` remain until the rules are tried again after a failure.
     skip: u32,
 }
 
@@ -49,6 +51,7 @@ impl ContainerSource {
     }
 }
 
+/// Returns a rule for each IPv4 VIP. It matches what arrives on a bridge or veth interface that is not a VIP's own.
 fn rules(survey: &Survey) -> Vec<String> {
     let others = String::from_iter(
         survey
@@ -71,10 +74,12 @@ fn rules(survey: &Survey) -> Vec<String> {
     .collect()
 }
 
-/// Asks the kernel directly, because starting `nft` every second would be expensive.
+/// Returns the number of rules in the table. It asks the kernel directly, because starting `nft` every second would be
+/// expensive.
 fn count_loaded() -> Option<usize> {
     const GET_RULE: u16 = (libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_GETRULE) as u16;
     const NFTA_RULE_TABLE: u16 = 1;
+    // The request is a `struct nfgenmsg` and one attribute with the table's name.
     let mut request = vec![libc::NFPROTO_IPV4 as u8, 0, 0, 0];
     request.extend([(4 + TABLE.len() as u16).to_ne_bytes(), NFTA_RULE_TABLE.to_ne_bytes()].concat());
     request.extend(TABLE.as_bytes());

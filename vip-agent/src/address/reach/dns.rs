@@ -7,7 +7,8 @@ use crate::error::{Error, Result};
 
 /// Asks the system's resolver for a name that no cache has. Any answer counts, and the caller sets the deadline.
 ///
-/// A lookup cannot be cancelled, and on the runtime's own threads it would delay the agent's exit.
+/// The lookup gets a thread of its own. It cannot be cancelled, so on the runtime's threads it would delay the agent's
+/// exit.
 pub(super) async fn ask() -> Result<()> {
     let name = format!(
         "holdfast-{:x}-{:x}.example.com.",

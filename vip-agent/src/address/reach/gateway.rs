@@ -1,4 +1,5 @@
-//! Asks gateways for their MAC address, which even those answer that ignore pings.
+//! Checks gateways by asking for their MAC address, with ARP or neighbour discovery. Even a gateway that ignores pings
+//! answers that.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,18 +16,22 @@ use crate::error::{Error, Result};
 use crate::netlink::Survey;
 use crate::pbx::probes::limited;
 
+/// The packet socket for one gateway.
 struct Link {
-    /// Two routes may share a gateway, and their checks must not take each other's answers.
+    /// Counts the answers. Two routes may share a gateway, and a count keeps their checks from taking each other's
+    /// answer.
     answers: Mutex<u64>,
     neighbours: Neighbours,
+    /// The address of this node from which the requests are sent.
     source: Option<IpAddr>,
 }
 
-/// The sockets stay open, because closing a packet socket blocks for milliseconds.
+/// The sockets of all gateways. They stay open between checks, because closing a packet socket blocks for milliseconds.
 #[derive(Default)]
 pub(super) struct Gateways(Mutex<BTreeMap<Gateway, Arc<Link>>>);
 
 impl Gateways {
+    /// Opens a socket for each new gateway in the survey, and closes those that are out of date.
     pub(super) fn follow(&self, survey: &Survey) {
         let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = std::mem::take(&mut *links);
@@ -69,6 +74,7 @@ impl Gateways {
 }
 
 impl Link {
+    /// Repeats the request until an answer arrives. The caller sets the deadline.
     async fn ask(self: Arc<Self>) -> Result<()> {
         let before = self.count_answers();
         while self.count_answers() == before {
@@ -80,6 +86,7 @@ impl Link {
         Ok(())
     }
 
+    /// Reads what has arrived, and returns the updated count.
     fn count_answers(&self) -> u64 {
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         *answers += u64::from(self.neighbours.listen(&[]).answer);

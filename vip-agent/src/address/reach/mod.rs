@@ -1,4 +1,7 @@
-//! Runs the checks that the core asks for, and tells it about the routes. The work is done on the ordinary runtime.
+//! Runs the network checks that the core requests as `Job`s, and reports their results and the node's routes to it as
+//! `Input`s. The core's `reach` module decides what follows from them (docs/vip.md, "Reachability").
+//!
+//! The work is done on the agent's main runtime, apart from the thread that renews the VIPs.
 
 mod bgp;
 mod container_source;
@@ -29,11 +32,12 @@ use crate::pbx::units::Environment;
 use container_source::ContainerSource;
 use gateway::Gateways;
 
-/// A firewall reload may remove the containers' rules. A failed survey is repeated at this interval too.
+/// How often the containers' NAT rules are checked, because a firewall reload may remove them. A failed survey of the
+/// routes is repeated at this interval too.
 const REPAIR_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Checker {
-    /// A send fails only when the agent ends.
+    /// The channel to the core. A send fails only when the agent is exiting.
     pub inputs: mpsc::UnboundedSender<Input>,
     pub network_changed: Notify,
     vips: Vec<IpAddr>,
@@ -41,9 +45,9 @@ pub(crate) struct Checker {
     nodes: Vec<IpAddr>,
     vip_interfaces: watch::Sender<Vec<u32>>,
     gateways: Gateways,
-    /// Absent on a node that never has a VIP.
+    /// Restores the routes that the kernel deletes with a VIP. It is `None` on a node that never has a VIP.
     route_memory: Option<Mutex<RouteMemory>>,
-    /// A socket for each routed VIP.
+    /// A netlink socket for each routed VIP.
     routed_vips: Vec<Netlink>,
     /// The number of rounds of checks that are probing the VIPs from outside.
     outside_rounds: Mutex<usize>,
@@ -52,7 +56,8 @@ pub(crate) struct Checker {
 }
 
 impl Checker {
-    /// Must be called inside the runtime on which the checks are to run. Without a VIP, nothing is checked.
+    /// Starts to watch the network. It must be called inside the runtime on which the checks are to run. Without a VIP,
+    /// nothing is checked.
     pub(crate) fn start(config: &Config, inputs: mpsc::UnboundedSender<Input>) -> Result<Arc<Self>> {
         let vips = config.vip.iter().flat_map(Vip::addresses);
         let mut route_memory = None;
@@ -98,6 +103,7 @@ impl Checker {
             .send(Input::Probes(unit_probes::of(units, &self.vips, self.static_address)));
     }
 
+    /// Runs these checks concurrently, as one round.
     pub(crate) fn begin(self: &Arc<Self>, jobs: Vec<Job>) {
         if jobs.is_empty() {
             return;
@@ -127,6 +133,7 @@ impl Checker {
         }
     }
 
+    /// Undoes `begin_outside_round` when the last of the overlapping rounds has ended.
     async fn end_outside_round(&self) {
         let mut rounds = self.outside_rounds.lock().await;
         *rounds -= 1;
@@ -143,10 +150,13 @@ impl Checker {
         }
     }
 
+    /// Runs one check, and sends its result to the core.
     async fn run(&self, Job { id, subject, within }: Job) {
         let environment = &self.environment;
+        // Choose which errors mean that the kernel has refused the check, which is no evidence about its target.
         let refusal: fn(&Error) -> Option<String> = match subject {
-            // ARP passes no conntrack table, and the PBX waits for its lookups whatever keeps them from an answer.
+            // A full conntrack table does not count here. ARP does not pass it, and the PBX waits for its lookups
+            // whatever keeps them from being answered.
             Subject::Gateway(_) | Subject::NameServers => |error| error.is_shortage().then(|| error.sentence()),
             Subject::BgpSession => |error| matches!(error, Error::Io { .. }).then(|| error.sentence()),
             Subject::LocalProbe(_) => |error| match cause_of(error) {
@@ -188,7 +198,7 @@ impl Checker {
         });
     }
 
-    /// A PBX that answers 503 has been reached.
+    /// Sends a probe to the PBX. An answer of 503 is a success, because the PBX has been reached.
     async fn reach_pbx(&self, health: &Health, within: Duration) -> Result<()> {
         match probe(health, &self.environment, within).await {
             Err(Error::Busy { .. }) => Ok(()),
@@ -196,7 +206,8 @@ impl Checker {
         }
     }
 
-    /// Reports the first packet for the VIP, and a silence before it. Without a socket, the VIP counts as working.
+    /// Reports if no packet arrives for the first VIP within `VIP_SILENT_AFTER`, and reports the first one that does.
+    /// If no socket can be opened, the VIP counts as receiving packets.
     async fn watch_vip(&self, period: Duration) {
         let report = |is_silent| drop(self.inputs.send(Input::VipTraffic { is_silent }));
         match Arrivals::from_outside(self.vips[0]) {
@@ -213,7 +224,8 @@ impl Checker {
         report(false);
     }
 
-    /// The runtime's own threads would delay the agent's exit.
+    /// Reports for `period` which other hosts send requests to the probe's port, and which are answered. Each interface
+    /// gets a thread of its own, because the runtime's threads would delay the agent's exit.
     fn watch_traffic(&self, probe: &UnitProbe, period: Duration) {
         for interface in BTreeSet::from_iter(self.vip_interfaces.borrow().clone()) {
             let (probe, inputs, own) = (
@@ -247,9 +259,11 @@ impl Checker {
         updated.inspect_err(|error| warn!("{}", error.sentence())).is_ok()
     }
 
+    /// Surveys the routes and interfaces after each change of the network, and keeps the containers' NAT rules loaded.
     async fn watch_network(self: Arc<Self>, sockets: Vec<Netlink>) {
         let (mut containers, mut reported) = (ContainerSource::default(), None);
         loop {
+            // Restore the routes first, so that the survey does not report them as missing.
             let is_complete = self.keep_routes().await;
             let survey = match netlink::survey(&sockets).await {
                 Ok(survey) => survey,
@@ -281,7 +295,7 @@ impl Checker {
     }
 }
 
-/// Returns a socket for each VIP.
+/// Returns a netlink socket for each VIP.
 fn open_sockets(config: &Config) -> Result<Vec<Netlink>> {
     let vips = config.vip.iter().flat_map(Vip::addresses);
     vips.map(|vip| {
@@ -305,7 +319,7 @@ fn name_of(target: &ReachTarget) -> String {
     }
 }
 
-/// An IPv6 gateway usually has a link-local address, which needs its interface.
+/// Returns the gateway's address with its interface as the scope, which a link-local IPv6 address needs.
 fn scoped(gateway: Gateway) -> SocketAddr {
     match gateway.address {
         IpAddr::V4(address) => (address, 0).into(),

@@ -1,4 +1,4 @@
-//! An ICMP echo request that is repeated until it is answered. The caller sets the deadline.
+//! Pings a host: sends an ICMP echo request, and repeats it until it is answered. The caller sets the deadline.
 
 use std::io;
 use std::net::SocketAddr;
@@ -39,6 +39,7 @@ async fn echo(address: SocketAddr) -> io::Result<()> {
     };
     let socket = Socket::new(Domain::for_address(address), Type::RAW.nonblocking(), Some(protocol))?;
     socket.connect(&address.into())?;
+    // tokio has no type for raw sockets, but its UDP socket makes the same system calls.
     let socket = UdpSocket::from_std(socket.into())?;
     // The time serves as identifier, sequence number and payload. For IPv6 the kernel replaces the checksum.
     let mut request = [&[request_type, 0, 0, 0][..], &clock::now().boot.0.to_le_bytes()].concat();
@@ -54,7 +55,7 @@ async fn echo(address: SocketAddr) -> io::Result<()> {
             length = socket.recv(&mut buffer) => length?,
             _ = repeat.tick() => socket.send(&request).await.map(|_| 0)?,
         };
-        // For IPv4 the message follows an IP header.
+        // The reply is as long as the request. Take it from the end, because for IPv4 it follows an IP header.
         let reply = &buffer[length.saturating_sub(request.len())..length];
         if reply.first() == Some(&reply_type) && reply.ends_with(&request[4..]) {
             return Ok(());

@@ -1,6 +1,9 @@
-//! Watches who asks a port of the VIP and who is answered. A packet socket sees both from outside the firewall.
+//! Watches which hosts send requests to a port of the VIP, and which of them are answered. A packet socket sees both
+//! from outside the firewall. The core uses this to tell a firewall that blocks only the standbys from one that blocks
+//! the phones too.
 //!
-//! A PBX also sends without being asked. Only a SIP response, or TCP's acknowledgement of a request, is an answer.
+//! A PBX also sends without being asked. Only a SIP response, or TCP's acknowledgement of a request, counts as an
+//! answer.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind, Read as _};
@@ -16,12 +19,14 @@ use crate::netlink::bytes_at;
 use crate::sockets::list::address_of;
 
 const CAPTURED_BYTES: usize = 512;
-/// These bound the work and the reports of each second during a flood.
+/// At most this many packets are read in a second, which bounds the work during a flood.
 const PACKETS_MAX: usize = 5000;
+/// Requests are no longer reported once a second has had this many reports.
 const ASKERS_MAX: usize = 256;
 const SYN: u8 = 0x02;
 const RST: u8 = 0x04;
 
+/// The port that is watched.
 struct Port {
     address: SocketAddr,
     protocol: i32,
@@ -29,7 +34,8 @@ struct Port {
     requests: HashMap<SocketAddr, u32>,
 }
 
-/// Blocks for `period`, and reports each host at most twice a second: when it asks, and when it is answered.
+/// Blocks for `period`, and calls `report` with a host and whether it was answered. Each host is reported at most twice
+/// a second: once for a request, and once for an answer.
 #[expect(clippy::disallowed_methods, reason = "it has a thread of its own")]
 pub(super) fn watch(
     probe: &UnitProbe,
@@ -102,6 +108,7 @@ impl Port {
     /// Returns the other host of a request or an answer, and whether it is an answer.
     fn classify(&mut self, packet: &[u8]) -> Option<(IpAddr, bool)> {
         let number = |at| bytes_at(packet, at).map(u16::from_be_bytes);
+        // The first byte has the IP version, and for IPv4 the length of the header in words.
         let (protocol_at, addresses, header, length) = match packet.first()? {
             first @ 0x45..=0x4f => (9, 12..20, usize::from(first & 15) * 4, usize::from(number(2)?)),
             0x60..=0x6f => (6, 8..40, 40, 40 + usize::from(number(4)?)),
@@ -114,7 +121,7 @@ impl Port {
         if i32::from(packet[protocol_at]) != self.protocol || !(is_answer || to == self.address) {
             return None;
         }
-        // Ethernet pads a short packet.
+        // Cut the segment at the length in the IP header, because Ethernet pads a short packet.
         let (client, segment) = (
             if is_answer { to } else { from },
             packet.get(header..length.min(packet.len()))?,
@@ -126,6 +133,9 @@ impl Port {
         counts.then_some((client.ip(), is_answer))
     }
 
+    /// Returns whether a segment counts. From the client, that is a SYN or data. From the port, it is the first
+    /// acknowledgement of the client's last request that is not a reset. Returns `None` if the segment is too short, or
+    /// no request awaits an answer.
     fn follow_tcp(&mut self, client: SocketAddr, segment: &[u8], is_answer: bool) -> Option<bool> {
         let (number, [words, flags]) = (
             |at| bytes_at(segment, at).map(u32::from_be_bytes),
@@ -142,7 +152,9 @@ impl Port {
     }
 }
 
-/// A keep-alive and an ACK get no answer. A standby may probe from another address than its static one.
+/// Returns true for a SIP response if `is_answer`, and otherwise for a request that expects one, which a keep-alive and
+/// an ACK do not. The standbys' probes are left out by their SIP user, because a standby may send them from another
+/// address than its static one.
 fn is_sip(message: &[u8], is_answer: bool) -> bool {
     let text = String::from_utf8_lossy(message);
     let first = text.lines().next().unwrap_or_default();
@@ -159,7 +171,8 @@ fn is_sip(message: &[u8], is_answer: bool) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns whether each packet between a phone and the port counts. A packet is its direction and what follows the ports.
+    /// Returns whether each packet between a phone and the port counts. A packet is its direction and what follows the
+    /// ports.
     fn count<const N: usize>(protocol: i32, packets: [(bool, Vec<u8>); N]) -> [bool; N] {
         let mut port = Port {
             address: ([10, 0, 0, 9], 9).into(),

@@ -1,4 +1,5 @@
-//! Finds the units' probes that test a port of this machine, and aims them at a VIP.
+//! Finds the units' health probes that test a port of this machine, and derives probes of the same port at a VIP. The
+//! standbys send those to find a firewall that blocks the PBX.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -6,7 +7,8 @@ use holdfast_config::{Health, SipTarget, Unit, UnitControl};
 use hyper::Uri;
 use vip_agent_core::internal::reach::UnitProbe;
 
-/// The critical probes come first, because only the first of two equal probes is used.
+/// Returns the probes that can be sent to a VIP. The critical ones come first, because only the first of two equal
+/// probes is used.
 pub(super) fn of(units: &[Unit], vips: &[IpAddr], static_address: IpAddr) -> Vec<UnitProbe> {
     let mut all = Vec::new();
     for unit in units {
@@ -22,6 +24,7 @@ pub(super) fn of(units: &[Unit], vips: &[IpAddr], static_address: IpAddr) -> Vec
     all
 }
 
+/// Returns the probe with a VIP as its host, or `None` if it is a command or tests another machine.
 fn aim(probe: &Health, vips: &[IpAddr], static_address: IpAddr, is_critical: bool) -> Option<UnitProbe> {
     let address = |host: &str| match host {
         "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
@@ -37,6 +40,7 @@ fn aim(probe: &Health, vips: &[IpAddr], static_address: IpAddr, is_critical: boo
         }
     };
     let vip = if host.is_loopback() || host.is_unspecified() || host == static_address {
+        // Prefer the first VIP of the same address family.
         *vips.iter().min_by_key(|vip| vip.is_ipv4() != host.is_ipv4())?
     } else {
         *vips.iter().find(|vip| **vip == host)?
