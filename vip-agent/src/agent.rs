@@ -220,9 +220,9 @@ struct Agent {
     exits: ExitReporter,
     watchdog: Option<Watchdog>,
     /// True while the agent withholds the watchdog's feed, so that the machine will be reset.
-    doomed: bool,
+    is_reset_pending: bool,
     /// When the agent last sent systemd a keep-alive notification.
-    told_alive: BootMs,
+    last_keepalive_at: BootMs,
     shutdown_deadline: Option<BootMs>,
     /// The phase that was logged last. Only changes are logged.
     phase: String,
@@ -273,8 +273,8 @@ impl Agent {
             notify: Notify::start()?,
             exits: helpers.exits,
             watchdog: config.watchdog.as_ref().map(Watchdog::new),
-            doomed: false,
-            told_alive: BootMs(0),
+            is_reset_pending: false,
+            last_keepalive_at: BootMs(0),
             shutdown_deadline: None,
             phase: String::new(),
             notices: BTreeSet::new(),
@@ -282,7 +282,7 @@ impl Agent {
         agent.advance_reload();
         // The first report must already state whether there is a gate, or the daemon would ask for an ungated lease.
         agent.check_gate().await;
-        agent.tell();
+        agent.publish_report();
         tokio::spawn(follower.run());
         Ok(agent)
     }
@@ -291,7 +291,7 @@ impl Agent {
     async fn run(mut self, mut shutdown: Shutdown) -> Result<bool> {
         let mut tick = std::pin::pin!(sleep(Duration::ZERO));
         self.notify.ready();
-        while !self.ended() {
+        while !self.should_exit() {
             let event = tokio::select! {
                 biased;
                 // A dropped sender counts as a request to shut down too.
@@ -302,7 +302,7 @@ impl Agent {
                 () = &mut tick => Event::Tick,
             };
             if let Event::Facts(facts) = &event {
-                self.cluster.hear_records(facts);
+                self.cluster.update_records(facts);
             }
             let is_tick = matches!(event, Event::Tick);
             // A change of the network may have affected the gate or the paths to the VIP, so both are checked again.
@@ -330,7 +330,7 @@ impl Agent {
                 tick.as_mut().reset(next);
             }
             self.feed_watchdog();
-            self.tell();
+            self.publish_report();
         }
         if let Some(vips) = self.vips.filter(|_| self.core.finished()) {
             vips.remove_gate();
@@ -457,19 +457,19 @@ impl Agent {
             return;
         };
         if self.core.stuck(now.boot) {
-            if !self.doomed {
+            if !self.is_reset_pending {
                 error!("this node is no longer active but cannot kill its PBX, so the watchdog will reset the machine");
             }
-            self.doomed = true;
+            self.is_reset_pending = true;
             return;
         }
-        self.doomed = false;
+        self.is_reset_pending = false;
         watchdog.feed(now.boot);
-        self.core.note_watchdog(now, watchdog.trouble().as_deref());
+        self.core.note_watchdog(now, watchdog.problem().as_deref());
     }
 
     /// Reports every change to the daemon and to the log, and sends systemd a keep-alive notification when one is due.
-    fn tell(&mut self) {
+    fn publish_report(&mut self) {
         let now = clock::now();
         if let Some(notice) = self.core.take_exit_notice(now.boot) {
             self.exits.report(notice);
@@ -479,7 +479,7 @@ impl Agent {
             .report(&self.core, self.vips.as_ref().and_then(Vips::gate_problem), now);
         let is_running = self.core.is_serving(now.boot) && self.core.units_healthy_since().is_some();
         let mut calls = self.units.count_calls(now.boot, is_running);
-        self.core.hear_calls(calls.as_ref().and_then(|it| it.count));
+        self.core.hear_calls(calls.as_ref().and_then(|calls| calls.count));
         if self.core.is_stopped_by_operator() {
             calls = calls.map(|_| Calls {
                 count: Some(0),
@@ -510,15 +510,15 @@ impl Agent {
         if self
             .notify
             .watchdog_every
-            .is_some_and(|every| now.boot.since(self.told_alive) >= every)
+            .is_some_and(|every| now.boot.since(self.last_keepalive_at) >= every)
         {
-            self.told_alive = now.boot;
+            self.last_keepalive_at = now.boot;
             self.notify.alive();
         }
     }
 
     /// Returns true if the loop must end. The first call during a shutdown sets the shutdown's deadline.
-    fn ended(&mut self) -> bool {
+    fn should_exit(&mut self) -> bool {
         if !self.core.shutting_down() {
             return self.core.leaves_pbx();
         }
@@ -529,10 +529,10 @@ impl Agent {
             self.notify.stopping(within + SHUTDOWN_SLACK);
             now.plus(within)
         });
-        let late = now >= deadline;
-        if late {
+        let is_overdue = now >= deadline;
+        if is_overdue {
             error!("exiting although some units could not be stopped; the VIP expires automatically");
         }
-        late || (self.core.finished() && !self.core.awaits_switchover(now))
+        is_overdue || (self.core.finished() && !self.core.awaits_switchover(now))
     }
 }

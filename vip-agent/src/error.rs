@@ -144,7 +144,7 @@ impl Error {
     }
 
     /// Returns true if a command has exited with 4, which means "status unknown" in the scripts of /etc/init.d.
-    pub(crate) fn says_nothing(&self) -> bool {
+    pub(crate) fn is_status_unknown(&self) -> bool {
         matches!(self, Self::CommandFailed { code: Some(4), .. })
     }
 

@@ -21,11 +21,11 @@ use crate::clock::{self, BootMs};
 
 const FEED_EVERY: Duration = Duration::from_secs(1);
 /// How long the thread keeps feeding after a call of `Watchdog::feed`. A loop that is silent for longer counts as hung.
-const GOOD_FOR: Duration = Duration::from_secs(3);
+const FEED_ALLOWED_FOR: Duration = Duration::from_secs(3);
 /// How long the agent waits at its exit for a slow driver to stop the timer.
 const END_WITHIN: Duration = Duration::from_secs(2);
 /// Writing this character before closing the device stops the timer. A driver that cannot be stopped ignores it.
-const GOOD_BYE: &[u8] = b"V";
+const MAGIC_CLOSE: &[u8] = b"V";
 /// `WDIOC_SETTIMEOUT`, which is `_IOWR('W', 6, int)` on every architecture that Holdfast is built for.
 const SET_TIMEOUT: libc::Ioctl = 0xc004_5706_u32 as libc::Ioctl;
 
@@ -35,56 +35,62 @@ pub(crate) struct Watchdog {
     /// A message makes the thread stop the timer. If this is dropped instead, the thread exits and the timer runs on.
     end: Sender<()>,
     /// This channel disconnects when the thread has exited.
-    gone: Receiver<()>,
+    thread_exited: Receiver<()>,
 }
 
 #[derive(Default)]
 struct Shared {
     /// The time until which the thread may feed the timer, in milliseconds of `CLOCK_BOOTTIME`.
-    good_until: AtomicU64,
+    feed_until: AtomicU64,
     /// Why the watchdog does not protect the machine at present, if it does not.
-    trouble: Mutex<Option<String>>,
+    problem: Mutex<Option<String>>,
 }
 
 impl Shared {
-    fn trouble(&self) -> std::sync::MutexGuard<'_, Option<String>> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    fn problem(&self) -> std::sync::MutexGuard<'_, Option<String>> {
+        self.problem.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Watchdog {
     pub(crate) fn new(settings: &Settings) -> Self {
         let shared = Arc::new(Shared::default());
-        let ((end, ended), (going, gone)) = (channel(), channel());
+        let ((end, stop_requests), (exit_guard, thread_exited)) = (channel(), channel());
         let feeder = Feeder {
             settings: settings.clone(),
             shared: shared.clone(),
-            ended,
-            _going: going,
+            stop_requests,
+            _exit_guard: exit_guard,
             device: None,
         };
         let thread = thread::Builder::new()
             .name("watchdog".to_owned())
             .spawn(|| feeder.run());
         if let Err(error) = &thread {
-            *shared.trouble() = Some(format!("starting a thread failed: {error}"));
+            *shared.problem() = Some(format!("starting a thread failed: {error}"));
         }
-        Self { shared, end, gone }
+        Self {
+            shared,
+            end,
+            thread_exited,
+        }
     }
 
-    pub(crate) fn trouble(&self) -> Option<String> {
-        self.shared.trouble().clone()
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.shared.problem().clone()
     }
 
-    /// Lets the thread feed the timer for the next `GOOD_FOR`.
+    /// Lets the thread feed the timer for the next `FEED_ALLOWED_FOR`.
     pub(crate) fn feed(&self, now: BootMs) {
-        self.shared.good_until.store(now.plus(GOOD_FOR).0, Ordering::Relaxed);
+        self.shared
+            .feed_until
+            .store(now.plus(FEED_ALLOWED_FOR).0, Ordering::Relaxed);
     }
 
     /// Stops the timer. Call this only if nothing is left on the machine that would need a reset.
     pub(crate) fn end(self) {
         if self.end.send(()).is_ok() {
-            let _ = self.gone.recv_timeout(END_WITHIN);
+            let _ = self.thread_exited.recv_timeout(END_WITHIN);
         }
     }
 }
@@ -93,24 +99,24 @@ impl Watchdog {
 struct Feeder {
     settings: Settings,
     shared: Arc<Shared>,
-    ended: Receiver<()>,
+    stop_requests: Receiver<()>,
     /// Nothing is sent on this channel. Dropping it tells `Watchdog::end` that the thread has exited.
-    _going: Sender<()>,
+    _exit_guard: Sender<()>,
     device: Option<File>,
 }
 
 impl Feeder {
     fn run(mut self) {
         loop {
-            let good = clock::now().boot.0 < self.shared.good_until.load(Ordering::Relaxed);
-            if good {
+            let may_feed = clock::now().boot.0 < self.shared.feed_until.load(Ordering::Relaxed);
+            if may_feed {
                 let fed = self.feed();
-                *self.shared.trouble() = fed.err();
+                *self.shared.problem() = fed.err();
             }
-            match self.ended.recv_timeout(FEED_EVERY) {
+            match self.stop_requests.recv_timeout(FEED_EVERY) {
                 Err(RecvTimeoutError::Timeout) => {}
                 Ok(()) => {
-                    let _ = self.device.map(|mut device| device.write_all(GOOD_BYE));
+                    let _ = self.device.map(|mut device| device.write_all(MAGIC_CLOSE));
                     return;
                 }
                 Err(RecvTimeoutError::Disconnected) => return,

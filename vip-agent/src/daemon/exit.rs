@@ -25,7 +25,7 @@ use tracing::{info, warn};
 use crate::core::ExitNotice;
 
 /// A notice that takes longer saves nothing, because the peers have elected a node by then.
-const TELL_WITHIN: Duration = Duration::from_secs(2);
+const SEND_WITHIN: Duration = Duration::from_secs(2);
 
 /// The process at the other end of the socket.
 pub(crate) struct PeerProcess {
@@ -100,7 +100,7 @@ impl ExitReporter {
             let own = &config.cluster.nodes[config.this];
             let peers = config.cluster.nodes.iter();
             for peer in peers.filter(|peer| peer.name != own.name && !peer.removed) {
-                runtime.spawn(tell(peer.name.clone(), route(&config, peer), notice));
+                runtime.spawn(send_notice(peer.name.clone(), route(&config, peer), notice));
             }
         });
     }
@@ -116,14 +116,14 @@ fn route(config: &Config, peer: &Node) -> anyhow::Result<Route> {
 }
 
 /// Sends the notice to one peer, and logs the outcome.
-async fn tell(peer: String, route: anyhow::Result<Route>, ExitNotice { boot, term }: ExitNotice) {
+async fn send_notice(peer: String, route: anyhow::Result<Route>, ExitNotice { boot, term }: ExitNotice) {
     let call = async {
         let mut client = ExitsClient::new(route?.connect().await?);
         client.report(failover::ExitNotice { boot, term }).await?;
         anyhow::Ok(())
     };
-    let told = tokio::time::timeout(TELL_WITHIN, call).await;
-    match told.context("no answer").and_then(|told| told) {
+    let sent = tokio::time::timeout(SEND_WITHIN, call).await;
+    match sent.context("no answer").and_then(|sent| sent) {
         Ok(()) => info!(peer, "reported the daemon's exit"),
         Err(error) => warn!(
             peer,

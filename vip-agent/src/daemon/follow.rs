@@ -45,15 +45,15 @@ impl Follower {
         let mut logged = String::new();
         let mut daemon = None;
         loop {
-            let why = match self.converse(&mut wait, &mut daemon).await {
+            let why = match self.run_connection(&mut wait, &mut daemon).await {
                 Ok(()) => "the daemon closed the connection".to_owned(),
-                Err(error) => sentence(error.as_ref()),
+                Err(error) => root_cause(error.as_ref()),
             };
             if self.events.send(Event::Disconnected).is_err() {
                 return;
             }
             // Without the daemon, nothing is known about the peers.
-            self.tell_peers((false, false));
+            self.send_peer_state((false, false));
             if why != logged {
                 warn!(
                     "not connected to the daemon at {}: {why}; retrying",
@@ -72,7 +72,7 @@ impl Follower {
 
     /// Connects, and passes on the daemon's facts until the connection ends. It resets `wait` once it is connected, and
     /// sets `daemon` to the process that sends the facts.
-    async fn converse(&self, wait: &mut Duration, daemon: &mut Option<Daemon>) -> Result<(), AnyError> {
+    async fn run_connection(&self, wait: &mut Duration, daemon: &mut Option<Daemon>) -> Result<(), AnyError> {
         let stream = UnixStream::connect(&self.socket).await?;
         let mut process = Some(PeerProcess::of(&stream));
         // The channel gets this one connection, because another one could lead to another process.
@@ -91,31 +91,31 @@ impl Follower {
         *wait = FIRST_WAIT;
         let mut peers = (false, false);
         let mut peer_reach = Vec::new();
-        while let Some(heard) = facts.message().await? {
+        while let Some(message) = facts.message().await? {
             if let Some(process) = process.take() {
-                *daemon = process.and_then(|process| process.into_daemon(&heard));
+                *daemon = process.and_then(|process| process.into_daemon(&message));
             }
-            if peer_reach != heard.peer_reach {
-                peer_reach.clone_from(&heard.peer_reach);
+            if peer_reach != message.peer_reach {
+                peer_reach.clone_from(&message.peer_reach);
                 let _ = self.reach.send(Input::Peers(peer_reach.clone()));
             }
-            let facts = Facts::new(&heard, clock::now().boot);
+            let facts = Facts::new(&message, clock::now().boot);
             if self.events.send(Event::Facts(facts)).is_err() {
                 break;
             }
-            if peers != (heard.vip_served_elsewhere, heard.vip_unanswered) {
-                peers = (heard.vip_served_elsewhere, heard.vip_unanswered);
-                self.tell_peers(peers);
+            if peers != (message.vip_served_elsewhere, message.vip_unanswered) {
+                peers = (message.vip_served_elsewhere, message.vip_unanswered);
+                self.send_peer_state(peers);
             }
-            if heard.config_revision != 0 && heard.config_revision != *self.reload_requests.borrow() {
-                self.reload_requests.send_replace(heard.config_revision);
+            if message.config_revision != 0 && message.config_revision != *self.reload_requests.borrow() {
+                self.reload_requests.send_replace(message.config_revision);
             }
         }
         Ok(())
     }
 
     /// Tells the core whether a peer serves the VIP, and whether the peers' probes of the VIP go unanswered.
-    fn tell_peers(&self, (serve_vip, get_no_answer): (bool, bool)) {
+    fn send_peer_state(&self, (serve_vip, get_no_answer): (bool, bool)) {
         // Sending fails only when the agent is exiting.
         let _ = self.events.send(Event::Address(AddressEvent::Peers {
             serve_vip,
@@ -154,9 +154,9 @@ fn outgoing(reports: watch::Receiver<AgentReport>) -> impl futures::Stream<Item 
 }
 
 /// Returns the text of the innermost cause. The errors around it only describe what the transport was doing.
-fn sentence(error: &(dyn std::error::Error + 'static)) -> String {
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     match (error.source(), error.downcast_ref::<Status>()) {
-        (Some(cause), _) => sentence(cause),
+        (Some(cause), _) => root_cause(cause),
         (None, Some(status)) if status.message().is_empty() => status.code().description().to_owned(),
         (None, Some(status)) => status.message().to_owned(),
         (None, None) => error.to_string(),

@@ -34,7 +34,7 @@ impl Reporter {
             .vip
             .as_ref()
             .map(|vip| &vip.commands)
-            .filter(|it| !it.release.is_empty());
+            .filter(|commands| !commands.release.is_empty());
         Self {
             vips: config
                 .vip
@@ -42,7 +42,9 @@ impl Reporter {
                 .flat_map(Vip::addresses)
                 .map(|vip| vip.to_string())
                 .collect(),
-            release_within: commands.map_or(Duration::ZERO, |it| (it.timeout + COMMAND_PAUSE) * it.attempts),
+            release_within: commands.map_or(Duration::ZERO, |commands| {
+                (commands.timeout + COMMAND_PAUSE) * commands.attempts
+            }),
             pid: u64::from(std::process::id()),
             inventory,
             units: units_config(units),
@@ -114,8 +116,9 @@ impl Reporter {
 
     fn unit_status(&self, unit: UnitReport) -> UnitStatus {
         let name = unit.name.clone();
-        let has_probe =
-            |service: Option<&String>| (self.sip_probes.iter()).any(|it| it.0 == name && it.1.as_ref() == service);
+        let has_probe = |service: Option<&String>| {
+            (self.sip_probes.iter()).any(|part| part.0 == name && part.1.as_ref() == service)
+        };
         let mut status = unit_status(unit);
         status.has_sip_probe = has_probe(None);
         for service in &mut status.services {
@@ -151,7 +154,10 @@ fn unit_status(unit: UnitReport) -> UnitStatus {
 fn sip_probes(units: &UnitSet) -> Vec<Part> {
     let mut parts = Vec::new();
     for unit in units.members.iter().map(|member| &member.config) {
-        let sip = unit.probes().enumerate().filter(|(_, it)| matches!(it, Health::Sip(_)));
+        let sip = unit
+            .probes()
+            .enumerate()
+            .filter(|(_, probe)| matches!(probe, Health::Sip(_)));
         parts.extend(sip.map(|(position, _)| (unit.name.clone(), unit.probe_services.get(&position).cloned())));
     }
     parts

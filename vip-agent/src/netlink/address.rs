@@ -13,7 +13,7 @@ pub(super) use holdfast_system::interfaces::address_of;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo};
 use tracing::{info, warn};
 
-use super::{Netlink, ask, command, list};
+use super::{Netlink, command, list, with_deadline};
 use crate::error::{Error, Result};
 
 impl Netlink {
@@ -59,7 +59,7 @@ impl Netlink {
         // as this agent's routes do.
         lifetime.ifa_preferred = if self.vip.is_ipv6() { 0 } else { self.valid_s };
         attributes.push(AddressAttribute::CacheInfo(lifetime));
-        ask("adding or renewing the VIP", request.execute()).await
+        with_deadline("adding or renewing the VIP", request.execute()).await
     }
 
     /// Removes every instance of the VIP but this agent's own. One that somebody added without a lifetime would stay
@@ -74,15 +74,15 @@ impl Netlink {
             .addresses()
             .await?
             .into_iter()
-            .filter(|it| address_of(it) == Some(vip));
+            .filter(|message| address_of(message) == Some(vip));
         let (own, duplicates): (Vec<_>, Vec<_>) = instances.partition(is_own);
         for message in duplicates.into_iter().filter(|_| !own.is_empty()) {
             info!(
                 interface = message.header.index,
                 "removing a second instance of the VIP"
             );
-            self.spare_dependents(&message).await;
-            ask(
+            self.protect_dependents(&message).await;
+            with_deadline(
                 "removing a second instance of the VIP",
                 self.handle.address().del(message).execute(),
             )
@@ -98,9 +98,9 @@ impl Netlink {
         self.peers.send_modify(std::collections::BTreeSet::clear);
         for message in self.addresses().await? {
             if address_of(&message) == Some(self.vip) {
-                self.spare_dependents(&message).await;
+                self.protect_dependents(&message).await;
                 // The address may have expired since it was listed, so only the check below counts.
-                let _ = ask("removing the VIP", self.handle.address().del(message).execute()).await;
+                let _ = with_deadline("removing the VIP", self.handle.address().del(message).execute()).await;
             }
         }
         self.read_address().await
@@ -121,8 +121,8 @@ impl Netlink {
 
     /// Prepares the removal of an instance that somebody else has added. The node's own addresses and routes may depend
     /// on such an instance, and the kernel would delete them with it.
-    async fn spare_dependents(&self, doomed: &AddressMessage) {
-        let header = &doomed.header;
+    async fn protect_dependents(&self, instance: &AddressMessage) {
+        let header = &instance.header;
         let is_foreign =
             header.prefix_len < host_prefix(self.vip) || header.flags.contains(AddressHeaderFlags::Permanent);
         if is_foreign && self.vip.is_ipv4() {
@@ -130,7 +130,7 @@ impl Netlink {
                 doing: "setting promote_secondaries".to_owned(),
                 source,
             });
-            if let Err(error) = promoted.and(self.spare_routes(header.index).await.map(drop)) {
+            if let Err(error) = promoted.and(self.protect_routes(header.index).await.map(drop)) {
                 warn!(
                     "removing the VIP may remove this node's own address or routes: {}",
                     error.sentence()

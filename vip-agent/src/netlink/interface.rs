@@ -6,7 +6,7 @@ use holdfast_system::interfaces::{Carrier, Link, carrier_of, choose, default_rou
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 
 use super::lookup::bounds;
-use super::{Netlink, ask, list};
+use super::{Netlink, list, with_deadline};
 use crate::error::{Error, Result};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,13 +93,13 @@ impl Netlink {
     /// route.
     pub(super) async fn configured_attachment(&self, links: &[LinkMessage]) -> Result<Attachment> {
         if self.wanted_interface.is_none() && holdfast_config::is_routed(self.vip, self.prefix) {
-            let index = ask(
+            let index = with_deadline(
                 "looking up the default route",
                 default_route(&self.handle, self.vip.is_ipv6()),
             )
             .await?;
             return index
-                .and_then(|it| attachment_of(links, it))
+                .and_then(|index| attachment_of(links, index))
                 .ok_or(Error::NoDefaultRoute { address: self.vip });
         }
         let addresses = match self.wanted_interface {
@@ -107,7 +107,9 @@ impl Netlink {
             None => self.addresses().await?,
         };
         let all = Vec::from_iter(links.iter().map(|link| Link::of(link, &addresses)));
-        let chosen = choose(&all, self.wanted_interface.as_deref(), |it| self.is_neighbour(it));
+        let chosen = choose(&all, self.wanted_interface.as_deref(), |address| {
+            self.is_neighbour(address)
+        });
         let missing = || match self.wanted_interface.clone() {
             Some(name) => Error::NoSuchInterface { name },
             None => Error::NoInterfaceInNetwork {
@@ -115,7 +117,9 @@ impl Netlink {
                 prefix: self.prefix,
             },
         };
-        chosen.and_then(|it| attachment(links, it)).ok_or_else(missing)
+        chosen
+            .and_then(|carrier| attachment(links, carrier))
+            .ok_or_else(missing)
     }
 
     /// Returns true for another address in the VIP's network.

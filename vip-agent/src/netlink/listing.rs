@@ -86,10 +86,10 @@ pub(crate) struct GatewayRoute {
 
 /// Lists the static IPv4 routes of the main table that have a gateway, without the default route. This blocks.
 pub(crate) fn static_gateway_routes() -> io::Result<Vec<GatewayRoute>> {
-    let mut question = [0; HEADER_BYTES];
-    question[0] = libc::AF_INET as u8;
+    let mut request = [0; HEADER_BYTES];
+    request[0] = libc::AF_INET as u8;
     let mut routes = Vec::new();
-    dump(libc::NETLINK_ROUTE, libc::RTM_GETROUTE, &question, |message| {
+    dump(libc::NETLINK_ROUTE, libc::RTM_GETROUTE, &request, |message| {
         if let Some(route) = Summary::of(message)
             && (route.table == MAIN && route.is_static && route.has_gateway)
             && let Some((destination, interface)) = route.destination.zip(route.interface)
@@ -107,19 +107,19 @@ pub(crate) fn static_gateway_routes() -> io::Result<Vec<GatewayRoute>> {
 impl Listing {
     /// Lists the routes of one address family. This blocks.
     fn read(family: u8, vip: IpAddr, interfaces: &[u32]) -> io::Result<Self> {
-        let (mut listing, mut question, mut failure) = (Self::default(), [0; HEADER_BYTES], None);
-        question[0] = family;
+        let (mut listing, mut request, mut failure) = (Self::default(), [0; HEADER_BYTES], None);
+        request[0] = family;
         // The kernel lists the routes to one destination together, and the best one first. `omitted` holds the best
         // route that was left out, in case a later route to that destination is kept.
         let (mut last_key, mut omitted) = (None, Vec::new());
-        dump(libc::NETLINK_ROUTE, libc::RTM_GETROUTE, &question, |message| {
+        dump(libc::NETLINK_ROUTE, libc::RTM_GETROUTE, &request, |message| {
             let Some(route) = Summary::of(message) else { return };
             let key = (route.table, route.destination, route.prefix);
             if last_key.replace(key) != Some(key) {
                 omitted.clear();
             }
             if listing.admits(route, vip, interfaces) {
-                for message in [&omitted[..], message].into_iter().filter(|it| !it.is_empty()) {
+                for message in [&omitted[..], message].into_iter().filter(|bytes| !bytes.is_empty()) {
                     match RouteMessage::parse(message) {
                         Ok(route) => listing.routes.push(route),
                         Err(error) => failure = Some(error),
@@ -139,9 +139,13 @@ impl Listing {
     /// Returns true if the route belongs in the listing, and counts it against its limit.
     fn admits(&mut self, route: Summary, vip: IpAddr, interfaces: &[u32]) -> bool {
         let (on_interfaces, others) = &mut self.counts[usize::from(route.table == MAIN)];
-        if route.is_ours || route.destination.is_none_or(|it| same_network(it, vip, route.prefix)) {
+        if route.is_ours
+            || route
+                .destination
+                .is_none_or(|destination| same_network(destination, vip, route.prefix))
+        {
             true
-        } else if route.is_unicast && route.interface.is_none_or(|it| interfaces.contains(&it)) {
+        } else if route.is_unicast && route.interface.is_none_or(|index| interfaces.contains(&index)) {
             *on_interfaces += 1;
             self.truncated
                 .extend((*on_interfaces > COPIED_MAX).then_some(route.table));

@@ -57,16 +57,16 @@ impl Netlink {
         from: Option<IpAddr>,
         flags: RouteFlags,
     ) -> Result<std::io::Result<RouteMessage>> {
-        let mut question = RouteMessage::default();
-        question.header.flags = flags;
-        question.header.address_family = self.family();
-        question.header.destination_prefix_length = host_prefix(to);
-        question.attributes.push(RouteAttribute::Destination(to.into()));
+        let mut request = RouteMessage::default();
+        request.header.flags = flags;
+        request.header.address_family = self.family();
+        request.header.destination_prefix_length = host_prefix(to);
+        request.attributes.push(RouteAttribute::Destination(to.into()));
         if let Some(from) = from {
-            question.header.source_prefix_length = host_prefix(from);
-            question.attributes.push(RouteAttribute::Source(from.into()));
+            request.header.source_prefix_length = host_prefix(from);
+            request.attributes.push(RouteAttribute::Source(from.into()));
         }
-        match list("looking up a route", self.handle.route().get(question).execute()).await {
+        match list("looking up a route", self.handle.route().get(request).execute()).await {
             Ok(mut routes) => Ok(routes.pop().ok_or_else(|| std::io::ErrorKind::NotFound.into())),
             Err(error) if error.is_shortage() => Err(error),
             Err(Error::Netlink {

@@ -101,7 +101,7 @@ impl Netlink {
 }
 
 /// Runs one request with a deadline. `doing` describes the request in an error.
-async fn ask<T>(
+async fn with_deadline<T>(
     doing: &'static str,
     request: impl Future<Output = std::result::Result<T, rtnetlink::Error>>,
 ) -> Result<T> {
@@ -117,10 +117,10 @@ async fn ask<T>(
     }
 }
 
-/// Runs a dump request like `ask`, and collects all its answers.
+/// Runs a dump request like `with_deadline`, and collects all its answers.
 async fn list<T>(
     doing: &'static str,
     stream: impl futures::Stream<Item = std::result::Result<T, rtnetlink::Error>>,
 ) -> Result<Vec<T>> {
-    ask(doing, stream.try_collect()).await
+    with_deadline(doing, stream.try_collect()).await
 }

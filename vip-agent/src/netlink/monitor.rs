@@ -58,7 +58,7 @@ fn classify(vips: &[IpAddr], payload: &NetlinkPayload<Message>) -> Option<Change
     };
     match message {
         Message::NewAddress(address)
-            if address_of(address).is_some_and(|it| vips.contains(&it))
+            if address_of(address).is_some_and(|added| vips.contains(&added))
                 && !address.header.flags.contains(AddressHeaderFlags::Permanent) =>
         {
             None

@@ -8,7 +8,7 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteFlags, RouteHeader, Ro
 
 use super::Netlink;
 use super::address::host_prefix;
-use super::route::{PROTOCOL, gateways, is_kept, is_ours, set, table, usable};
+use super::route::{PROTOCOL, addable_form, gateways, is_copied_attribute, is_ours, set, table};
 use crate::error::Result;
 
 impl Netlink {
@@ -37,8 +37,8 @@ impl Netlink {
         bypass.attributes = configured
             .attributes
             .iter()
-            .filter(|it| is_kept(it))
-            .map(usable)
+            .filter(|attribute| is_copied_attribute(attribute))
+            .map(addable_form)
             .collect();
         set(&mut bypass, RouteAttribute::Table(table(&configured)));
         set(&mut bypass, RouteAttribute::Destination(self.vip.into()));

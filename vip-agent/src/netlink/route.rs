@@ -53,7 +53,7 @@ pub(super) fn key(route: &RouteMessage) -> (u32, u8, Option<IpAddr>, u8) {
 pub(super) fn set(route: &mut RouteMessage, attribute: RouteAttribute) {
     route
         .attributes
-        .retain(|it| std::mem::discriminant(it) != std::mem::discriminant(&attribute));
+        .retain(|existing| std::mem::discriminant(existing) != std::mem::discriminant(&attribute));
     route.attributes.push(attribute);
 }
 
@@ -116,7 +116,7 @@ pub(super) fn metric(route: &RouteMessage) -> u32 {
 }
 
 /// Returns true for the attributes that a copy of a route takes over from the original.
-pub(super) fn is_kept(attribute: &RouteAttribute) -> bool {
+pub(super) fn is_copied_attribute(attribute: &RouteAttribute) -> bool {
     matches!(
         attribute,
         RouteAttribute::Destination(_)
@@ -131,13 +131,14 @@ pub(super) fn is_kept(attribute: &RouteAttribute) -> bool {
 
 /// Returns the attribute in a form that can be added again. The kernel refuses a route with a next hop whose interface
 /// is down, or whose flags say that it has no link. The realm of each hop is left out too.
-pub(super) fn usable(attribute: &RouteAttribute) -> RouteAttribute {
+pub(super) fn addable_form(attribute: &RouteAttribute) -> RouteAttribute {
     let mut attribute = attribute.clone();
     if let RouteAttribute::MultiPath(hops) = &mut attribute {
         hops.retain(|hop| !hop.flags.contains(RouteNextHopFlags::Dead));
         for hop in hops {
             hop.flags &= RouteNextHopFlags::Onlink;
-            hop.attributes.retain(|it| !matches!(it, RouteAttribute::Realm(_)));
+            hop.attributes
+                .retain(|attribute| !matches!(attribute, RouteAttribute::Realm(_)));
         }
     }
     attribute
@@ -145,7 +146,7 @@ pub(super) fn usable(attribute: &RouteAttribute) -> RouteAttribute {
 
 /// Turns a list of one next hop into the attributes of a plain route, because the kernel makes no difference between
 /// the two.
-fn single(attribute: RouteAttribute) -> Vec<RouteAttribute> {
+fn flatten_single_hop(attribute: RouteAttribute) -> Vec<RouteAttribute> {
     match attribute {
         RouteAttribute::MultiPath(hops) if hops.len() == 1 => hops
             .into_iter()
@@ -157,7 +158,7 @@ fn single(attribute: RouteAttribute) -> Vec<RouteAttribute> {
 
 /// Returns true if the route, or one of its live next hops, uses this interface.
 pub(super) fn leaves_by(route: &RouteMessage, interface: u32) -> bool {
-    route.attributes.iter().any(|attribute| match usable(attribute) {
+    route.attributes.iter().any(|attribute| match addable_form(attribute) {
         RouteAttribute::Oif(index) => index == interface,
         RouteAttribute::MultiPath(hops) => hops.iter().any(|hop| hop.interface_index == interface),
         _ => false,
@@ -182,19 +183,20 @@ pub(super) fn is_tunnelled(route: &RouteMessage) -> bool {
 }
 
 /// Returns true if a route in the kernel matches a planned copy. The attributes that the kernel adds do not count.
-pub(super) fn is_same(there: &RouteMessage, copy: &RouteMessage) -> bool {
+pub(super) fn is_same(existing: &RouteMessage, copy: &RouteMessage) -> bool {
     let comparable = |route: &RouteMessage| {
-        let counts =
-            |attribute: &&RouteAttribute| is_kept(attribute) || matches!(attribute, RouteAttribute::PrefSource(_));
+        let counts = |attribute: &&RouteAttribute| {
+            is_copied_attribute(attribute) || matches!(attribute, RouteAttribute::PrefSource(_))
+        };
         let mut attributes: Vec<String> = route
             .attributes
             .iter()
             .filter(counts)
-            .flat_map(|attribute| single(usable(attribute)))
+            .flat_map(|attribute| flatten_single_hop(addable_form(attribute)))
             .map(|attribute| format!("{attribute:?}"))
             .collect();
         attributes.sort();
         attributes
     };
-    key(there) == key(copy) && comparable(there) == comparable(copy)
+    key(existing) == key(copy) && comparable(existing) == comparable(copy)
 }

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::address::address_of;
-use super::route::{has_gateway, is_kept, output_interface};
-use super::source::unless;
-use super::{Interface, Netlink, ask};
+use super::route::{has_gateway, is_copied_attribute, output_interface};
+use super::source::ignore_errno;
+use super::{Interface, Netlink, with_deadline};
 use crate::error::Result;
 use crate::handoff;
 
@@ -125,8 +125,8 @@ impl Netlink {
             } else {
                 RouteFlags::empty()
             };
-            let added = ask("restoring a route", self.handle.route().add(route).execute()).await;
-            match unless(libc::EEXIST, added) {
+            let added = with_deadline("restoring a route", self.handle.route().add(route).execute()).await;
+            match ignore_errno(libc::EEXIST, added) {
                 Err(error) if error.is_shortage() => return Err(error),
                 Err(error) => warn!(interface = interface.name, "{}", error.sentence()),
                 Ok(()) => {}
@@ -153,7 +153,7 @@ fn encode(route: &RouteMessage) -> Vec<u8> {
     let mut route = route.clone();
     route
         .attributes
-        .retain(|attribute| is_kept(attribute) || matches!(attribute, RouteAttribute::Table(_)));
+        .retain(|attribute| is_copied_attribute(attribute) || matches!(attribute, RouteAttribute::Table(_)));
     let mut bytes = vec![0; route.buffer_len()];
     route.emit(&mut bytes);
     bytes

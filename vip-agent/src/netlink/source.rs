@@ -35,10 +35,10 @@ use super::interface::same_network;
 use super::listing::{COPIED_MAX, Listing};
 use super::lookup::bounds;
 use super::route::{
-    LINK_LOCAL, LINK_LOCAL_PREFIX, MAIN, PROTOCOL, gateways, has_gateway, ip_of, is_direct, is_kept, is_link_local,
-    is_ours, is_same, is_tunnelled, key, leaves_by, metric, selector, set, source, table, usable,
+    LINK_LOCAL, LINK_LOCAL_PREFIX, MAIN, PROTOCOL, addable_form, gateways, has_gateway, ip_of, is_copied_attribute,
+    is_direct, is_link_local, is_ours, is_same, is_tunnelled, key, leaves_by, metric, selector, set, source, table,
 };
-use super::{Attachment, Netlink, ask, list};
+use super::{Attachment, Netlink, list, with_deadline};
 use crate::error::{Error, Result};
 
 /// The metric of the halves. It is so high that a route of the node's own with the same prefix takes precedence.
@@ -67,7 +67,7 @@ impl Netlink {
     /// Brings the copies up to date. The VIP must be on this node, because the kernel takes no other source.
     pub async fn set_source(&mut self) -> Result<()> {
         let (link, tables) = (self.attachment().await?, self.tables().await?);
-        let Listing { routes, truncated, .. } = self.spare_routes(link.interface.index).await?;
+        let Listing { routes, truncated, .. } = self.protect_routes(link.interface.index).await?;
         self.has_default_route = routes.iter().any(|route| {
             table(route) == MAIN
                 && route.header.destination_prefix_length == 0
@@ -98,7 +98,7 @@ impl Netlink {
         missing.sort_by_key(has_gateway);
         self.table_error = truncated
             .iter()
-            .find(|it| tables.contains_key(it))
+            .find(|table| tables.contains_key(table))
             .map(|table| format!("table {table}: over {COPIED_MAX} routes leave by its interface"));
         // A failure in the main table is an error. One in another table is only reported.
         for copy in missing {
@@ -122,16 +122,16 @@ impl Netlink {
     /// Gives the node's own routes on this interface another source than the VIP, because the kernel would delete them
     /// with it. A route on another interface has no copy, so it needs the source that the operator has given it.
     /// Returns the routes as they are afterwards.
-    pub(super) async fn spare_routes(&self, interface: u32) -> Result<Listing> {
-        let is_doomed = |it: &RouteMessage| {
-            self.vip.is_ipv4() && !is_ours(it) && source(it) == Some(self.vip) && leaves_by(it, interface)
+    pub(super) async fn protect_routes(&self, interface: u32) -> Result<Listing> {
+        let depends_on_vip = |route: &RouteMessage| {
+            self.vip.is_ipv4() && !is_ours(route) && source(route) == Some(self.vip) && leaves_by(route, interface)
         };
         let listing = self.routes(&[interface]).await?;
-        if !listing.routes.iter().any(is_doomed) {
+        if !listing.routes.iter().any(depends_on_vip) {
             return Ok(listing);
         }
-        for route in listing.routes.into_iter().filter(is_doomed) {
-            if let Err(error) = self.spare_route(&route).await {
+        for route in listing.routes.into_iter().filter(depends_on_vip) {
+            if let Err(error) = self.protect_route(&route).await {
                 warn!(
                     "a route of this node will be removed with the VIP: {}",
                     error.sentence()
@@ -143,37 +143,37 @@ impl Netlink {
 
     /// Replaces a route that has the VIP as its source. A route that the kernel has created gets the node's own address
     /// in the VIP's network instead, and any other route gets no source.
-    async fn spare_route(&self, route: &RouteMessage) -> Result<()> {
-        let mut spared = route.clone();
-        spared.header.flags &= RouteFlags::Onlink;
-        spared
+    async fn protect_route(&self, route: &RouteMessage) -> Result<()> {
+        let mut replacement = route.clone();
+        replacement.header.flags &= RouteFlags::Onlink;
+        replacement
             .attributes
-            .retain(|it| !matches!(it, RouteAttribute::PrefSource(_)));
+            .retain(|attribute| !matches!(attribute, RouteAttribute::PrefSource(_)));
         if route.header.protocol == RouteProtocol::Kernel {
             let addresses = self.addresses().await?;
             let mut own = addresses
                 .iter()
-                .filter(|it| leaves_by(route, it.header.index))
+                .filter(|message| leaves_by(route, message.header.index))
                 .filter_map(address_of);
-            let Some(own) = own.find(|it| self.is_neighbour(*it)) else {
+            let Some(own) = own.find(|address| self.is_neighbour(*address)) else {
                 return Ok(());
             };
-            spared.attributes.push(RouteAttribute::PrefSource(own.into()));
+            replacement.attributes.push(RouteAttribute::PrefSource(own.into()));
         }
         // Add the replacement first, so that the destination always has a route.
-        unless(libc::EEXIST, self.put_in_front(spared).await)?;
+        ignore_errno(libc::EEXIST, self.put_in_front(replacement).await)?;
         self.remove(route).await
     }
 
     /// Returns the copies that should exist, and notes the peers that they need.
     fn plan(&mut self, routes: &[RouteMessage], tables: &Tables, link: &Attachment) -> Vec<RouteMessage> {
         let (network, mut seen) = (self.network_route(routes, link), BTreeSet::new());
-        let own = routes.iter().filter(|it| {
-            !is_ours(it) && !it.header.flags.contains(RouteFlags::Dead) && it.header.source_prefix_length == 0
+        let own = routes.iter().filter(|route| {
+            !is_ours(route) && !route.header.flags.contains(RouteFlags::Dead) && route.header.source_prefix_length == 0
         });
         let (mut copies, mut peers) = (self.link_local_copies(own.clone(), tables, link), BTreeSet::new());
         // Only the first route with each key gets a copy, because that is the best one (rule 1).
-        for route in network.iter().chain(own).filter(|it| seen.insert(key(it))) {
+        for route in network.iter().chain(own).filter(|route| seen.insert(key(route))) {
             let Some((mut copy, suppressed)) = self.copy(route, link).zip(tables.get(&table(route))) else {
                 continue;
             };
@@ -187,7 +187,7 @@ impl Netlink {
                 copy.header.scope = self.scope(chosen).into();
             }
             if is_source && !names_source {
-                peers.extend(next_hops.into_iter().filter(|it| *it != self.vip));
+                peers.extend(next_hops.into_iter().filter(|hop| *hop != self.vip));
             }
             if self.owns(&copy) && (is_source || !names_source) {
                 copies.extend(self.outranking(copy, suppressed));
@@ -218,7 +218,7 @@ impl Netlink {
         let narrowed = |mut copy: RouteMessage| {
             copy.header.destination_prefix_length = length;
             copy.attributes
-                .retain(|it| !matches!(it, RouteAttribute::PrefSource(_)));
+                .retain(|attribute| !matches!(attribute, RouteAttribute::PrefSource(_)));
             set(&mut copy, RouteAttribute::Destination(network.into()));
             set(&mut copy, RouteAttribute::Priority(HALF_METRIC));
             copy
@@ -234,7 +234,7 @@ impl Netlink {
             || is_link_local(route)
             || is_tunnelled(route)
             || table(route) == IPSEC_TABLE
-            || (table(route) != MAIN && source(route).is_some_and(|it| !self.is_in_network_of_a_vip(it)))
+            || (table(route) != MAIN && source(route).is_some_and(|address| !self.is_in_network_of_a_vip(address)))
         {
             return None;
         }
@@ -244,7 +244,12 @@ impl Netlink {
             flags: route.header.flags & RouteFlags::Onlink,
             ..route.header.clone()
         };
-        copy.attributes = route.attributes.iter().filter(|it| is_kept(it)).map(usable).collect();
+        copy.attributes = route
+            .attributes
+            .iter()
+            .filter(|attribute| is_copied_attribute(attribute))
+            .map(addable_form)
+            .collect();
         copy.attributes.push(RouteAttribute::Table(table(route)));
         if self.vip.is_ipv6() || table(route) == MAIN {
             copy.attributes.push(RouteAttribute::PrefSource(self.vip.into()));
@@ -257,13 +262,13 @@ impl Netlink {
             || self
                 .siblings
                 .iter()
-                .any(|it| same_network(address, it.address, it.prefix))
+                .any(|sibling| same_network(address, sibling.address, sibling.prefix))
     }
 
     /// Returns the scope for this VIP's copies outside the main table (rule 3). A route takes the address with the
     /// narrowest scope that is not narrower than its own, so each VIP has a different scope.
     pub(super) fn scope(&self, vip: IpAddr) -> u8 {
-        let position = self.siblings.iter().position(|it| it.address == vip);
+        let position = self.siblings.iter().position(|sibling| sibling.address == vip);
         libc::RT_SCOPE_SITE.saturating_sub(position.unwrap_or(0) as u8)
     }
 
@@ -314,7 +319,10 @@ impl Netlink {
     fn owns(&self, route: &RouteMessage) -> bool {
         let is_owner = |vip: &&Sibling| match source(route) {
             Some(source) => vip.address == source,
-            None => vip.address.is_ipv4() == self.vip.is_ipv4() && vip.interface.is_some_and(|it| leaves_by(route, it)),
+            None => {
+                vip.address.is_ipv4() == self.vip.is_ipv4()
+                    && vip.interface.is_some_and(|index| leaves_by(route, index))
+            }
         };
         is_ours(route)
             && self
@@ -408,7 +416,7 @@ impl Netlink {
     /// Removes a route. It is no error if the kernel has already removed it together with the VIP.
     pub(super) async fn remove(&self, route: &RouteMessage) -> Result<()> {
         let request = self.handle.route().del(route.clone()).execute();
-        unless(libc::ESRCH, ask("removing a route of the VIP", request).await)
+        ignore_errno(libc::ESRCH, with_deadline("removing a route of the VIP", request).await)
     }
 
     /// Adds a route before the existing ones with the same key. The kernel does that for a request that has none of the
@@ -426,7 +434,7 @@ impl Netlink {
             }
             Ok(())
         };
-        ask("adding a route for the VIP", request).await
+        with_deadline("adding a route for the VIP", request).await
     }
 
     pub(super) fn family(&self) -> AddressFamily {
@@ -439,7 +447,7 @@ impl Netlink {
 }
 
 /// Turns the kernel's refusal with this error number into a success.
-pub(super) fn unless(errno: i32, outcome: Result<()>) -> Result<()> {
+pub(super) fn ignore_errno(errno: i32, outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(Error::Netlink {
             source: rtnetlink::Error::NetlinkError(refusal),

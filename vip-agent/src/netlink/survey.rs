@@ -38,7 +38,7 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
     }
     // List the routes once for each address family, and keep the best route to each destination.
     let (mut families, mut destinations) = (BTreeSet::new(), BTreeSet::new());
-    for vip in vips.iter().filter(|it| families.insert(it.vip.is_ipv4())) {
+    for vip in vips.iter().filter(|vip| families.insert(vip.vip.is_ipv4())) {
         let mut messages = vip.routes(&survey.vip_interfaces).await?.routes;
         messages.retain(|route| table(route) == MAIN && !is_ours(route) && !is_link_local(route));
         messages.sort_by_key(|route| (route.header.destination_prefix_length, metric(route)));
@@ -48,12 +48,15 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
         survey
             .routes
             .table
-            .extend(routes.filter(|it| destinations.insert((it.network, it.prefix))));
+            .extend(routes.filter(|route| destinations.insert((route.network, route.prefix))));
     }
     for gateway in BTreeSet::from_iter(survey.routes.table.iter().flat_map(|route| &route.gateways)) {
-        let mut on_interface = addresses.iter().filter(|it| it.header.index == gateway.interface);
-        let source = on_interface
-            .find_map(|it| address_of(it).filter(|own| same_network(*own, gateway.address, it.header.prefix_len)));
+        let mut on_interface = addresses
+            .iter()
+            .filter(|message| message.header.index == gateway.interface);
+        let source = on_interface.find_map(|message| {
+            address_of(message).filter(|own| same_network(*own, gateway.address, message.header.prefix_len))
+        });
         survey
             .gateways
             .extend(attachment_of(&links, gateway.interface).map(|attachment| (*gateway, (attachment, source))));
@@ -99,6 +102,7 @@ fn route_of(route: &RouteMessage, vip: IpAddr, vip_interfaces: &[u32]) -> Route 
 
 fn leads_to_containers(link: &LinkMessage) -> bool {
     let is_virtual = |info: &LinkInfo| matches!(info, LinkInfo::Kind(InfoKind::Bridge | InfoKind::Veth));
-    let has_kind = |it: &LinkAttribute| matches!(it, LinkAttribute::LinkInfo(infos) if infos.iter().any(is_virtual));
+    let has_kind =
+        |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.iter().any(is_virtual));
     controller_of(link).is_none() && link.attributes.iter().any(has_kind)
 }

@@ -46,16 +46,17 @@ pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listen
             // Docker itself listens on the ports that a container publishes.
             let is_published = listeners
                 .iter()
-                .any(|it: &Listener| (it.udp, it.port) == (listener.udp, listener.port));
-            listener.of_pbx = is_published || owned.contains(inode) || known.get(inode).is_some_and(|it| it.of_pbx);
+                .any(|published: &Listener| (published.udp, published.port) == (listener.udp, listener.port));
+            listener.of_pbx =
+                is_published || owned.contains(inode) || known.get(inode).is_some_and(|earlier| earlier.of_pbx);
         }
         listeners.extend(
             found
                 .iter()
                 .filter(|(inode, _)| known.contains_key(inode))
-                .map(|(_, it)| it.clone()),
+                .map(|(_, listener)| listener.clone()),
         );
-        listeners.sort_by_key(|it| (it.udp, it.port, it.address.clone(), it.of_pbx));
+        listeners.sort_by_key(|listener| (listener.udp, listener.port, listener.address.clone(), listener.of_pbx));
         listeners.dedup();
         listeners.truncate(REPORTED_MAX);
         report(listeners);
@@ -91,7 +92,7 @@ fn read_sockets() -> Sockets {
     };
     udp.chain(tcp)
         .map(listener)
-        .filter(|(_, it)| it.port < FIRST_EPHEMERAL)
+        .filter(|(_, listener)| listener.port < FIRST_EPHEMERAL)
         .collect()
 }
 

@@ -26,12 +26,12 @@ pub(crate) async fn watch(critical: Vec<(Unit, Arc<Runner>)>, cluster: Arc<Clust
         let mut faults = Vec::new();
         for ((unit, runner), seen) in critical.iter().zip(&mut seen).filter(|_| cluster.mandate().is_active) {
             let processes = runner.processes().await;
-            let look = move || {
+            let scan = move || {
                 let host = mounts::own().unwrap_or_default();
                 let processes = processes.iter().map(|id| Process::with_id(id.as_raw_nonzero()));
-                BTreeSet::from_iter(processes.flat_map(|it| it.written_local_files(&host)))
+                BTreeSet::from_iter(processes.flat_map(|process| process.written_local_files(&host)))
             };
-            let mut lasting = std::mem::replace(seen, spawn_blocking(look).await.unwrap_or_default());
+            let mut lasting = std::mem::replace(seen, spawn_blocking(scan).await.unwrap_or_default());
             lasting.retain(|file| seen.contains(file) && !unit.accepts_local(file));
             if !lasting.is_empty() {
                 let names = words::list(&Vec::from_iter(

@@ -99,7 +99,7 @@ fn read_units(started_with: &Config, in_use: &[Unit]) -> Result<Vec<Unit>, Strin
                 .flat_map(|unit| &unit.binds)
                 .chain([&started_with.mount.path])
         };
-        let is_local = |program: &&Path| !replicated().any(|it| program.starts_with(it));
+        let is_local = |program: &&Path| !replicated().any(|directory| program.starts_with(directory));
         for program in programs(unit).filter(is_new).filter(is_local) {
             check_program(program)
                 .map_err(|error| format!("{file}: unit {}: cannot run {}: {error}", unit.name, program.display()))?;

@@ -169,8 +169,12 @@ impl Surveyor {
             )),
         ];
         self.inventory
-            .send_modify(|it| it.faults.retain(|check, _| !matches!(check, Check::Command(_))));
-        for member in units.members.iter().filter(|it| !it.config.check_command.is_empty()) {
+            .send_modify(|inventory| inventory.faults.retain(|check, _| !matches!(check, Check::Command(_))));
+        for member in units
+            .members
+            .iter()
+            .filter(|member| !member.config.check_command.is_empty())
+        {
             let (runner, report) = (member.runner.clone(), self.reporter(Check::Command(member.id)));
             self.tasks
                 .push(tokio::spawn(async move { runner.watch_check_command(report).await }));
@@ -200,7 +204,7 @@ impl Surveyor {
     /// Returns a function that replaces this check's faults in the inventory.
     fn reporter(&self, check: Check) -> impl Fn(Vec<Fault>) + use<> {
         let inventory = self.inventory.clone();
-        move |faults| inventory.send_modify(|it| it.set_faults(check, faults))
+        move |faults| inventory.send_modify(|inventory| inventory.set_faults(check, faults))
     }
 }
 
@@ -229,7 +233,7 @@ async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report:
 async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch::Sender<Inventory>) {
     let mut changes = cluster.mandates();
     while !sender.is_closed() {
-        let (problems, is_updating) = (binds.keep().await, packages::is_updating().await);
+        let (problems, is_updating) = (binds.reconcile().await, packages::is_updating().await);
         sender.send_modify(|inventory| {
             let faults = problems.into_iter().map(|(unit, fault)| fault.about(&unit));
             let update = is_updating.then(|| Finding::Updating.into());
@@ -271,15 +275,19 @@ async fn take_inventory(
                 let problems = round.problems.iter().cloned();
                 problems.map(|fault| fault.about(&survey.unit.name))
             });
-            inventory.software = rounds.iter().flat_map(|it| it.software.clone()).collect();
-            let lacks_image = inventory.software.iter().any(|it| it.required && it.digest == MISSING);
-            let findings = Findings::NONE
-                .with_if(lacks_image, Finding::ImageMissing)
-                .with_if(rounds.iter().any(|it| it.has_other_version), Finding::OtherVersion);
+            inventory.software = rounds.iter().flat_map(|round| round.software.clone()).collect();
+            let lacks_image = inventory
+                .software
+                .iter()
+                .any(|item| item.required && item.digest == MISSING);
+            let findings = Findings::NONE.with_if(lacks_image, Finding::ImageMissing).with_if(
+                rounds.iter().any(|round| round.has_other_version),
+                Finding::OtherVersion,
+            );
             let faults = named.chain(found.faults).chain(findings.iter().map(Fault::from));
             inventory.set_faults(Check::Units, faults);
-            inventory.images = rounds.iter().flat_map(|it| it.images.clone()).collect();
-            inventory.versions = rounds.iter().flat_map(|it| it.versions.clone()).collect();
+            inventory.images = rounds.iter().flat_map(|round| round.images.clone()).collect();
+            inventory.versions = rounds.iter().flat_map(|round| round.versions.clone()).collect();
             inventory.surveyed_unix_ms = began.0;
             inventory.fingerprint = fingerprint(&found.stamp, &inventory.software);
         });
@@ -301,10 +309,10 @@ fn with_start_times(faults: impl Iterator<Item = Fault>, earlier: &[Fault]) -> V
     let stamp = |mut fault: Fault| {
         let earlier = earlier
             .iter()
-            .find(|it| it.what == fault.what)
-            .and_then(|it| it.alarm.as_ref());
+            .find(|known| known.what == fault.what)
+            .and_then(|known| known.alarm.as_ref());
         if let Some(alarm) = &mut fault.alarm {
-            alarm.since_unix_ms = earlier.map_or_else(|| clock::now().unix.0, |it| it.since_unix_ms);
+            alarm.since_unix_ms = earlier.map_or_else(|| clock::now().unix.0, |known| known.since_unix_ms);
         }
         fault
     };

@@ -36,7 +36,9 @@ fn locate(mount: &Mount, path: &Path) -> Option<Location> {
 }
 
 fn parent<'a>(mount: &Mount, table: &'a [Mount]) -> Option<&'a Mount> {
-    table.iter().find(|it| it.id == mount.parent && it.id != mount.id)
+    table
+        .iter()
+        .find(|other| other.id == mount.parent && other.id != mount.id)
 }
 
 /// Returns the location of the directory that a mount covers.
@@ -67,7 +69,7 @@ impl Scanner {
     fn follow(&mut self, host: Vec<Mount>, points: &[PathBuf]) {
         let own = Vec::from_iter(
             host.iter()
-                .filter(|it| it.is_holdfast() && points.contains(&it.point))
+                .filter(|mount| mount.is_holdfast() && points.contains(&mount.point))
                 .cloned(),
         );
         self.rounds = if own == self.own {
@@ -75,13 +77,15 @@ impl Scanner {
         } else {
             0
         };
-        self.devices.extend(own.iter().map(|it| (it.major, it.minor)));
+        self.devices.extend(own.iter().map(|mount| (mount.major, mount.minor)));
         self.covered = Vec::from_iter(
             own.iter()
-                .filter_map(|it| Some((covered_by(it, &host)?, it.point.clone()))),
+                .filter_map(|mount| Some((covered_by(mount, &host)?, mount.point.clone()))),
         );
-        let inner = host.iter().filter(|it| own.iter().any(|bind| bind.id == it.parent));
-        self.kept = inner.map(|it| (it.device(), it.root.clone())).collect();
+        let inner = host
+            .iter()
+            .filter(|mount| own.iter().any(|bind| bind.id == mount.parent));
+        self.kept = inner.map(|mount| (mount.device(), mount.root.clone())).collect();
         (self.host, self.own) = (host, own);
     }
 
@@ -94,7 +98,7 @@ impl Scanner {
         };
         self.suspects = processes
             .into_iter()
-            .filter_map(|it| Some((it.clone(), self.examine(&it)?)))
+            .filter_map(|process| Some((process.clone(), self.examine(&process)?)))
             .collect();
         let lasting = self
             .suspects
@@ -111,12 +115,12 @@ impl Scanner {
             true => Vec::new(),
             false => mounts::of(&process.0).ok()?,
         };
-        let has_ended = |device: (u32, u32)| self.host.iter().all(|it| (it.major, it.minor) != device);
+        let has_ended = |device: (u32, u32)| self.host.iter().all(|mount| (mount.major, mount.minor) != device);
         let of_files = process.open_files().find_map(|file| {
             if self.devices.contains(&file.device) && has_ended(file.device) && is_dead(&file.link) {
                 return Some("a mount that has ended".to_owned());
             }
-            let mount = self.host.iter().chain(&table).find(|it| it.id == file.mount)?;
+            let mount = self.host.iter().chain(&table).find(|mount| mount.id == file.mount)?;
             self.local_use(&locate(mount, &file.path)?)
         });
         let of_mount = |mount: &Mount| {
@@ -125,7 +129,7 @@ impl Scanner {
                 || self
                     .own
                     .iter()
-                    .any(|it| mount.point.starts_with(&it.point) || mount.root.starts_with(&it.point));
+                    .any(|own| mount.point.starts_with(&own.point) || mount.root.starts_with(&own.point));
             let path = || link_target(&process.0.join("root"), &mount.point);
             match mount.is_holdfast() {
                 true => (was_own && has_ended(device) && is_dead(&path()))
@@ -136,7 +140,7 @@ impl Scanner {
         let of_mounts = || {
             table
                 .iter()
-                .filter(|it| self.is_deliberate(it, &table))
+                .filter(|mount| self.is_deliberate(mount, &table))
                 .find_map(of_mount)
         };
         // The daemon itself reads the local directories, to find changes.
@@ -158,11 +162,11 @@ impl Scanner {
     fn is_deliberate(&self, mount: &Mount, table: &[Mount]) -> bool {
         let is_copy = |place: Location| self.covered.iter().any(|(top, _)| *top == place);
         let is_below = |other: &Mount| {
-            let ancestors = std::iter::successors(Some(mount), |it| parent(it, table));
-            ancestors.take(table.len()).any(|it| it.id == other.id)
+            let ancestors = std::iter::successors(Some(mount), |child| parent(child, table));
+            ancestors.take(table.len()).any(|ancestor| ancestor.id == other.id)
         };
         let covers = |other: &Mount| {
-            self.own.iter().any(|it| it.device() == other.device())
+            self.own.iter().any(|own| own.device() == other.device())
                 && mount.point.starts_with(&other.point)
                 && !is_below(other)
         };
@@ -185,11 +189,11 @@ pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: 
     let mut scanner = Scanner::default();
     loop {
         let (binds, is_serving) = (binds.clone(), cluster.mandate().is_writable);
-        let look = move || {
+        let scan = move || {
             let points = binds.replicated().into_iter().chain([binds.mount().to_owned()]);
             scanner.follow(
                 mounts::own().unwrap_or_default(),
-                &Vec::from_iter(points.map(|it| resolve_parent(&it))),
+                &Vec::from_iter(points.map(|point| resolve_parent(&point))),
             );
             if !is_serving {
                 scanner.own.clear();
@@ -198,7 +202,7 @@ pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: 
             (scanner.round(), scanner)
         };
         let mut users;
-        (users, scanner) = spawn_blocking(look).await.unwrap_or_default();
+        (users, scanner) = spawn_blocking(scan).await.unwrap_or_default();
         if let more @ 1.. = users.len().saturating_sub(NAMED_MAX) {
             users.splice(NAMED_MAX.., [format!("and {more} more")]);
         }

@@ -76,8 +76,8 @@ pub(crate) fn scan(vips: &[IpAddr]) -> Scan {
             request.extend([8_u16.to_ne_bytes(), kind.to_ne_bytes()].concat());
             request.extend(IPS_DST_NAT.to_be_bytes());
         }
-        if let Err(error) = dump(libc::NETLINK_NETFILTER, CONNTRACK_GET, &request, |it| {
-            add(forwarded_of(it));
+        if let Err(error) = dump(libc::NETLINK_NETFILTER, CONNTRACK_GET, &request, |message| {
+            add(forwarded_of(message));
         }) {
             problem = Some(format!("reading the conntrack table failed: {error}"));
         }
@@ -114,10 +114,10 @@ impl Listeners {
 pub(crate) fn tcp_listeners() -> io::Result<Vec<(u64, SocketAddr)>> {
     const INODE_AT: usize = 68;
     let mut found = Vec::new();
-    dump_sockets(libc::IPPROTO_TCP, LISTEN, |it| {
+    dump_sockets(libc::IPPROTO_TCP, LISTEN, |message| {
         found.extend(
-            bytes_at(it, INODE_AT)
-                .zip(socket_of(it))
+            bytes_at(message, INODE_AT)
+                .zip(socket_of(message))
                 .map(|(inode, socket)| (u32::from_ne_bytes(inode).into(), socket.vip)),
         );
     })?;
@@ -141,11 +141,11 @@ pub(crate) fn destroy(vips: &[IpAddr], is_wanted: impl Fn() -> bool) -> io::Resu
     const SOCKET_ID: std::ops::Range<usize> = 4..52;
     for protocol in [libc::IPPROTO_TCP, libc::IPPROTO_UDP] {
         let mut requests = Vec::new();
-        dump_sockets(protocol, CONNECTED, |it| {
-            if let Some((socket, id)) = socket_of(it).zip(it.get(SOCKET_ID))
+        dump_sockets(protocol, CONNECTED, |message| {
+            if let Some((socket, id)) = socket_of(message).zip(message.get(SOCKET_ID))
                 && vips.contains(&socket.vip.ip())
             {
-                requests.push([&[it[0], protocol as u8, 0, 0][..], &CONNECTED.to_ne_bytes(), id].concat());
+                requests.push([&[message[0], protocol as u8, 0, 0][..], &CONNECTED.to_ne_bytes(), id].concat());
             }
         })?;
         for request in requests.iter().take_while(|_| is_wanted()) {
@@ -160,8 +160,8 @@ pub(crate) fn destroy(vips: &[IpAddr], is_wanted: impl Fn() -> bool) -> io::Resu
 
 /// Calls `each` for every TCP socket in one of these states. `Connection::vip` is the socket's own address.
 fn sockets(states: u32, mut each: impl FnMut(Connection)) -> io::Result<()> {
-    dump_sockets(libc::IPPROTO_TCP, states, |it| {
-        socket_of(it).into_iter().for_each(&mut each);
+    dump_sockets(libc::IPPROTO_TCP, states, |message| {
+        socket_of(message).into_iter().for_each(&mut each);
     })
 }
 

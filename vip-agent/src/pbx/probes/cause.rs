@@ -15,7 +15,7 @@ fn shortage_with(error: &Error, full_table: Option<u64>) -> Option<String> {
     let is_silence = matches!(error, Error::NoAnswer { .. } | Error::CommandSlow { .. })
         || matches!(error.errno(), Some(libc::EPERM | libc::ENOMEM | libc::ENOBUFS));
     match full_table.filter(|_| is_silence) {
-        Some(most) => Some(format!("the conntrack table is full with {most} entries")),
+        Some(limit) => Some(format!("the conntrack table is full with {limit} entries")),
         None => error.is_shortage().then(|| error.sentence()),
     }
 }
@@ -37,8 +37,8 @@ fn full_conntrack_table() -> Option<u64> {
         let text = std::fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
         text.ok()?.trim().parse::<u64>().ok()
     };
-    let (count, most) = (read("count")?, read("max")?);
-    (most > 0 && count >= most - most / 50).then_some(most)
+    let (count, limit) = (read("count")?, read("max")?);
+    (limit > 0 && count >= limit - limit / 50).then_some(limit)
 }
 
 #[cfg(test)]

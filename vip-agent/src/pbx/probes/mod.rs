@@ -122,7 +122,7 @@ mod tests {
         for answer in ["", "HTTP/1.1 500 No\r\n\r\n"] {
             probes.push(Health::Http(format!(
                 "http://user:s3cret@{}/s3cret?key=s3cret",
-                answering(answer).await
+                server_answering(answer).await
             )));
         }
         for result in probe_all(&probes, &Environment::default(), WITHIN).await {
@@ -131,7 +131,7 @@ mod tests {
         }
     }
 
-    async fn answering(answer: &'static str) -> std::net::SocketAddr {
+    async fn server_answering(answer: &'static str) -> std::net::SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
@@ -160,7 +160,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_is_enough_for_tcp() {
-        let address = answering("").await;
+        let address = server_answering("").await;
         assert!(probe(&Health::Tcp(address), WITHIN).await.is_ok());
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         assert!(probe(&Health::Tcp(closed), WITHIN).await.is_err());
@@ -169,12 +169,12 @@ mod tests {
     #[tokio::test]
     async fn http_wants_a_status_of_200_to_299() {
         let url = |address| Health::Http(format!("http://{address}/health"));
-        let well = answering("HTTP/1.1 204 No Content\r\n\r\n").await;
-        assert!(probe(&url(well), WITHIN).await.is_ok());
-        let sick = answering("HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n").await;
-        let said = probe(&url(sick), WITHIN).await.unwrap_err().sentence();
-        assert!(said.contains("503"), "{said}");
-        let silent = answering("").await;
+        let healthy = server_answering("HTTP/1.1 204 No Content\r\n\r\n").await;
+        assert!(probe(&url(healthy), WITHIN).await.is_ok());
+        let unhealthy = server_answering("HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n").await;
+        let why = probe(&url(unhealthy), WITHIN).await.unwrap_err().sentence();
+        assert!(why.contains("503"), "{why}");
+        let silent = server_answering("").await;
         assert!(probe(&url(silent), WITHIN).await.is_err());
     }
 }

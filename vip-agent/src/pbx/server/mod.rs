@@ -54,8 +54,8 @@ impl Server {
         binds: &Arc<Binds>,
         open_files: BTreeMap<String, Option<OpenFiles>>,
     ) -> Settings {
-        let look = || (time_zone::read(Path::new("/")), interfaces::list(), routes::list());
-        if let Ok((zone, links, table)) = spawn_blocking(look).await {
+        let read_settings = || (time_zone::read(Path::new("/")), interfaces::list(), routes::list());
+        if let Ok((zone, links, table)) = spawn_blocking(read_settings).await {
             self.last.zone = zone.or(self.last.zone.take());
             if let Ok(links) = links {
                 self.last.networks = Some(networks::for_callers(&links, self.own_address, &self.vips));
@@ -67,13 +67,13 @@ impl Server {
         // Only the active node sees the replicated directories.
         let mut required = self.required.clone();
         required.retain(|path| !binds.contains(path));
-        let look = move || {
+        let read_settings = move || {
             required
                 .iter()
                 .map(|path| (path.display().to_string(), path.exists()))
                 .collect()
         };
-        if let Ok(has_path) = spawn_blocking(look).await {
+        if let Ok(has_path) = spawn_blocking(read_settings).await {
             self.last.has_path = has_path;
         }
         let mut inherited = None;

@@ -57,7 +57,7 @@ struct Watch {
 
 impl Watch {
     /// Compares a scan with the previous one, and notes a crash or a restart.
-    fn hear(&mut self, found: &[Found]) {
+    fn compare(&mut self, found: &[Found]) {
         // The same process with another stack has executed its program again.
         let mut stacks = BTreeMap::new();
         for asterisk in found.iter().filter(|found| !found.is_pause) {
@@ -98,7 +98,7 @@ impl AsteriskWatch {
         let search = spawn_blocking(move || {
             // At most one thread waits for a process that is stuck.
             if let Ok(mut watch) = watch.try_lock() {
-                watch.hear(&search(&scope));
+                watch.compare(&search(&scope));
             }
         });
         let _ = tokio::time::timeout(SEARCH_WITHIN, search).await;
@@ -187,12 +187,12 @@ mod tests {
         }
     }
 
-    /// Returns one character for each look: `C` for a crash, `R` for a restart, and otherwise a dot.
-    fn play(looks: &str) -> String {
+    /// Returns one character for each scan: `C` for a crash, `R` for a restart, and otherwise a dot.
+    fn play(scans: &str) -> String {
         let mut watch = Watch::default();
         let mut ends = String::new();
-        for look in looks.split(' ') {
-            watch.hear(&look.split('+').map(found).collect::<Vec<_>>());
+        for scan in scans.split(' ') {
+            watch.compare(&scan.split('+').map(found).collect::<Vec<_>>());
             let has_crashed = std::mem::take(&mut watch.has_crashed);
             ends.push(match (has_crashed, std::mem::take(&mut watch.has_restarted)) {
                 (true, _) => 'C',
@@ -205,14 +205,14 @@ mod tests {
 
     #[test]
     fn each_end_is_found_once_and_a_new_script_is_none() {
-        for (looks, expected) in [
+        for (scans, expected) in [
             ("A1 A1 B2 B2", "...."),
             ("A1 A2z A2z A3 A3", ".C..."),
             ("A1 A3", ".C"),
             ("A1z A2z A3z", ".CC"),
             ("A1 A1x A1x", ".R."),
         ] {
-            assert_eq!(play(looks), expected, "{looks}");
+            assert_eq!(play(scans), expected, "{scans}");
         }
     }
 

@@ -63,7 +63,7 @@ impl Binds {
         self.replicated()
             .iter()
             .chain([&self.mount])
-            .any(|it| path.starts_with(it))
+            .any(|directory| path.starts_with(directory))
     }
 
     /// Returns the links and binds of all units.
@@ -77,7 +77,7 @@ impl Binds {
     }
 
     /// Returns the binds of these units, without those that are still links, each with its unit's name.
-    fn of(&self, is_chosen: impl Fn(&Unit) -> bool) -> Vec<(String, PathBuf)> {
+    fn binds_of(&self, is_chosen: impl Fn(&Unit) -> bool) -> Vec<(String, PathBuf)> {
         let units = lock(&self.units).clone();
         let chosen = units.iter().filter(|unit| is_chosen(unit));
         let all = chosen.flat_map(|unit| unit.binds.iter().map(|path| (unit.name.clone(), path.clone())));
@@ -88,7 +88,7 @@ impl Binds {
 
     /// Returns the binds of the chosen units that are not mounted, each with its unit's name.
     fn missing(&self, is_chosen: impl Fn(&Unit) -> bool) -> Vec<(String, PathBuf)> {
-        let mut all = self.of(is_chosen);
+        let mut all = self.binds_of(is_chosen);
         if let Some(Ok(mounts)) = all.first().map(|_| Mounts::read()) {
             all.retain(|(_, path)| !mounts.is_bound(path, &self.mount));
         }
@@ -121,17 +121,19 @@ impl Binds {
     }
 
     /// Brings the mounts up to date, and returns what has failed, by unit.
-    pub(crate) async fn keep(self: &Arc<Self>) -> Vec<(String, Fault)> {
+    pub(crate) async fn reconcile(self: &Arc<Self>) -> Vec<(String, Fault)> {
         let this = self.clone();
-        off_runtime(move || Ok(this.keep_blocking())).await.unwrap_or_default()
+        off_runtime(move || Ok(this.reconcile_blocking()))
+            .await
+            .unwrap_or_default()
     }
 
     /// Detaches the dead binds once the node is fenced, or mounts the missing ones while the mount is writable.
-    fn keep_blocking(&self) -> Vec<(String, Fault)> {
+    fn reconcile_blocking(&self) -> Vec<(String, Fault)> {
         let mut problems = Vec::new();
-        if self.cluster.mandate().is_fenced && !self.of(|_| true).is_empty() {
+        if self.cluster.mandate().is_fenced && !self.binds_of(|_| true).is_empty() {
             let _changing = lock(&self.changing);
-            if let Err(error) = detach_dead(&self.replicated()).and_then(|()| self.mark()) {
+            if let Err(error) = detach_dead(&self.replicated()).and_then(|()| self.update_marker()) {
                 warn!(%error, "cannot detach the replicated directories");
             }
         } else if self.cluster.mandate().is_writable {
@@ -159,7 +161,7 @@ impl Binds {
                 ));
             }
         }
-        if let Err(error) = self.mark().and_then(|()| self.keep_local()) {
+        if let Err(error) = self.update_marker().and_then(|()| self.keep_local()) {
             warn!(%error, "cannot bring the binds up to date");
         }
         failures
@@ -176,7 +178,7 @@ impl Binds {
         let local = RootedPath::entry(path)?;
         holdfast_system::directories::create_like(&local, &link_target(&self.mount, path))?;
         let target = local.open_directory()?;
-        mount_bind(name_of(&source), name_of(&target))?;
+        mount_bind(descriptor_path(&source), descriptor_path(&target))?;
         lock(&self.absent).clear();
         info!("{} shows the replicated data", path.display());
         Ok(())
@@ -185,11 +187,15 @@ impl Binds {
     /// Mounts each directory of `keep_local` over its replicated copy. A failure leaves that copy, and stops no PBX.
     fn keep_local(&self) -> io::Result<()> {
         let kept = Vec::from_iter(lock(&self.units).iter().flat_map(|unit| unit.keep_local.clone()));
-        for (_, bind) in if kept.is_empty() { Vec::new() } else { self.of(|_| true) } {
-            for inner in kept.iter().filter_map(|it| it.strip_prefix(&bind).ok()) {
+        for (_, bind) in if kept.is_empty() {
+            Vec::new()
+        } else {
+            self.binds_of(|_| true)
+        } {
+            for inner in kept.iter().filter_map(|path| path.strip_prefix(&bind).ok()) {
                 let point = resolve_parent(&bind).join(inner);
                 if !lock(&self.absent).contains(&point)
-                    && holdfast_system::mounts::own()?.iter().all(|it| it.point != point)
+                    && holdfast_system::mounts::own()?.iter().all(|mount| mount.point != point)
                     && Mounts::read()?.is_bound(&bind, &self.mount)
                     && let Err(error) = self.bind_local(&bind, inner)
                 {
@@ -212,7 +218,7 @@ impl Binds {
         );
         view.create_directory()?;
         mount_bind(
-            name_of(&RootedPath::open_root(&bind.with_file_name(""))?.open_directory()?),
+            descriptor_path(&RootedPath::open_root(&bind.with_file_name(""))?.open_directory()?),
             view.path(),
         )?;
         let mount = || {
@@ -222,11 +228,11 @@ impl Binds {
             holdfast_system::directories::create_like(&bound.join(inner), &local.path())?;
             // The new mount must not appear in the replicated file system's own mount too.
             for propagation in [MountPropagationFlags::DOWNSTREAM, MountPropagationFlags::SHARED] {
-                mount_change(name_of(&bound.open_directory()?), propagation)?;
+                mount_change(descriptor_path(&bound.open_directory()?), propagation)?;
             }
             Ok(mount_bind(
-                name_of(&source),
-                name_of(&bound.join(inner).open_directory()?),
+                descriptor_path(&source),
+                descriptor_path(&bound.join(inner).open_directory()?),
             )?)
         };
         let mounted = mount();
@@ -236,7 +242,7 @@ impl Binds {
 
     /// Creates the marker file if all binds of the critical units are mounted, and removes it otherwise.
     #[expect(clippy::disallowed_methods, reason = "it is in root's runtime directory")]
-    fn mark(&self) -> io::Result<()> {
+    fn update_marker(&self) -> io::Result<()> {
         match (self.missing(|unit| unit.critical).is_empty(), self.marker.exists()) {
             (true, false) => fs::write(&self.marker, ""),
             (false, true) => fs::remove_file(&self.marker),
@@ -251,7 +257,7 @@ impl Binds {
             let UnitControl::Systemd { unit: service } = &unit.control else {
                 return None;
             };
-            let paths = self.of(|other| other.critical || other.name == unit.name);
+            let paths = self.binds_of(|other| other.critical || other.name == unit.name);
             let marker = paths.first().map(|_| ("ConditionPathExists", self.marker.clone()));
             let points = paths.into_iter().map(|(_, path)| ("ConditionPathIsMountPoint", path));
             Some(Conditions {
@@ -267,6 +273,6 @@ impl Binds {
 }
 
 /// Returns a path that leads to this open directory, whatever has happened to its name.
-fn name_of(directory: &fs::File) -> String {
+fn descriptor_path(directory: &fs::File) -> String {
     format!("/proc/self/fd/{}", directory.as_raw_fd())
 }

@@ -23,7 +23,7 @@ use crate::error::{Error, Result};
 
 pub(super) struct Cgroup {
     /// The cgroup's directory, or `None` if no cgroup v2 can be written here.
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     /// The sessions of the start commands that may still have processes.
     sessions: Mutex<Vec<Pid>>,
 }
@@ -32,8 +32,8 @@ impl Cgroup {
     /// Creates the cgroup `agent/unit` below this process's own, or takes over the existing one.
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn of_unit(agent: &str, unit: &str) -> Self {
-        let folder = own_cgroup().map(|own| own.join(agent).join(unit));
-        let made = folder.filter(|folder| fs::create_dir_all(folder).is_ok());
+        let directory = own_cgroup().map(|own| own.join(agent).join(unit));
+        let made = directory.filter(|directory| fs::create_dir_all(directory).is_ok());
         if made.is_none() {
             warn!(
                 unit,
@@ -41,7 +41,7 @@ impl Cgroup {
             );
         }
         Self {
-            folder: made,
+            directory: made,
             sessions: Mutex::default(),
         }
     }
@@ -49,12 +49,14 @@ impl Cgroup {
     /// Makes the command run inside the cgroup from its first instruction on.
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn attach(&self, command: &mut Command) -> Result<()> {
-        let Some(folder) = &self.folder else { return Ok(()) };
+        let Some(directory) = &self.directory else {
+            return Ok(());
+        };
         // An empty cgroup may still be frozen, if its processes ended during a hold while no agent was running.
         if !self.populated() {
-            super::freezer::thaw(folder)?;
+            super::freezer::thaw(directory)?;
         }
-        let members = folder.join("cgroup.procs");
+        let members = directory.join("cgroup.procs");
         let file = OpenOptions::new().write(true).open(&members);
         let file = file.map_err(|source| Error::Io {
             doing: format!("opening {}", members.display()),
@@ -68,7 +70,7 @@ impl Cgroup {
     }
 
     /// Remembers the session of a start command. The command leads its own session, so its process id is the session's.
-    pub(super) fn begun(&self, process: Option<u32>) {
+    pub(super) fn remember_session(&self, process: Option<u32>) {
         let session = process.and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         self.sessions
             .lock()
@@ -81,19 +83,19 @@ impl Cgroup {
     }
 
     pub(super) fn directory(&self) -> Option<PathBuf> {
-        self.folder.clone()
+        self.directory.clone()
     }
 
     /// Returns the directory of the cgroup, if there is one and it has processes.
     pub(super) fn occupied(&self) -> Option<PathBuf> {
-        self.folder.clone().filter(|_| self.populated())
+        self.directory.clone().filter(|_| self.populated())
     }
 
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn kill(&self) -> Result<()> {
-        if let Some(folder) = &self.folder {
+        if let Some(directory) = &self.directory {
             // Kernels before 5.14 have no such file. The signals below kill the processes one by one there.
-            let _ = fs::write(folder.join("cgroup.kill"), "1");
+            let _ = fs::write(directory.join("cgroup.kill"), "1");
         }
         self.signal(Signal::KILL)
     }
@@ -119,8 +121,8 @@ impl Cgroup {
     }
 
     fn members(&self) -> Vec<Pid> {
-        match &self.folder {
-            Some(folder) => members_below(folder),
+        match &self.directory {
+            Some(directory) => members_below(directory),
             None => self.members_by_session(),
         }
     }
@@ -141,9 +143,9 @@ impl Cgroup {
 impl Drop for Cgroup {
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     fn drop(&mut self) {
-        if let Some(folder) = &self.folder {
-            let _ = fs::remove_dir(folder);
-            let _ = folder.parent().map(fs::remove_dir);
+        if let Some(directory) = &self.directory {
+            let _ = fs::remove_dir(directory);
+            let _ = directory.parent().map(fs::remove_dir);
         }
     }
 }
@@ -173,13 +175,13 @@ pub(super) fn kill_all(directory: &Path) {
 }
 
 /// Returns the processes in a cgroup and in all cgroups below it, because a unit may create cgroups of its own.
-pub(super) fn members_below(folder: &Path) -> Vec<Pid> {
-    let listed = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
+pub(super) fn members_below(directory: &Path) -> Vec<Pid> {
+    let listed = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     let mut members: Vec<Pid> = listed
         .lines()
         .filter_map(|line| Pid::from_raw(line.parse().ok()?))
         .collect();
-    let below = fs::read_dir(folder).into_iter().flatten().flatten();
+    let below = fs::read_dir(directory).into_iter().flatten().flatten();
     for entry in below.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
         members.extend(members_below(&entry.path()));
     }
@@ -217,7 +219,7 @@ mod tests {
         command.args(["/bin/sh", "-c", &format!("{behind} & sleep 0.1")]);
         cgroup.attach(&mut command).unwrap();
         let mut child = command.spawn().unwrap();
-        cgroup.begun(child.id());
+        cgroup.remember_session(child.id());
         assert!(child.wait().await.unwrap().success());
     }
 
@@ -240,19 +242,19 @@ mod tests {
     async fn what_a_start_command_left_behind_is_found_by_its_cgroup() {
         let cgroup = Cgroup::of_unit(&format!("vip-agent-test-{}", std::process::id()), "unit");
         assert!(
-            cgroup.folder.is_some(),
+            cgroup.directory.is_some(),
             "this test needs root and a cgroup v2 hierarchy"
         );
         is_killed_at_once(&cgroup, "setsid sleep 1000").await;
-        let folder = cgroup.folder.clone().unwrap();
+        let directory = cgroup.directory.clone().unwrap();
         drop(cgroup);
-        assert!(!folder.exists());
+        assert!(!directory.exists());
     }
 
     #[tokio::test]
     async fn without_a_cgroup_it_is_found_by_its_session() {
         let cgroup = Cgroup {
-            folder: None,
+            directory: None,
             sessions: Mutex::default(),
         };
         is_killed_at_once(&cgroup, "sleep 1000").await;

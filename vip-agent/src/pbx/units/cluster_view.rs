@@ -37,7 +37,7 @@ struct State {
 
 impl ClusterView {
     /// Takes over the records in the daemon's latest facts.
-    pub(crate) fn hear_records(&self, facts: &Facts) {
+    pub(crate) fn update_records(&self, facts: &Facts) {
         let state = &mut *lock(&self.state);
         if state.confirmed == facts.records && state.changed.is_empty() {
             return;

@@ -30,7 +30,7 @@ pub(super) const KILL_WITHIN: Duration = Duration::from_secs(5);
 const STATUS_WITHIN: Duration = Duration::from_secs(5);
 /// The exit codes with which `status` tells nothing about the unit. 4 means "status unknown" in the scripts of
 /// /etc/init.d. A shell exits with 126 or 127 if it cannot run or find a program.
-const SAYS_NOTHING: [i32; 3] = [4, 126, 127];
+const INCONCLUSIVE_EXIT_CODES: [i32; 3] = [4, 126, 127];
 
 /// A reload can change all of these except `start` while the unit runs.
 struct Commands {
@@ -108,10 +108,10 @@ impl Command {
     }
 
     /// Runs the `status` command. Returns whether it reports the unit as running, or an error if it cannot tell.
-    async fn says_up(&self, status: &[String]) -> Result<bool> {
+    async fn status_reports_running(&self, status: &[String]) -> Result<bool> {
         match run(status, &self.unit.environment, STATUS_WITHIN).await {
             Ok(()) => Ok(true),
-            Err(Error::CommandFailed { code: Some(code), .. }) if !SAYS_NOTHING.contains(&code) => Ok(false),
+            Err(Error::CommandFailed { code: Some(code), .. }) if !INCONCLUSIVE_EXIT_CODES.contains(&code) => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -184,7 +184,7 @@ impl UnitKind for Command {
         if is_populated || commands.status.is_empty() {
             return Ok(is_populated);
         }
-        match self.says_up(&commands.status).await {
+        match self.status_reports_running(&commands.status).await {
             // `pg_ctl status` and its like cannot tell on a standby, where the mount shows no files. The empty cgroup
             // then decides, unless a `kill` command shows that the unit runs elsewhere and `status` does not need the
             // mount.
@@ -204,7 +204,7 @@ impl UnitKind for Command {
             };
         }
         let why = "its `status` command reports that it is not running".to_owned();
-        match self.says_up(status).await {
+        match self.status_reports_running(status).await {
             Ok(true) => Seen::Healthy.into(),
             // `runs` checks the cgroup and asks again, so that one wrong answer is not taken for the unit's death.
             Ok(false) if matches!(self.runs().await, Ok(false)) => Reported::StoppedByStatus(why).into(),

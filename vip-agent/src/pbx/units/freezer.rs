@@ -64,7 +64,7 @@ impl Freezer {
     }
 
     /// Returns true if the unit should be frozen, but one of the remembered cgroups or of those in `more` is not.
-    pub(super) fn is_defeated(&self, more: &[PathBuf]) -> bool {
+    pub(super) fn has_thawed_cgroup(&self, more: &[PathBuf]) -> bool {
         let frozen = self.frozen();
         !frozen.is_empty() && frozen.iter().chain(more).any(|cgroup| is_set(cgroup) == Some(false))
     }

@@ -77,7 +77,7 @@ pub(crate) struct UnitContext {
 
 impl UnitContext {
     /// Derives the runtime directory and the cgroup's name from the daemon's socket, which is unique to this node.
-    pub(crate) fn beside(socket: &Path) -> Self {
+    pub(crate) fn for_socket(socket: &Path) -> Self {
         let escaped = socket.to_string_lossy().replace('-', "--").replace('/', "-");
         Self {
             run: socket.with_extension("units"),
@@ -107,7 +107,7 @@ impl UnitContext {
 ///
 /// Whoever kills or removes a node must do the same with this cgroup. An agent that is stopped removes it itself.
 pub fn units_cgroup(socket: &Path) -> Option<PathBuf> {
-    Some(cgroup::own_cgroup()?.join(UnitContext::beside(socket).cgroup))
+    Some(cgroup::own_cgroup()?.join(UnitContext::for_socket(socket).cgroup))
 }
 
 /// Runs the verbs and sends their outcomes back as events.

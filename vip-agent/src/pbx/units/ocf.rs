@@ -92,11 +92,11 @@ impl Ocf {
         let timeout = self.settings.get().health_timeout;
         let (words, environment) = self.action("monitor", timeout, interval);
         let outcome = run(&words, &environment, timeout).await;
-        let complaint = outcome
+        let not_installed = outcome
             .as_ref()
             .err()
             .filter(|error| matches!(error, Error::CommandFailed { code: Some(5), .. }));
-        self.not_installed.set(complaint.map(Error::sentence));
+        self.not_installed.set(not_installed.map(Error::sentence));
         let Err(error) = outcome else {
             return Monitor::Running;
         };
@@ -215,7 +215,7 @@ mod tests {
             parameters: [("state".to_owned(), directory.path().display().to_string())].into(),
         };
         let unit = Unit::new("pbx", UnitControl::Ocf(config.clone()));
-        let context = UnitContext::beside(&directory.path().join("holdfast.sock"));
+        let context = UnitContext::for_socket(&directory.path().join("holdfast.sock"));
         let mut ocf = Ocf::new(&unit, &config, Environment::default(), &context);
         ocf.program = directory.path().join("agent");
         let script = "#!/bin/sh\ncd $OCF_RESKEY_state\n\

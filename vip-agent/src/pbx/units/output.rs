@@ -98,14 +98,14 @@ async fn read_lines(unit: String, mut receiver: pipe::Receiver, last: Arc<Mutex<
                 line.push(*byte);
             }
             if *byte == b'\n' || line.len() == LINE_MAX {
-                say(&unit, &escape(line.trim_ascii_end()), &last);
+                log_line(&unit, &escape(line.trim_ascii_end()), &last);
                 line.clear();
             }
         }
     }
 }
 
-fn say(unit: &str, line: &str, last: &Mutex<String>) {
+fn log_line(unit: &str, line: &str, last: &Mutex<String>) {
     if line.trim().is_empty() {
         return;
     }

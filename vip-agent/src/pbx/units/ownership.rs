@@ -48,7 +48,7 @@ impl Ownership {
     }
 
     pub(super) fn is_cgroup_empty(&self) -> bool {
-        self.sandbox.as_ref().is_some_and(|it| !it.cgroup.populated())
+        self.sandbox.as_ref().is_some_and(|sandbox| !sandbox.cgroup.populated())
     }
 
     pub(super) fn set_start_failed(&self, has_failed: bool) {
@@ -64,23 +64,27 @@ impl Ownership {
         self.runs_outside.load(Ordering::Relaxed)
     }
 
-    /// Calls `question` to get the unit's state, and again if the answer may have been about the wrong processes.
+    /// Calls `query` to get the unit's state, and again if the answer may have been about the wrong processes.
     /// `runs` tells whether an answer means that the unit runs.
-    pub(super) async fn ask<T, F: Future<Output = T>>(&self, question: impl Fn() -> F, runs: impl Fn(&T) -> bool) -> T {
+    pub(super) async fn query_state<T, F: Future<Output = T>>(
+        &self,
+        query: impl Fn() -> F,
+        runs: impl Fn(&T) -> bool,
+    ) -> T {
         let is_active = self.sandbox.is_some() && self.cluster.mandate().is_active;
         let in_maintenance = self.cluster.mandate().is_in_maintenance;
         // During maintenance, an operator may have restarted the unit by hand.
         if is_active && in_maintenance {
-            self.with_reclaimer(|it, cgroup| it.reclaim(cgroup)).await;
+            self.with_reclaimer(|reclaimer, cgroup| reclaimer.reclaim(cgroup)).await;
         }
-        let mut answer = question().await;
+        let mut answer = query().await;
         // The unit claims to run without a process in its cgroup. Search for processes that were started by hand first,
         // and only then suspect a stale pid file.
         if is_active && runs(&answer) && self.is_cgroup_empty() {
-            self.with_reclaimer(|it, cgroup| it.reclaim(cgroup)).await;
+            self.with_reclaimer(|reclaimer, cgroup| reclaimer.reclaim(cgroup)).await;
             if self.is_cgroup_empty() && !self.runs_outside() {
                 self.set_aside_pid_files().await;
-                answer = question().await;
+                answer = query().await;
             }
         }
         // Remember the main processes of a running unit, so that they are recognised after a restart by hand.
@@ -88,7 +92,7 @@ impl Ownership {
             self.runs_outside.store(false, Ordering::Relaxed);
         } else if is_active {
             self.runs_outside.store(self.is_cgroup_empty(), Ordering::Relaxed);
-            self.with_reclaimer(move |it, cgroup| it.remember(cgroup, in_maintenance))
+            self.with_reclaimer(move |reclaimer, cgroup| reclaimer.remember(cgroup, in_maintenance))
                 .await;
         }
         answer
@@ -96,7 +100,7 @@ impl Ownership {
 
     /// Runs `work` with the unit's cgroup on a blocking thread, and waits for at most `PROCESSES_WITHIN`.
     async fn with_reclaimer(&self, work: impl FnOnce(&mut Reclaimer, &Path) + Send + 'static) {
-        let Some(cgroup) = self.sandbox.as_ref().and_then(|it| it.cgroup.directory()) else {
+        let Some(cgroup) = self.sandbox.as_ref().and_then(|sandbox| sandbox.cgroup.directory()) else {
             return;
         };
         let reclaimer = self.reclaimer.clone();
@@ -120,7 +124,7 @@ impl Ownership {
 
     /// Reports a unit that used to run in its cgroup and was not recognised after a start by hand.
     pub(super) fn problem(&self, unit: &str) -> Option<Fault> {
-        (self.runs_outside() && self.reclaimer.try_lock().is_ok_and(|it| it.knows_processes())).then(|| {
+        (self.runs_outside() && self.reclaimer.try_lock().is_ok_and(|reclaimer| reclaimer.knows_processes())).then(|| {
             misconfigured(
                 format!("unit {unit} runs outside its cgroup, so it cannot be frozen, and only its `stop` command can fence it"),
                 format!("It was probably started by hand. Run `holdfast pbx restart {unit}` when there are no calls."),

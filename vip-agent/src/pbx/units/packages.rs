@@ -15,14 +15,14 @@ const RECONFIGURE: &str = "dpkg-reconfigur";
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Runs a blocking query, and returns the default value if it does not end in time.
-async fn ask<T: Default + Send + 'static>(question: impl FnOnce() -> T + Send + 'static) -> T {
-    let answer = timeout(ANSWER_WITHIN, spawn_blocking(question)).await;
+async fn query_with_timeout<T: Default + Send + 'static>(query: impl FnOnce() -> T + Send + 'static) -> T {
+    let answer = timeout(ANSWER_WITHIN, spawn_blocking(query)).await;
     answer.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 /// Returns true if apt or dpkg holds one of its locks.
 pub(crate) async fn is_updating() -> bool {
-    ask(|| {
+    query_with_timeout(|| {
         let is_held = |file: File| matches!(fcntl_getlk(file, &Flock::from(FlockType::WriteLock)), Ok(Some(_)));
         LOCKS.iter().any(|path| File::open(path).is_ok_and(is_held))
     })
@@ -31,13 +31,14 @@ pub(crate) async fn is_updating() -> bool {
 
 /// Like `is_updating`, but it also finds `dpkg-reconfigure`, which runs the packages' scripts without a lock.
 pub(super) async fn is_configuring() -> bool {
-    is_updating().await || ask(|| running(RECONFIGURE).next().is_some()).await
+    is_updating().await || query_with_timeout(|| running(RECONFIGURE).next().is_some()).await
 }
 
 /// Returns root's processes of this program, apart from those in containers.
 fn running(program: &str) -> impl Iterator<Item = Process> {
-    Process::all()
-        .filter(move |it| it.program() == program && it.user() == Some(0) && it.cgroups().container().is_none())
+    Process::all().filter(move |process| {
+        process.program() == program && process.user() == Some(0) && process.cgroups().container().is_none()
+    })
 }
 
 /// A `systemctl` command that is running.
@@ -66,12 +67,12 @@ pub(super) async fn systemctl_commands() -> Vec<Systemctl> {
         is_of_package: process
             .text("environ")
             .split('\0')
-            .any(|it| it.starts_with("DPKG_MAINTSCRIPT_NAME=")),
+            .any(|variable| variable.starts_with("DPKG_MAINTSCRIPT_NAME=")),
         is_of_service: process.cgroups().service().is_some(),
         // This comes last, so that a process that has ended meanwhile names nothing.
         arguments: process.text("cmdline"),
     };
-    ask(move || running("systemctl").map(describe).collect()).await
+    query_with_timeout(move || running("systemctl").map(describe).collect()).await
 }
 
 /// Returns true if an operator's `systemctl stop` is stopping this unit, and not only a package's.
@@ -79,9 +80,12 @@ pub(super) async fn systemctl_commands() -> Vec<Systemctl> {
 /// If some commands name the unit, one of them must be an operator's. Otherwise any command may reach the unit through
 /// an alias or a dependency, so all of them must be an operator's.
 pub(super) fn is_operator_stopping(unit: &str, commands: &[Systemctl]) -> bool {
-    let stops = || commands.iter().filter(|it| it.has_any(&["stop", "--now"]));
-    let naming = stops().filter(|it| it.names(unit)).map(|it| !it.is_of_package).max();
-    naming.or(stops().map(|it| !it.is_of_package).min()) == Some(true)
+    let stops = || commands.iter().filter(|command| command.has_any(&["stop", "--now"]));
+    let naming = stops()
+        .filter(|command| command.names(unit))
+        .map(|command| !command.is_of_package)
+        .max();
+    naming.or(stops().map(|command| !command.is_of_package).min()) == Some(true)
 }
 
 #[cfg(test)]

@@ -72,18 +72,20 @@ pub(super) fn set_aside_stale(mount: &Path, role_began: UnixMs) -> bool {
 }
 
 fn is_stale(path: &RootedPath, role_began: UnixMs) -> bool {
-    let is_old = |it: fs::Metadata| {
-        let changed_ms = it
+    let is_old = |metadata: fs::Metadata| {
+        let changed_ms = metadata
             .ctime()
             .saturating_mul(1000)
-            .saturating_add(it.ctime_nsec() / 1_000_000);
-        it.is_file() && it.len() <= FILE_BYTES_MAX && changed_ms < role_began.0.cast_signed() - CLOCK_SLACK_MS
+            .saturating_add(metadata.ctime_nsec() / 1_000_000);
+        metadata.is_file()
+            && metadata.len() <= FILE_BYTES_MAX
+            && changed_ms < role_began.0.cast_signed() - CLOCK_SLACK_MS
     };
     let named = || {
         let text = io::read_to_string(path.open_file(OFlags::RDONLY).ok()?.take(FILE_BYTES_MAX)).ok()?;
         text.lines().next()?.trim().parse::<u32>().ok()
     };
-    path.relative().extension().is_some_and(|it| it == "pid")
+    path.relative().extension().is_some_and(|extension| extension == "pid")
         && path.metadata().is_ok_and(is_old)
         && named().is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists())
 }

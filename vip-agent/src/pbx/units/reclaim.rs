@@ -71,8 +71,9 @@ fn main_processes(cgroup: &Path) -> Signatures {
     let main = members
         .iter()
         .filter_map(|pid| Process::read(*pid))
-        .filter(|it| !members.contains(&it.parent));
-    main.filter_map(|it| Some((it.signature()?, it.started))).collect()
+        .filter(|process| !members.contains(&process.parent));
+    main.filter_map(|process| Some((process.signature()?, process.started)))
+        .collect()
 }
 
 /// Chooses, among the processes that belong to no unit, those that replace a missing one. Parents come first.
@@ -81,14 +82,14 @@ fn replacements(
     mut others: Vec<Process>,
     signature: impl Fn(&Process) -> Option<String>,
 ) -> Vec<i32> {
-    let replaces = |it: &mut Process| {
-        missing.values().any(|started| it.started > *started)
-            && signature(it)
+    let replaces = |process: &mut Process| {
+        missing.values().any(|started| process.started > *started)
+            && signature(process)
                 .and_then(|own| missing.get(&own))
-                .is_some_and(|started| it.started > *started)
+                .is_some_and(|started| process.started > *started)
     };
-    let mut chosen = Vec::from_iter(others.extract_if(.., replaces).map(|it| it.pid));
-    while let Some(position) = others.iter().position(|it| chosen.contains(&it.parent)) {
+    let mut chosen = Vec::from_iter(others.extract_if(.., replaces).map(|process| process.pid));
+    while let Some(position) = others.iter().position(|process| chosen.contains(&process.parent)) {
         chosen.push(others.swap_remove(position).pid);
     }
     chosen
@@ -148,10 +149,10 @@ impl Reclaimer {
                 .into_iter()
                 .flatten()
                 .flatten()
-                .filter_map(|it| it.file_name().to_str()?.parse().ok());
+                .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
             let mut others = Vec::from_iter(pids.filter_map(Process::read));
             let of_units = members(cgroup.parent().unwrap_or(cgroup));
-            others.retain(|it| !of_units.contains(&it.pid) || moved.contains(&it.pid));
+            others.retain(|process| !of_units.contains(&process.pid) || moved.contains(&process.pid));
             for pid in replacements(&missing, others, Process::signature) {
                 if moved.insert(pid) && fs::write(cgroup.join("cgroup.procs"), pid.to_string()).is_ok() {
                     info!(
@@ -188,7 +189,7 @@ mod tests {
                 }
             }
             let missing = [("true".to_owned(), 5), ("other".to_owned(), 0)].into();
-            let chosen = replacements(&missing, all, |it| Some(rows[it.pid as usize - 1].2.to_string()));
+            let chosen = replacements(&missing, all, |process| Some(rows[process.pid as usize - 1].2.to_string()));
             prop_assert_eq!(BTreeSet::from_iter(chosen), expected);
         }
     }

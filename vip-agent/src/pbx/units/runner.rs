@@ -218,11 +218,14 @@ impl Runner {
     /// Finds out whether anything of the unit runs.
     async fn look(&self) -> Observation {
         // A unit that somebody has thawed runs, so neither systemd nor Docker needs to be asked.
-        if self.freezer.is_defeated(&[]) {
+        if self.freezer.has_thawed_cgroup(&[]) {
             return Seen::Running.into();
         }
         let ownership = &self.unit.ownership;
-        match ownership.ask(|| self.adopt(), |runs| matches!(runs, Ok(true))).await {
+        match ownership
+            .query_state(|| self.adopt(), |runs| matches!(runs, Ok(true)))
+            .await
+        {
             Ok(true) if self.is_held().await => Seen::Frozen.into(),
             Ok(true) => Seen::Running.into(),
             Ok(false) => Seen::NotRunning.into(),
@@ -246,14 +249,17 @@ impl Runner {
             return false;
         }
         let cgroups = self.kind.cgroups().await.ok().flatten().unwrap_or_default();
-        !self.freezer.is_defeated(&cgroups)
+        !self.freezer.has_thawed_cgroup(&cgroups)
     }
 
     /// Reads the unit's state and runs its probes.
     async fn check(&self) -> Observation {
         let unit = &self.unit;
-        let was_in_doubt = unit.version.is_in_doubt(&unit.name);
-        let mut observation = unit.ownership.ask(|| self.kind.observe(), Observation::is_up).await;
+        let was_upgrading = unit.version.is_upgrade_unfinished(&unit.name);
+        let mut observation = unit
+            .ownership
+            .query_state(|| self.kind.observe(), Observation::is_up)
+            .await;
         self.watch_asterisk().await;
         let is_awaited = unit.cluster.mandate().awaited.contains(&unit.name);
         if observation.reported.allows_probes(is_awaited) {
@@ -267,9 +273,9 @@ impl Runner {
         if observation.is_up() && observation.passes() {
             unit.ownership.set_start_failed(false);
             self.kind.note_healthy();
-            if was_in_doubt {
+            if was_upgrading {
                 unit.version
-                    .hear(&unit.settings.get(), &unit.environment, Phase::Healthy)
+                    .note_phase(&unit.settings.get(), &unit.environment, Phase::Healthy)
                     .await;
             }
         }
@@ -313,7 +319,7 @@ impl Runner {
             observation.probes.push(result.map_err(|error| ProbeFailure {
                 why: error.sentence(),
                 cause: probes::cause_of(&error),
-                is_inconclusive: error.says_nothing(),
+                is_inconclusive: error.is_status_unknown(),
             }));
         }
     }

@@ -28,7 +28,7 @@ impl Sandbox {
         // If a kill cancels this call while it waits here, `group` is dropped and kills the new process. The unit
         // therefore cannot come up after that kill.
         let (child, group) = child.await?;
-        self.cgroup.begun(child.id());
+        self.cgroup.remember_session(child.id());
         group.disarm();
         self.wait(words, child).await
     }

@@ -56,7 +56,7 @@ pub(crate) struct UnitBuilder {
 impl UnitBuilder {
     /// The ids of the first units are their positions. Must be called inside a runtime.
     pub(crate) fn new(config: &Config, cluster: Arc<ClusterView>) -> Self {
-        let context = UnitContext::beside(&config.socket);
+        let context = UnitContext::for_socket(&config.socket);
         let binds = Arc::new(Binds::new(&config.mount.path, &context.run, cluster.clone()));
         binds.follow(config.own_units());
         let mut builder = Self {

@@ -76,17 +76,17 @@ pub(super) enum Phase {
     Healthy,
 }
 
-/// Applies rules 1 to 3 of the module's documentation. `recorded` is empty if no version is recorded. `before` is the
+/// Applies rules 1 to 3 of the module's documentation. `recorded` is empty if no version is recorded. `last_matched` is the
 /// installed version that last matched the data since this node became active, or empty.
-fn decide(recorded: &str, installed: &str, before: &str, is_upgrading: bool, phase: Phase) -> Option<Change> {
+fn decide(recorded: &str, installed: &str, last_matched: &str, is_upgrading: bool, phase: Phase) -> Option<Change> {
     let is_newer = installed != recorded && numbers(installed) >= numbers(recorded);
     match phase {
         Phase::Running | Phase::Healthy if recorded.is_empty() => Some(Change::Record),
         _ if recorded.is_empty() => None,
         Phase::Healthy if is_upgrading && is_newer => Some(Change::Record),
-        Phase::Down if installed != recorded && before == recorded => Some(Change::BeginUpgrade),
+        Phase::Down if installed != recorded && last_matched == recorded => Some(Change::BeginUpgrade),
         Phase::Starting if is_newer => Some(Change::BeginUpgrade),
-        Phase::Starting if is_upgrading || ![recorded, before].contains(&installed) => Some(Change::RefuseStart),
+        Phase::Starting if is_upgrading || ![recorded, last_matched].contains(&installed) => Some(Change::RefuseStart),
         _ => None,
     }
 }
@@ -121,14 +121,14 @@ impl Version {
         }
     }
 
-    pub(super) fn is_in_doubt(&self, unit: &str) -> bool {
+    pub(super) fn is_upgrade_unfinished(&self, unit: &str) -> bool {
         self.cluster.records().is_upgrading(unit)
     }
 
     /// Applies the rules to a phase that may be over before the next survey. Returns false if the unit must be stopped.
-    pub(super) async fn hear(&self, unit: &Unit, environment: &Environment, phase: Phase) -> bool {
+    pub(super) async fn note_phase(&self, unit: &Unit, environment: &Environment, phase: Phase) -> bool {
         let reading = self.read(unit, environment).await.ok().flatten();
-        reading.and_then(|it| self.follow(&unit.name, &it, phase)) != Some(Change::RefuseStart)
+        reading.and_then(|reading| self.apply_rules(&unit.name, &reading, phase)) != Some(Change::RefuseStart)
     }
 
     fn recorded(&self, unit: &str) -> String {
@@ -147,7 +147,7 @@ impl Version {
     }
 
     /// Applies the rules to a reading, and updates the records. Only the active node changes anything.
-    fn follow(&self, unit: &str, Reading { installed, data }: &Reading, phase: Phase) -> Option<Change> {
+    fn apply_rules(&self, unit: &str, Reading { installed, data }: &Reading, phase: Phase) -> Option<Change> {
         let (mut matched, recorded) = (lock(&self.matched), self.recorded(unit));
         if !self.cluster.mandate().is_active {
             matched.clear();
@@ -159,7 +159,7 @@ impl Version {
             }
             return None;
         }
-        let change = decide(&recorded, installed, &matched, self.is_in_doubt(unit), phase);
+        let change = decide(&recorded, installed, &matched, self.is_upgrade_unfinished(unit), phase);
         match change {
             Some(Change::Record) => self.record(unit, installed),
             Some(Change::BeginUpgrade) => {
@@ -181,7 +181,7 @@ impl Version {
         let Ok(Some(reading)) = self.read(unit, environment).await else {
             return Ok(());
         };
-        self.follow(&unit.name, &reading, Phase::Down);
+        self.apply_rules(&unit.name, &reading, Phase::Down);
         self.require_recorded(&unit.name, &reading.installed)
     }
 
@@ -200,12 +200,12 @@ impl Version {
         let Ok(Some(reading)) = self.read(unit, environment).await else {
             return Ok(());
         };
-        self.follow(&unit.name, &reading, Phase::Down);
+        self.apply_rules(&unit.name, &reading, Phase::Down);
         let Reading { installed, data } = reading;
         if data.is_some() {
             return self.require_recorded(&unit.name, &installed);
         }
-        let (recorded, is_upgrading) = (self.recorded(&unit.name), self.is_in_doubt(&unit.name));
+        let (recorded, is_upgrading) = (self.recorded(&unit.name), self.is_upgrade_unfinished(&unit.name));
         match decide(
             &recorded,
             &installed,
@@ -243,7 +243,7 @@ impl Version {
             }
         };
         if let Ok(runs) = runs.await {
-            self.follow(name, &reading, if runs { Phase::Running } else { Phase::Down });
+            self.apply_rules(name, &reading, if runs { Phase::Running } else { Phase::Down });
         }
         let (installed, can_accept) = (reading.installed, reading.data.is_none());
         let recorded = self.recorded(name);
@@ -344,8 +344,8 @@ mod tests {
     fn a_version_that_is_read_from_the_data_is_recorded_whatever_is_installed() {
         let version = Version::new(Arc::default());
         let recorded_after = |output, phase| {
-            assert_eq!(version.follow("db", &Reading::parse(output).unwrap(), phase), None);
-            assert!(!version.is_in_doubt("db"));
+            assert_eq!(version.apply_rules("db", &Reading::parse(output).unwrap(), phase), None);
+            assert!(!version.is_upgrade_unfinished("db"));
             version.recorded("db")
         };
         assert_eq!(recorded_after("15 data=15", Running), "");

@@ -23,7 +23,7 @@ const IMAGE_WORK_WITHIN: Duration = Duration::from_secs(300);
 pub(super) enum Call {
     Docker(Request),
     /// Asks the kernel about these containers, each with its main process if that is known. It is answered at once.
-    Look(Vec<(String, Option<i32>)>),
+    ReadCgroups(Vec<(String, Option<i32>)>),
     /// Asks whether the machine is being shut down.
     IsShuttingDown,
     /// Asks whether a local path exists.

@@ -21,7 +21,7 @@ pub(super) struct Cgroups(Mutex<BTreeMap<String, PathBuf>>);
 
 impl Cgroups {
     /// Returns the state of each container whose cgroup is known. Each is given by its id and its main process.
-    pub(super) fn look(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes> {
+    pub(super) fn read_cgroups(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes> {
         let cgroups = self.find(containers.iter().map(|(id, _)| id).collect());
         let state = |(id, main): &(String, Option<i32>)| {
             let is_stopped = |pid| process::is_in_container(pid, id) && process::is_stopped(pid);
@@ -36,22 +36,25 @@ impl Cgroups {
     }
 
     pub(super) fn kill(&self, containers: &[String]) {
-        self.populated(containers).iter().for_each(|it| cgroup::kill_all(it));
+        self.populated(containers)
+            .iter()
+            .for_each(|directory| cgroup::kill_all(directory));
     }
 
     /// Returns the cgroups that have processes, or `None` if there is none or one of them cannot be frozen.
     pub(super) fn freezable(&self, containers: &[String]) -> Option<Vec<PathBuf>> {
         Some(self.populated(containers))
-            .filter(|all| !all.is_empty() && all.iter().all(|it| it.join("cgroup.freeze").exists()))
+            .filter(|all| !all.is_empty() && all.iter().all(|directory| directory.join("cgroup.freeze").exists()))
     }
 
     pub(super) fn retain(&self, containers: &[Container]) {
-        lock(&self.0).retain(|id, _| containers.iter().any(|it| it.id == *id));
+        lock(&self.0).retain(|id, _| containers.iter().any(|container| container.id == *id));
     }
 
     fn populated(&self, containers: &[String]) -> Vec<PathBuf> {
         let all = self.find(containers.iter().collect()).into_values();
-        all.filter(|it| !cgroup::members_below(it).is_empty()).collect()
+        all.filter(|directory| !cgroup::members_below(directory).is_empty())
+            .collect()
     }
 
     /// Returns the cgroups of these containers, by id. The hierarchy is searched only for those that are not at their
@@ -68,7 +71,7 @@ impl Cgroups {
             .flat_map(|root| {
                 WalkDir::new(root)
                     .into_iter()
-                    .filter_entry(|it| it.file_type().is_dir())
+                    .filter_entry(|entry| entry.file_type().is_dir())
             })
             .flatten();
         while !wanted.is_empty()

@@ -34,7 +34,9 @@ pub(super) struct Container {
 impl Container {
     /// Returns what the labels of a container tell about it, or `None` if Compose has not created it.
     pub(super) fn labelled(id: String, mut labels: HashMap<String, String>) -> Option<Self> {
-        let is_one_off = labels.get("com.docker.compose.oneoff").is_some_and(|it| it == "True");
+        let is_one_off = labels
+            .get("com.docker.compose.oneoff")
+            .is_some_and(|value| value == "True");
         // An image that Compose has built passes the labels of its project and service on to any `docker run`. Such a
         // container lacks `config-hash`, and is ignored. A container with only the project's label was given that on
         // purpose, and counts.
@@ -124,7 +126,9 @@ impl State {
 }
 
 pub(super) fn of_service<'a>(containers: &'a [Container], name: &'a str) -> impl Iterator<Item = &'a Container> {
-    containers.iter().filter(move |it| it.service.as_deref() == Some(name))
+    containers
+        .iter()
+        .filter(move |container| container.service.as_deref() == Some(name))
 }
 
 /// Returns why a service needs a restart, or `None` if it does not.
@@ -183,7 +187,7 @@ mod tests {
             let labels = keys
                 .iter()
                 .map(|key| (format!("com.docker.compose.{key}"), "pbx".to_owned()));
-            Container::labelled("id".to_owned(), labels.collect()).map(|it| it.service)
+            Container::labelled("id".to_owned(), labels.collect()).map(|container| container.service)
         };
         assert_eq!(service(&["project", "service"]), None);
         assert_eq!(service(&["project"]), Some(None));

@@ -55,7 +55,7 @@ pub(super) struct Conversion {
 }
 
 impl Conversion {
-    pub(super) fn hear(&mut self, id: &str, event: Event) {
+    pub(super) fn apply_event(&mut self, id: &str, event: Event) {
         match (event, self.work.get_mut(id)) {
             (Event::Created, _) => drop(self.work.insert(id.to_owned(), Work::default())),
             (Event::Removed, _) if !self.converters.contains(id) => drop(self.work.remove(id)),
@@ -131,7 +131,7 @@ mod tests {
             conversion.begin(1);
             for (id, events) in ["a", "b"].into_iter().zip(converters) {
                 conversion.add_converter(id);
-                events.iter().for_each(|event| conversion.hear(id, *event));
+                events.iter().for_each(|event| conversion.apply_event(id, *event));
             }
             assert_eq!(conversion.has_succeeded(1), expected, "{converters:?}");
             assert!(!conversion.has_succeeded(2));

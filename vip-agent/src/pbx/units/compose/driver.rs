@@ -58,7 +58,7 @@ pub(super) struct Driver {
     repliers: BTreeMap<u64, Replier>,
     subscriber: Option<Subscriber>,
     /// The stops and starts by others that were seen before there was a subscriber, each with its service.
-    news: Vec<(String, Intervention)>,
+    pending_interventions: Vec<(String, Intervention)>,
 }
 
 impl Driver {
@@ -95,7 +95,7 @@ impl Driver {
             commands: 0,
             repliers: BTreeMap::new(),
             subscriber: None,
-            news: Vec::new(),
+            pending_interventions: Vec::new(),
         };
         this.publish();
         (
@@ -118,7 +118,7 @@ impl Driver {
                 biased;
                 Some(event) = self.events.1.recv() => Input::Event(event),
                 message = self.messages.recv() => match message {
-                    Some(message) => self.hear(message),
+                    Some(message) => self.handle_message(message),
                     None => return,
                 },
                 Some(answered) = self.calls.next() => answered.map_or(Input::Tick, |(number, answer)| {
@@ -138,7 +138,7 @@ impl Driver {
     }
 
     /// Handles a message from the handle, and returns the owner's next input.
-    fn hear(&mut self, message: Message) -> Input {
+    fn handle_message(&mut self, message: Message) -> Input {
         match message {
             Message::Command(command, replier) => {
                 if command == Command::Survey {
@@ -156,7 +156,7 @@ impl Driver {
                 settings.unit = *unit;
             }
             Message::Subscribe(subscriber) => {
-                self.news
+                self.pending_interventions
                     .drain(..)
                     .for_each(|(service, intervention)| subscriber(service, intervention));
                 self.subscriber = Some(subscriber);
@@ -205,10 +205,10 @@ impl Driver {
     /// Carries out one effect. If that is a call that needs no waiting, it returns the answer.
     fn carry_out(&mut self, effect: Effect) -> Option<Input> {
         match effect {
-            Effect::Call(number, Call::Look(containers)) => {
+            Effect::Call(number, Call::ReadCgroups(containers)) => {
                 return Some(Input::Answer(
                     number,
-                    Ok(Answer::Processes(self.host.look(&containers))),
+                    Ok(Answer::Processes(self.host.read_cgroups(&containers))),
                 ));
             }
             Effect::Call(number, call) => {
@@ -226,7 +226,7 @@ impl Driver {
             Effect::Reply(number, reply) => drop(self.repliers.remove(&number)?.send(reply)),
             Effect::Intervened(service, intervention) => match &self.subscriber {
                 Some(subscriber) => subscriber(service, intervention),
-                None => self.news.push((service, intervention)),
+                None => self.pending_interventions.push((service, intervention)),
             },
             // `feed` has already passed the records on.
             Effect::Record(..) => {}

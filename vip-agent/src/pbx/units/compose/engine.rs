@@ -52,7 +52,7 @@ impl Engine {
         let socket = holdfast_config::preflight::docker_socket(config);
         let is_activating = ACTIVATING_SOCKETS
             .iter()
-            .any(|it| socket.as_deref() == Some(Path::new(it)));
+            .any(|path| socket.as_deref() == Some(Path::new(path)));
         Self {
             socket,
             service: (is_activating && systemd::is_booted()).then(|| Systemd::new("docker.service")),
@@ -91,7 +91,7 @@ impl Engine {
                     docker
                         .negotiate_version()
                         .await
-                        .inspect(|it| self.client.set(Some(it.clone())))?
+                        .inspect(|docker| self.client.set(Some(docker.clone())))?
                 }
             };
             perform(&docker, request, &events).await
@@ -119,8 +119,8 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
         Request::Replay(from, until) => Answer::Events(events(docker, from, Some(until)).try_collect().await?),
         Request::Follow(from) => Answer::Done(
             events(docker, from, None)
-                .try_for_each(|it| {
-                    drop(sink.send(it));
+                .try_for_each(|event| {
+                    drop(sink.send(event));
                     future::ok(())
                 })
                 .await?,
@@ -189,7 +189,7 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
                     ..Default::default()
                 }))
                 .await?;
-            Answer::Images(all.into_iter().map(|it| (it.id, it.repo_tags)).collect())
+            Answer::Images(all.into_iter().map(|image| (image.id, image.repo_tags)).collect())
         }
         Request::Tag(id, name) => {
             info!("giving the name {name} to the image that belongs to the data");
@@ -214,7 +214,10 @@ async fn perform(docker: &Docker, request: Request, sink: &mpsc::UnboundedSender
                 .volumes
                 .into_iter()
                 .flatten();
-            Answer::Volumes(all.map(|mut it| (it.name, it.options.remove("device"))).collect())
+            Answer::Volumes(
+                all.map(|mut volume| (volume.name, volume.options.remove("device")))
+                    .collect(),
+            )
         }
         Request::RemoveVolume(name) => {
             info!("replacing the volume {name}, whose device has changed");
@@ -363,7 +366,7 @@ fn details(found: ContainerInspectResponse) -> Details {
     Details {
         open_files,
         anonymous_volumes: mounts
-            .filter_map(|it| it.name.filter(is_generated).and(it.destination))
+            .filter_map(|mount| mount.name.filter(is_generated).and(mount.destination))
             .collect(),
         image_name: config
             .labels

@@ -35,8 +35,8 @@ const REFERENCES: [&str; 4] = ["env_file", "label_file", "extends", "include"];
 pub(super) trait Host: Send + Sync {
     fn now(&self) -> Now;
     fn sleep_until(&self, at: BootMs) -> BoxFuture<'static, ()>;
-    /// Answers `Call::Look`.
-    fn look(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes>;
+    /// Answers `Call::ReadCgroups`.
+    fn read_cgroups(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes>;
     /// Kills the processes of these containers without Docker.
     fn kill(&self, containers: &[String]);
     /// See `Compose::cgroups`.
@@ -75,8 +75,8 @@ impl Host for Server {
         tokio::time::sleep(at.since(clock::now().boot)).boxed()
     }
 
-    fn look(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes> {
-        self.cgroups.look(containers)
+    fn read_cgroups(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes> {
+        self.cgroups.read_cgroups(containers)
     }
 
     fn kill(&self, containers: &[String]) {
@@ -132,10 +132,12 @@ impl Host for Server {
                 }
                 Call::Resolve(_) => self.resolve(settings).await,
                 Call::Up(up) => self.up(&settings, up).await.map(Answer::Done),
-                Call::Docker(_) | Call::Look(_) => unreachable!("the driver makes these calls"),
+                Call::Docker(_) | Call::ReadCgroups(_) => unreachable!("the driver makes these calls"),
             }
         };
-        answer.map(|it| it.map_err(|error| error.sentence().into())).boxed()
+        answer
+            .map(|result| result.map_err(|error| error.sentence().into()))
+            .boxed()
     }
 }
 
@@ -195,7 +197,11 @@ impl Server {
             what: format!("reading {}: {why}", config.file.display()),
         })?;
         off_runtime(move || {
-            for path in project.services.values_mut().flat_map(|it| &mut it.opened_at_creation) {
+            for path in project
+                .services
+                .values_mut()
+                .flat_map(|service| &mut service.opened_at_creation)
+            {
                 *path = follow_links(path, &settings);
             }
             Ok(Answer::Project((project.into(), text.into())))
@@ -227,7 +233,7 @@ impl Server {
     async fn command(&self, config: &Compose, project: Option<&str>, arguments: &[&str]) -> Result<Vec<String>> {
         let (config, known) = (config.clone(), *self.program.get());
         let (program, files) = off_runtime(move || {
-            let program = known.map_or_else(|| docker::Compose::find().map(|it| it.words), Ok);
+            let program = known.map_or_else(|| docker::Compose::find().map(|compose| compose.words), Ok);
             Ok((
                 program.map_err(|error| Error::Unhealthy {
                     what: error.to_string(),

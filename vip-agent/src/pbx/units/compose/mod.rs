@@ -145,7 +145,7 @@ impl Compose {
         {
             services
                 .iter_mut()
-                .for_each(|it| it.intervention = found.remove(&it.name));
+                .for_each(|service| service.intervention = found.remove(&service.name));
         }
     }
 

@@ -93,7 +93,7 @@ impl FileHistory {
     /// Makes these files the only current ones, and all others superseded.
     pub(super) fn upgrade(&mut self, digest: &String, node: &str) {
         let earlier = self.current.drain(..).chain(self.superseded.drain(..));
-        self.superseded = earlier.filter(|it| it != digest).take(DIGESTS_MAX).collect();
+        self.superseded = earlier.filter(|other| other != digest).take(DIGESTS_MAX).collect();
         self.add(digest, node);
     }
 
@@ -103,7 +103,7 @@ impl FileHistory {
         self.current
             .first()
             .into_iter()
-            .for_each(|it| upgraded.upgrade(it, &self.node));
+            .for_each(|latest| upgraded.upgrade(latest, &self.node));
         upgraded
     }
 }
@@ -228,7 +228,7 @@ impl Pins {
             .values()
             .chain(self.other.values())
             .map(|pin| &pin.content);
-        pinned.chain(self.previous.values()).any(|it| it == content)
+        pinned.chain(self.previous.values()).any(|kept| kept == content)
     }
 
     /// Returns true for an image that is not recorded, but has the repository of a recorded one.
@@ -282,7 +282,7 @@ impl Pins {
                 || project
                     .services
                     .get(*other)
-                    .is_some_and(|it| it.image.as_ref() == Some(name))
+                    .is_some_and(|service| service.image.as_ref() == Some(name))
         };
         let siblings = self.services.iter().filter(is_sibling).map(|(_, pin)| pin);
         self.services.get(service).or_else(|| agreed(siblings))
@@ -336,7 +336,7 @@ mod tests {
         let (pins, old, new) = (&mut Pins::default(), [("a", "old"), ("b", "old")], [("a", "new")]);
         learn(pins, Known, &old, &[]);
         assert_eq!(learn(pins, Known, &[], &[&pin("new")]), ("old old old".into(), InDoubt));
-        let admitted = |data| ["old", "new", "third", "tool"].map(|it| pins.admits(data, &pin(it)));
+        let admitted = |data| ["old", "new", "third", "tool"].map(|content| pins.admits(data, &pin(content)));
         assert_eq!(admitted(InDoubt), [false, false, false, true]);
         assert_eq!(admitted(Converted), [false, true, true, true]);
         for (data, running) in [(InDoubt, &old[..]), (InDoubt, &new), (Converted, &old)] {
@@ -378,7 +378,7 @@ mod tests {
         assert!(files.is_current(&edit, false));
         files.add(&new, "n2");
         files = files.upgraded_with_latest();
-        let judge = |was_current| [&old, &new, &edit].map(|it| files.is_current(it, was_current));
+        let judge = |was_current| [&old, &new, &edit].map(|digest| files.is_current(digest, was_current));
         assert_eq!(
             (judge(false), judge(true), &*files.node),
             ([false, true, false], [false, true, true], "n2")

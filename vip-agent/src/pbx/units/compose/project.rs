@@ -112,7 +112,7 @@ impl Project {
         let device = |(key, volume): (String, &Yaml)| {
             let device = volume["driver_opts"]["device"]
                 .as_str()
-                .filter(|it| it.starts_with('/'))?;
+                .filter(|path| path.starts_with('/'))?;
             let name = volume["name"]
                 .as_str()
                 .map_or_else(|| format!("{default_name}_{key}"), str::to_owned);
@@ -160,14 +160,14 @@ impl Project {
             .services
             .values()
             .filter_map(|other| Some(other.depends_on.get(name)?.condition));
-        conditions.find(|it| *it != Condition::Started)
+        conditions.find(|condition| *condition != Condition::Started)
     }
 
     /// Returns the names of the critical services, or those of the others.
     pub(super) fn names(&self, critical: bool) -> Vec<&str> {
         self.services
             .iter()
-            .filter(|(_, it)| it.critical == critical)
+            .filter(|(_, service)| service.critical == critical)
             .map(|(name, _)| name.as_str())
             .collect()
     }
@@ -277,7 +277,7 @@ fn shared_with(service: &Yaml) -> impl Iterator<Item = &str> {
         .into_iter()
         .filter_map(|key| service[key].as_str()?.strip_prefix("service:"));
     let volumes = service["volumes_from"].as_vec().into_iter().flatten();
-    namespaces.chain(volumes.filter_map(|it| it.as_str()?.trim_start_matches("service:").split(':').next()))
+    namespaces.chain(volumes.filter_map(|entry| entry.as_str()?.trim_start_matches("service:").split(':').next()))
 }
 
 /// Returns the paths on the host that Docker opens when it creates the service's container.
@@ -291,10 +291,15 @@ fn opened_at_creation(root: &Yaml, service: &Yaml) -> Vec<String> {
         let source = yaml["source"].as_str().or_else(|| yaml.as_str()?.split(':').next())?;
         let may_create = yaml["bind"]["create_host_path"]
             .as_bool()
-            .unwrap_or(yaml["bind"].as_hash().is_some_and(|it| it.is_empty()));
+            .unwrap_or(yaml["bind"].as_hash().is_some_and(|options| options.is_empty()));
         match yaml["type"].as_str() {
             Some("bind") => (!may_create).then(|| source.to_owned()),
-            _ if spared.iter().any(|it| Some(&*it.target) == yaml["target"].as_str()) => None,
+            _ if spared
+                .iter()
+                .any(|volume| Some(&*volume.target) == yaml["target"].as_str()) =>
+            {
+                None
+            }
             _ => root["volumes"][source]["driver_opts"]["device"]
                 .as_str()
                 .map(str::to_owned),
@@ -302,8 +307,8 @@ fn opened_at_creation(root: &Yaml, service: &Yaml) -> Vec<String> {
     };
     let files = ["secrets", "configs"].into_iter().flat_map(|key| {
         let used = service[key].as_vec().into_iter().flatten();
-        used.filter_map(move |it| {
-            root[key][it["source"].as_str().or(it.as_str())?]["file"]
+        used.filter_map(move |entry| {
+            root[key][entry["source"].as_str().or(entry.as_str())?]["file"]
                 .as_str()
                 .map(str::to_owned)
         })
@@ -315,7 +320,7 @@ fn opened_at_creation(root: &Yaml, service: &Yaml) -> Vec<String> {
         .filter_map(path)
         .chain(files)
         // A network share is no path.
-        .filter(|it| it.starts_with('/') && !it.starts_with("//"))
+        .filter(|path| path.starts_with('/') && !path.starts_with("//"))
         .chain(shared_with(service).flat_map(|other| opened_at_creation(root, &root["services"][other])))
         .collect()
 }
@@ -373,7 +378,10 @@ services:
 
     fn one_shots(text: &str) -> Vec<String> {
         let services = Project::parse(text, "pbx").unwrap().services.into_iter();
-        services.filter(|(_, it)| it.one_shot).map(|(name, _)| name).collect()
+        services
+            .filter(|(_, service)| service.one_shot)
+            .map(|(name, _)| name)
+            .collect()
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl Requests {
     }
 
     /// Applies one event of a container. Returns true if somebody else has caused it.
-    pub(super) fn hear(&mut self, service: &str, id: &str, action: Action, now: BootMs) -> bool {
+    pub(super) fn apply_event(&mut self, service: &str, id: &str, action: Action, now: BootMs) -> bool {
         let is_stopping = matches!(
             self.by_service.get(service),
             Some(Request::Stopping { .. } | Request::Unconfirmed { .. })
@@ -164,7 +164,7 @@ mod tests {
     /// Returns the reports after these events: at once, and ten seconds later.
     fn after(requests: &mut Requests, actions: &[Action]) -> [Option<Intervention>; 2] {
         for action in actions {
-            requests.hear("a", "id", *action, BootMs(0));
+            requests.apply_event("a", "id", *action, BootMs(0));
         }
         [0, 10_000].map(|ms| requests.report("a", true, BootMs(ms)))
     }
@@ -207,7 +207,7 @@ mod tests {
         requests.expect_stop("id");
         after(&mut requests, &[StopSignal, Die]);
         assert_eq!(
-            [Stop; 2].map(|it| requests.hear("a", "id", it, BootMs(0))),
+            [Stop; 2].map(|action| requests.apply_event("a", "id", action, BootMs(0))),
             [false, true]
         );
     }

@@ -41,12 +41,12 @@ fn runner_with(status: &[&str], kill: &[&str], health: Option<&str>) -> Runner {
         health: health.map(|program| Health::Command(words(&[program]))),
         ..Unit::new("pbx", control)
     };
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let environment = Environment::default().with("HOLDFAST_MOUNT", "/srv/pbx");
     Runner::new(
         &unit,
         &environment,
-        &UnitContext::beside(&folder.path().join("holdfast.sock")),
+        &UnitContext::for_socket(&directory.path().join("holdfast.sock")),
     )
 }
 
@@ -78,7 +78,7 @@ async fn a_start_that_leaves_no_process_has_failed_if_there_is_no_status() {
 }
 
 #[tokio::test]
-async fn a_probe_that_passes_does_not_make_a_stopped_unit_well() {
+async fn a_probe_that_passes_does_not_make_a_stopped_unit_healthy() {
     let odd = runner(&[NO], Some(YES));
     assert!(matches!(odd.seen().await, Seen::Unhealthy(_)));
     assert_eq!(odd.verdict(Verb::Look).await.seen, Seen::NotRunning);
@@ -88,9 +88,9 @@ async fn a_probe_that_passes_does_not_make_a_stopped_unit_well() {
 }
 
 #[tokio::test]
-async fn a_control_that_can_not_tell_says_nothing_about_the_unit() {
-    let folder = tempfile::tempdir().unwrap();
-    let script = folder.path().join("status");
+async fn an_inconclusive_status_command_leaves_the_state_to_the_probes() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = directory.path().join("status");
     std::fs::write(&script, "#!/bin/sh\nexit 4\n").unwrap();
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let status = [script.to_str().unwrap()];
@@ -104,9 +104,9 @@ async fn a_control_that_can_not_tell_says_nothing_about_the_unit() {
 }
 
 #[tokio::test]
-async fn a_probe_and_a_control_that_can_not_tell_say_nothing_about_the_unit() {
-    let folder = tempfile::tempdir().unwrap();
-    let script = folder.path().join("unsure");
+async fn the_state_is_unclear_if_both_probe_and_status_command_are_inconclusive() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = directory.path().join("unsure");
     std::fs::write(&script, "#!/bin/sh\nexit 4\n").unwrap();
     std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let unsure = script.to_str().unwrap();
@@ -116,7 +116,7 @@ async fn a_probe_and_a_control_that_can_not_tell_say_nothing_about_the_unit() {
 }
 
 #[tokio::test]
-async fn a_running_unit_whose_probe_fails_is_unwell() {
+async fn a_running_unit_whose_probe_fails_is_unhealthy() {
     assert!(matches!(runner(&[YES], Some(NO)).seen().await, Seen::Unhealthy(_)));
 }
 
@@ -126,7 +126,7 @@ async fn a_foreground_process_that_is_gone_is_dead_whatever_its_probe_says() {
 }
 
 #[tokio::test]
-async fn only_the_probe_knows_where_the_control_can_not_tell() {
+async fn the_probe_decides_if_the_status_command_cannot_run() {
     assert_eq!(runner(&["/no/such/program"], Some(YES)).seen().await, Seen::Healthy);
 }
 

@@ -85,7 +85,7 @@ impl DropIns {
         }
         // The first line tells this node's drop-ins from those of another agent on the same machine.
         let heading = format!("# Written by Holdfast. The service may only start on the data in {mount:?}.\n");
-        let services = Vec::from_iter(wanted.iter().map(|it| it.service.clone()));
+        let services = Vec::from_iter(wanted.iter().map(|conditions| conditions.service.clone()));
         if !wanted.is_empty() {
             self.write(&Path::new(SYSTEMD).join(format!("{HELPER}.service")), &helper()?)?;
         }
@@ -125,7 +125,7 @@ impl DropIns {
             self.needs_reload = false;
         }
         // `Wants=` acts only at a start, and the service may be running already.
-        for conditions in wanted.iter().filter(|it| it.restores_calls) {
+        for conditions in wanted.iter().filter(|conditions| conditions.restores_calls) {
             if !self.delayed.contains(&conditions.service) {
                 let delay = format!("{SHUTDOWN_DELAY}{}", conditions.service);
                 systemctl::run(&["start", "--no-block", "--", &delay])?;
@@ -165,7 +165,7 @@ impl DropIns {
         for entry in fs::read_dir(SYSTEMD)?.flatten() {
             let service = entry.file_name().to_string_lossy().trim_end_matches(".d").to_owned();
             let file = drop_in(&service);
-            if !services.contains(&service) && fs::read_to_string(&file).is_ok_and(|it| it.starts_with(heading)) {
+            if !services.contains(&service) && fs::read_to_string(&file).is_ok_and(|text| text.starts_with(heading)) {
                 // systemctl refuses a service that is no longer installed.
                 if systemctl::properties(&service, "LoadState")? == ["loaded"] {
                     systemctl::run(&["disable", "--no-reload", "--", &service])?;
@@ -183,7 +183,7 @@ impl DropIns {
     fn enable(&mut self, services: &[String]) -> Result<()> {
         let (now, mut failure) = (clock::now().boot, None);
         self.asked.retain(|_, (at, _)| now.since(*at) < ASK_EVERY);
-        for service in services.iter().filter(|it| !link(it).is_symlink()) {
+        for service in services.iter().filter(|service| !link(service).is_symlink()) {
             let (_, why) = self.asked.entry(service.clone()).or_insert_with(|| {
                 let enabled = enable(service).map(|has_changed| self.needs_reload |= has_changed);
                 (now, enabled.err().map(|error| format!("enabling {service}: {error:#}")))
@@ -198,7 +198,7 @@ impl DropIns {
 /// because the survey of the units reports it.
 fn enable(service: &str) -> Result<bool> {
     let found = systemctl::properties(service, "LoadState,WantedBy,UnitFileState,DropInPaths")?;
-    let has = |word: &str| found.iter().any(|it| it == word);
+    let has = |word: &str| found.iter().any(|value| value == word);
     if !has("loaded") || has("transient") || (has(TARGET) && !has("disabled")) {
         return Ok(false);
     }

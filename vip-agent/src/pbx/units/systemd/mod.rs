@@ -83,7 +83,10 @@ pub(super) fn is_booted() -> bool {
 /// Returns what `systemctl is-system-running` prints, or an empty text if systemd does not answer.
 async fn system_state() -> String {
     let state = Systemd::new("the machine").get(MANAGER, "Manager", "SystemState").await;
-    state.ok().and_then(|it| String::try_from(it).ok()).unwrap_or_default()
+    state
+        .ok()
+        .and_then(|value| String::try_from(value).ok())
+        .unwrap_or_default()
 }
 
 /// Returns true if systemd is stopping every service. A shutdown of the machine does that, and so does a change to a
@@ -114,13 +117,14 @@ impl Requests<'_> {
             // This cannot fail, because the sender is static.
             let _ = self.changes.changed().await;
             let path = lock(&self.systemd.known_path).clone();
-            let now = signals::with_history(&path, |it| (it.starts, it.stopped_by())).unwrap_or_default();
+            let now =
+                signals::with_history(&path, |history| (history.starts, history.stopped_by())).unwrap_or_default();
             let (starts, stop) = std::mem::replace(&mut self.seen, now);
             if now.1.is_none() && now.0 > starts {
                 return Intervention::Restart;
             }
             // Somebody else's job has found the service down and has left it so.
-            if let Some(job) = signals::with_history(&path, |it| it.idle_job.take()).flatten()
+            if let Some(job) = signals::with_history(&path, |history| history.idle_job.take()).flatten()
                 && now.1 == stop
                 && !OWN_JOBS.lock().await.contains(&job)
                 && !is_shutting_down().await
@@ -341,7 +345,9 @@ impl Systemd {
     pub(crate) async fn kill(&self) -> Result<()> {
         signals::with_history(&lock(&self.known_path), History::expect_kill);
         // Kill the cgroup directly first, because systemd may not answer.
-        lock(&self.known_cgroup).iter().for_each(|it| cgroup::kill_all(it));
+        lock(&self.known_cgroup)
+            .iter()
+            .for_each(|directory| cgroup::kill_all(directory));
         let killed = self.manager("KillUnit", &(&self.unit, "all", libc::SIGKILL)).await;
         self.request("stop").await?;
         match killed {
@@ -358,7 +364,7 @@ impl Systemd {
     /// Returns true if the service has run, and was stopped instead of having failed. systemd is not asked while the
     /// signals show that the service is up.
     pub(super) async fn is_stopped_on_purpose(&self) -> bool {
-        if signals::with_history(&lock(&self.known_path), |it| it.is_up()) == Some(true) {
+        if signals::with_history(&lock(&self.known_path), |history| history.is_up()) == Some(true) {
             return false;
         }
         let asked = async {
@@ -388,7 +394,7 @@ impl Systemd {
     pub(super) fn has_exited(&self) -> bool {
         lock(&self.known_cgroup)
             .as_ref()
-            .is_some_and(|it| cgroup::members_below(it).is_empty())
+            .is_some_and(|directory| cgroup::members_below(directory).is_empty())
     }
 
     /// Notes the cgroup of a service that is up, unless it is known.
@@ -426,11 +432,11 @@ impl Systemd {
         if !is_booted() {
             return Ok(false);
         }
-        self.hear_load_state(self.text("LoadState").await)
+        self.rejection_from(self.text("LoadState").await)
     }
 
     /// Returns true if this answer, or else the last one, shows a rejection.
-    fn hear_load_state(&self, answer: Result<String>) -> Result<bool> {
+    fn rejection_from(&self, answer: Result<String>) -> Result<bool> {
         let mut known = lock(&self.known_rejection);
         match answer {
             Ok(state) => Ok(*known.insert(matches!(state.as_str(), "bad-setting" | "error"))),
@@ -464,7 +470,7 @@ impl Systemd {
     /// Returns a property of the unit that is a list of strings. The list is empty if systemd does not answer.
     async fn list(&self, name: &str) -> Vec<String> {
         let value = self.property("Unit", name).await.ok();
-        value.and_then(|it| it.try_into().ok()).unwrap_or_default()
+        value.and_then(|value| value.try_into().ok()).unwrap_or_default()
     }
 
     /// Whether a start or a stop is queued or under way.
@@ -563,10 +569,10 @@ mod tests {
     #[test]
     fn a_failed_query_keeps_the_last_answer_about_a_rejected_service() {
         let systemd = Systemd::new("pbx.service");
-        assert!(systemd.hear_load_state(no_answer()).is_err());
+        assert!(systemd.rejection_from(no_answer()).is_err());
         for (state, is_rejected) in [("bad-setting", true), ("loaded", false), ("error", true)] {
-            assert_eq!(systemd.hear_load_state(Ok(state.to_owned())).unwrap(), is_rejected);
-            assert_eq!(systemd.hear_load_state(no_answer()).unwrap(), is_rejected);
+            assert_eq!(systemd.rejection_from(Ok(state.to_owned())).unwrap(), is_rejected);
+            assert_eq!(systemd.rejection_from(no_answer()).unwrap(), is_rejected);
         }
     }
 }

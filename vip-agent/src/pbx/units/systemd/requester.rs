@@ -31,7 +31,7 @@ struct Evidence {
 
 impl Evidence {
     fn requester(&self) -> Requester {
-        let is_automatic = |it: &Systemctl| it.is_of_package || (self.is_booting && it.is_of_service);
+        let is_automatic = |command: &Systemctl| command.is_of_package || (self.is_booting && command.is_of_service);
         if !self.commands.iter().all(is_automatic) {
             Requester::ByName
         } else if !self.commands.is_empty() || self.is_booting || self.has_other_cause {
@@ -59,8 +59,8 @@ impl Systemd {
             return None;
         }
         let (names, mut commands) = (self.list("Names").await, packages::systemctl_commands().await);
-        commands.retain(|it| it.has_any(&VERBS) && names.iter().any(|name| it.names(name)));
-        let has_crashed = self.with_history(|it| it.is_recovering()).await == Some(true);
+        commands.retain(|command| command.has_any(&VERBS) && names.iter().any(|name| command.names(name)));
+        let has_crashed = self.with_history(|history| history.is_recovering()).await == Some(true);
         let evidence = Evidence {
             commands,
             is_booting: matches!(system_state().await.as_str(), "initializing" | "starting"),
@@ -109,11 +109,11 @@ mod tests {
         ] {
             let callers = ["operator", "package", "service"]
                 .into_iter()
-                .filter(|it| facts.contains(it));
+                .filter(|caller| facts.contains(caller));
             let evidence = Evidence {
-                commands: Vec::from_iter(callers.map(|it| Systemctl {
-                    is_of_package: it == "package",
-                    is_of_service: it == "service",
+                commands: Vec::from_iter(callers.map(|caller| Systemctl {
+                    is_of_package: caller == "package",
+                    is_of_service: caller == "service",
                     ..Systemctl::default()
                 })),
                 is_booting: facts.contains("booting"),

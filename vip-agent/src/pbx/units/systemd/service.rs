@@ -57,7 +57,11 @@ impl Service {
                 Intervention::Restart => Phase::Starting,
                 _ => Phase::Down,
             };
-            if unit.version.hear(&unit.settings.get(), &unit.environment, phase).await {
+            if unit
+                .version
+                .note_phase(&unit.settings.get(), &unit.environment, phase)
+                .await
+            {
                 continue;
             }
             warn!(

@@ -65,7 +65,7 @@ impl Listener {
             loop {
                 tokio::select! {
                     biased;
-                    Some(Ok(signal)) = signals.next() => drop(hear(&signal).await.map(|()| CHANGES.send_replace(()))),
+                    Some(Ok(signal)) = signals.next() => drop(handle_signal(&signal).await.map(|()| CHANGES.send_replace(()))),
                     next = waiting.recv() => match next {
                         Some(waiter) => drop(waiter.send(())),
                         None => return,
@@ -94,7 +94,7 @@ impl Listener {
 }
 
 /// Applies one signal to its unit's history. Returns `None` if it concerns no watched unit.
-async fn hear(signal: &Message) -> Option<()> {
+async fn handle_signal(signal: &Message) -> Option<()> {
     let (header, body) = (signal.header(), signal.body());
     // Only broadcasts count, because the bus applies the match rule about the sender only to those.
     match header.member().filter(|_| header.destination().is_none())?.as_str() {
@@ -102,7 +102,7 @@ async fn hear(signal: &Message) -> Option<()> {
             let path = header.path()?.as_str();
             with_history(path, |_| ())?;
             let (_, changed, _): (String, HashMap<String, OwnedVariant>, Vec<String>) = body.deserialize().ok()?;
-            with_history(path, |history| hear_properties(history, changed))
+            with_history(path, |history| apply_properties(history, changed))
         }
         "JobNew" => {
             let (id, _, unit): (u32, OwnedObjectPath, String) = body.deserialize().ok()?;
@@ -126,7 +126,7 @@ async fn hear(signal: &Message) -> Option<()> {
 }
 
 /// Each change of a service causes two signals: first one with the properties of the service, then one with the unit's.
-fn hear_properties(history: &mut History, mut changed: HashMap<String, OwnedVariant>) {
+fn apply_properties(history: &mut History, mut changed: HashMap<String, OwnedVariant>) {
     if let Some(result) = take(&mut changed, "Result") {
         let status = take(&mut changed, "ExecMainStatus").unwrap_or(0);
         let code = take(&mut changed, "ExecMainCode");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::launch::Stage;
-use super::{Owner, Poll, Since, Step, ended, wait_until};
+use super::{Owner, Poll, Since, Step, catch_failure, wait_until};
 use crate::clock::BootMs;
 use crate::core::{Check, Goal, Seen, ServiceSeen};
 use crate::pbx::units::compose::calls::Request;
@@ -44,7 +44,7 @@ impl Owner {
         if !runs {
             self.await_missed_events(step, since)?;
         }
-        Ok((std::mem::take(&mut self.events.has_killed_stray) && step.mandate.goal == Goal::Kill) || runs)
+        Ok((std::mem::take(&mut self.events.has_killed_foreign_start) && step.mandate.goal == Goal::Kill) || runs)
     }
 
     /// Returns true if a stop would interrupt a vendor's script. That is so while no service runs, because whatever
@@ -92,13 +92,14 @@ impl Owner {
             .launches
             .shown_from
             .iter()
-            .filter(|(_, least)| **least > self.view.list_number());
+            .filter(|(_, min_number)| **min_number > self.view.list_number());
         stages.extend(
             unseen
                 .filter(|_| self.outage().is_none())
                 .map(|(name, _)| (name.clone(), Stage::Waiting)),
         );
-        let runs = containers.iter().any(|it| it.state.runs()) || stages.values().any(|it| *it == Stage::Waiting);
+        let runs = containers.iter().any(|container| container.state.runs())
+            || stages.values().any(|stage| *stage == Stage::Waiting);
         let project = match self.supervised(step) {
             Err(_) if !runs => return Ok(Seen::NotRunning.into()),
             known => known?,
@@ -113,13 +114,13 @@ impl Owner {
         let mut containers = containers.to_vec();
         let slow = self.apply_health(step, &mut containers, is_awaited);
         let services = project.services.keys().map(|name| {
-            let has = |state| of_service(&containers, name).any(|it| it.state == state);
+            let has = |state| of_service(&containers, name).any(|container| container.state == state);
             let is_starting = stages.get(name) == Some(&Stage::Waiting)
                 || has(State::Starting)
                 || (is_awaited(name) && has(State::Unhealthy));
             ServiceSeen {
                 is_slow: slow.contains(name),
-                ..self.judge(&project, &containers, name, is_starting)
+                ..self.service_state(&project, &containers, name, is_starting)
             }
         });
         let seen = if runs { Seen::Healthy } else { Seen::NotRunning };
@@ -130,7 +131,13 @@ impl Owner {
     }
 
     /// Returns the state of one service for the core.
-    fn judge(&mut self, project: &Project, containers: &[Container], name: &String, is_starting: bool) -> ServiceSeen {
+    fn service_state(
+        &mut self,
+        project: &Project,
+        containers: &[Container],
+        name: &String,
+        is_starting: bool,
+    ) -> ServiceSeen {
         let service = &project.services[name];
         let has_completed = service.one_shot && self.has_completed(name, containers);
         let fault = container::fault(project, containers, name).filter(|_| !is_starting && !has_completed);
@@ -154,21 +161,23 @@ impl Owner {
 
     /// Waits for the events about the containers that have ended, because only they tell a stop from a crash.
     fn await_exits(&mut self, step: &mut Step<'_>, containers: &[Container], checking: &mut Checking) -> Poll {
-        let running = containers.iter().filter(|it| it.state.runs() && it.service.is_some());
-        let running = BTreeSet::from_iter(running.map(|it| it.id.clone()));
+        let running = containers
+            .iter()
+            .filter(|container| container.state.runs() && container.service.is_some());
+        let running = BTreeSet::from_iter(running.map(|container| container.id.clone()));
         let has_ended = |id: &String| {
             !running.contains(id)
                 && self
                     .view
                     .inspected
                     .get(id)
-                    .is_none_or(|it| *it <= self.view.list_number())
+                    .is_none_or(|min_number| *min_number <= self.view.list_number())
         };
         if self.events.is_following() && self.outage().is_none() && self.events.requests.running.iter().any(has_ended) {
             // Docker reports even the stop signal only when containerd has confirmed it, which may be long after the
             // container has ended. The request for the version waits for containerd too.
             let found = *checking.exit_found.get_or_insert(self.fresh(step));
-            let _ = ended(self.ledger.ask::<Option<bool>>(step, Request::Version, found.number))?;
+            let _ = catch_failure(self.ledger.ask::<Option<bool>>(step, Request::Version, found.number))?;
             let answered = *checking.engine_answered.get_or_insert(step.now.boot);
             wait_until(step.has_passed(answered, EXIT_HEARD_WITHIN))?;
         }
@@ -180,9 +189,9 @@ impl Owner {
     /// containers may be removed afterwards.
     fn has_completed(&mut self, name: &str, containers: &[Container]) -> bool {
         let states = of_service(containers, name)
-            .map(|it| it.state)
-            .filter(|it| *it != State::Exited(None));
-        match states.map(|it| it == State::Exited(Some(0))).min() {
+            .map(|container| container.state)
+            .filter(|state| *state != State::Exited(None));
+        match states.map(|state| state == State::Exited(Some(0))).min() {
             Some(true) => drop(self.handover.completed.insert(name.to_owned())),
             Some(false) => drop(self.handover.completed.remove(name)),
             None => {}

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{Mode, Owner, Poll, Since, Step, all, wait_until};
+use super::{Mode, Owner, Poll, Since, Step, poll_all, wait_until};
 use crate::pbx::units::compose::calls::{Call, Image, Request, Up};
 use crate::pbx::units::compose::container::{Container, DEFINITION_LABEL, IMAGE_LABEL, of_service};
 use crate::pbx::units::compose::project::Project;
@@ -96,10 +96,13 @@ impl Owner {
         let (containers, mut outdated) = (self.listed(step, creation.since)?, Vec::new());
         for name in &creation.names {
             let own = Vec::from_iter(of_service(&containers, name));
-            if !own.iter().any(|it| it.state.runs())
-                && all(own.iter().map(|it| self.is_current(step, it, name, creation)))?
-                    .into_iter()
-                    .min()
+            if !own.iter().any(|container| container.state.runs())
+                && poll_all(
+                    own.iter()
+                        .map(|container| self.is_current(step, container, name, creation)),
+                )?
+                .into_iter()
+                .min()
                     != Some(true)
             {
                 outdated.push(name.clone());
@@ -124,21 +127,21 @@ impl Owner {
             (Some(pin), _) => Some(pin.content.clone()),
             (None, Some(image)) if follows_file => self
                 .docker::<Option<Image>>(step, Request::Image(image.clone()), creation.since)?
-                .map(|it| it.content),
+                .map(|image| image.content),
             // Only Compose knows the image that it builds.
             (None, _) => return Ok(!follows_file),
         };
         Ok(wanted.is_some()
             && self
                 .image_by_id(step, &container.image_id, creation.since)?
-                .map(|it| it.content)
+                .map(|image| image.content)
                 == wanted)
     }
 
     /// Removes each stopped container whose name one of these services needs. Renaming a service or the project leaves
     /// such a container behind.
     fn free_names(&mut self, step: &mut Step<'_>, project: &Project, names: &[&str], since: Since) -> Poll {
-        for old in self.view.all.clone().iter().filter(|it| !it.state.runs()) {
+        for old in self.view.all.clone().iter().filter(|container| !container.state.runs()) {
             let is_own =
                 old.project == project.name || old.files.iter().any(|file| step.settings.compose.file == *file);
             let is_replaced_by = |name: &&str| {
@@ -165,7 +168,7 @@ impl Owner {
         }
         let present: BTreeMap<String, Option<String>> = self.docker(step, Request::Volumes, since)?;
         let outdated = project.devices.iter().filter_map(|(key, (name, wanted))| {
-            let device = present.get(name).filter(|it| it.as_ref() != Some(wanted))?;
+            let device = present.get(name).filter(|device| device.as_ref() != Some(wanted))?;
             Some((key, name, device.is_some()))
         });
         Ok(outdated.collect())
@@ -177,13 +180,15 @@ impl Owner {
         let containers = self.listed(step, since)?;
         for (key, name, has_device) in self.outdated_volumes(step, project, since)? {
             let users = Vec::from_iter(containers.iter().filter(|container| {
-                let service = container.service.as_ref().and_then(|it| project.services.get(it));
-                service.is_some_and(|it| it.device_volumes.iter().any(|volume| volume.source == *key))
+                let service = container.service.as_ref().and_then(|name| project.services.get(name));
+                service.is_some_and(|service| service.device_volumes.iter().any(|volume| volume.source == *key))
             }));
-            if has_device && !users.iter().any(|it| it.state.runs()) {
-                all(users
-                    .iter()
-                    .map(|it| self.docker::<()>(step, Request::Remove(it.id.clone()), since)))?;
+            if has_device && !users.iter().any(|container| container.state.runs()) {
+                poll_all(
+                    users
+                        .iter()
+                        .map(|container| self.docker::<()>(step, Request::Remove(container.id.clone()), since)),
+                )?;
                 self.docker::<()>(step, Request::RemoveVolume(name.clone()), since)?;
             }
         }
@@ -199,9 +204,11 @@ impl Owner {
         starts: bool,
         since: Since,
     ) -> Poll<Call> {
-        let services = all(names
-            .iter()
-            .map(|name| Ok((name, self.overrides(step, project, name, since)?))))?;
+        let services = poll_all(
+            names
+                .iter()
+                .map(|name| Ok((name, self.overrides(step, project, name, since)?))),
+        )?;
         Ok(Call::Up(Up {
             project: project.name.clone(),
             services: names.iter().map(|name| (*name).to_owned()).collect(),
@@ -226,12 +233,12 @@ impl Owner {
         }
         if step.mandate.is_standby && !service.device_volumes.is_empty() {
             // Docker would mount these volumes to fill them from the image, but a standby's mount shows no files.
-            overrides["volumes"] = Value::from_iter(service.device_volumes.iter().map(|it| {
+            overrides["volumes"] = Value::from_iter(service.device_volumes.iter().map(|volume| {
                 json!({
                     "type": "volume",
-                    "source": it.source,
-                    "target": it.target,
-                    "read_only": it.read_only,
+                    "source": volume.source,
+                    "target": volume.target,
+                    "read_only": volume.read_only,
                     "volume": { "nocopy": true },
                 })
             }));

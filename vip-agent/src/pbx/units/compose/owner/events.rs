@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use super::{Effect, Job, Owner, Poll, Since, Step, ended, wait_until};
+use super::{Effect, Job, Owner, Poll, Since, Step, catch_failure, wait_until};
 use crate::clock::BootMs;
 use crate::core::{Goal, Intervention};
 use crate::pbx::units::compose::calls::{ANSWER_WITHIN, Call, Cause, Event, Request};
@@ -38,7 +38,7 @@ pub(super) struct Listener {
     unconfirmed: BTreeMap<String, (String, Since)>,
     /// True if the agent has killed a container that somebody started while the PBX must be dead, and the core has yet
     /// to learn of that.
-    pub has_killed_stray: bool,
+    pub has_killed_foreign_start: bool,
 }
 
 impl Listener {
@@ -75,7 +75,7 @@ impl Owner {
                 continue;
             };
             let (requests, now) = (&mut self.events.requests, step.now.boot);
-            if requests.hear(
+            if requests.apply_event(
                 &service,
                 &id,
                 if is_requested {
@@ -96,12 +96,19 @@ impl Owner {
         let (now, next) = (step.now, self.ledger.next);
         Ok(match self.events.connection {
             Connection::New => {
-                let from = self.handover.passive_since.map_or(now.unix.0, |it| it.min(now.unix.0));
+                let from = self
+                    .handover
+                    .passive_since
+                    .map_or(now.unix.0, |since| since.min(now.unix.0));
                 Connection::Replaying(from, now.unix.0, next)
             }
             Connection::Lost(at) => wait_until(step.has_passed(at, RECONNECT_AFTER)).map(|()| Connection::New)?,
-            Connection::Replaying(from, until, least) => {
-                let Ok(missed) = ended(self.ledger.ask::<Vec<Event>>(step, Request::Replay(from, until), least))?
+            Connection::Replaying(from, until, min_number) => {
+                let Ok(missed) = catch_failure(self.ledger.ask::<Vec<Event>>(
+                    step,
+                    Request::Replay(from, until),
+                    min_number,
+                ))?
                 else {
                     return Ok(Connection::Lost(now.boot));
                 };
@@ -112,11 +119,14 @@ impl Owner {
                 }
                 // Anything may have changed during the gap, so the list and all inspections must be repeated.
                 self.view.changed = next;
-                self.view.inspected.values_mut().for_each(|least| *least = next);
+                self.view
+                    .inspected
+                    .values_mut()
+                    .for_each(|min_number| *min_number = next);
                 Connection::Following(until, next)
             }
-            Connection::Following(from, least) => {
-                let _ = ended(self.ledger.ask::<()>(step, Request::Follow(from), least))?;
+            Connection::Following(from, min_number) => {
+                let _ = catch_failure(self.ledger.ask::<()>(step, Request::Follow(from), min_number))?;
                 self.events.unconfirmed.clear();
                 self.events.requests.interrupt();
                 self.images.conversion.interrupt();
@@ -131,7 +141,9 @@ impl Owner {
     /// closes its socket before it stops its containers, so it fails the request for its version. One that is merely
     /// slow is asked again.
     fn is_requested(&mut self, step: &mut Step<'_>, since: &mut Since) -> Poll<bool> {
-        match ended(self.ledger.ask::<Option<bool>>(step, Request::Version, since.number))?.map_err(|it| it.cause) {
+        match catch_failure(self.ledger.ask::<Option<bool>>(step, Request::Version, since.number))?
+            .map_err(|failure| failure.cause)
+        {
             Err(Cause::Slow) => {
                 *since = self.fresh(step);
                 self.is_requested(step, since)
@@ -147,12 +159,12 @@ impl Owner {
     }
 
     /// Handles a live event. A container that starts while the PBX must be dead is killed at once.
-    pub(super) fn hear_event(&mut self, step: &mut Step<'_>, event: Event) {
+    pub(super) fn handle_event(&mut self, step: &mut Step<'_>, event: Event) {
         let Some((container, action, is_foreign)) = self.note_event(step, event) else {
             return;
         };
         if action == Action::Start && step.mandate.goal == Goal::Kill {
-            self.events.has_killed_stray |= is_foreign;
+            self.events.has_killed_foreign_start |= is_foreign;
             step.effects.push(Effect::Kill(vec![container.id]));
         } else if is_foreign && matches!(action, Action::Create | Action::Start) {
             // Have the container's image examined, because the peers must learn of another image before it has changed
@@ -173,18 +185,18 @@ impl Owner {
         Event { action, id, attributes }: Event,
     ) -> Option<(Container, Action, bool)> {
         if let Some(event) = work_event(&action, &attributes) {
-            self.images.conversion.hear(&id, event);
+            self.images.conversion.apply_event(&id, event);
         }
         if action == "exec_die" {
             self.health
                 .get_mut(&id)?
-                .hear_end(attributes.get("execID")?, attributes.get("exitCode")? == "0");
+                .note_command_end(attributes.get("execID")?, attributes.get("exitCode")? == "0");
         }
         if action.starts_with("exec_") {
             return None;
         }
         self.view.changed = self.ledger.next;
-        let signal = attributes.get("signal").and_then(|it| it.parse::<i32>().ok());
+        let signal = attributes.get("signal").and_then(|number| number.parse::<i32>().ok());
         let container = self
             .select(step, vec![Container::labelled(id.clone(), attributes)?])
             .pop()?;
@@ -192,10 +204,10 @@ impl Owner {
             self.view.inspected.insert(id.clone(), self.ledger.next);
         }
         // Without an inspection, only the usual stop signals count. Others rotate logs or reload settings.
-        let stop_signal = self.last_details(step, &id).map(|it| it.stop_signal);
+        let stop_signal = self.last_details(step, &id).map(|details| details.stop_signal);
         let is_stop_signal = stop_signal.map_or(
             [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT].map(Some).contains(&signal),
-            |it| signal == Some(it),
+            |stop_signal| signal == Some(stop_signal),
         );
         let action = match action.as_str() {
             "create" if container.definition.is_none() => Action::Create,
@@ -210,7 +222,7 @@ impl Owner {
         let is_foreign = container
             .service
             .as_ref()
-            .is_none_or(|name| requests.hear(name, &id, action, step.now.boot));
+            .is_none_or(|name| requests.apply_event(name, &id, action, step.now.boot));
         match (action, &container.service) {
             (Action::Die, _) => drop(self.health.remove(&id)),
             // A slow list that is under way still shows the service as down.
@@ -243,7 +255,7 @@ impl Owner {
 
     /// Updates `Handover::passive_since`, the time from which missed events are replayed. No event may count that this
     /// agent may have caused or overruled.
-    pub(super) fn note_passivity(&mut self, step: &Step<'_>) {
+    pub(super) fn update_passive_since(&mut self, step: &Step<'_>) {
         let is_acting = self
             .jobs
             .values()

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Owner, Poll, Since, Step, Unready, ended};
+use super::{Owner, Poll, Since, Step, Unready, catch_failure};
 use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Call, Files};
 use crate::pbx::units::compose::container::{Container, of_service};
@@ -48,11 +48,11 @@ impl Owner {
         {
             return Ok(project);
         }
-        let outcome = ended(
+        let outcome = catch_failure(
             self.ledger
                 .ask::<(Arc<Project>, Arc<str>)>(step, call.clone(), since.number),
         )?;
-        self.file.error = outcome.as_ref().err().map(|it| it.why.clone());
+        self.file.error = outcome.as_ref().err().map(|failure| failure.why.clone());
         self.file.source = outcome.is_ok().then_some((call, step.now.boot));
         let (mut project, text) = outcome.map_err(Unready::Failed)?;
         project.set_critical(is_critical);
@@ -80,11 +80,14 @@ impl Owner {
     /// service runs.
     pub(super) fn follow_file(&mut self, containers: &[Container]) {
         let Some(latest) = &self.file.project else { return };
-        let runs = |name: &str| of_service(containers, name).any(|it| it.state.runs());
+        let runs = |name: &str| of_service(containers, name).any(|container| container.state.runs());
         let follows = self.handover.started.as_ref().is_none_or(|old| {
             let is_added =
                 |name: &String| old.services.contains_key(name) || of_service(containers, name).next().is_some();
-            (old.name == latest.name || containers.iter().any(|it| it.project == latest.name && it.state.runs()))
+            (old.name == latest.name
+                || containers
+                    .iter()
+                    .any(|container| container.project == latest.name && container.state.runs()))
                 && latest.services.keys().all(is_added)
                 && old
                     .services

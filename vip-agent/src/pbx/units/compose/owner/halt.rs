@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Effect, Owner, Poll, Since, Step, Unready, all, ended, wait_until};
+use super::{Effect, Owner, Poll, Since, Step, Unready, catch_failure, poll_all, wait_until};
 use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Call, Request};
 use crate::pbx::units::compose::container::{Container, State};
@@ -120,7 +120,10 @@ impl Owner {
             let (since, was_starting) = *kill.round.get_or_insert_with(|| {
                 let known = self.handover.containers.iter().flat_map(|all| all.iter());
                 step.effects.push(Effect::Kill(
-                    known.filter(|it| kill.scope.has(it)).map(|it| it.id.clone()).collect(),
+                    known
+                        .filter(|container| kill.scope.has(container))
+                        .map(|container| container.id.clone())
+                        .collect(),
                 ));
                 (self.fresh(step), kill.scope == Scope::All && self.is_starting(step))
             });
@@ -132,15 +135,20 @@ impl Owner {
                     ..since
                 },
             )?;
-            let running = Vec::from_iter(containers.iter().filter(|it| kill.scope.has(it) && it.state.runs()));
+            let running = Vec::from_iter(
+                containers
+                    .iter()
+                    .filter(|container| kill.scope.has(container) && container.state.runs()),
+            );
             if running.is_empty() && !was_starting {
                 return Ok(());
             }
             // This reaches what has no cgroup at the moment, such as a container that Docker is about to restart.
-            if let Err(Unready::Failed(failure)) = all(running
-                .iter()
-                .map(|it| self.docker::<()>(step, Request::Kill(it.id.clone()), since)))
-            {
+            if let Err(Unready::Failed(failure)) = poll_all(
+                running
+                    .iter()
+                    .map(|container| self.docker::<()>(step, Request::Kill(container.id.clone()), since)),
+            ) {
                 kill.refusal = Some(failure.why);
             }
             wait_until(step.has_passed(since.at, POLL))?;
@@ -160,13 +168,15 @@ impl Owner {
             let vanished = Vec::from_iter(
                 containers
                     .iter()
-                    .filter(|it| it.state == State::Vanished && release.scope.has(it)),
+                    .filter(|container| container.state == State::Vanished && release.scope.has(container)),
             );
             // A list that was slow to arrive shows only what Docker had noticed when it was asked.
             if vanished.is_empty() || release.round.at.since(release.began) >= KILL_WITHIN {
-                return all(vanished
-                    .iter()
-                    .map(|it| self.docker::<()>(step, Request::Remove(it.id.clone()), release.round)))
+                return poll_all(
+                    vanished
+                        .iter()
+                        .map(|container| self.docker::<()>(step, Request::Remove(container.id.clone()), release.round)),
+                )
                 .map(drop);
             }
             wait_until(step.has_passed(release.round.at, POLL))?;
@@ -185,17 +195,21 @@ impl Owner {
                     wait_until(!self.is_starting(step)).map(|()| StopPhase::Listing(self.fresh(step)))?
                 }
                 StopPhase::Listing(since) => {
-                    let containers = ended(self.containers_urgently(step, *since))?
+                    let containers = catch_failure(self.containers_urgently(step, *since))?
                         .ok()
                         .filter(|_| self.outage().is_none());
                     let running = Vec::from_iter(
                         containers
                             .unwrap_or_default()
                             .iter()
-                            .filter(|it| it.state.runs())
+                            .filter(|container| container.state.runs())
                             .cloned(),
                     );
-                    all(running.iter().map(|it| ended(self.details(step, &it.id, *since))))?;
+                    poll_all(
+                        running
+                            .iter()
+                            .map(|container| catch_failure(self.details(step, &container.id, *since))),
+                    )?;
                     let (non_critical, levels) = self.order_of_stop(step, running);
                     let requests = non_critical
                         .iter()
@@ -205,9 +219,11 @@ impl Owner {
                 }
                 StopPhase::Stopping(requests, since, limit, levels) => {
                     // A container that Docker fails to stop is killed below, and an error is reported from there.
-                    let answers = all(requests
-                        .iter()
-                        .map(|request| ended(self.docker::<()>(step, request.clone(), *since))));
+                    let answers = poll_all(
+                        requests
+                            .iter()
+                            .map(|request| catch_failure(self.docker::<()>(step, request.clone(), *since))),
+                    );
                     wait_until(answers.is_ok() || limit.is_some_and(|limit| step.has_passed(since.at, limit)))?;
                     match levels.pop() {
                         Some(level) => {
@@ -229,7 +245,11 @@ impl Owner {
     /// Returns the containers that are not critical, and the others grouped by `Project::level`, the lowest level
     /// first.
     fn order_of_stop(&self, step: &Step<'_>, running: Vec<Container>) -> (Vec<Container>, Vec<Vec<Container>>) {
-        let Some(project) = self.supervised(step).ok().filter(|it| !it.names(true).is_empty()) else {
+        let Some(project) = self
+            .supervised(step)
+            .ok()
+            .filter(|project| !project.names(true).is_empty())
+        else {
             return (Vec::new(), vec![running]);
         };
         let mut levels = BTreeMap::<Option<usize>, Vec<Container>>::new();

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Owner, Poll, Since, Step, ended, wait_until};
+use super::{Owner, Poll, Since, Step, catch_failure, wait_until};
 use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Cause, Request};
 use crate::pbx::units::compose::container::{Container, State};
@@ -62,7 +62,7 @@ impl OwnCheck {
     }
 
     /// Notes the result of a command in the container, from Docker's event `exec_die`.
-    pub(super) fn hear_end(&mut self, command: &str, has_succeeded: bool) {
+    pub(super) fn note_command_end(&mut self, command: &str, has_succeeded: bool) {
         if self.paused.is_none() {
             self.results.insert(command.to_owned(), has_succeeded);
         }
@@ -79,12 +79,15 @@ impl Owner {
         is_awaited: impl Fn(&str) -> bool,
     ) -> BTreeSet<String> {
         let (now, listed, mut slow) = (self.fresh(step), self.view.list_number(), BTreeSet::new());
-        let is_subject = |it: &Container| matches!(it.state, State::Starting | State::Unhealthy);
+        let is_subject = |container: &Container| matches!(container.state, State::Starting | State::Unhealthy);
         // Forget the checks that are not needed any more, except those that began after the list was requested.
         self.health.retain(|id, check| {
-            check.began.number > listed || containers.iter().any(|it| it.id == *id && is_subject(it))
+            check.began.number > listed
+                || containers
+                    .iter()
+                    .any(|container| container.id == *id && is_subject(container))
         });
-        for container in containers.iter_mut().filter(|it| is_subject(it)) {
+        for container in containers.iter_mut().filter(|container| is_subject(container)) {
             let Some(service) = &container.service else { continue };
             let is_unhealthy = container.state == State::Unhealthy && !is_awaited(service);
             let check = self
@@ -129,7 +132,7 @@ impl Owner {
         if is_slow {
             check.verdict = Verdict::Slow;
         }
-        check.verdict = match ended(self.poll_command(step, id, check))? {
+        check.verdict = match catch_failure(self.poll_command(step, id, check))? {
             Ok(true) if is_slow => Verdict::Slow,
             Ok(true) => Verdict::Passes,
             // A Docker that does not answer tells nothing about the container.

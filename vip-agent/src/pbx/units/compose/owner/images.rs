@@ -11,7 +11,7 @@ use std::sync::Arc;
 use holdfast_status::internal::Record;
 use tracing::warn;
 
-use super::{Effect, Owner, Poll, Since, Step, all, ended};
+use super::{Effect, Owner, Poll, Since, Step, catch_failure, poll_all};
 use crate::clock::BootMs;
 use crate::core::Goal;
 use crate::pbx::units::compose::calls::{Call, Files, Image, Request};
@@ -22,7 +22,7 @@ use crate::pbx::units::records::Records;
 
 /// The state of the comparison between the containers' images and the record.
 #[derive(Default)]
-pub(super) struct Learner {
+pub(super) struct ImageTracker {
     /// The cluster's records as they were last parsed, and this unit's pins in them.
     parsed: (Records, Arc<Pins>),
     pub conversion: Conversion,
@@ -58,7 +58,7 @@ pub(super) fn all_pins(records: &Records) -> BTreeMap<String, Pins> {
 /// Returns true if the compose files should be equal on all nodes, and so belong to the data's version.
 pub(super) fn are_files_compared(step: &Step<'_>) -> bool {
     let file = &step.settings.compose.file;
-    step.settings.unit.compare.iter().any(|it| file.starts_with(it)) && !step.settings.is_replicated(file)
+    step.settings.unit.compare.iter().any(|path| file.starts_with(path)) && !step.settings.is_replicated(file)
 }
 
 impl Owner {
@@ -106,7 +106,7 @@ impl Owner {
         since: Since,
     ) -> Poll<Option<(Image, bool)>> {
         let named: Option<Image> = self.docker(step, Request::Image(name.to_owned()), since)?;
-        let Some(pin) = pin.filter(|pin| named.as_ref().is_none_or(|it| it.content != pin.content)) else {
+        let Some(pin) = pin.filter(|pin| named.as_ref().is_none_or(|image| image.content != pin.content)) else {
             return Ok(named.map(|image| (image, true)));
         };
         for (id, _) in self
@@ -115,7 +115,7 @@ impl Owner {
         {
             if let Some(image) = self
                 .image_by_id(step, id, since)?
-                .filter(|it| it.content == pin.content)
+                .filter(|image| image.content == pin.content)
             {
                 return Ok(Some((image, false)));
             }
@@ -126,9 +126,11 @@ impl Owner {
     /// Returns true if an upgrade is unfinished, so that nothing may be started. A container that may be a converter is
     /// examined first.
     pub(super) fn is_data_in_doubt(&mut self, step: &mut Step<'_>, since: Since) -> Poll<bool> {
-        let is_visitor = |it: &Container| it.service.is_none() && (it.state.runs() || it.state == State::Created);
-        if self.listed(step, since)?.iter().any(is_visitor) {
-            self.learn(step, since)?;
+        let may_be_converter = |container: &Container| {
+            container.service.is_none() && (container.state.runs() || container.state == State::Created)
+        };
+        if self.listed(step, since)?.iter().any(may_be_converter) {
+            self.compare_with_record(step, since)?;
         }
         Ok(step.is_upgrading())
     }
@@ -159,7 +161,11 @@ impl Owner {
                 list: *list,
                 ..self.fresh(step)
             }));
-            let Some(Ok(outcome)) = self.images.due.map(|since| ended(self.learn(step, since))) else {
+            let Some(Ok(outcome)) = self
+                .images
+                .due
+                .map(|since| catch_failure(self.compare_with_record(step, since)))
+            else {
                 return;
             };
             (self.images.due, self.images.has_failed) = (None, outcome.is_err());
@@ -181,31 +187,38 @@ impl Owner {
     }
 
     /// Ends the arrivals that may not run on the data, and records the images of the containers that run.
-    fn learn(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
+    fn compare_with_record(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
         // A new agent does not know the records yet.
         super::wait_until(step.mandate.has_role)?;
         let (containers, started) = (self.listed(step, since)?, self.supervised(step)?);
-        let arrivals = Vec::from_iter(containers.iter().filter(|it| self.images.arrivals.contains_key(&it.id)));
+        let arrivals = Vec::from_iter(
+            containers
+                .iter()
+                .filter(|container| self.images.arrivals.contains_key(&container.id)),
+        );
         // A refusal must not wait for the other containers, or fail with one that has just been removed.
-        let refused = all(arrivals.iter().map(|it| self.refuse(step, it, since)))?;
-        let others = containers.iter().filter(|it| it.state.runs() && !arrivals.contains(it));
+        let refused = poll_all(arrivals.iter().map(|container| self.refuse(step, container, since)))?;
+        let others = containers
+            .iter()
+            .filter(|container| container.state.runs() && !arrivals.contains(container));
         let subjects = Vec::from_iter(
             arrivals
                 .iter()
                 .zip(refused)
-                .filter(|it| !it.1)
-                .map(|it| *it.0)
+                .filter(|entry| !entry.1)
+                .map(|entry| *entry.0)
                 .chain(others),
         );
-        let found = all(subjects.iter().map(|it| self.pin_of(step, it, since)))?;
+        let found = poll_all(subjects.iter().map(|container| self.pin_of(step, container, since)))?;
 
         // Separate the running services from the other containers, among which the converters are.
         let services = started
             .services
             .iter()
-            .chain(self.file.project.iter().flat_map(|it| &it.services));
-        let images = BTreeMap::from_iter(services.filter_map(|(name, it)| Some((name.clone(), it.image.clone()?))));
-        let (mut running, mut visitors) = (BTreeMap::new(), Vec::new());
+            .chain(self.file.project.iter().flat_map(|project| &project.services));
+        let images =
+            BTreeMap::from_iter(services.filter_map(|(name, service)| Some((name.clone(), service.image.clone()?))));
+        let (mut running, mut candidates) = (BTreeMap::new(), Vec::new());
         for (container, pin) in subjects
             .into_iter()
             .zip(found)
@@ -214,21 +227,24 @@ impl Owner {
             match &container.service {
                 Some(_) if !container.state.runs() => {}
                 Some(service) if images.contains_key(service) => drop(running.insert(service.clone(), pin)),
-                _ => visitors.push((&container.id, pin)),
+                _ => candidates.push((&container.id, pin)),
             }
         }
         let pins = self.pins(step);
         self.images
             .refused
             .take_if(|refused| running.values().any(|pin| pin.repository() == refused.repository()));
-        visitors.retain(|(_, pin)| pins.is_other_version(pin) && running.values().all(|it| it.content != pin.content));
-        self.images.runs_only_recorded = visitors.is_empty() && !running.values().any(|pin| pins.is_other_version(pin));
-        if !running.is_empty() || !visitors.is_empty() {
-            self.record_images(step, &images, &running, &visitors, since)?;
+        candidates.retain(|(_, pin)| {
+            pins.is_other_version(pin) && running.values().all(|other| other.content != pin.content)
+        });
+        self.images.runs_only_recorded =
+            candidates.is_empty() && !running.values().any(|pin| pins.is_other_version(pin));
+        if !running.is_empty() || !candidates.is_empty() {
+            self.record_images(step, &images, &running, &candidates, since)?;
         }
         // An arrival that is newer than this list stays for the next comparison.
         let listed = self.view.list_number();
-        self.images.arrivals.retain(|_, least| *least > listed);
+        self.images.arrivals.retain(|_, min_number| *min_number > listed);
         Ok(())
     }
 
@@ -247,7 +263,10 @@ impl Owner {
         converters
             .iter()
             .for_each(|(id, _)| self.images.conversion.add_converter(id));
-        let (before, converters) = (self.data(step), Vec::from_iter(converters.iter().map(|it| &it.1)));
+        let (before, converters) = (
+            self.data(step),
+            Vec::from_iter(converters.iter().map(|converter| &converter.1)),
+        );
         let mut pins = Pins::clone(&self.pins(step));
         let after = pins.learn(before, images, running, &converters, step.now.unix.0);
         let old = self.pins(step);
@@ -322,7 +341,7 @@ impl Owner {
         if self.ledger.under_way.keys().any(|call| matches!(call, Call::Up(_))) {
             return Ok(());
         }
-        all(wrong.into_iter().map(|request| self.docker::<()>(step, request, since))).map(drop)
+        poll_all(wrong.into_iter().map(|request| self.docker::<()>(step, request, since))).map(drop)
     }
 
     /// Ends the container if it may not run on the data, and returns true in that case. A container that has never run

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use super::create::Creation;
 use super::halt::{Kill, Release, Scope};
 use super::health::OwnCheck;
-use super::{Owner, Poll, Since, Step, Unready, all, ended, wait_until};
+use super::{Owner, Poll, Since, Step, Unready, catch_failure, poll_all, wait_until};
 use crate::clock::BootMs;
 use crate::core::Goal;
 use crate::pbx::units::compose::calls::{Call, Cause, Request, Up};
@@ -88,7 +88,11 @@ pub(super) struct Launches {
 /// Returns true for a service that somebody has stopped, and for one that would wait for such a service.
 pub(super) fn is_kept_stopped(step: &Step<'_>, project: &Project, name: &str) -> bool {
     !step.mandate.stops.is_empty()
-        && (step.is_stopped(name) || project.critical_dependencies(name).iter().any(|it| step.is_stopped(it)))
+        && (step.is_stopped(name)
+            || project
+                .critical_dependencies(name)
+                .iter()
+                .any(|other| step.is_stopped(other)))
 }
 
 /// Returns true if the service's dependencies let it start. It keeps waiting for a critical dependency that has failed,
@@ -135,7 +139,7 @@ impl Owner {
         if let Some(name) = self
             .service_ids
             .get(usize::from(id))
-            .filter(|it| project.services.contains_key(*it))
+            .filter(|name| project.services.contains_key(*name))
         {
             let names = if mode == Mode::Restart {
                 project.restarted_with(name)
@@ -185,10 +189,9 @@ impl Owner {
     fn poll_launch(&mut self, step: &mut Step<'_>, name: &str, launch: &mut Launch) -> Poll {
         loop {
             if let Phase::Watching(ids, since) = &mut launch.phase {
-                return launch
-                    .project
-                    .condition_on(name)
-                    .map_or(Ok(()), |it| self.poll_condition(step, name, it, ids, since));
+                return launch.project.condition_on(name).map_or(Ok(()), |condition| {
+                    self.poll_condition(step, name, condition, ids, since)
+                });
             }
             // An operator may restart a service although one that it depends on is stopped.
             let is_stopped = match launch.mode {
@@ -200,7 +203,7 @@ impl Owner {
                 return Ok(());
             }
             wait_until(matches!(step.mandate.goal, Goal::Run | Goal::Leave))?;
-            launch.phase = ended(self.next_phase(step, name, launch))?.unwrap_or_else(|failure| {
+            launch.phase = catch_failure(self.next_phase(step, name, launch))?.unwrap_or_else(|failure| {
                 warn!(unit = step.unit(), "starting service {name}: {}", failure.why);
                 self.launches
                     .stages
@@ -235,14 +238,14 @@ impl Owner {
                 let are_started = project
                     .names(true)
                     .iter()
-                    .all(|it| self.launches.stages.get(*it) != Some(&Stage::Waiting));
+                    .all(|other| self.launches.stages.get(*other) != Some(&Stage::Waiting));
                 wait_until(are_started || step.has_passed(*since, CRITICAL_FIRST_FOR))?;
                 Phase::GivingHeadStart(step.now.boot)
             }
             Phase::GivingHeadStart(since) => {
                 wait_until(step.has_passed(*since, CRITICAL_HEAD_START))?;
                 if let Some(mut creation) = self.launches.non_critical.take() {
-                    let _ = ended(self.poll_creation(step, &mut creation))
+                    let _ = catch_failure(self.poll_creation(step, &mut creation))
                         .inspect_err(|_| self.launches.non_critical = Some(creation))?;
                 }
                 Phase::Creating(Creation::new(project, [name], Mode::Start, self.recent(step)))
@@ -251,10 +254,11 @@ impl Owner {
                 self.poll_creation(step, creation)?;
                 self.start_containers(step, project, name, creation.since)?
             }
-            Phase::Starting(calls, ids, since) => match all(calls
-                .iter()
-                .map(|it| self.ledger.ask::<()>(step, it.clone(), since.number)))
-            {
+            Phase::Starting(calls, ids, since) => match poll_all(
+                calls
+                    .iter()
+                    .map(|call| self.ledger.ask::<()>(step, call.clone(), since.number)),
+            ) {
                 // The container may refer to a network or another container that has been removed since its creation.
                 Err(Unready::Failed(failure)) if failure.cause == Cause::Refused && !launch.is_repeated => {
                     launch.is_repeated = true;
@@ -267,7 +271,7 @@ impl Owner {
     }
 
     fn stop_service(&mut self, step: &mut Step<'_>, name: &str, since: Since) -> Poll {
-        for container in of_service(&self.listed(step, since)?, name).filter(|it| it.state.runs()) {
+        for container in of_service(&self.listed(step, since)?, name).filter(|container| container.state.runs()) {
             // The inspection tells its `stop_grace_period`, which the unit's stop timeout does not limit here.
             self.details(step, &container.id, since)?;
             let request = self.stop_request(step, container, Duration::MAX);
@@ -282,7 +286,7 @@ impl Owner {
             return Ok(Phase::AwaitingDependencies);
         }
         self.ensure_image_is_current(step, name)?;
-        let ids = Vec::from_iter(of_service(&self.listed(step, since)?, name).map(|it| it.id.clone()));
+        let ids = Vec::from_iter(of_service(&self.listed(step, since)?, name).map(|container| container.id.clone()));
         // An earlier request could otherwise end the new run, or delay its start beyond these checks.
         let is_in_the_way = |call: &Call| matches!(call, Call::Docker(Request::Kill(id) | Request::Stop(id, _) | Request::Start(id)) if ids.contains(id));
         wait_until(!self.ledger.under_way.keys().any(is_in_the_way))?;
@@ -330,9 +334,11 @@ impl Owner {
                 .iter()
                 .all(|id| self.health.get(id).is_some_and(OwnCheck::has_passed));
         while !holds {
-            let containers = ended(self.listed(step, *since))?.unwrap_or_default();
-            let states = Vec::from_iter(of_service(&containers, name).map(|it| it.state));
-            if self.launches.stages[name] == Stage::Started && states.iter().any(|it| it.fault(is_one_shot).is_some()) {
+            let containers = catch_failure(self.listed(step, *since))?.unwrap_or_default();
+            let states = Vec::from_iter(of_service(&containers, name).map(|container| container.state));
+            if self.launches.stages[name] == Stage::Started
+                && states.iter().any(|state| state.fault(is_one_shot).is_some())
+            {
                 self.launches.stages.insert(name.to_owned(), Stage::NotReady);
             }
             holds = !states.is_empty() && states.iter().all(|state| *state == goal);

@@ -42,17 +42,22 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Returns the last answer to this call if its number is at least `least`. Otherwise it returns `Unready::Pending`,
+    /// Returns the last answer to this call if its number is at least `min_number`. Otherwise it returns `Unready::Pending`,
     /// and makes the call unless an equal one is under way.
-    pub(super) fn ask<T: FromAnswer>(&mut self, step: &mut Step<'_>, call: impl Into<Call>, least: u64) -> Poll<T> {
+    pub(super) fn ask<T: FromAnswer>(
+        &mut self,
+        step: &mut Step<'_>,
+        call: impl Into<Call>,
+        min_number: u64,
+    ) -> Poll<T> {
         let call = call.into();
-        if let Some(known) = self.answered.get_mut(&call).filter(|it| it.number >= least) {
+        if let Some(known) = self.answered.get_mut(&call).filter(|known| known.number >= min_number) {
             known.used = step.now.boot;
             return known
                 .answer
                 .as_ref()
                 .map(T::from_answer)
-                .map_err(|it| Unready::Failed(it.clone()));
+                .map_err(|failure| Unready::Failed(failure.clone()));
         }
         if !self.under_way.contains_key(&call) {
             // This only schedules a step for the call's deadline.
@@ -64,9 +69,17 @@ impl Ledger {
         Err(Unready::Pending)
     }
 
-    /// Returns the last successful answer if its number is at least `least`, without making a call.
-    pub(super) fn known<T: FromAnswer>(&mut self, step: &Step<'_>, call: impl Into<Call>, least: u64) -> Option<T> {
-        let known = self.answered.get_mut(&call.into()).filter(|it| it.number >= least)?;
+    /// Returns the last successful answer if its number is at least `min_number`, without making a call.
+    pub(super) fn known<T: FromAnswer>(
+        &mut self,
+        step: &Step<'_>,
+        call: impl Into<Call>,
+        min_number: u64,
+    ) -> Option<T> {
+        let known = self
+            .answered
+            .get_mut(&call.into())
+            .filter(|known| known.number >= min_number)?;
         known.used = step.now.boot;
         known.answer.as_ref().ok().map(T::from_answer)
     }
@@ -79,7 +92,7 @@ impl Ledger {
     }
 
     pub(super) fn forget_old(&mut self, now: BootMs) {
-        self.answered.retain(|_, it| now.since(it.used) < KEPT_FOR);
+        self.answered.retain(|_, known| now.since(known.used) < KEPT_FOR);
     }
 }
 
@@ -95,7 +108,7 @@ fn overdue(step: &mut Step<'_>, call: &Call, made: BootMs) -> Option<Failure> {
 
 impl Owner {
     /// Stores the answer to the call with this number.
-    pub(super) fn hear_answer(&mut self, step: &Step<'_>, number: u64, answer: Result<Answer, Failure>) {
+    pub(super) fn handle_answer(&mut self, step: &Step<'_>, number: u64, answer: Result<Answer, Failure>) {
         let mut under_way = self.ledger.under_way.iter();
         // A call that was cancelled may still be answered.
         let Some((call, _)) = under_way.find(|(_, (made_as, _))| *made_as == number) else {
@@ -118,10 +131,10 @@ impl Owner {
     pub(super) fn expire_calls(&mut self, step: &mut Step<'_>) {
         let under_way = self.ledger.under_way.iter();
         for (number, failure) in
-            Vec::from_iter(under_way.filter_map(|(call, it)| Some((it.0, overdue(step, call, it.1)?))))
+            Vec::from_iter(under_way.filter_map(|(call, entry)| Some((entry.0, overdue(step, call, entry.1)?))))
         {
             step.effects.push(Effect::Cancel(number));
-            self.hear_answer(step, number, Err(failure));
+            self.handle_answer(step, number, Err(failure));
         }
     }
 }

@@ -73,7 +73,7 @@ impl Settings {
         self.replicated
             .iter()
             .chain([&self.mount])
-            .any(|it| path.starts_with(it))
+            .any(|directory| path.starts_with(directory))
     }
 }
 
@@ -206,7 +206,7 @@ fn wait_until(holds: bool) -> Poll {
 }
 
 /// Moves a failure into the inner result, so that `?` returns early only while the poll is pending.
-fn ended<T>(poll: Poll<T>) -> Poll<Result<T, Failure>> {
+fn catch_failure<T>(poll: Poll<T>) -> Poll<Result<T, Failure>> {
     match poll {
         Ok(value) => Ok(Ok(value)),
         Err(Unready::Failed(failure)) => Ok(Err(failure)),
@@ -216,7 +216,7 @@ fn ended<T>(poll: Poll<T>) -> Poll<Result<T, Failure>> {
 
 /// Polls all of these before it looks at any result, so that their calls run at the same time. Returns their values, or
 /// the first result that is pending or has failed.
-fn all<T>(polls: impl IntoIterator<Item = Poll<T>>) -> Poll<Vec<T>> {
+fn poll_all<T>(polls: impl IntoIterator<Item = Poll<T>>) -> Poll<Vec<T>> {
     Vec::from_iter(polls).into_iter().collect()
 }
 
@@ -245,7 +245,7 @@ pub(super) struct Owner {
     launches: launch::Launches,
     /// The agent's own health checks, by container id.
     health: BTreeMap<String, health::OwnCheck>,
-    images: images::Learner,
+    images: images::ImageTracker,
     standby: standby::Readiness,
     /// Every service that has been seen. Its position is its id.
     service_ids: Vec<String>,
@@ -267,9 +267,9 @@ impl Owner {
     pub(super) fn step(&mut self, step: &mut Step<'_>, input: Input) {
         match input {
             Input::Tick => {}
-            Input::Command(number, command) => self.hear_command(step, number, command),
-            Input::Answer(number, answer) => self.hear_answer(step, number, answer),
-            Input::Event(event) => self.hear_event(step, event),
+            Input::Command(number, command) => self.handle_command(step, number, command),
+            Input::Answer(number, answer) => self.handle_answer(step, number, answer),
+            Input::Event(event) => self.handle_event(step, event),
         }
         self.expire_calls(step);
         self.poll_events(step);
@@ -279,8 +279,10 @@ impl Owner {
             let Some(mut job) = self.jobs.remove(&number) else {
                 continue;
             };
-            match ended(self.poll_job(step, &mut job)) {
-                Ok(reply) => step.effects.push(Effect::Reply(number, reply.map_err(|it| it.why))),
+            match catch_failure(self.poll_job(step, &mut job)) {
+                Ok(reply) => step
+                    .effects
+                    .push(Effect::Reply(number, reply.map_err(|failure| failure.why))),
                 Err(_) => drop(self.jobs.insert(number, job)),
             }
         }
@@ -288,11 +290,11 @@ impl Owner {
         // A job or a launch may have given these two more work.
         self.poll_health(step);
         self.poll_images(step);
-        self.note_passivity(step);
+        self.update_passive_since(step);
     }
 
     /// Answers a command at once, or makes it a job.
-    fn hear_command(&mut self, step: &mut Step<'_>, number: u64, command: Command) {
+    fn handle_command(&mut self, step: &mut Step<'_>, number: u64, command: Command) {
         if matches!(command, Command::Start | Command::Stop | Command::Kill) {
             let replaced: BTreeMap<_, _>;
             (replaced, self.jobs) = (take(&mut self.jobs).into_iter())

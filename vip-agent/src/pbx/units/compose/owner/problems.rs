@@ -8,7 +8,7 @@ use holdfast_placement::Finding;
 use holdfast_status::internal::Fault;
 use holdfast_status::{Kind, words};
 
-use super::{Owner, Poll, Since, Step, ended};
+use super::{Owner, Poll, Since, Step, catch_failure};
 use crate::pbx::units::compose::calls::Call;
 use crate::pbx::units::compose::container::Container;
 use crate::pbx::units::compose::project::Project;
@@ -45,7 +45,7 @@ impl Owner {
                 format!("Correct or remove the name. The services are {services}."),
             ));
         }
-        for (_, name, _) in ended(self.outdated_volumes(step, &project, since))?.unwrap_or_default() {
+        for (_, name, _) in catch_failure(self.outdated_volumes(step, &project, since))?.unwrap_or_default() {
             let what = format!("Docker's volume {name} does not lead to the device that {file} names");
             let commands = format!("`docker compose --file {file} down` and `docker volume rm {name}`");
             problems.push(misconfigured(
@@ -58,8 +58,8 @@ impl Owner {
             let running = Vec::from_iter(
                 listed
                     .iter()
-                    .filter(|it| it.state.runs())
-                    .filter_map(|it| Some((it.service.as_ref()?, it))),
+                    .filter(|container| container.state.runs())
+                    .filter_map(|container| Some((container.service.as_ref()?, container))),
             );
             problems.extend(self.differences_from_start(step, &project, &running));
             problems.extend(self.remarks(step, &running, since)?);
@@ -91,10 +91,10 @@ impl Owner {
                     .files
                     .paths
                     .iter()
-                    .all(|it| it.file_name() != path.file_name())
+                    .all(|known| known.file_name() != path.file_name())
         };
         let unused = Vec::from_iter(BTreeSet::from_iter(
-            running.iter().flat_map(|it| &it.1.files).filter(is_unused),
+            running.iter().flat_map(|entry| &entry.1.files).filter(is_unused),
         ));
         if !unused.is_empty() {
             let what = format!(
@@ -105,10 +105,11 @@ impl Owner {
                           COMPOSE_FILE there, and in the unit's `compare`.";
             problems.push(misconfigured(what, advice));
         }
-        for (name, _) in running
-            .iter()
-            .filter(|(name, _)| [project, started].iter().all(|it| !it.services.contains_key(*name)))
-        {
+        for (name, _) in running.iter().filter(|(name, _)| {
+            [project, started]
+                .iter()
+                .all(|version| !version.services.contains_key(*name))
+        }) {
             let what = format!("the service {unit}/{name} runs, but Holdfast would not start it after a failover");
             let advice = "Add its profile to COMPOSE_PROFILES, in the file .env next to the compose file, or remove its \
                           container.";
@@ -126,11 +127,11 @@ impl Owner {
             let details = self.last_details(step, &container.id);
             let locations = details
                 .iter()
-                .flat_map(|it| &it.anonymous_volumes)
+                .flat_map(|details| &details.anonymous_volumes)
                 .map(|path| format!("{service}:{path}"));
             remarks
                 .local_data
-                .extend(locations.filter(|it| !step.settings.unit.local_data.contains(it)));
+                .extend(locations.filter(|location| !step.settings.unit.local_data.contains(location)));
         }
         let (unit, mut problems) = (step.unit(), Vec::new());
         if !remarks.local_data.is_empty() {

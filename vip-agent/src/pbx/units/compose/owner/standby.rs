@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::create::Creation;
 use super::halt::{Release, Scope};
-use super::{Mode, Owner, Poll, Since, Step, ended};
+use super::{Mode, Owner, Poll, Since, Step, catch_failure};
 use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Call, Request};
 use crate::pbx::units::compose::container::of_service;
@@ -70,7 +70,7 @@ impl Owner {
         while let Some(project) = self.preparable(step) {
             *preparation = match preparation {
                 Preparation::Releasing(release) => {
-                    ended(self.poll_release(step, release)).map(|_| Preparation::Planning(true))?
+                    catch_failure(self.poll_release(step, release)).map(|_| Preparation::Planning(true))?
                 }
                 Preparation::Planning(critical) => {
                     let mut names = Vec::new();
@@ -86,7 +86,7 @@ impl Owner {
                     }
                 }
                 Preparation::Creating(critical, creation) => {
-                    match ended(self.poll_creation(step, creation))? {
+                    match catch_failure(self.poll_creation(step, creation))? {
                         Ok(()) => drop(self.standby.failures.remove(critical)),
                         // The core reports a Docker that is down.
                         Err(_) if self.outage().is_some() => {}
@@ -114,7 +114,7 @@ impl Owner {
         let needs_mount = project.services[name]
             .opened_at_creation
             .iter()
-            .any(|it| step.settings.is_replicated(Path::new(it)));
+            .any(|path| step.settings.is_replicated(Path::new(path)));
         match self.pins(step).of(project, name).filter(|_| !needs_mount) {
             Some(pin) => Ok(self.find_image(step, &pin.name, Some(pin), since)?.is_some()),
             None => Ok(false),
@@ -123,7 +123,7 @@ impl Owner {
 
     /// Returns why this standby could not create a critical container. Docker lists an image whose layers it lacks or
     /// could not unpack, so an image without a container is tried.
-    pub(super) fn obstacle(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Option<String>> {
+    pub(super) fn why_cannot_create(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Option<String>> {
         if !step.mandate.is_standby {
             self.standby = Readiness::default();
             return Ok(None);
@@ -131,18 +131,20 @@ impl Owner {
         if let Some((_, why)) = self.standby.failures.get(&true) {
             return Ok(Some(why.clone()));
         }
-        self.standby.tried.take_if(|it| since.at.since(it.at) >= TRY_AGAIN);
+        self.standby
+            .tried
+            .take_if(|tried| since.at.since(tried.at) >= TRY_AGAIN);
         let (containers, tried) = (self.listed(step, since)?, *self.standby.tried.get_or_insert(since));
         let pins = self.pins(step);
         let config = &step.settings.compose;
         for (name, pin) in pins.services.iter().filter(|(name, _)| config.is_critical(name)) {
             if let Some((image, _)) = self.find_image(step, &pin.name, Some(pin), since)?
-                && of_service(&containers, name).all(|it| it.image_id != image.id)
+                && of_service(&containers, name).all(|container| container.image_id != image.id)
                 && self
                     .ledger
                     .known::<()>(step, Request::TryImage(image.id.clone()), 0)
                     .is_none()
-                && let Err(failure) = ended(self.docker::<()>(step, Request::TryImage(image.id), tried))?
+                && let Err(failure) = catch_failure(self.docker::<()>(step, Request::TryImage(image.id), tried))?
             {
                 return Ok(Some(format!("the image {} is not usable: {}", pin.name, failure.why)));
             }
@@ -156,8 +158,8 @@ impl Owner {
         let (project, settings) = (self.file.project.clone(), step.settings);
         for service in project
             .iter()
-            .flat_map(|it| it.services.values())
-            .filter(|it| it.critical)
+            .flat_map(|project| project.services.values())
+            .filter(|service| service.critical)
         {
             for name in &service.external_networks {
                 if self.docker::<Option<bool>>(step, Request::HasNetwork(name.clone()), since)? == Some(false) {
@@ -167,7 +169,7 @@ impl Owner {
             for path in service
                 .opened_at_creation
                 .iter()
-                .filter(|it| !settings.is_replicated(Path::new(it)))
+                .filter(|path| !settings.is_replicated(Path::new(path)))
             {
                 if self
                     .ledger

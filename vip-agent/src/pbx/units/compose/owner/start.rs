@@ -16,7 +16,7 @@ pub(super) enum Start {
     /// Reads the compose file.
     Resolving(Since),
     /// Checks for an unfinished upgrade, and for containers that still run.
-    Looking(Arc<Project>, Since),
+    Checking(Arc<Project>, Since),
     /// Kills those containers. This phase is skipped if there are none.
     Killing(Arc<Project>, Kill),
     /// Waits until Docker has released the volumes of the ended containers.
@@ -29,7 +29,7 @@ impl Owner {
     pub(super) fn begin_start(&mut self, step: &Step<'_>) -> Start {
         self.handover.passive_since = None;
         self.events.requests.clear();
-        self.events.has_killed_stray = false;
+        self.events.has_killed_foreign_start = false;
         Start::Resolving(self.fresh(step))
     }
 
@@ -41,16 +41,16 @@ impl Owner {
                 Start::Resolving(since) => {
                     // The last result stays valid while the files are unchanged, unless they refer to further files,
                     // which are not watched.
-                    let project = self.resolve(step, *since, |it| {
-                        if it.has_references {
+                    let project = self.resolve(step, *since, |files| {
+                        if files.has_references {
                             Duration::ZERO
                         } else {
                             Duration::MAX
                         }
                     })?;
-                    Start::Looking(project, self.fresh(step))
+                    Start::Checking(project, self.fresh(step))
                 }
-                Start::Looking(project, since) => {
+                Start::Checking(project, since) => {
                     if self.is_data_in_doubt(step, *since)? {
                         return Ok(());
                     }
@@ -59,7 +59,7 @@ impl Owner {
                     let has_survivor = self
                         .listed(step, *since)?
                         .iter()
-                        .any(|it| it.state.runs() || it.state == State::Vanished);
+                        .any(|container| container.state.runs() || container.state == State::Vanished);
                     match has_survivor || self.is_starting(step) {
                         true => Start::Killing(project.clone(), Kill::new(step, Scope::All)),
                         false => Start::Releasing(project.clone(), Release::new(Scope::All, *since)),

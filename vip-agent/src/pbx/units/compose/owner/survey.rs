@@ -1,7 +1,7 @@
 //! The periodic survey of a Compose unit. It reads the file again, maintains the stopped containers and the images, and
 //! reports the software that this node would start. It never starts or stops a container.
 //!
-//! A part for which Docker gives no answer is left to the next survey. `let _ = ended(...)?` waits for such a part, and
+//! A part for which Docker gives no answer is left to the next survey. `let _ = catch_failure(...)?` waits for such a part, and
 //! ignores its failure.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use holdfast_proto::control::Software;
 
 use super::standby::Preparation;
-use super::{Owner, Poll, Since, Step, all, ended};
+use super::{Owner, Poll, Since, Step, catch_failure, poll_all};
 use crate::pbx::needs::unavailable;
 use crate::pbx::software::{MISSING, Surveyed};
 use crate::pbx::units::compose::calls::Request;
@@ -38,20 +38,21 @@ impl Owner {
         if survey.preparation.is_none() {
             // A file on the mount can be read only where the unit runs.
             if !settings.is_replicated(&settings.compose.file)
-                || ended(self.containers(step, since))?.is_ok_and(|all| all.iter().any(|it| it.state.runs()))
+                || catch_failure(self.containers(step, since))?
+                    .is_ok_and(|all| all.iter().any(|container| container.state.runs()))
             {
-                let _ = ended(self.resolve(step, since, |_| RESOLVE_EVERY))?;
+                let _ = catch_failure(self.resolve(step, since, |_| RESOLVE_EVERY))?;
             }
-            let _ = ended(self.patrol(step, since))?;
-            let _ = ended(self.remove_wrong_containers(step, since))?;
+            let _ = catch_failure(self.inspect_containers(step, since))?;
+            let _ = catch_failure(self.remove_wrong_containers(step, since))?;
             self.ledger.forget_old(since.at);
         }
-        let _ = ended(self.poll_preparation(
+        let _ = catch_failure(self.poll_preparation(
             step,
             survey.preparation.get_or_insert_with(|| Preparation::new(since)),
             since,
         ))?;
-        if let Ok(Some(why)) = ended(self.obstacle(step, since))? {
+        if let Ok(Some(why)) = catch_failure(self.why_cannot_create(step, since))? {
             let what = format!("the containers of unit {} cannot be created here: {why}", step.unit());
             let advice = "Check Docker and its free space on that node. If an image is incomplete, remove it by its id \
                           with `docker rmi --force`, and Holdfast copies it again.";
@@ -66,7 +67,7 @@ impl Owner {
         Ok(found)
     }
 
-    /// Reports each service's limit on open files, as far as `patrol` has inspected its container.
+    /// Reports each service's limit on open files, as far as `inspect_containers` has inspected its container.
     fn survey_limits(&mut self, step: &Step<'_>, found: &mut Surveyed) {
         for container in self.handover.containers.clone().unwrap_or_default().iter() {
             if let Some(service) = &container.service
@@ -80,10 +81,15 @@ impl Owner {
 
     /// Checks that containerd answers, and inspects every container of the project, running or not. The inspection also
     /// removes a container's restart policy.
-    fn patrol(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
+    fn inspect_containers(&mut self, step: &mut Step<'_>, since: Since) -> Poll {
         let containers = self.listed(step, since)?;
-        let _ = ended(self.docker::<Option<bool>>(step, Request::Version, since))?;
-        all(containers.iter().map(|it| ended(self.details(step, &it.id, since)))).map(drop)
+        let _ = catch_failure(self.docker::<Option<bool>>(step, Request::Version, since))?;
+        poll_all(
+            containers
+                .iter()
+                .map(|container| catch_failure(self.details(step, &container.id, since))),
+        )
+        .map(drop)
     }
 
     /// Reports the image that each service would start from.
@@ -96,7 +102,7 @@ impl Owner {
             let Some(name) = &settings.image else { continue };
             let pin = pins.of(&project, service);
             let name = pin.map_or(name, |pin| &pin.name);
-            let (digest, content) = match ended(self.find_image(step, name, pin, since))? {
+            let (digest, content) = match catch_failure(self.find_image(step, name, pin, since))? {
                 Ok(Some((image, _))) => (image.id, image.content),
                 Ok(None) => {
                     lacking = lacking.or(settings.critical.then_some(name));

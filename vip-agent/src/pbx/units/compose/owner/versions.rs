@@ -13,7 +13,7 @@ use holdfast_status::internal::{Fault, Record};
 use holdfast_system::docker::COPY_REPOSITORY;
 
 use super::images::{all_pins, are_files_compared};
-use super::{Owner, Poll, Since, Step, ended};
+use super::{Owner, Poll, Since, Step, catch_failure};
 use crate::pbx::software::Surveyed;
 use crate::pbx::units::compose::calls::{Image, Request};
 use crate::pbx::units::compose::pins::{FileHistory, Pin, Pins};
@@ -57,11 +57,11 @@ impl Owner {
                 .values()
                 .chain(pins.other.values().filter(|_| is_upgrading)),
         ) {
-            let Ok(image) = ended(self.find_image(step, &pin.name, Some(pin), since))? else {
+            let Ok(image) = catch_failure(self.find_image(step, &pin.name, Some(pin), since))? else {
                 continue;
             };
             if let Some((image, false)) = image.as_ref().filter(|_| !is_upgrading) {
-                let _ = ended(self.move_tag(step, pin, &image.id, since))?;
+                let _ = catch_failure(self.move_tag(step, pin, &image.id, since))?;
             }
             found.images.push(RecordedImage {
                 name: pin.name.clone(),
@@ -78,7 +78,7 @@ impl Owner {
             }
         }
         if !is_upgrading && !pins.services.is_empty() {
-            let _ = ended(self.remove_old_copies(step, since))?;
+            let _ = catch_failure(self.remove_old_copies(step, since))?;
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl Owner {
                     .pins(step)
                     .other
                     .get(&pin.content)
-                    .is_some_and(|it| it.content == named.content)
+                    .is_some_and(|previous| previous.content == named.content)
         };
         if !pin.name.contains('@') && named.is_none_or(is_previous) {
             self.docker::<()>(step, Request::Tag(id.to_owned(), pin.name.clone()), since)?;
@@ -125,13 +125,15 @@ impl Owner {
         if pins.changed_unix_ms == 0 {
             return Ok(());
         }
-        self.images.swept.take_if(|it| since.at.since(it.at) >= SWEEP_EVERY);
+        self.images
+            .swept
+            .take_if(|swept| since.at.since(swept.at) >= SWEEP_EVERY);
         let since = *self.images.swept.get_or_insert(since);
         let named = Vec::from_iter(
             project
                 .iter()
-                .flat_map(|it| it.services.values())
-                .filter_map(|it| it.image.as_deref()),
+                .flat_map(|project| project.services.values())
+                .filter_map(|service| service.image.as_deref()),
         );
         // Holdfast marks each image that it has copied with a name in its own repository.
         let is_mark = |name: &String| repository(name) == COPY_REPOSITORY;
@@ -139,8 +141,9 @@ impl Owner {
             pins.services
                 .values()
                 .any(|pin| repository(&pin.name) == repository(name))
-                && !named.iter().any(|it| {
-                    it.trim_end_matches(":latest")
+                && !named.iter().any(|image| {
+                    image
+                        .trim_end_matches(":latest")
                         .ends_with(name.trim_end_matches(":latest"))
                 })
         };
@@ -150,9 +153,9 @@ impl Owner {
             .iter()
         {
             if names.iter().any(is_mark)
-                && names.iter().all(|it| is_mark(it) || is_spare(it))
+                && names.iter().all(|name| is_mark(name) || is_spare(name))
                 && let Some(image) = self.image_by_id(step, id, since)?
-                && !recorded.values().any(|it| it.keeps(&image.content))
+                && !recorded.values().any(|pins| pins.keeps(&image.content))
             {
                 // The mark goes last, so that a removal that fails halfway is repeated. Nothing waits for it.
                 let mut names = names.clone();
@@ -252,7 +255,7 @@ impl Owner {
             else {
                 continue;
             };
-            match ended(self.docker::<Option<Image>>(step, Request::Image(name.clone()), since))? {
+            match catch_failure(self.docker::<Option<Image>>(step, Request::Image(name.clone()), since))? {
                 Ok(Some(image)) if image.content != pin.content => {
                     services.insert(service.clone(), Pin::new(name.clone(), image));
                 }
@@ -277,7 +280,7 @@ impl Owner {
         };
         let is_edit = has_current_files && self.file.files.edited_unix_ms > pins.changed_unix_ms;
         let holder = Some(pins.files.node.as_str())
-            .filter(|it| !it.is_empty() && *it != step.mandate.node)
+            .filter(|node| !node.is_empty() && *node != step.mandate.node)
             .unwrap_or("a node that has the right one");
         let advice = match (is_edit, lacking_image.as_str()) {
             (false, _) => format!(

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Owner, Poll, Since, Step, Unready, ended, wait_until};
+use super::{Owner, Poll, Since, Step, Unready, catch_failure, wait_until};
 use crate::clock::BootMs;
 use crate::pbx::units::compose::calls::{Answer, Call, Cause, Details, Failure, FromAnswer, Processes, Request};
 use crate::pbx::units::compose::container::{Container, State};
@@ -41,7 +41,7 @@ pub(super) struct View {
     /// The containers as the kernel has corrected them, with the number of that call.
     corrected: Option<(u64, Arc<[Container]>)>,
     /// True if Docker has listed running containers, and none of them had a cgroup that this agent can see.
-    is_blind: bool,
+    cannot_see_cgroups: bool,
     /// Why the latest attempt to list the containers failed.
     outage: Option<Failure>,
     /// True once the engine has turned out to be Docker. Other engines need no containerd.
@@ -76,7 +76,7 @@ impl View {
 
     /// Updates the state of containerd from the answer to `Request::Version`. Docker may still list its containers
     /// without containerd, but it cannot report containerd's version then.
-    fn hear_version(&mut self, answer: &Result<Answer, Failure>) {
+    fn update_containerd_state(&mut self, answer: &Result<Answer, Failure>) {
         let is_unanswered = answer.as_ref().is_err_and(|failure| failure.cause == Cause::Slow);
         self.is_containerd_hung = is_unanswered && self.has_containerd && self.outage.is_none();
         self.has_containerd |= matches!(answer, Ok(Answer::Flag(Some(_))));
@@ -119,7 +119,10 @@ impl Owner {
     /// Returns every container that fencing must reach, running or not.
     pub(in crate::pbx::units::compose) fn container_ids(&self) -> BTreeSet<&String> {
         let listed = self.handover.containers.iter().flat_map(|all| all.iter());
-        listed.map(|it| &it.id).chain(self.view.inspected.keys()).collect()
+        listed
+            .map(|container| &container.id)
+            .chain(self.view.inspected.keys())
+            .collect()
     }
 
     /// Returns the present moment, for a job that needs a new list. Such a job must not miss a container whose event is
@@ -170,7 +173,7 @@ impl Owner {
         let listed = self
             .ledger
             .ask::<Arc<[Container]>>(step, Request::List, since.list.max(self.view.created));
-        if ended(listed).is_err() {
+        if catch_failure(listed).is_err() {
             wait_until(self.view.outage.is_some() && step.has_passed(since.at, LIST_WHILE_DOWN_WITHIN))?;
         }
         let is_down = self.view.outage.is_some();
@@ -178,30 +181,33 @@ impl Owner {
             .handover
             .containers
             .clone()
-            .filter(|_| !(is_down && self.view.is_blind));
+            .filter(|_| !(is_down && self.view.cannot_see_cgroups));
         let listed = listed.ok_or_else(|| self.outage().unwrap_or_default())?;
         // Have the kernel correct the list, unless it has done so since the job's moment.
-        if let Some((_, containers)) = self.view.corrected.as_ref().filter(|it| it.0 >= since.number) {
+        if let Some((_, containers)) = self.view.corrected.as_ref().filter(|entry| entry.0 >= since.number) {
             return Ok(containers.clone());
         }
-        let look = self.look_at(
+        let query = self.cgroup_query(
             step,
             listed.iter().filter(|container| is_down || container.state.runs()),
         );
         // `update_view` takes the answer in, so this is always pending.
-        self.ledger.ask(step, look, self.ledger.next)
+        self.ledger.ask(step, query, self.ledger.next)
     }
 
     /// Returns the containers for a job that must end them, or must know whether they have ended. If Docker is slow,
     /// the kernel tells which containers of the last list run. Nothing may be started or judged by that.
     pub(super) fn containers_urgently(&mut self, step: &mut Step<'_>, since: Since) -> Poll<Arc<[Container]>> {
         let containers = self.containers(step, since);
-        if !matches!(containers, Err(Unready::Pending)) || self.view.is_blind || !self.is_list_late(step, since) {
+        if !matches!(containers, Err(Unready::Pending))
+            || self.view.cannot_see_cgroups
+            || !self.is_list_late(step, since)
+        {
             return containers;
         }
         let listed = self.handover.containers.clone().ok_or(Unready::Pending)?;
-        let look = self.look_at(step, listed.iter());
-        let found = self.ledger.ask(step, look, since.number)?;
+        let query = self.cgroup_query(step, listed.iter());
+        let found = self.ledger.ask(step, query, since.number)?;
         Ok(corrected(&listed, &found, true))
     }
 
@@ -215,7 +221,7 @@ impl Owner {
     }
 
     /// Returns the call that asks the kernel about these containers.
-    fn look_at<'a>(&mut self, step: &Step<'_>, containers: impl Iterator<Item = &'a Container>) -> Call {
+    fn cgroup_query<'a>(&mut self, step: &Step<'_>, containers: impl Iterator<Item = &'a Container>) -> Call {
         let mut subjects = Vec::new();
         for container in containers {
             let process = self
@@ -223,7 +229,7 @@ impl Owner {
                 .and_then(|details| details.process);
             subjects.push((container.id.clone(), process));
         }
-        Call::Look(subjects)
+        Call::ReadCgroups(subjects)
     }
 
     /// Updates the view with the answer to the call with this number.
@@ -238,7 +244,7 @@ impl Owner {
             }
             (Call::Docker(Request::List), Err(failure)) => view.set_outage(Some(failure.clone())),
             (_, Ok(Answer::Processes(found))) => self.correct(number, found),
-            (Call::Docker(Request::Version), answer) => view.hear_version(answer),
+            (Call::Docker(Request::Version), answer) => view.update_containerd_state(answer),
             // The event about a change may come after the answer.
             (Call::Up(_), _) => (view.changed, view.created) = (next, next),
             (Call::Docker(Request::Start(_) | Request::Stop(..) | Request::Kill(_) | Request::Remove(_)), _) => {
@@ -254,12 +260,15 @@ impl Owner {
         let own = self.select(step, self.view.all.to_vec());
         self.view
             .inspected
-            .retain(|id, heard| *heard > number || own.iter().any(|it| it.id == *id));
+            .retain(|id, min_number| *min_number > number || own.iter().any(|container| container.id == *id));
         for container in &own {
             self.view.inspected.entry(container.id.clone()).or_default();
             // A container that has begun to run needs its image examined, even if its `start` event was lost.
-            let was_down =
-                |before: &Arc<[Container]>| !before.iter().any(|it| it.id == container.id && it.state.runs());
+            let was_down = |before: &Arc<[Container]>| {
+                !before
+                    .iter()
+                    .any(|earlier| earlier.id == container.id && earlier.state.runs())
+            };
             if container.state.runs() && self.handover.containers.as_ref().is_some_and(was_down) {
                 self.images.arrivals.entry(container.id.clone()).or_insert(number);
             }
@@ -271,11 +280,16 @@ impl Owner {
     pub(super) fn select(&self, step: &Step<'_>, mut containers: Vec<Container>) -> Vec<Container> {
         let config = &step.settings.compose;
         let started = self.handover.started.as_ref().filter(|_| !step.mandate.is_standby);
-        let name = (config.project.as_ref()).or(started.or(self.file.project.as_ref()).map(|it| &it.name));
+        let name = (config.project.as_ref()).or(started.or(self.file.project.as_ref()).map(|project| &project.name));
         let mut projects = BTreeSet::from_iter(name.cloned());
         if config.project.is_none() {
-            let is_from_file = |it: &&Container| it.files.iter().any(|file| config.file == *file);
-            projects.extend(containers.iter().filter(is_from_file).map(|it| it.project.clone()));
+            let is_from_file = |container: &&Container| container.files.iter().any(|file| config.file == *file);
+            projects.extend(
+                containers
+                    .iter()
+                    .filter(is_from_file)
+                    .map(|container| container.project.clone()),
+            );
         }
         containers.retain(|container| projects.contains(&container.project));
         // Compose 1 labels a container with the paths as they were typed.
@@ -295,7 +309,7 @@ impl Owner {
         let listed = self.handover.containers.as_deref().unwrap_or_default();
         let is_down = self.view.outage.is_some();
         if !is_down {
-            self.view.is_blind =
+            self.view.cannot_see_cgroups =
                 found.is_empty() && listed.iter().any(|container| should_have_processes(container.state));
         }
         self.view.corrected = Some((number, corrected(listed, found, is_down)));
@@ -309,23 +323,23 @@ impl Owner {
     /// Inspects a container if it is new or has changed. This also removes its restart policy, because Docker would
     /// otherwise start it on a standby that reboots.
     pub(super) fn details(&mut self, step: &mut Step<'_>, id: &str, since: Since) -> Poll<Arc<Details>> {
-        let (request, least) = (
+        let (request, min_number) = (
             Request::Inspect(id.to_owned()),
             self.view.inspected.get(id).copied().unwrap_or(0),
         );
-        let details: Arc<Details> = match self.ledger.known(step, request.clone(), least) {
+        let details: Arc<Details> = match self.ledger.known(step, request.clone(), min_number) {
             Some(details) => details,
             None => self.docker(
                 step,
                 request,
                 Since {
-                    number: since.number.max(least),
+                    number: since.number.max(min_number),
                     ..since
                 },
             )?,
         };
         let removal = Request::RemoveRestartPolicy(id.to_owned());
-        if details.has_restart_policy && self.ledger.known::<()>(step, removal.clone(), least).is_none() {
+        if details.has_restart_policy && self.ledger.known::<()>(step, removal.clone(), min_number).is_none() {
             // After a failure, the next survey tries again.
             let _ = self.docker::<()>(step, removal, since);
         }

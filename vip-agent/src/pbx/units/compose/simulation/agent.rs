@@ -46,7 +46,7 @@ impl Agent {
             compare: vec![FILE.into()],
             ..Unit::new("pbx", UnitControl::Compose(config.clone()))
         };
-        let mut context = UnitContext::beside(&machine.socket);
+        let mut context = UnitContext::for_socket(&machine.socket);
         context.binds = Binds::new("/srv/pbx".as_ref(), &context.run, context.cluster.clone()).into();
         let (compose, driver) = Driver::new(&unit, &config, &context, Engine::new(&config), machine.clone());
         let policy = Policy {
@@ -77,7 +77,7 @@ impl Agent {
         });
         let (mut driver, mut is_stalled) = (Box::pin(driver.run()), this.is_stalled.subscribe());
         this.tasks.spawn(async move {
-            while is_stalled.wait_for(|it| !it).await.is_ok() {
+            while is_stalled.wait_for(|is_stalled| !is_stalled).await.is_ok() {
                 tokio::select! { biased; _ = is_stalled.changed() => {}, () = &mut driver => return }
             }
         });
@@ -96,9 +96,9 @@ impl Agent {
         this
     }
 
-    pub(super) fn hear(&mut self, event: Event) {
+    pub(super) fn handle(&mut self, event: Event) {
         if let Event::Facts(facts) = &event {
-            self.cluster.hear_records(facts);
+            self.cluster.update_records(facts);
         }
         let duties = self.core.step(self.machine.now(), event);
         self.cluster.set_mandate(self.core.mandate());
@@ -119,38 +119,46 @@ impl Agent {
                     matches!(verb, Verb::Stop | Verb::Kill | Verb::Abort)
                         || (verb, earlier) == (Verb::Freeze, Verb::Freeze)
                 };
-                self.jobs.extract_if(.., |it| ends(it.0)).for_each(|it| it.1.abort());
+                self.jobs
+                    .extract_if(.., |job| ends(job.0))
+                    .for_each(|job| job.1.abort());
                 self.jobs.push((verb, task));
             }
         }
     }
 
-    pub(super) fn hear_outcomes(&mut self) {
+    pub(super) fn handle_outcomes(&mut self) {
         while let Ok(event) = self.events.1.try_recv() {
-            self.hear(event);
+            self.handle(event);
         }
         while let Some(ended) = self.tasks.try_join_next() {
-            assert!(!ended.is_err_and(|it| it.is_panic()));
+            assert!(!ended.is_err_and(|error| error.is_panic()));
         }
     }
 
     /// Returns true if `holdfast status` would show that this node could take over.
     pub(super) fn could_take_over(&self) -> bool {
         let (surveyed, faults) = (lock(&self.surveyed), self.core.faults(self.machine.now()));
-        faults.iter().chain(&surveyed.problems).all(|it| it.finding.is_none())
-            && surveyed.software.iter().all(|it| it.digest != MISSING)
+        faults
+            .iter()
+            .chain(&surveyed.problems)
+            .all(|fault| fault.finding.is_none())
+            && surveyed.software.iter().all(|item| item.digest != MISSING)
     }
 }
 
 /// Does what `Runner` does, with the simulated kernel's freezer.
 async fn perform(compose: &Compose, machine: &Machine, verb: Verb) -> Outcome {
-    let text = |done: Result<(), Error>| done.map_err(|it| it.sentence());
+    let text = |done: Result<(), Error>| done.map_err(|error| error.sentence());
     let started = |done| text(done).map_or_else(Outcome::StartFailed, |()| Outcome::Started);
     let freeze = |cgroups: Option<Vec<PathBuf>>| {
         let cgroups = cgroups.ok_or(Error::Unhealthy {
             what: "nothing runs".into(),
         })?;
-        machine.change(|id| cgroups.contains(&id.into()), |it| it.is_frozen = true);
+        machine.change(
+            |id| cgroups.contains(&id.into()),
+            |container| container.is_frozen = true,
+        );
         Ok(())
     };
     let is_held = || {
@@ -174,7 +182,7 @@ async fn perform(compose: &Compose, machine: &Machine, verb: Verb) -> Outcome {
         Verb::Kill => return Outcome::Killed(text(compose.kill().await)),
         Verb::Freeze => return Outcome::Freezer(text(compose.freeze(freeze).await)),
         Verb::Thaw => {
-            machine.change(|_| true, |it| it.is_frozen = false);
+            machine.change(|_| true, |container| container.is_frozen = false);
             return Outcome::Freezer(Ok(()));
         }
         Verb::Look => compose.runs().await.map(|runs| match runs {
@@ -187,7 +195,7 @@ async fn perform(compose: &Compose, machine: &Machine, verb: Verb) -> Outcome {
     };
     let mut check = Check {
         engine_error: compose.engine_error(),
-        ..seen.unwrap_or_else(|it| Seen::Unclear(it.sentence()).into())
+        ..seen.unwrap_or_else(|error| Seen::Unclear(error.sentence()).into())
     };
     compose.add_interventions(&mut check.services).await;
     check.is_script_at_work = check.seen == Seen::Running && compose.is_script_at_work().await;

@@ -42,7 +42,7 @@ impl Machine {
             .state()
             .containers
             .iter_mut()
-            .filter(|it| it.has_processes && is_chosen(&it.id))
+            .filter(|container| container.has_processes && is_chosen(&container.id))
             .for_each(change);
     }
 
@@ -104,9 +104,9 @@ impl Host for Machine {
         sleep_until(self.clock.clone(), at.0).boxed()
     }
 
-    fn look(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes> {
+    fn read_cgroups(&self, containers: &[(String, Option<i32>)]) -> BTreeMap<String, Processes> {
         let mut state = self.docker.state();
-        let mut is_alive = |id: &str| state.container(id).is_ok_and(|it| it.has_processes);
+        let mut is_alive = |id: &str| state.container(id).is_ok_and(|container| container.has_processes);
         containers
             .iter()
             .map(|(id, _)| {
@@ -125,7 +125,7 @@ impl Host for Machine {
     fn kill(&self, containers: &[String]) {
         self.change(
             |id| containers.contains(id),
-            |it| (it.has_processes, it.is_frozen) = (false, false),
+            |container| (container.has_processes, container.is_frozen) = (false, false),
         );
     }
 
@@ -133,7 +133,7 @@ impl Host for Machine {
         let mut state = self.docker.state();
         let alive = containers
             .iter()
-            .filter(|id| state.container(id).is_ok_and(|it| it.has_processes));
+            .filter(|id| state.container(id).is_ok_and(|container| container.has_processes));
         Some(Vec::from_iter(alive.map(PathBuf::from))).filter(|all| !all.is_empty())
     }
 
@@ -160,8 +160,12 @@ impl Host for Machine {
                     Answer::Project((Project::parse(TEXT, "pbx")?.into(), TEXT.into()))
                 }
                 Call::Review(_) => Answer::Remarks(holdfast_config::compose::Remarks::default()),
-                Call::Up(up) => Answer::Done(self.up(up).await.map_err(|it| format!("Compose has failed: {it:?}"))?),
-                Call::Exists(_) | Call::Docker(_) | Call::Look(_) => unreachable!(),
+                Call::Up(up) => Answer::Done(
+                    self.up(up)
+                        .await
+                        .map_err(|refusal| format!("Compose has failed: {refusal:?}"))?,
+                ),
+                Call::Exists(_) | Call::Docker(_) | Call::ReadCgroups(_) => unreachable!(),
             })
         })
     }

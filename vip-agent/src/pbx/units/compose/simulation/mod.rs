@@ -8,7 +8,7 @@
 //! 4. A slow engine causes neither a restart nor a failover (`slow`).
 //! 5. An upgrade of a stopped PBX ends, and older software does not stay on converted data (`upgrades`).
 //!
-//! `HOLDFAST_COMPOSE_SEEDS=FIRST..END` chooses other seeds. A seed also selects the step, the mishap and the engines'
+//! `HOLDFAST_COMPOSE_SEEDS=FIRST..END` chooses other seeds. A seed also selects the step, the disruption and the engines'
 //! faults.
 
 mod agent;
@@ -34,21 +34,23 @@ use self::world::{GRACE_MS, LEASE_MS, World};
 use crate::pbx::units::lock;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mishap {
+enum Disruption {
     LostLease,
     Failover,
     AgentRestart,
 }
 
-/// A script, the step during which the mishap comes, and how the engines behave meanwhile.
-type Case = (&'static [Step], usize, Mishap, Faults);
+/// A script, the step during which the disruption comes, and how the engines behave meanwhile.
+type Case = (&'static [Step], usize, Disruption, Faults);
 
 fn cases() -> Vec<Case> {
     let mut all = Vec::new();
     for faults in [Faults::None, Faults::Delays, Faults::Failures] {
         for script in [STOP, RESTART, UPGRADE] {
-            let mishaps = [Mishap::LostLease, Mishap::Failover, Mishap::AgentRestart];
-            all.extend((0..script.len()).flat_map(|step| mishaps.map(|mishap| (script, step, mishap, faults))));
+            let disruptions = [Disruption::LostLease, Disruption::Failover, Disruption::AgentRestart];
+            all.extend(
+                (0..script.len()).flat_map(|step| disruptions.map(|disruption| (script, step, disruption, faults))),
+            );
         }
     }
     all
@@ -73,12 +75,12 @@ impl World {
     fn set_faults(&self, faults: Faults) {
         self.nodes
             .iter()
-            .for_each(|it| it.machine.docker.state().faults = faults);
+            .for_each(|node| node.machine.docker.state().faults = faults);
     }
 
-    async fn suffer(&mut self, mishap: Mishap, random: &mut StdRng) {
+    async fn inject(&mut self, disruption: Disruption, random: &mut StdRng) {
         let node = self.active;
-        if mishap == Mishap::AgentRestart {
+        if disruption == Disruption::AgentRestart {
             println!("{} n{node}: the agent ends", self.now());
             self.nodes[node].agent = None;
             self.pass(random.random_range(200..2500)).await;
@@ -86,7 +88,7 @@ impl World {
             return self.pass(1000).await;
         }
         self.set_role(Role::Suspended, Some(LEASE_MS + GRACE_MS));
-        self.pass(if mishap == Mishap::Failover {
+        self.pass(if disruption == Disruption::Failover {
             LEASE_MS
         } else {
             LEASE_MS + GRACE_MS - 100
@@ -96,13 +98,13 @@ impl World {
             self.nodes[node].machine.docker.state().paused_until = self.now() + 4000;
             self.agent(node).is_stalled.send_replace(true);
         }
-        if mishap == Mishap::Failover {
+        if disruption == Disruption::Failover {
             self.fail_over();
         }
         self.pass(1000).await;
         self.agent(node).is_stalled.send_replace(false);
         self.pass(random.random_range(0..6000)).await;
-        if mishap == Mishap::LostLease {
+        if disruption == Disruption::LostLease {
             self.set_role(Role::Active, None);
         }
     }
@@ -124,7 +126,7 @@ impl World {
             self.record(
                 offered
                     .into_iter()
-                    .find(|it| it.name == version)
+                    .find(|offer| offer.name == version)
                     .expect("the data's version is offered")
                     .records,
             );
@@ -142,9 +144,9 @@ impl World {
     }
 }
 
-async fn play(seed: u64, (script, step, mishap, faults): Case) {
+async fn play(seed: u64, (script, step, disruption, faults): Case) {
     let (mut world, random) = (World::serving(seed).await, &mut StdRng::seed_from_u64(seed));
-    world.nodes[1].is_full = mishap != Mishap::Failover && random.random_ratio(1, 3);
+    world.nodes[1].is_full = disruption != Disruption::Failover && random.random_ratio(1, 3);
     world.set_faults(faults);
     let is_going_on = world
         .finish(tokio::spawn(world.vendor("2").play(&script[..step])))
@@ -152,12 +154,12 @@ async fn play(seed: u64, (script, step, mishap, faults): Case) {
         .is_ok();
     let rest = tokio::spawn(world.vendor("2").play(if is_going_on { &script[step..] } else { &[] }));
     world.pass(random.random_range(0..1500)).await;
-    world.suffer(mishap, random).await;
+    world.inject(disruption, random).await;
     let _ = world.finish(rest).await;
     world.set_faults(Faults::None);
     world.pass(6000).await;
     // An engine that fails, and a hold that cannot freeze the unit, are faults of their own.
-    if faults < Faults::Failures && mishap == Mishap::AgentRestart {
+    if faults < Faults::Failures && disruption == Disruption::AgentRestart {
         assert!(!world.has_seen_fault, "rule 2: the script has counted as a fault");
         let is_recorded = SERVICES
             .iter()
@@ -176,9 +178,11 @@ async fn play(seed: u64, (script, step, mishap, faults): Case) {
             .state()
             .images
             .iter_mut()
-            .for_each(|it| it.is_unpacked = true);
+            .for_each(|image| image.is_unpacked = true);
         assert!(
-            world.pass_until(40_000, |it| it.agent(standby).could_take_over()).await,
+            world
+                .pass_until(40_000, |world| world.agent(standby).could_take_over())
+                .await,
             "the standby stays unready"
         );
     }
@@ -243,7 +247,7 @@ async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
                 .state()
                 .images
                 .iter()
-                .map(|it| it.version.clone()),
+                .map(|image| image.version.clone()),
         )
         .join(" ")
     };
@@ -253,7 +257,7 @@ async fn upgrades_leave_the_previous_copy_and_an_old_file_is_reported() {
         Some(
             problems
                 .iter()
-                .find(|it| it.kind == Kind::VersionDiffers)?
+                .find(|fault| fault.kind == Kind::VersionDiffers)?
                 .alarm
                 .clone()?
                 .advice,

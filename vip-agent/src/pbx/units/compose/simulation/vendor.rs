@@ -86,7 +86,7 @@ impl Vendor {
                 .docker
                 .state()
                 .container(name)
-                .is_ok_and(|it| it.config.to_string().contains(INIT_FILE))
+                .is_ok_and(|container| container.config.to_string().contains(INIT_FILE))
         };
         self.stop(&Vec::from_iter(INIT_SERVICES.into_iter().filter(is_left)), true)
             .await
@@ -119,7 +119,7 @@ impl Vendor {
                 .docker
                 .state()
                 .start(name)
-                .is_err_and(|it| it != Refusal::Unchanged)
+                .is_err_and(|refusal| refusal != Refusal::Unchanged)
             {
                 return Err(Refusal::NotFound);
             }
@@ -135,7 +135,7 @@ impl Vendor {
             self.machine.docker.sleep(50).await;
             let mut state = self.machine.docker.state();
             let is_frozen = Some(state.container(name)?)
-                .filter(|it| it.has_processes)
+                .filter(|container| container.has_processes)
                 .ok_or(Refusal::Failed)?
                 .is_frozen;
             left -= u64::from(!is_frozen && !state.is_paused() && lock(&self.data).writer == Some(self.node));

@@ -161,15 +161,20 @@ impl World {
 
     /// Returns since when a record has been set.
     pub(super) fn recorded(&self, key: &str) -> Option<u64> {
-        self.register.get(key).filter(|it| !it.1.is_empty()).map(|it| it.0)
+        self.register
+            .get(key)
+            .filter(|record| !record.1.is_empty())
+            .map(|record| record.0)
     }
 
     /// Returns true if the active node runs every service, and with the data's version.
     pub(super) fn serves(&self) -> bool {
         let (mut state, data) = (self.nodes[self.active].machine.docker.state(), lock(&self.data));
         SERVICES.iter().all(|name| {
-            state.container(name).is_ok_and(|it| {
-                it.has_processes && !it.is_frozen && ["db", &data.version].contains(&&*it.image.version)
+            state.container(name).is_ok_and(|container| {
+                container.has_processes
+                    && !container.is_frozen
+                    && ["db", &data.version].contains(&&*container.image.version)
             })
         })
     }
@@ -205,9 +210,9 @@ impl World {
             tokio::task::yield_now().await;
             self.nodes
                 .iter_mut()
-                .flat_map(|it| &mut it.agent)
-                .for_each(Agent::hear_outcomes);
-            let traffic = self.nodes.iter().map(|it| it.machine.docker.state().traffic).sum();
+                .flat_map(|node| &mut node.agent)
+                .for_each(Agent::handle_outcomes);
+            let traffic = self.nodes.iter().map(|node| node.machine.docker.state().traffic).sum();
             idle = if std::mem::replace(&mut seen, traffic) == traffic {
                 idle + 1
             } else {
@@ -223,7 +228,7 @@ impl World {
         let (Some(agent), is_active) = (&mut node.agent, node.role == Role::Active) else {
             return;
         };
-        if let Some((_, known)) = node.deadline.as_mut().filter(|it| now <= it.0 + TICK_MS) {
+        if let Some((_, known)) = node.deadline.as_mut().filter(|deadline| now <= deadline.0 + TICK_MS) {
             *known = agent.compose.containers();
         }
         let facts = LeaseFacts {
@@ -231,7 +236,7 @@ impl World {
             role: node.role.into(),
             term: node.term,
             lease_until_ms: if is_active { now + LEASE_MS } else { 0 },
-            grace_until_ms: node.deadline.as_ref().map_or(0, |it| it.0),
+            grace_until_ms: node.deadline.as_ref().map_or(0, |deadline| deadline.0),
             hold_ms: 60_000,
             writable: is_active,
             pbx_stopped: self.is_pbx_stopped,
@@ -240,14 +245,14 @@ impl World {
             records: self
                 .register
                 .iter()
-                .map(|(key, it)| (key.clone(), it.1.clone()))
+                .map(|(key, record)| (key.clone(), record.1.clone()))
                 .collect(),
             ..LeaseFacts::default()
         };
-        agent.hear(Event::Facts(Facts::new(&facts, BootMs(now))));
+        agent.handle(Event::Facts(Facts::new(&facts, BootMs(now))));
         let mut report = role_report(&agent.core, node.machine.now());
         report.records.extend(agent.cluster.changed_records());
-        self.has_seen_fault |= report.notices.iter().any(|it| it.id == Kind::UnitRestarted);
+        self.has_seen_fault |= report.notices.iter().any(|notice| notice.id == Kind::UnitRestarted);
         let mut faults = agent.core.faults(node.machine.now()).into_iter();
         if let Some(fault) = faults.find(|fault| fault.finding == Some(Finding::PbxFailed)) {
             self.failure.get_or_insert(fault.what);
@@ -268,24 +273,24 @@ impl World {
             }
             .digest()
         };
-        let [mut own, peer] = [number, 1 - number].map(|it| self.nodes[it].machine.docker.state());
+        let [mut own, peer] = [number, 1 - number].map(|node| self.nodes[node].machine.docker.state());
         for lacking in lock(&self.agent(number).surveyed)
             .images
             .iter()
-            .filter(|it| it.id.is_empty())
+            .filter(|image| image.id.is_empty())
         {
             let version = &peer
                 .images
                 .iter()
                 .chain(&own.images)
-                .find(|it| content(&it.version) == lacking.content)
+                .find(|image| content(&image.version) == lacking.content)
                 .unwrap()
                 .version
                 .clone();
             if own
                 .images
                 .iter()
-                .all(|it| it.version != *version || it.is_described_as_empty)
+                .all(|image| image.version != *version || image.is_described_as_empty)
             {
                 own.load(
                     &format!("{COPY_REPOSITORY}:{version}"),
@@ -309,26 +314,30 @@ impl World {
             );
             let stopped_ms = self.recorded(&format!("stopped/pbx/{name}"));
             assert!(
-                stopped_ms.is_none_or(|it| it >= asked_ms),
+                stopped_ms.is_none_or(|stopped_ms| stopped_ms >= asked_ms),
                 "rule 2: n{number} has undone the stop of {name}"
             );
         }
         let node = &mut self.nodes[number];
-        if state.is_paused() || state.is_down() || node.agent.as_ref().is_none_or(|it| *it.is_stalled.borrow()) {
+        if state.is_paused() || state.is_down() || node.agent.as_ref().is_none_or(|agent| *agent.is_stalled.borrow()) {
             node.impaired_ms = now;
         }
         let Some((deadline, known)) = &node.deadline else {
             return;
         };
-        for it in state.containers.iter().filter(|it| it.has_processes && !it.is_frozen) {
-            let due = match it.started_ms.unwrap() {
-                started if started < *deadline && known.contains(&it.id) => deadline + 2 * TICK_MS,
+        for container in state
+            .containers
+            .iter()
+            .filter(|container| container.has_processes && !container.is_frozen)
+        {
+            let due = match container.started_ms.unwrap() {
+                started if started < *deadline && known.contains(&container.id) => deadline + 2 * TICK_MS,
                 started => started.max(*deadline).max(node.impaired_ms) + STRAY_MS,
             };
             assert!(
                 now <= due,
                 "rule 1: {} runs on n{number} {} ms after the fencing deadline",
-                it.name,
+                container.name,
                 now - deadline
             );
         }
