@@ -123,7 +123,7 @@ impl Check {
                     Err(error) => {
                         progress::clear();
                         if self.json {
-                            output::print(&format!("{:#}\n", broken_off_json(&error, &differences)))?;
+                            output::print(&format!("{:#}\n", aborted_json(&error, &differences)))?;
                         }
                         return Err(error);
                     }
@@ -239,7 +239,7 @@ fn verdict_lines(outcome: Outcome, verdict: &CheckVerdict, is_limited: bool) -> 
 }
 
 /// Returns the JSON for a check that ended early: the differences found so far, without the totals of a verdict.
-fn broken_off_json(why: &impl std::fmt::Display, differences: &[CheckDifference]) -> serde_json::Value {
+fn aborted_json(why: &impl std::fmt::Display, differences: &[CheckDifference]) -> serde_json::Value {
     json!({
         "verdict": "broken off",
         "same": false,
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_names_the_odd_one() {
+    fn a_difference_names_the_divergent_replica() {
         let difference = CheckDifference {
             what: "data of inode 17 at 4096, 4096 bytes".into(),
             path: "pbx/a.wav".into(),
@@ -318,7 +318,7 @@ mod tests {
         );
         assert_eq!(json["same"], false);
         assert_eq!(json["differences"][0]["odd_one_out"], "n2");
-        let json = broken_off_json(&"n1 went away", std::slice::from_ref(&difference));
+        let json = aborted_json(&"n1 went away", std::slice::from_ref(&difference));
         assert_eq!(
             (&json["verdict"], &json["why"]),
             (&json!("broken off"), &json!("n1 went away"))

@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::background::{MESSAGE_BYTES_MAX, Message, VARIABLE};
 use crate::{local, progress};
 
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// A file in memory to which the worker writes, and how much of it has been shown.
 struct Transcript(File, u64);
@@ -54,20 +54,21 @@ struct Worker {
 impl Worker {
     fn start() -> io::Result<Self> {
         let (output, errors) = (Transcript::new()?, Transcript::new()?);
-        let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+        let (socket, worker_socket) =
+            socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         // A duplicate does not have CLOEXEC, so the worker inherits it.
-        let theirs = rustix::io::dup(theirs)?;
+        let worker_socket = rustix::io::dup(worker_socket)?;
         // If both outputs go to one place, one file keeps their lines in order.
         let (stdout, stderr) = (io::stdout(), io::stderr());
-        let place = |file| fstat(file).map(|it| (it.st_dev, it.st_ino)).ok();
-        let is_one = place(stdout.as_fd()) == place(stderr.as_fd());
-        let for_errors = rustix::io::dup(if is_one { &output.0 } else { &errors.0 })?;
-        let numbers = [theirs.as_raw_fd(), output.0.as_raw_fd(), for_errors.as_raw_fd()];
+        let identity = |file| fstat(file).map(|stat| (stat.st_dev, stat.st_ino)).ok();
+        let is_same_file = identity(stdout.as_fd()) == identity(stderr.as_fd());
+        let for_errors = rustix::io::dup(if is_same_file { &output.0 } else { &errors.0 })?;
+        let numbers = [worker_socket.as_raw_fd(), output.0.as_raw_fd(), for_errors.as_raw_fd()];
         // The worker inherits only the duplicate for its standard error, not this descriptor.
         rustix::io::fcntl_setfd(&errors.0, rustix::io::FdFlags::CLOEXEC)?;
         let mut command = holdfast_system::program::unlimited(holdfast_config::version::installed_path()?);
         command.args(std::env::args_os().skip(1));
-        command.env(VARIABLE, numbers.map(|it| it.to_string()).join(","));
+        command.env(VARIABLE, numbers.map(|number| number.to_string()).join(","));
         // SAFETY: between fork and exec, the closure makes one system call and allocates nothing.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
         Ok(Self {
@@ -123,7 +124,7 @@ pub fn follow() -> Result<ExitCode> {
                 let code = status.code().or(status.signal().map(|number| 128 + number));
                 return Ok(ExitCode::from(code.unwrap_or(1) as u8));
             }
-            if tokio::time::timeout(LOOK_EVERY, interrupts.recv()).await.is_ok() {
+            if tokio::time::timeout(POLL_EVERY, interrupts.recv()).await.is_ok() {
                 // Pass Ctrl-C on. This may fail if the worker has just ended.
                 let _ = kill_process(Pid::from_child(&worker.process), Signal::INT);
             }

@@ -66,7 +66,8 @@ impl Leave {
                 "This server now has the PBX and its data, without Holdfast. Make a test call, and set up backups for it.",
             )?;
             let directories = links(&config.units).into_iter().chain(binds(&config.units));
-            let kept = directories.flat_map(|it| Vec::from_iter(replaced_names(&it).take_while(|it| it.exists())));
+            let kept = directories
+                .flat_map(|directory| Vec::from_iter(replaced_names(&directory).take_while(|path| path.exists())));
             if let kept @ [_, ..] = &Vec::from_iter(kept.map(escape::path))[..] {
                 say(&format!(
                     "This server's own directories, which were hidden under the replicated ones, have been renamed. The PBX \

@@ -16,7 +16,7 @@ fn main() -> ExitCode {
     let is_worker = unsafe { become_worker() };
     let matches = groups::grouped().try_get_matches();
     let Arguments { command } = matches
-        .and_then(|it| Arguments::from_arg_matches(&it))
+        .and_then(|parsed| Arguments::from_arg_matches(&parsed))
         .unwrap_or_else(|error| {
             // clap exits with 2 on a usage error. From `holdfast health`, a monitor would read that as CRITICAL.
             if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|command| command == "health") {
@@ -25,7 +25,7 @@ fn main() -> ExitCode {
             }
             error.exit()
         });
-    allow_open_files();
+    raise_open_files_limit();
     let failure = command.failure_code();
     // A command that may run a procedure starts itself again as a worker, which can outlive the terminal. This process
     // then only follows that worker. The library's module `background` explains both.
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
 
 /// Raises the soft limit on open files to the hard limit. A store keeps some thousand files open, and a shell's soft
 /// limit is about one thousand.
-fn allow_open_files() {
+fn raise_open_files_limit() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let all = Rlimit {
         current: maximum,

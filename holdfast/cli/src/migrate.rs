@@ -142,14 +142,14 @@ fn removal_command(directories: &[&PathBuf], may_use_pattern: bool) -> Vec<Strin
 
 /// Returns the text that tells the operator when and how to delete the directories that were set aside.
 fn old_data_advice(data: &Data) -> String {
-    let kept = Vec::from_iter(data.directories().iter().map(|it| aside(it)));
+    let kept = Vec::from_iter(data.directories().iter().map(|directory| aside(directory)));
     // The advised command must not empty another volume, such as that of DRBD, so it leaves out links and mounts.
     let mounts = holdfast_system::mounts::own();
     let is_plain = |path: &&PathBuf| {
-        let has_no_mount = |all: &Vec<Mount>| all.iter().all(|it| !it.point.starts_with(path));
+        let has_no_mount = |all: &Vec<Mount>| all.iter().all(|mount| !mount.point.starts_with(path));
         path.is_dir() && !path.is_symlink() && mounts.as_ref().is_ok_and(has_no_mount)
     };
-    let (plain, others): (Vec<_>, Vec<_>) = kept.iter().filter(|it| it.exists()).partition(is_plain);
+    let (plain, others): (Vec<_>, Vec<_>) = kept.iter().filter(|path| path.exists()).partition(is_plain);
     let mut text = "Its old data stays as a way back until a drill has passed and you have a backup.".to_owned();
     if !plain.is_empty() {
         let words = removal_command(&plain, others.is_empty());
@@ -212,7 +212,7 @@ impl Migrate {
         self.profile = self
             .pbx
             .profile
-            .map(|it| internal::Profile::load_installed(&it.source()))
+            .map(|profile| internal::Profile::load_installed(&profile.source()))
             .transpose()?;
         // Only the required units decide how the data gets into the cluster.
         let required = self
@@ -266,15 +266,18 @@ impl Migrate {
         let mut volumes = data
             .directories()
             .iter()
-            .filter_map(|it| mounts::containing(&aside(it).canonicalize().ok()?));
+            .filter_map(|directory| mounts::containing(&aside(directory).canonicalize().ok()?));
         if let Some(volume) = volumes.find(mounts::Mount::is_drbd) {
             let kept = escape::path(volume.point);
             say(&format!(
                 "DRBD still holds it. To release it, run `umount {kept}` here, then `drbdadm down all` on each node."
             ))?;
         }
-        for it in holdfast_daemon::host::survey::of_server(&holdfast_config::load(&self.config)?) {
-            say(&escape::printable(&format!("WARNING: {}. {}", it.what, it.advice)))?;
+        for notice in holdfast_daemon::host::survey::of_server(&holdfast_config::load(&self.config)?) {
+            say(&escape::printable(&format!(
+                "WARNING: {}. {}",
+                notice.what, notice.advice
+            )))?;
         }
         jobs::warning(data.directories())
             .iter()
@@ -310,7 +313,7 @@ impl Migrate {
         let resolve = |directory: &PathBuf| {
             let directory = resolve_parent(&std::path::absolute(directory)?);
             ensure!(
-                directory.to_str().is_some_and(|it| !it.contains(char::is_control)),
+                directory.to_str().is_some_and(|utf8| !utf8.contains(char::is_control)),
                 "expected a UTF-8 path without control characters; got {}",
                 escape::path(&directory)
             );

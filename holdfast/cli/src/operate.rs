@@ -35,7 +35,7 @@ use crate::output::say;
 
 /// How long a drain waits for a switchover that makes no progress. A node waits up to 30 s between two attempts to hand
 /// the role over.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(40);
+const DRAIN_STALL_MAX: Duration = Duration::from_secs(40);
 
 #[derive(Subcommand)]
 pub enum Pbx {
@@ -157,8 +157,9 @@ fn active_agent(status: &ClusterStatus) -> Option<&AgentReport> {
 /// everything.
 pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
     let agent = active_agent(status);
-    let is_unfinished = |it: &&Notice| {
-        it.id == Kind::UpgradeUnfinished && (prefix.is_empty() || prefix.starts_with(&format!("{}/", it.subject)))
+    let is_unfinished = |notice: &&Notice| {
+        notice.id == Kind::UpgradeUnfinished
+            && (prefix.is_empty() || prefix.starts_with(&format!("{}/", notice.subject)))
     };
     if let Some(notice) = agent.iter().flat_map(|agent| &agent.notices).find(is_unfinished) {
         let why = format!("{}. Name it with `holdfast pbx accept`", printable(&notice.what));
@@ -179,7 +180,7 @@ pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
 fn restart(target: &Target) -> Result<()> {
     const DONE: &str = "The PBX was restarted and is running.";
     let socket = target.resolve()?;
-    let look = || block_on(async { Daemon::connect(socket.clone()).await?.cluster().await });
+    let fetch_status = || block_on(async { Daemon::connect(socket.clone()).await?.cluster().await });
     // Before anything is stopped, check on a fresh status that the PBX can start again.
     let status = block_on(async { surveyed_status(&Daemon::connect(socket.clone()).await?).await })?;
     check_images(&status, "")?;
@@ -191,7 +192,7 @@ fn restart(target: &Target) -> Result<()> {
     // procedure.
     if !edits.is_empty() && Cluster::of(&status).in_force(Key::Stop).is_none() {
         versions::upgrade(target, edits).map_err(|error| failed(&error))?;
-        let status = look()?;
+        let status = fetch_status()?;
         return match Cluster::of(&status) {
             cluster if is_working(&cluster) => say(DONE),
             // Somebody has stopped the PBX meanwhile, and the procedure has reported that.
@@ -229,16 +230,16 @@ impl Drain {
     pub(crate) fn drain_when(self, idle: &WhenIdle, wait: &WaitForPbx) -> Result<()> {
         let command = format!("node drain {}", self.node);
         block_on(idle.wait(&self.target, &command, Interrupts::Node(&self.node)))?;
-        self.drain_and(wait)
+        self.drain_and_wait(wait)
     }
 
     pub fn drain(self) -> Result<()> {
-        self.drain_and(&WaitForPbx::default())
+        self.drain_and_wait(&WaitForPbx::default())
     }
 
     /// Gives the drain order, waits for the switchover if the node is active, and warns if the node must not be stopped
     /// yet.
-    fn drain_and(self, wait: &WaitForPbx) -> Result<()> {
+    fn drain_and_wait(self, wait: &WaitForPbx) -> Result<()> {
         let (node, socket) = (&self.node, self.target.resolve()?);
         block_on(async {
             // Find the active node before the order too, because the switchover may be over by the time the order is
@@ -319,18 +320,18 @@ async fn wait_for_switchover(socket: &Path, node: &str) -> Result<String> {
         let mut nodes = reachable(cluster.status);
         match cluster.placement().map(|facts| place(&facts).reason) {
             _ if !active.is_empty() && active != node => State::Settled(String::new()),
-            _ if reachable(cluster.status).any(|it| it.role() == Role::Handover) => {
+            _ if reachable(cluster.status).any(|peer| peer.role() == Role::Handover) => {
                 State::Starting(format!("{node} is handing over"))
             }
             _ if active.is_empty() => State::Stalled("no node is active".to_owned()),
             Some(Reason::AwaitsUpdate(_)) => State::Starting("a package update is running on a standby".to_owned()),
             Some(Reason::AwaitsProcedure) => State::Starting("a procedure keeps the PBX down".to_owned()),
             Some(Reason::DrainWaits) => State::Failed(stays.clone()),
-            None if !nodes.any(|it| it.could_take_over) => State::Failed(stays.clone()),
+            None if !nodes.any(|peer| peer.could_take_over) => State::Failed(stays.clone()),
             _ => State::Stalled(format!("{node} is still active")),
         }
     };
-    match Waiter::for_move(DRAIN_PATIENCE).run(socket, &say, judge).await {
+    match Waiter::for_move(DRAIN_STALL_MAX).run(socket, &say, judge).await {
         Err(Error::NotReached { .. }) => Err(Error::NotCarriedOut { why: stays }),
         waited => waited.map(|()| active),
     }

@@ -14,7 +14,7 @@ static SHOWN: Mutex<Option<ProgressBar>> = Mutex::new(None);
 /// Shows a bar with the estimated time left, followed by `text`. If `total` is 0, only the text is shown.
 pub(crate) fn show(done: u64, total: u64, text: String) {
     if let Some(follower) = detached() {
-        return follower.tell(&Message::Progress { done, total, text });
+        return follower.notify(&Message::Progress { done, total, text });
     }
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
     let bar = shown.get_or_insert_with(|| ProgressBar::no_length().with_style(style(0)));
@@ -29,7 +29,7 @@ pub(crate) fn show(done: u64, total: u64, text: String) {
 /// Removes the line. Call it before printing anything else.
 pub(crate) fn clear() {
     if let Some(follower) = detached() {
-        return follower.tell(&Message::ClearProgress);
+        return follower.notify(&Message::ClearProgress);
     }
     if let Some(bar) = SHOWN.lock().unwrap_or_else(PoisonError::into_inner).take() {
         bar.finish_and_clear();

@@ -65,7 +65,7 @@ impl Retention {
             .recordings
             .archive
             .as_ref()
-            .is_none_or(|it| it.keep_for.is_none())
+            .is_none_or(|archive| archive.keep_for.is_none())
         {
             return Ok(());
         }
@@ -86,9 +86,9 @@ impl Retention {
         let status = local::block_on(async { Daemon::connect(self.target.resolve()?).await?.cluster().await })?;
         let confirmed = Cluster::of(&status)
             .in_force(Key::DeletionRules)
-            .and_then(|it| DeletionRules::parse(&it.value));
+            .and_then(|order| DeletionRules::parse(&order.value));
         let wanted = DeletionRules::of(&config.recordings);
-        let Some(keys) = confirmed.and_then(|it| it.exceeded_by(&wanted)) else {
+        let Some(keys) = confirmed.and_then(|rules| rules.exceeded_by(&wanted)) else {
             return Ok(());
         };
         ensure!(

@@ -48,8 +48,8 @@ impl Scrub {
                 }
                 progress::clear();
                 output::print(&outcome(&state, &event.damaged))?;
-                let is_sound = event.damaged.is_empty() && !state.metadata_differ && state.unjudged == 0;
-                return Ok(ExitCode::from(u8::from(!is_sound)));
+                let is_intact = event.damaged.is_empty() && !state.metadata_differ && state.unjudged == 0;
+                return Ok(ExitCode::from(u8::from(!is_intact)));
             }
         })
     }
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_what_it_found() {
+    fn the_outcome_names_what_the_scrub_found() {
         let state = |found, mended| State {
             keys: 10,
             bytes: 1 << 20,

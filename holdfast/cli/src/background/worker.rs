@@ -85,7 +85,7 @@ pub(crate) fn detached() -> Option<&'static Follower> {
 
 impl Follower {
     /// Sends a message without blocking. It is dropped if the follower does not read.
-    pub(crate) fn tell(&self, message: &Message) {
+    pub(crate) fn notify(&self, message: &Message) {
         let _ = self.send(message, SendFlags::DONTWAIT);
     }
 

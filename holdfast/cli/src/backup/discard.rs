@@ -27,28 +27,28 @@ impl Discard {
     pub(super) fn run(self) -> Result<()> {
         let cluster = super::cluster(&self.target)?;
         // Hold the restore's lock until the end, so that no restore sets files aside meanwhile.
-        let (mount, _held) = lock(Path::new(&active_here(&cluster)?.mount_path))?;
+        let (mount, _lock) = lock(Path::new(&active_here(&cluster)?.mount_path))?;
         let top = mount.join(SET_ASIDE);
         let Some(found) = top.find()? else {
             return Ok(say("No files are set aside.")?);
         };
-        let mut doomed = match found.is_dir() {
+        let mut to_delete = match found.is_dir() {
             true => top
                 .entries()?
                 .map(|entry| Ok(top.join(entry?.0)))
                 .collect::<Result<Vec<_>>>()?,
             false => vec![top.clone()],
         };
-        doomed.sort_by_key(holdfast_beneath::RootedPath::path);
+        to_delete.sort_by_key(holdfast_beneath::RootedPath::path);
         if let Some(name) = &self.restore {
-            doomed.retain(|path| path.relative().ends_with(name));
+            to_delete.retain(|path| path.relative().ends_with(name));
             ensure!(
-                doomed.len() == 1,
+                to_delete.len() == 1,
                 "{} has no directory {name:?}",
                 escape::path(top.path())
             );
         }
-        for path in &doomed {
+        for path in &to_delete {
             let (files, bytes) = aside::measure(path)?;
             say(&format!(
                 "{}: {}, {}",
@@ -65,7 +65,9 @@ impl Discard {
             "it was not confirmed. Nothing was deleted"
         );
         let delete = || {
-            doomed.iter().try_for_each(holdfast_beneath::RootedPath::remove_tree)?;
+            to_delete
+                .iter()
+                .try_for_each(holdfast_beneath::RootedPath::remove_tree)?;
             if found.is_dir() && top.entries()?.next().is_none() {
                 top.remove_directory()?;
             }

@@ -127,7 +127,7 @@ impl Backup {
             Self::Run(run) => return run.run(),
             Self::Save(save) => return save.run(),
             Self::Check { read_all, target } => {
-                let checked = upkeep(&repository(&target)?, &target, |it| it.check(read_all));
+                let checked = upkeep(&repository(&target)?, &target, |job| job.check(read_all));
                 record_command(&target, "backup check".into(), &checked);
                 checked?;
             }
@@ -142,7 +142,7 @@ impl Backup {
                 // Another cluster's backups can be listed without a daemon.
                 let (host, own) = match (host, cluster(&target)) {
                     (Some(host), Err(_)) => (host, 0),
-                    (host, cluster) => cluster.map(|cluster| whose(&cluster, host))?,
+                    (host, cluster) => cluster.map(|cluster| host_and_file_system(&cluster, host))?,
                 };
                 let listed = repository(&target)?.complete(&host, own)?;
                 say(&match json {
@@ -196,7 +196,7 @@ fn upkeep(
         repository,
         cluster: &status.cluster,
         node: &status.asked,
-        file_system: whose(&status, None).1,
+        file_system: host_and_file_system(&status, None).1,
         socket: &target.resolve()?,
         settings: &settings(target),
         observer: &Terminal,
@@ -206,11 +206,11 @@ fn upkeep(
 
 /// Returns the restic host whose backups are meant, which is `host` or else this cluster, and the identity of this file
 /// system. The identity is 0 for another cluster's host.
-fn whose(cluster: &ClusterStatus, host: Option<String>) -> (String, u64) {
-    let mut nodes = cluster.nodes.iter().filter_map(|it| it.status.as_ref());
+fn host_and_file_system(cluster: &ClusterStatus, host: Option<String>) -> (String, u64) {
+    let mut nodes = cluster.nodes.iter().filter_map(|view| view.status.as_ref());
     let own = nodes
-        .find(|it| it.name == cluster.asked)
-        .map_or(0, |it| it.file_system_created_ns);
+        .find(|node| node.name == cluster.asked)
+        .map_or(0, |node| node.file_system_created_ns);
     match host {
         Some(host) if host != cluster.cluster => (host, 0),
         _ => (cluster.cluster.clone(), own),
@@ -219,7 +219,7 @@ fn whose(cluster: &ClusterStatus, host: Option<String>) -> (String, u64) {
 
 /// Returns a line for each backup. The lines name the origins unless all backups are this file system's.
 fn describe<'a>(listed: impl IntoIterator<Item = &'a Listed> + Clone) -> String {
-    let are_own = listed.clone().into_iter().all(|it| it.origin == Origin::Own);
+    let are_own = listed.clone().into_iter().all(|entry| entry.origin == Origin::Own);
     let line = |Listed { backup, origin }: &Listed| match are_own {
         true => backup.to_string(),
         false => format!("{backup} ({origin})"),

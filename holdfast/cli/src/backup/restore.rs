@@ -125,7 +125,7 @@ impl Restore {
             backup: self.backup.as_deref(),
             host: self.host.as_deref(),
             choose: &|cluster, host, wanted| {
-                let (host, own) = super::whose(cluster, host);
+                let (host, own) = super::host_and_file_system(cluster, host);
                 Ok((self.choose(repository.complete(&host, own)?, wanted, &host)?, host))
             },
             only: &self.only,
@@ -148,10 +148,10 @@ impl Restore {
     /// operator must choose.
     fn choose(&self, mut listed: Vec<Listed>, wanted: &str, host: &str) -> Result<Backup> {
         if wanted == "latest" {
-            if let Some(misdated) = listed.iter().rfind(|it| it.is_misdated()) {
+            if let Some(misdated) = listed.iter().rfind(|entry| entry.is_misdated()) {
                 Screen::default().say(&format!("Note: the repository has the backup {}.", misdated.backup));
             }
-            let newest = BTreeMap::from_iter(listed.iter().map(|it| (it.origin, it)));
+            let newest = BTreeMap::from_iter(listed.iter().map(|entry| (entry.origin, entry)));
             if newest.len() > 1 {
                 let choices = format!(
                     "the repository has backups of several file systems named {host:?}. The latest of each is:\n{}\n",
@@ -168,16 +168,16 @@ impl Restore {
                     choose,
                 );
             }
-        } else if listed.iter().any(|it| it.backup.kept_as() == Some(wanted)) {
-            listed.retain(|it| it.backup.kept_as() == Some(wanted));
+        } else if listed.iter().any(|entry| entry.backup.kept_as() == Some(wanted)) {
+            listed.retain(|entry| entry.backup.kept_as() == Some(wanted));
         } else {
-            listed.retain(|it| !wanted.is_empty() && it.backup.id.starts_with(wanted));
+            listed.retain(|entry| !wanted.is_empty() && entry.backup.id.starts_with(wanted));
             ensure!(
                 listed.len() < 2,
                 "several backups begin with {wanted:?}; give more of the id"
             );
         }
-        listed.pop().map(|it| it.backup).with_context(|| {
+        listed.pop().map(|entry| entry.backup).with_context(|| {
             format!("{wanted:?} is not a complete backup of the cluster {host:?}; see `holdfast backup list`")
         })
     }

@@ -50,9 +50,9 @@ impl Run {
         // The daemon degrades the cluster's health after a reported failure. An error in reporting is ignored, because
         // a daemon that cannot be reached gives no snapshot either.
         let report = |fact| drop(record(target, fact));
-        let repository = repository(target).and_then(|it| {
-            it.check_program()?;
-            backup::internal::check_current(&it, &target.resolve()?, &settings(target)).map(|()| it)
+        let repository = repository(target).and_then(|opened| {
+            opened.check_program()?;
+            backup::internal::check_current(&opened, &target.resolve()?, &settings(target)).map(|()| opened)
         });
         let repository = repository.inspect_err(|error| {
             if self.once_per_cluster {
@@ -83,7 +83,7 @@ impl Run {
         } else {
             Occasion::Operator
         };
-        let done = upkeep(&repository, target, |it| it.after_backup(occasion)).context("after the backup was saved");
+        let done = upkeep(&repository, target, |job| job.after_backup(occasion)).context("after the backup was saved");
         Ok(done.map_or_else(|error| exit_code(&error, 1), |()| ExitCode::SUCCESS))
     }
 

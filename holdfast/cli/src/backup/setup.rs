@@ -45,9 +45,9 @@ pub struct Setup {
 }
 
 fn parse_interval(text: &str) -> Result<u64, &'static str> {
-    let seconds = humantime::parse_duration(text).ok().map(|it| it.as_secs());
+    let seconds = humantime::parse_duration(text).ok().map(|interval| interval.as_secs());
     seconds
-        .filter(|it| calendar(*it).is_some())
+        .filter(|seconds| calendar(*seconds).is_some())
         .ok_or("expected 10m, 12m, 15m, 20m, 30m, 1h, 2h, 3h, 4h, 6h, 8h, 12h or 1d")
 }
 
@@ -88,12 +88,12 @@ impl Setup {
     fn offer_restore(&self, repository: &Repository) -> Result<()> {
         let (cluster, mut latest) = (super::cluster(&self.target)?, Vec::new());
         for host in repository.hosts()? {
-            let (host, own) = super::whose(&cluster, Some(host));
+            let (host, own) = super::host_and_file_system(&cluster, Some(host));
             let mut listed = repository.complete(&host, own)?;
-            if listed.iter().any(|it| it.origin == Origin::Own) {
+            if listed.iter().any(|entry| entry.origin == Origin::Own) {
                 return Ok(());
             }
-            latest.extend(listed.pop().map(|it| (host, it.backup)));
+            latest.extend(listed.pop().map(|entry| (host, entry.backup)));
         }
         for (host, backup) in latest {
             say(&format!(

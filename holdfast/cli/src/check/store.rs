@@ -31,7 +31,7 @@ fn verdict(checked: &Checked, as_json: bool) -> (String, u8) {
         });
         return (format!("{document:#}\n"), code);
     }
-    let looked = format!(
+    let scope = format!(
         "{} of metadata and {} of data, as of log entry {}",
         count(checked.keys, "key"),
         bytes(checked.bytes),
@@ -42,10 +42,10 @@ fn verdict(checked: &Checked, as_json: bool) -> (String, u8) {
         complain(&format!("and {unlisted} more"));
     }
     let text = match (left, checked.repaired) {
-        (0, 0) => format!("intact: {looked}\n"),
-        (0, mended) => format!("intact now: {mended} repaired; {looked}\n"),
-        (left, mended) => format!(
-            "not intact: {} left, {mended} repaired; {looked}\n  The remaining repairs need the peers. Start the \
+        (0, 0) => format!("intact: {scope}\n"),
+        (0, repaired) => format!("intact now: {repaired} repaired; {scope}\n"),
+        (left, repaired) => format!(
+            "not intact: {} left, {repaired} repaired; {scope}\n  The remaining repairs need the peers. Start the \
              daemon, then run `holdfast scrub` for corrupt blocks and `holdfast check --repair` for other \
              differences.\n  If the daemon does not start, see \"Resync a node\" in docs/operations.md.\n",
             count(left, "problem")

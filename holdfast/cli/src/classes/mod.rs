@@ -97,11 +97,11 @@ impl Classes {
                     });
                 }
                 holdfast_admin::classes::set(&directory, Some(&class))?;
-                finish(&directory, all, &target)?;
+                report_and_apply_below(&directory, all, &target)?;
             }
             Some(Order::Clear { directory, all, target }) => {
                 holdfast_admin::classes::set(&directory, None)?;
-                finish(&directory, all, &target)?;
+                report_and_apply_below(&directory, all, &target)?;
             }
         }
         Ok(())
@@ -110,7 +110,7 @@ impl Classes {
 
 /// Reports the directory's class after a change. With `all`, it first applies that class to the existing contents,
 /// except for subdirectories that have a class of their own.
-fn finish(directory: &Path, all: bool, target: &Target) -> Result<()> {
+fn report_and_apply_below(directory: &Path, all: bool, target: &Target) -> Result<()> {
     let resolved =
         holdfast_beneath::resolve(directory).map_err(|error| holdfast_admin::classes::explain(directory, error))?;
     let class = read::class(&resolved)?;

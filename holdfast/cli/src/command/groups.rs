@@ -54,8 +54,8 @@ mod tests {
     #[test]
     fn every_visible_command_is_in_one_group() {
         let mut command = grouped();
-        let visible = command.get_subcommands().filter(|it| !it.is_hide_set());
-        let mut visible = Vec::from_iter(visible.map(|it| it.get_name().to_owned()));
+        let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+        let mut visible = Vec::from_iter(visible.map(|subcommand| subcommand.get_name().to_owned()));
         let mut listed = Vec::from_iter(GROUPS.iter().flat_map(|(_, names)| names.iter().copied()));
         visible.sort_unstable();
         listed.sort_unstable();

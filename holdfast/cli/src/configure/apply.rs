@@ -93,7 +93,7 @@ impl Apply {
                 };
                 let tried = daemon.answer(WITHIN, client.apply(trial)).await?;
                 let mut prepared = tried.nodes.iter().flat_map(|node| &node.prepared);
-                if problems(&tried).is_empty() && prepared.any(|it| it.interrupts_calls) {
+                if problems(&tried).is_empty() && prepared.any(|node| node.interrupts_calls) {
                     interruption::warn(&socket, Interrupts::Active).await;
                 }
             }
@@ -215,7 +215,7 @@ fn changes(node: &NodeOutcome, is_committed: bool) -> String {
     let is_among = |change: &Change, list: &[Change]| list.iter().any(|other| other.key == change.key);
     // An edit of these sections takes effect at once, because the daemon rereads them from its file. An edited priority
     // is listed with them, unless it is also among the changes.
-    let is_followed = |change: &&Change| {
+    let is_immediate_edit = |change: &&Change| {
         matches!(
             settings::section(&change.key),
             "web" | "alerts" | "recordings" | "archive"
@@ -227,7 +227,7 @@ fn changes(node: &NodeOutcome, is_committed: bool) -> String {
     let undone = prepared
         .edits
         .iter()
-        .filter(|edit| !is_followed(edit) && !is_among(edit, &prepared.changes));
+        .filter(|edit| !is_immediate_edit(edit) && !is_among(edit, &prepared.changes));
     let groups = [
         (
             if is_committed {
@@ -235,7 +235,11 @@ fn changes(node: &NodeOutcome, is_committed: bool) -> String {
             } else {
                 "Would take effect at once"
             },
-            change_lines(effective.into_iter().chain(prepared.edits.iter().filter(is_followed))),
+            change_lines(
+                effective
+                    .into_iter()
+                    .chain(prepared.edits.iter().filter(is_immediate_edit)),
+            ),
         ),
         ("Not in effect yet", change_lines(waiting)),
         (

@@ -55,5 +55,5 @@ pub(crate) fn host_name(address: IpAddr) -> Option<String> {
             shown.split_whitespace().nth(1)?.to_owned()
         }
     };
-    Some(name.split('.').next()?.to_ascii_lowercase()).filter(|it| it != "localhost")
+    Some(name.split('.').next()?.to_ascii_lowercase()).filter(|name| name != "localhost")
 }

@@ -14,14 +14,14 @@ use crate::authority::{Authority, Pair, addresses_of};
 use crate::error::{Error, Result};
 
 /// An output directory that is being written.
-pub(super) struct Folders {
+pub(super) struct OutputDirectory {
     out: PathBuf,
     /// The temporary directory next to `out`. It is removed on drop unless `finish` has renamed it.
-    beside: PathBuf,
+    temporary: PathBuf,
     finished: bool,
 }
 
-impl Folders {
+impl OutputDirectory {
     /// Checks that `out` is missing or empty, and creates the temporary directory.
     #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     pub(super) fn begin(out: &Path) -> Result<Self> {
@@ -45,39 +45,39 @@ impl Folders {
             text: out.display().to_string(),
             right,
         })?;
-        let mut beside = name.to_owned();
-        beside.push(format!(".new-{}", std::process::id()));
-        let beside = out.with_file_name(beside);
+        let mut temporary = name.to_owned();
+        temporary.push(format!(".new-{}", std::process::id()));
+        let temporary = out.with_file_name(temporary);
         if let Some(parent) = out.parent() {
             fs::create_dir_all(parent).map_err(failed)?;
         }
-        folder(&beside)?;
+        create_directory(&temporary)?;
         Ok(Self {
             out,
-            beside,
+            temporary,
             finished: false,
         })
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.beside
+        &self.temporary
     }
 
     pub(super) fn config_of(&self, node: &Node) -> PathBuf {
-        self.beside.join(&node.name).join("holdfast.toml")
+        self.temporary.join(&node.name).join("holdfast.toml")
     }
 
     pub(super) fn write_authority(&self, authority: &Authority) -> Result<()> {
         let Pair { certificate, key } = authority.own();
-        let ca = self.beside.join("ca");
-        folder(&ca)?;
+        let ca = self.temporary.join("ca");
+        create_directory(&ca)?;
         file(&ca.join("ca.pem"), 0o644, &certificate)?;
         file(&ca.join("ca.key"), 0o600, &key)
     }
 
     pub(super) fn write_node(&self, config: &Config, authority: &Authority, web_token: &str) -> Result<()> {
         let name = &config.cluster.nodes[config.this].name;
-        folder(&self.beside.join(name))?;
+        create_directory(&self.temporary.join(name))?;
         let Pair { certificate, key } = authority.certify_at(name, &addresses_of(config, name))?;
         file(
             &config.file,
@@ -93,7 +93,7 @@ impl Folders {
     #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     pub(super) fn finish(mut self) -> Result<()> {
         // rename(2) replaces an empty directory at `out`, and fails if anything else is there.
-        let moved = fs::rename(&self.beside, &self.out);
+        let moved = fs::rename(&self.temporary, &self.out);
         moved.map_err(|source| Error::File {
             what: "creating",
             path: self.out.clone(),
@@ -104,12 +104,12 @@ impl Folders {
     }
 }
 
-impl Drop for Folders {
+impl Drop for OutputDirectory {
     #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
     fn drop(&mut self) {
         if !self.finished {
             // A failure is ignored, because the error that led here is the one to report.
-            let _ = fs::remove_dir_all(&self.beside);
+            let _ = fs::remove_dir_all(&self.temporary);
         }
     }
 }
@@ -118,14 +118,14 @@ impl Drop for Folders {
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
 pub(super) fn write_profile(config: &Config, profile: &Profile, placeholders: &Placeholders<'_>) -> Result<()> {
     let opened = OpenOptions::new().append(true).open(&config.file);
-    let opened = opened.map_err(|source| unwritten(&config.file, source))?;
+    let opened = opened.map_err(|source| write_error(&config.file, source))?;
     let record = profile.record(&profile.units().map_err(invalid)?, &|text| placeholders.fill(text));
     fill(&opened, &config.file, &format!("\n{}", record.units))?;
     let files = profile.files(&|text| placeholders.fill(text));
     for shared in files.into_iter().chain([record.to_file()]) {
         let path = config.file.with_file_name(&shared.path);
         if !path.with_file_name("").exists() {
-            folder(&path.with_file_name(""))?;
+            create_directory(&path.with_file_name(""))?;
         }
         file(&path, shared.mode, &String::from_utf8_lossy(&shared.contents))?;
     }
@@ -133,7 +133,7 @@ pub(super) fn write_profile(config: &Config, profile: &Profile, placeholders: &P
 }
 
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
-fn folder(path: &Path) -> Result<()> {
+fn create_directory(path: &Path) -> Result<()> {
     let made = DirBuilder::new().mode(0o700).create(path);
     made.map_err(|source| Error::File {
         what: "creating",
@@ -151,16 +151,16 @@ pub fn file(path: &Path, mode: u32, text: &str) -> Result<()> {
 #[expect(clippy::disallowed_methods, reason = "it writes a new configuration")]
 pub fn create(path: &Path, mode: u32) -> Result<File> {
     let made = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    made.map_err(|source| unwritten(path, source))
+    made.map_err(|source| write_error(path, source))
 }
 
 /// Writes `text` to the file and syncs it. `path` is only for the error message.
 pub fn fill(mut file: &File, path: &Path, text: &str) -> Result<()> {
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-    written.map_err(|source| unwritten(path, source))
+    written.map_err(|source| write_error(path, source))
 }
 
-fn unwritten(path: &Path, source: io::Error) -> Error {
+fn write_error(path: &Path, source: io::Error) -> Error {
     Error::File {
         what: "writing",
         path: path.to_path_buf(),

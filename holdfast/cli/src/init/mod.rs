@@ -68,7 +68,7 @@ pub struct Init {
 impl Init {
     pub fn run(&self) -> Result<()> {
         let nodes = self.create(Clock::read())?;
-        output::print(&self.what_next(&nodes)?)?;
+        output::print(&self.next_steps(&nodes)?)?;
         Ok(())
     }
 
@@ -85,12 +85,12 @@ impl Init {
         let profile = self.profile.map(Profile::load).transpose()?;
         self.check_profile(profile.as_ref(), vip.map(|(address, _)| address))?;
         let priorities = parse::priorities(&self.priorities, &nodes)?;
-        let folders = folders::Folders::begin(&self.out)?;
+        let staged = folders::OutputDirectory::begin(&self.out)?;
         let (authority, cluster_id) = Authority::new(&self.cluster, clock.now_unix_ms)?;
-        folders.write_authority(&authority)?;
+        staged.write_authority(&authority)?;
         let web_token = format!("{:032x}{:032x}\n", rand::random::<u128>(), rand::random::<u128>());
         for this in (0..nodes.len()).filter(|this| is_chosen(&nodes[*this])) {
-            let mut config = self.config(&nodes, this, vip, &cluster_id, folders.path());
+            let mut config = self.config(&nodes, this, vip, &cluster_id, staged.path());
             config.priorities = priorities;
             if let Some(profile) = &profile {
                 config.mount.path = self.mount.clone().unwrap_or_else(|| profile.mount());
@@ -104,17 +104,17 @@ impl Init {
             }
             // The names become directories, so check them before writing. Otherwise one could lead out of `out`.
             check_names(&config)?;
-            folders.write_node(&config, &authority, &web_token)?;
-            if let Some((profile, (vip, _))) = profile.as_ref().filter(|it| !it.needs_migration()).zip(vip) {
+            staged.write_node(&config, &authority, &web_token)?;
+            if let Some((profile, (vip, _))) = profile.as_ref().filter(|profile| !profile.needs_migration()).zip(vip) {
                 let placeholders = Placeholders::new(vip, &config.mount.path, self.public_address)?;
                 folders::write_profile(&config, profile, &placeholders)?;
             }
         }
         // Validate the options by loading each file as the daemon would, before the directory gets its final name.
         for node in nodes.iter().filter(|node| is_chosen(node)) {
-            holdfast_config::load(&folders.config_of(node)).map_err(from_the_plan)?;
+            holdfast_config::load(&staged.config_of(node)).map_err(without_location)?;
         }
-        folders.finish()?;
+        staged.finish()?;
         Ok(nodes)
     }
 
@@ -123,7 +123,7 @@ impl Init {
         let Some(public) = self.public_address else {
             return Ok(());
         };
-        let right = if !profile.is_some_and(|it| it.has_placeholder("{public_address}")) {
+        let right = if !profile.is_some_and(|profile| profile.has_placeholder("{public_address}")) {
             "--public-address applies only to --profile kamailio, and to others that use {public_address}"
         } else if vip.is_some_and(|vip| vip.is_ipv4() != public.is_ipv4()) {
             "--public-address and --vip must both be IPv4 or both be IPv6"
@@ -136,15 +136,15 @@ impl Init {
 
     /// Returns the configuration for the node at index `this`, without what a profile adds.
     fn config(&self, nodes: &[Node], this: usize, vip: Option<(IpAddr, u8)>, id: &str, out: &Path) -> Config {
-        let folder = out.join(&nodes[this].name);
+        let directory = out.join(&nodes[this].name);
         let (store, mount) = (Store::default(), Mount::default());
         let tls = Tls {
-            ca: folder.join("ca.pem"),
-            cert: folder.join("node.pem"),
-            key: folder.join("node.key"),
+            ca: directory.join("ca.pem"),
+            cert: directory.join("node.pem"),
+            key: directory.join("node.key"),
         };
         Config {
-            file: folder.join("holdfast.toml"),
+            file: directory.join("holdfast.toml"),
             cluster: Cluster {
                 name: self.cluster.clone(),
                 id: id.to_owned(),
@@ -181,7 +181,7 @@ impl Init {
     }
 
     /// Returns the instructions that the command prints at its end.
-    fn what_next(&self, nodes: &[Node]) -> Result<String> {
+    fn next_steps(&self, nodes: &[Node]) -> Result<String> {
         let profile = self.profile.map(Profile::load).transpose()?;
         let out = holdfast_daemon::escape::path(&self.out);
         let mut text = format!(
@@ -197,8 +197,8 @@ impl Init {
             text += "If the PBX already runs on these machines, read docs/migrate.md first, because vip-agent kills a PBX\n";
             text += "that runs on a standby.\n\n";
             let add_units = "Add the same [[unit]] tables for the PBX to each holdfast.toml. See docs/units.md.";
-            let step = profile.as_ref().map_or(add_units, |it| {
-                it.first_step().unwrap_or(match it.needs_migration() {
+            let step = profile.as_ref().map_or(add_units, |profile| {
+                profile.first_step().unwrap_or(match profile.needs_migration() {
                     true => "Install the PBX on each server. When the cluster runs, add it with `holdfast migrate` and the same --profile.",
                     false => "Install the PBX on each server.",
                 })
@@ -213,7 +213,7 @@ impl Init {
             "holdfast"
         };
         text += "2. Copy each directory to its machine. Debian's sshd accepts root only with an SSH key.\n";
-        let has_subdirectory = profile.is_some_and(|it| !it.files(&str::to_owned).is_empty());
+        let has_subdirectory = profile.is_some_and(|profile| !profile.files(&str::to_owned).is_empty());
         let flags = if has_subdirectory { "-pr" } else { "-p" };
         for node in nodes {
             let host = match node.address {
@@ -266,7 +266,7 @@ fn check_names(config: &Config) -> Result<()> {
 }
 
 /// Drops the file and the line from an error, because `init` removes the file in which it was found.
-fn from_the_plan(error: ConfigError) -> Error {
+fn without_location(error: ConfigError) -> Error {
     match error {
         ConfigError::Value {
             key, problem, right, ..

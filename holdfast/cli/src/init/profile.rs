@@ -35,7 +35,7 @@ impl Profile {
             Self::Other(source) => source.to_owned(),
             named => named
                 .to_possible_value()
-                .map(|it| it.get_name().to_owned())
+                .map(|value| value.get_name().to_owned())
                 .unwrap_or_default(),
         }
     }

@@ -50,16 +50,16 @@ impl Discovery<'_> {
         let is_of_pbx = self.ownership();
         let mut taken = named.to_vec();
         // A named directory may be a link to a volume.
-        taken.extend(named.iter().flat_map(|it| it.canonicalize()));
+        taken.extend(named.iter().flat_map(|path| path.canonicalize()));
         let known = taken.len();
         // The binds of the optional units are not among the named directories yet.
-        taken.extend(binds(&self.units).into_iter().filter(|it| !named.contains(it)));
+        taken.extend(binds(&self.units).into_iter().filter(|bind| !named.contains(bind)));
         // Refuse to replicate only a part of a database's directory.
         for database in self
             .databases()
-            .filter(|it| !taken.iter().any(|above| it.starts_with(above)))
+            .filter(|path| !taken.iter().any(|above| path.starts_with(above)))
         {
-            if let Some(inside) = taken.iter().find(|it| it.starts_with(&database)) {
+            if let Some(inside) = taken.iter().find(|path| path.starts_with(&database)) {
                 bail!(
                     "{} is inside the database's directory {}. Name that one instead. Nothing was changed",
                     escape::path(inside),
@@ -71,7 +71,7 @@ impl Discovery<'_> {
         for directory in found {
             let is_settled = taken
                 .iter()
-                .any(|it| directory.starts_with(it) || it.starts_with(&directory))
+                .any(|path| directory.starts_with(path) || path.starts_with(&directory))
                 || self.units.iter().any(|unit| unit.accepts_local(&directory));
             if !is_settled && !is_shared(&directory) && (is_of_pbx(&directory) || self.ask(&directory)?) {
                 taken.push(directory);
@@ -209,7 +209,10 @@ impl Discovery<'_> {
             class: "database".to_owned(),
         };
         // An error is ignored here, because `Self::directories` reports it.
-        let found = self.profile.and_then(|it| it.directories().ok()).unwrap_or_default();
+        let found = self
+            .profile
+            .and_then(|profile| profile.directories().ok())
+            .unwrap_or_default();
         self.databases().map(rule).chain(found.classes).collect()
     }
 
@@ -223,14 +226,14 @@ impl Discovery<'_> {
                 continue;
             };
             let mut settings = databases::of_service(service).settings;
-            settings.retain(|file| !bound.iter().chain(&unit.compare).any(|it| file.starts_with(it)));
+            settings.retain(|file| !bound.iter().chain(&unit.compare).any(|path| file.starts_with(path)));
             for shared in &settings {
                 let contents = String::from_utf8_lossy(&std::fs::read(shared)?).into_owned();
                 if let Some(node) = future
                     .cluster
                     .nodes
                     .iter()
-                    .find(|it| databases::names_address(&contents, it.address))
+                    .find(|node| databases::names_address(&contents, node.address))
                 {
                     bail!(
                         "{} sets the database's directory, so all servers need it, but it also has the address of {}. \
@@ -246,9 +249,9 @@ impl Discovery<'_> {
         let found = self
             .profile
             .or(recognised.as_ref())
-            .and_then(|it| it.directories().ok());
+            .and_then(|profile| profile.directories().ok());
         let mut local = found.unwrap_or_default().local;
-        local.retain(|path| bound.iter().any(|it| path.starts_with(it) && path != it));
+        local.retain(|path| bound.iter().any(|bind| path.starts_with(bind) && path != bind));
         Ok(edit::with_paths(file, &text, (self.main_unit(), "keep_local"), &local)?)
     }
 }

@@ -57,8 +57,8 @@ impl Move {
     pub fn run(self) -> anyhow::Result<()> {
         let config = self.here.config()?;
         let answer = change(&config, member_at(&config, &self.node, Some(&self.addr))?, Change::Move)?;
-        let there = find(&answer, &self.node)?;
-        let (node, address) = (&self.node, &there.address);
+        let member = find(&answer, &self.node)?;
+        let (node, address) = (&self.node, &member.address);
         let next = if answer.took.contains(node) {
             "configure that address, then run `systemctl restart holdfast`"
         } else {
@@ -70,7 +70,7 @@ impl Move {
         print(&format!(
             "{node} will be at {address}.\n{}\nNext, on {node}: {next}.\nUntil then it is unreachable, and the other two nodes keep serving. \
              Wait until `holdfast status` shows that it is back before you move another node.\n",
-            who(&answer),
+            describe_adoption(&answer),
         ))?;
         Ok(())
     }
@@ -83,7 +83,7 @@ impl Remove {
         print(&format!(
             "{} was removed.\n{}\nBoth remaining nodes are needed for quorum. To add a third node again, run `holdfast node replace {} --ca DIR`.\n",
             self.node,
-            who(&answer),
+            describe_adoption(&answer),
             self.node
         ))?;
         Ok(())
@@ -124,8 +124,14 @@ pub(super) fn change(config: &Config, member: Member, change: Change) -> anyhow:
         // its membership, and the operator may go on to wipe the machine.
         if change != Change::Move {
             let status = daemon.cluster().await?;
-            let mut notices = status.nodes.iter().flat_map(|it| &it.status).flat_map(|it| &it.notices);
-            if let Some(notice) = notices.find(|it| it.id == Kind::StrandedWrites && it.subject == member.name) {
+            let mut notices = status
+                .nodes
+                .iter()
+                .flat_map(|view| &view.status)
+                .flat_map(|node| &node.notices);
+            if let Some(notice) =
+                notices.find(|notice| notice.id == Kind::StrandedWrites && notice.subject == member.name)
+            {
                 complain(&printable(&format!("WARNING: {}. {}", notice.what, notice.advice)));
             }
         }
@@ -147,7 +153,7 @@ pub(super) fn find<'a>(answer: &'a ChangeAnswer, node: &str) -> anyhow::Result<&
 }
 
 /// Returns a line that names the nodes that have adopted the change, and a further line for each node that has not.
-pub(super) fn who(answer: &ChangeAnswer) -> String {
+pub(super) fn describe_adoption(answer: &ChangeAnswer) -> String {
     let mut text = format!(
         "{} in effect on {}.",
         if answer.not_yet.is_empty() {

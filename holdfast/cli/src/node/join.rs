@@ -103,7 +103,10 @@ impl Join {
             )?;
             let key = read_pem(&key_file).context("reading join.key")?;
             let (ca, answer) = local::run(enrolment::enrol(token, &key))?;
-            with_backups = answer.configuration.as_ref().is_some_and(|it| it.backup_timer);
+            with_backups = answer
+                .configuration
+                .as_ref()
+                .is_some_and(|configuration| configuration.backup_timer);
             let identity = [ca, answer.certificate, key];
             let (all, _) = self.files(into, &answer.node, identity, answer.configuration.unwrap_or_default())?;
             install::write(into, &all, |config| install::check_machine(config, &say))?
@@ -134,7 +137,7 @@ impl Join {
             .address
             .parse()
             .context("the token has no valid address for this machine")?;
-        is_here(&token.node, own)?;
+        ensure_address_is_local(&token.node, own)?;
         // Store the secret before the token is redeemed with it. `files::install` keeps that of an earlier run.
         let was_begun = key_file.exists();
         files::install(
@@ -199,7 +202,7 @@ impl Join {
         theirs: Configuration,
     ) -> anyhow::Result<(Vec<SharedFile>, Config)> {
         let (text, config) = edit::for_node(&theirs.text, node, &into.join(install::CONFIG), &self.elsewhere())?;
-        is_free(&config.store.path)?;
+        ensure_store_is_empty(&config.store.path)?;
         let mut all = vec![
             file("ca.pem", 0o644, ca),
             file("node.pem", 0o644, certificate),
@@ -228,7 +231,7 @@ impl Join {
             if question::is_at_terminal() {
                 complain("Paste the token:");
             }
-            pasted(&mut std::io::stdin().lock())
+            read_pasted_token(&mut std::io::stdin().lock())
         } else {
             holdfast_config::text::read(file)
         };
@@ -241,7 +244,7 @@ impl Join {
             "{node} of cluster {cluster}: the configuration is in {}",
             self.into.display()
         ))?;
-        install::offer_ports(config, |it| Ok(self.open_ports || question::confirm(it)?), &say)?;
+        install::offer_ports(config, |prompt| Ok(self.open_ports || question::confirm(prompt)?), &say)?;
         install::start(config, with_backups, self.no_start, &say)
     }
 }
@@ -253,7 +256,7 @@ fn installed_identity(into: &Path) -> anyhow::Result<Identity> {
 }
 
 /// Fails unless this machine has the address. It tries to bind it, as the daemon will.
-fn is_here(node: &str, address: IpAddr) -> anyhow::Result<()> {
+fn ensure_address_is_local(node: &str, address: IpAddr) -> anyhow::Result<()> {
     match TcpListener::bind((address, 0)) {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == ErrorKind::AddrNotAvailable => bail!(
@@ -265,7 +268,7 @@ fn is_here(node: &str, address: IpAddr) -> anyhow::Result<()> {
 
 /// Fails unless the store's directory is missing or empty. An existing store is neither overwritten nor taken for this
 /// node's.
-fn is_free(store: &Path) -> anyhow::Result<()> {
+fn ensure_store_is_empty(store: &Path) -> anyhow::Result<()> {
     let entries = match std::fs::read_dir(store) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries.with_context(|| format!("reading the store's directory {}", store.display()))?,
@@ -284,7 +287,7 @@ fn is_free(store: &Path) -> anyhow::Result<()> {
 
 /// Reads until the token is complete, so that the operator does not have to end the input. A blank line ends an
 /// incomplete token, and two blank lines end input that has none.
-fn pasted(from: &mut impl BufRead) -> std::io::Result<String> {
+fn read_pasted_token(from: &mut impl BufRead) -> std::io::Result<String> {
     let mut from = from.take(FILE_BYTES_MAX as u64);
     let (mut token, mut blank_lines, mut has_text) = (String::new(), 0, false);
     while token.lines().count() < token::LINES_MAX && token::decode(&token).is_err() {
@@ -320,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_pasted_ends_with_the_token_or_a_blank_line() {
+    fn pasted_input_ends_with_the_token_or_a_blank_line() {
         let whole = token::encode(&JoinToken {
             node: "n2".into(),
             key: vec![7; 200],
@@ -332,15 +335,23 @@ mod tests {
             &whole[60..]
         );
         let mut from = saved.as_bytes();
-        assert_eq!(token::decode(&pasted(&mut from).unwrap()).unwrap().node, "n2");
+        assert_eq!(
+            token::decode(&read_pasted_token(&mut from).unwrap()).unwrap().node,
+            "n2"
+        );
         assert_eq!(from, b"Keep it secret.\n");
         let utf16: Vec<u8> = format!("\u{feff}{saved}")
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
             .collect();
-        assert_eq!(token::decode(&pasted(&mut &utf16[..]).unwrap()).unwrap().node, "n2");
+        assert_eq!(
+            token::decode(&read_pasted_token(&mut &utf16[..]).unwrap())
+                .unwrap()
+                .node,
+            "n2"
+        );
         let mut from = "holdfast-join-1.abc\n\nmore\n".as_bytes();
-        assert_eq!(pasted(&mut from).unwrap().trim(), "holdfast-join-1.abc");
+        assert_eq!(read_pasted_token(&mut from).unwrap().trim(), "holdfast-join-1.abc");
         assert_eq!(from, b"more\n");
     }
 }

@@ -20,15 +20,15 @@ pub(super) fn key(text: &str) -> anyhow::Result<Vec<u8>> {
 }
 
 pub(super) fn of_certificate(der: &[u8]) -> String {
-    of("CERTIFICATE", der)
+    encode("CERTIFICATE", der)
 }
 
 pub(super) fn of_key(der: &[u8]) -> String {
-    of("PRIVATE KEY", der)
+    encode("PRIVATE KEY", der)
 }
 
 /// Encodes DER as PEM with the label `what`.
-fn of(what: &str, der: &[u8]) -> String {
+fn encode(what: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let lines: Vec<&str> = (0..text.len())
         .step_by(64)

@@ -32,16 +32,20 @@ impl Prepare {
             status
                 .nodes
                 .into_iter()
-                .filter_map(|it| it.status)
-                .flat_map(|it| it.pbx_jails),
+                .filter_map(|view| view.status)
+                .flat_map(|node| node.pbx_jails),
         );
         let mut lines = survey::prepare(&config, &pbx_jails)?;
-        let has_opened = install::offer_ports(&config, |it| Ok(self.open_ports || question::confirm(it)?), &say)?;
+        let has_opened = install::offer_ports(
+            &config,
+            |prompt| Ok(self.open_ports || question::confirm(prompt)?),
+            &say,
+        )?;
         lines.extend(install::equip(&config, false));
         lines.extend(
             survey::of_server(&config)
                 .iter()
-                .map(|it| format!("WARNING: {}. {}", it.what, it.advice)),
+                .map(|notice| format!("WARNING: {}. {}", notice.what, notice.advice)),
         );
         if lines.is_empty() && !has_opened {
             lines.push("This server needs no change.".to_owned());

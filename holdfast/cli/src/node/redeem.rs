@@ -55,7 +55,7 @@ impl std::error::Error for Refused {}
 pub(super) async fn redeem(token: &JoinToken, own: IpAddr, machine: &str) -> anyhow::Result<Identity> {
     let invited = identity(token);
     // A token without an issuer comes from an earlier release, and already has the node's identity.
-    let Some(issuer) = token.doors.iter().find(|door| door.name == token.issuer) else {
+    let Some(issuer) = token.doors.iter().find(|peer| peer.name == token.issuer) else {
         return Ok(invited);
     };
     // The outer error is retried. The inner one is the issuer's refusal of the token, which is final.
@@ -69,7 +69,7 @@ pub(super) async fn redeem(token: &JoinToken, own: IpAddr, machine: &str) -> any
             answer => Ok(Ok(answer.map_err(|status| refusal(&status))?.into_inner())),
         }
     };
-    let answer = until_admitted(async || in_time(ask()).await).await.with_context(|| {
+    let answer = until_admitted(async || with_timeout(ask()).await).await.with_context(|| {
         let expiry = match unix_ms() < token.expires_unix_ms {
             true => String::new(),
             false => format!(", which has expired at {}", Clock::read().at(token.expires_unix_ms)),
@@ -91,8 +91,8 @@ pub(super) async fn configuration(
     own: IpAddr,
     identity: &Identity,
 ) -> anyhow::Result<Configuration> {
-    let ask = async |door: &Member| {
-        let mut client = ControlClient::new(connect(door, own, identity).await?);
+    let ask = async |peer: &Member| {
+        let mut client = ControlClient::new(connect(peer, own, identity).await?);
         let answer = client.get_configuration(ConfigurationRequest {}).await;
         let answer = answer.map_err(|status| refusal(&status))?.into_inner();
         ensure!(
@@ -103,10 +103,10 @@ pub(super) async fn configuration(
     };
     let ask_each = async || {
         let mut why = Vec::new();
-        for door in &token.doors {
-            match in_time(ask(door)).await {
+        for peer in &token.doors {
+            match with_timeout(ask(peer)).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) => why.push(format!("{} ({}): {error:#}", door.name, door.address)),
+                Err(error) => why.push(format!("{} ({}): {error:#}", peer.name, peer.address)),
             }
         }
         bail!(
@@ -130,7 +130,7 @@ async fn until_admitted<T>(request: impl AsyncFn() -> anyhow::Result<T>) -> anyh
     }
 }
 
-async fn in_time<T>(answer: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+async fn with_timeout<T>(answer: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let answer = tokio::time::timeout(ANSWER_WITHIN, answer).await;
     answer.map_err(|_| anyhow!("no answer within {} s", ANSWER_WITHIN.as_secs()))?
 }
@@ -139,14 +139,14 @@ fn refusal(status: &Status) -> anyhow::Error {
     anyhow!(words::refusal(status))
 }
 
-async fn connect(door: &Member, own: IpAddr, [ca, certificate, key]: &Identity) -> anyhow::Result<Channel> {
-    let address: IpAddr = (door.address.parse()).context("the token has no valid address for this node")?;
-    let port = u16::try_from(door.control_port).context("the token has no valid port for this node")?;
+async fn connect(peer: &Member, own: IpAddr, [ca, certificate, key]: &Identity) -> anyhow::Result<Channel> {
+    let address: IpAddr = (peer.address.parse()).context("the token has no valid address for this node")?;
+    let port = u16::try_from(peer.control_port).context("the token has no valid port for this node")?;
     let route = Route {
         tls: holdfast_config::tls::client(ca, Some((certificate, key)))?,
         from: own,
         to: SocketAddr::new(address, port),
-        name: door.name.clone(),
+        name: peer.name.clone(),
     };
     Ok(route.connect().await?)
 }

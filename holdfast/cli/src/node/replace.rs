@@ -15,7 +15,7 @@ use holdfast_proto::control::JoinToken;
 use holdfast_proto::control::change_request::Change;
 use holdfast_replicator::internal::key_fingerprint;
 
-use super::change::{Here, change, find, member_at, who};
+use super::change::{Here, change, describe_adoption, find, member_at};
 use super::{pem, token};
 use crate::authority::{Authority, Pair, addresses_of};
 use crate::clock::Clock;
@@ -83,16 +83,16 @@ impl Replace {
             let _ = std::fs::remove_file(file);
         }
         let answer = answer?;
-        let there = find(&answer, &self.node)?.clone();
+        let new_member = find(&answer, &self.node)?.clone();
         let members = answer.members.iter().flat_map(|members| &members.nodes);
         // The token's `doors` are the nodes that the new machine may ask for the configuration.
-        let doors = members.filter(|member| member.name != self.node && !member.removed);
+        let peers = members.filter(|member| member.name != self.node && !member.removed);
         let mut token = JoinToken {
             cluster: config.cluster.name.clone(),
             node: self.node.clone(),
             ca: pem::certificates(&trusted)?,
-            doors: doors.cloned().collect(),
-            address: there.address.clone(),
+            doors: peers.cloned().collect(),
+            address: new_member.address.clone(),
             revision: answer.members.as_ref().map_or(0, |members| members.revision),
             ..JoinToken::default()
         };
@@ -115,10 +115,10 @@ impl Replace {
         };
         (token.certificate, token.key) = (pem::certificate(&pair.certificate)?, pem::key(&pair.key)?);
         let token = token::encode(&token);
-        let (node, address) = (&self.node, &there.address);
+        let (node, address) = (&self.node, &new_member.address);
         print(&format!(
             "{node} will be a new machine at {address}.\n{}\n\n",
-            who(&answer)
+            describe_adoption(&answer)
         ))?;
         let how = match self.out.as_deref().zip(out) {
             Some((path, file)) => {

@@ -11,12 +11,12 @@ pub(super) const HEAD: &str = "holdfast-join-1.";
 /// A token has about 1,500 characters, so it is never broken into more lines than this.
 pub(super) const LINES_MAX: usize = 200;
 /// The length of the checksum in bytes. A token needs one because it is pasted by hand.
-const SUM: usize = 8;
+const CHECKSUM_BYTES: usize = 8;
 const AGAIN: &str = "Copy the whole token, or create a new one with `holdfast node replace`";
 
 pub(crate) fn encode(token: &JoinToken) -> String {
     let bytes = token.encode_to_vec();
-    let mut all = blake3::hash(&bytes).as_bytes()[..SUM].to_vec();
+    let mut all = blake3::hash(&bytes).as_bytes()[..CHECKSUM_BYTES].to_vec();
     all.extend(bytes);
     format!("{HEAD}{}", URL_SAFE_NO_PAD.encode(all))
 }
@@ -37,8 +37,8 @@ pub(crate) fn decode(text: &str) -> anyhow::Result<JoinToken> {
     {
         body += part;
         let bytes = URL_SAFE_NO_PAD.decode(&body).unwrap_or_default();
-        if let Some((sum, bytes)) = bytes.split_at_checked(SUM)
-            && blake3::hash(bytes).as_bytes()[..SUM] == *sum
+        if let Some((sum, bytes)) = bytes.split_at_checked(CHECKSUM_BYTES)
+            && blake3::hash(bytes).as_bytes()[..CHECKSUM_BYTES] == *sum
         {
             return JoinToken::decode(bytes)
                 .with_context(|| format!("the join token is from another release. {AGAIN}"));
@@ -54,7 +54,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_pasted_as_a_whole_is_read(node in "[a-z0-9]{1,9}", key in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn a_complete_token_is_decoded_despite_line_breaks_and_surrounding_text(node in "[a-z0-9]{1,9}", key in proptest::collection::vec(any::<u8>(), 0..300)) {
             let token = JoinToken { node, key, ..JoinToken::default() };
             let text = encode(&token);
             prop_assert_eq!(&decode(&text).unwrap(), &token);
@@ -66,7 +66,7 @@ mod tests {
         }
 
         #[test]
-        fn what_wasnt_is_refused(key in proptest::collection::vec(any::<u8>(), 1..300), at: prop::sample::Index) {
+        fn a_truncated_or_changed_token_is_refused(key in proptest::collection::vec(any::<u8>(), 1..300), at: prop::sample::Index) {
             let text = encode(&JoinToken { key, ..JoinToken::default() });
             let at = at.index(text.len());
             prop_assert!(decode(&text[..at]).is_err());

@@ -28,9 +28,9 @@ struct Wait {
     node: String,
     limit: Duration,
     /// The time of the warning, or of the last line about the progress.
-    told_at: Option<Duration>,
+    reported_at: Option<Duration>,
     /// Since when the obstacle's outlook has been `Open` without a gap.
-    open_since: Option<Duration>,
+    no_prospect_since: Option<Duration>,
 }
 
 impl Wait {
@@ -38,19 +38,21 @@ impl Wait {
     fn step(&mut self, now: Duration, absence: &Absence) -> (Vec<String>, bool) {
         let node = &self.node;
         let Some(Obstacle { why, outlook }) = &absence.obstacle else {
-            let relief = self
-                .told_at
+            let all_clear = self
+                .reported_at
                 .map(|_| format!("The other two nodes can now go on without {node}."));
-            return (relief.into_iter().chain(absence.delay()).collect(), true);
+            return (all_clear.into_iter().chain(absence.delay()).collect(), true);
         };
-        self.open_since = (*outlook == Outlook::Open).then(|| self.open_since.unwrap_or(now));
+        self.no_prospect_since = (*outlook == Outlook::Open).then(|| self.no_prospect_since.unwrap_or(now));
         if now < SETTLES_WITHIN.min(self.limit) {
             return (Vec::new(), false);
         }
         let warning = absence
             .stop()
             .map(|stop| format!("WARNING: {stop} Do not stop {node} yet."));
-        let is_hopeless = self.open_since.is_some_and(|since| now >= since + SETTLES_WITHIN);
+        let is_hopeless = self
+            .no_prospect_since
+            .is_some_and(|since| now >= since + SETTLES_WITHIN);
         if is_hopeless || now >= self.limit {
             let later = format!("`holdfast why --if {node}=down` shows when that has changed.");
             return (
@@ -58,14 +60,14 @@ impl Wait {
                 true,
             );
         }
-        let lines = match self.told_at {
+        let lines = match self.reported_at {
             // The command ends with the warning in a moment.
-            _ if self.open_since.is_some() => return (Vec::new(), false),
+            _ if self.no_prospect_since.is_some() => return (Vec::new(), false),
             None => Vec::from_iter(warning),
             Some(at) if now >= at + PROGRESS_EVERY => vec![format!("Waiting: {why}")],
             Some(_) => return (Vec::new(), false),
         };
-        self.told_at = Some(now);
+        self.reported_at = Some(now);
         (lines, false)
     }
 }
@@ -76,8 +78,8 @@ pub(super) async fn report(socket: &Path, node: &str, limit: Duration) -> Result
     let mut wait = Wait {
         node: node.to_owned(),
         limit,
-        told_at: None,
-        open_since: None,
+        reported_at: None,
+        no_prospect_since: None,
     };
     let began = Instant::now();
     loop {
@@ -109,8 +111,8 @@ mod tests {
         let mut wait = Wait {
             node: "n2".into(),
             limit: Duration::from_secs(100),
-            told_at: None,
-            open_since: None,
+            reported_at: None,
+            no_prospect_since: None,
         };
         let mut output = Vec::new();
         let end = (0..).find(|second| {

@@ -118,7 +118,7 @@ impl Local {
                 Err(error) => failures.push(escape::printable(&format!("{error:#}"))),
             }
         }
-        found.retain(|(_, change)| paths.is_empty() || paths.iter().any(|it| full_path(change).starts_with(it)));
+        found.retain(|(_, change)| paths.is_empty() || paths.iter().any(|path| full_path(change).starts_with(path)));
         Ok(found)
     }
 
@@ -169,7 +169,7 @@ async fn show(files: &LocalFiles<'_>, change: &Change) -> Result<()> {
 async fn copy(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
     let (kept, files) = (
         place_for_replaced(nodes.0)?,
-        BTreeMap::from_iter(found.iter().map(|it| (full_path(&it.1), it))),
+        BTreeMap::from_iter(found.iter().map(|entry| (full_path(&entry.1), entry))),
     );
     for (path, (node, change)) in &files {
         let copied = LocalFiles(nodes, *node).copy(change, &kept).await;
@@ -189,7 +189,7 @@ async fn copy(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
 async fn dismiss(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
     for group in found.chunk_by(|one, other| one.0 == other.0) {
         LocalFiles(nodes, group[0].0)
-            .dismiss(group.iter().map(|it| it.1.clone()).collect())
+            .dismiss(group.iter().map(|entry| entry.1.clone()).collect())
             .await?;
     }
     Ok(())

@@ -17,7 +17,7 @@ use crate::local::{Daemon, Target};
 use crate::output::say;
 
 /// The command gives up when the part has been neither healthy, starting nor stopping for this long.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STALL_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<()> {
     let daemon = Daemon::connect(target.resolve()?).await?;
@@ -35,7 +35,7 @@ pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
     check_images(&status, &format!("{path}/"))?;
     let mut all = view.active().and_then(|node| node.agent()).into_iter().flat_map(parts);
     let is_non_critical =
-        all.any(|(it, part)| part.non_critical && (it == path || path.starts_with(&format!("{it}/"))));
+        all.any(|(other, part)| part.non_critical && (other == path || path.starts_with(&format!("{other}/"))));
     // Restarting a non-critical part needs no warning about calls, but `--when-idle` still applies.
     if idle.when_idle || !is_non_critical {
         idle.wait(target, &format!("pbx restart {path}"), Interrupts::Active)
@@ -50,7 +50,7 @@ pub(crate) async fn run(target: &Target, name: &str, idle: &WhenIdle) -> Result<
     let key = Key::RestartPart(&path);
     let (_, given) = give(target, &[(key, true)]).await?;
     let judge = |cluster: &Cluster<'_>| has_restarted(cluster, &path, key.revision(&given));
-    match Waiter::for_start(PATIENCE).run(&target.resolve()?, &say, judge).await {
+    match Waiter::for_start(STALL_MAX).run(&target.resolve()?, &say, judge).await {
         Err(Error::NotReached { why }) => Err(Error::NotCarriedOut { why }),
         waited => waited,
     }
@@ -94,7 +94,7 @@ fn has_restarted(cluster: &Cluster<'_>, path: &str, revision: u64) -> State {
     let Some((_, part)) = agent.and_then(|agent| parts(agent).find(|(other, _)| other == path)) else {
         return State::Stalled(format!("the active node has not restarted {path}"));
     };
-    let detail = Some(part.detail.as_str()).filter(|it| !it.is_empty());
+    let detail = Some(part.detail.as_str()).filter(|text| !text.is_empty());
     let why = format!("{path} is not healthy: {}", detail.unwrap_or(part.state().name()));
     match part.state() {
         UnitState::Healthy => State::Good(format!("{path} was restarted and is running.")),

@@ -104,7 +104,7 @@ impl SyncFiles {
         ensure!(
             failures.is_empty(),
             "not everything can be copied:\n  {}",
-            Vec::from_iter(failures.iter().map(|it| escape::printable(it))).join("\n  ")
+            Vec::from_iter(failures.iter().map(|failure| escape::printable(failure))).join("\n  ")
         );
         Ok(())
     }
@@ -119,24 +119,30 @@ fn compare(
     failures: &mut Vec<String>,
 ) -> Result<Vec<Tree>> {
     let digest = |node: &str, key: &str| {
-        let agent = reachable(status).find(|it| it.name == node)?.agent.as_ref()?;
-        Some(&agent.software.iter().find(|it| it.key == key)?.digest)
+        let agent = reachable(status)
+            .find(|peer_status| peer_status.name == node)?
+            .agent
+            .as_ref()?;
+        Some(&agent.software.iter().find(|item| item.key == key)?.digest)
     };
     let mut needed = Vec::new();
     for old in &theirs.trees {
-        let Some(new) = own.trees.iter().find(|it| it.key == old.key) else {
+        let Some(new) = own.trees.iter().find(|tree| tree.key == old.key) else {
             continue;
         };
         // A node has refused to read this tree for copying. That matters only if the digests in the status differ.
-        if let Some(refusal) = [&new.refusal, &old.refusal].into_iter().find(|it| !it.is_empty()) {
+        if let Some(refusal) = [&new.refusal, &old.refusal]
+            .into_iter()
+            .find(|reason| !reason.is_empty())
+        {
             if digest(peer, &old.key) != digest(&status.asked, &old.key) {
                 failures.push(format!("{peer}: {}: {refusal}", old.path));
             }
             continue;
         }
         let mut differs = false;
-        for path in BTreeSet::from_iter(old.entries.iter().chain(&new.entries).map(|it| &it.path)) {
-            let [before, after] = [old, new].map(|tree| tree.entries.iter().find(|it| it.path == *path));
+        for path in BTreeSet::from_iter(old.entries.iter().chain(&new.entries).map(|entry| &entry.path)) {
+            let [before, after] = [old, new].map(|tree| tree.entries.iter().find(|entry| entry.path == *path));
             let file = Path::new(&old.path).join(OsStr::from_bytes(path));
             let name = format!("{peer}: {}", escape::path(file.components().as_path()));
             match before.zip(after).filter(|(before, after)| is_equal(before, after)) {
@@ -163,7 +169,7 @@ fn show(name: &str, before: Option<&Entry>, after: Option<&Entry>) -> Result<()>
         _ => "changes",
     };
     say(&format!("{name} {verb}"))?;
-    let [before, after] = [before, after].map(|entry| entry.map_or(&[][..], |it| &it.contents));
+    let [before, after] = [before, after].map(|entry| entry.map_or(&[][..], |present| &present.contents));
     show_difference(before, after)
 }
 

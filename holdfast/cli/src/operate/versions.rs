@@ -41,8 +41,8 @@ impl Accept {
         say(&printable(&format!(
             "The data has version {name}, and no node starts another one."
         )))?;
-        let was_unfinished =
-            active_agent(&before).is_some_and(|agent| agent.notices.iter().any(|it| it.id == Kind::UpgradeUnfinished));
+        let was_unfinished = active_agent(&before)
+            .is_some_and(|agent| agent.notices.iter().any(|notice| notice.id == Kind::UpgradeUnfinished));
         if Cluster::of(&before).in_force(Key::Stop).is_some() {
             say("The PBX stays stopped until `holdfast pbx start`.")
         } else if was_unfinished {
@@ -58,10 +58,10 @@ impl Accept {
 fn list(status: &ClusterStatus) -> Result<()> {
     let lines = BTreeSet::from_iter(reachable(status).flat_map(|node| {
         let versions = node.agent.iter().flat_map(|agent| &agent.versions);
-        versions.map(|it| {
+        versions.map(|version| {
             format!(
                 "holdfast pbx accept {}    # unit {} on {}: {}",
-                it.name, it.unit, node.name, it.description
+                version.name, version.unit, node.name, version.description
             )
         })
     }));
@@ -75,8 +75,8 @@ fn list(status: &ClusterStatus) -> Result<()> {
 /// `UNIT/VERSION`. A restart of the PBX makes them the versions of the data. It fails if such an image is missing.
 pub(super) fn edits(status: &ClusterStatus) -> Result<Vec<String>> {
     let versions = active_agent(status).into_iter().flat_map(|agent| &agent.versions);
-    let edits = Vec::from_iter(versions.filter(|it| it.is_edit));
-    if let Some(edit) = edits.iter().find(|it| !it.lacking_image.is_empty()) {
+    let edits = Vec::from_iter(versions.filter(|version| version.is_edit));
+    if let Some(edit) = edits.iter().find(|version| !version.lacking_image.is_empty()) {
         let why = format!(
             "{} lacks the image {}; load it first",
             status.active,

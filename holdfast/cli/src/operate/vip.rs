@@ -26,10 +26,10 @@ pub enum Vip {
 impl Vip {
     pub(crate) fn run(self) -> Result<()> {
         let Self::Take(target) = self;
-        let waits = |agent: &AgentReport| agent.notices.iter().any(|it| it.id == Kind::VipInUse);
+        let waits = |agent: &AgentReport| agent.notices.iter().any(|notice| notice.id == Kind::VipInUse);
         let is_taken = |cluster: &Cluster<'_>| {
             State::once(
-                active_agent(cluster.status).is_some_and(|it| it.vip_held && !waits(it)),
+                active_agent(cluster.status).is_some_and(|agent| agent.vip_held && !waits(agent)),
                 "the VIP is being added",
             )
         };

@@ -236,7 +236,7 @@ impl Active {
         Ok(Self {
             daemon,
             mount: status.mount_path.into(),
-            purges_by_content: status.recordings.is_none_or(|it| it.purges_by_content),
+            purges_by_content: status.recordings.is_none_or(|recordings| recordings.purges_by_content),
         })
     }
 
@@ -257,7 +257,8 @@ impl Active {
             source,
         })?;
         // A bind shows the directory /a/b of the mount at the local path /a/b, so such a path is relative to the root.
-        let is_bound = Mounts::read().is_ok_and(|all| resolved.ancestors().any(|it| all.is_bound(it, &mount)));
+        let is_bound =
+            Mounts::read().is_ok_and(|all| resolved.ancestors().any(|directory| all.is_bound(directory, &mount)));
         let top = if is_bound { Path::new("/") } else { &mount };
         let relative = PathBuf::from_iter(resolved.strip_prefix(top).map_err(|_| outside())?.components());
         Ok(Bytes::copy_from_slice(relative.as_os_str().as_bytes()))

@@ -143,7 +143,10 @@ impl Restore {
                     archived.extend((!item.local && !item.deleted).then(|| item.id.clone()));
                     // The daemon lists kept versions last, so with `<=` they win against an archived copy of the same
                     // content.
-                    if newest.as_ref().is_none_or(|newest| age(newest) <= age(&item)) {
+                    if newest
+                        .as_ref()
+                        .is_none_or(|newest| preference(newest) <= preference(&item))
+                    {
                         *newest = Some(item);
                     }
                 }
@@ -178,7 +181,7 @@ impl Restore {
         let path = match &self.to {
             Some(to) => RootedPath::anywhere(to).map_err(failed)?,
             None if replaces || original.find().map_err(failed)?.is_none() => original.clone(),
-            None => mount.join(next_to(relative, &item.id)),
+            None => mount.join(restored_name(relative, &item.id)),
         };
         if !replaces && path.metadata().is_ok() {
             let problem = "exists already, and was not overwritten; name another file with --to";
@@ -224,13 +227,13 @@ impl Restore {
 
 /// Returns a key by which the content to restore is the greatest: any that is not empty, and of those the one that was
 /// modified last.
-fn age(item: &Item) -> Option<(bool, i64, u32)> {
+fn preference(item: &Item) -> Option<(bool, i64, u32)> {
     item.attributes
         .map(|found| (found.size > 0, found.mtime_s, found.mtime_ns))
 }
 
 /// Returns the path `NAME.restored-ID.EXT` in the directory of `path`.
-fn next_to(path: &Path, id: &str) -> PathBuf {
+fn restored_name(path: &Path, id: &str) -> PathBuf {
     let extension = path.extension().filter(|extension| extension.len() <= EXTENSION_MAX);
     let stem = extension.and(path.file_stem()).or(path.file_name()).unwrap_or_default();
     let stem = stem.as_encoded_bytes();

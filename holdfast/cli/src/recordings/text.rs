@@ -77,10 +77,11 @@ fn row([state, size, duration, seal]: [&str; 4], path: &str) -> String {
 
 /// Returns the JSON object for one item.
 fn document(item: &Item, path: &str) -> Value {
-    let modified_ms = |it: Attributes| {
-        it.mtime_s
+    let modified_ms = |attributes: Attributes| {
+        attributes
+            .mtime_s
             .saturating_mul(1000)
-            .saturating_add((it.mtime_ns / 1_000_000).into())
+            .saturating_add((attributes.mtime_ns / 1_000_000).into())
     };
     let mut document = json!({
         "path": path,
@@ -88,7 +89,7 @@ fn document(item: &Item, path: &str) -> Value {
         "id": (!item.id.is_empty()).then_some(&item.id),
         "local": item.local,
         "deleted": item.deleted,
-        "size": item.attributes.map(|it| it.size),
+        "size": item.attributes.map(|attributes| attributes.size),
         "modified_unix_ms": item.attributes.map(modified_ms),
         "duration_ms": item.duration_ms,
         "seal": (!item.seal.is_empty()).then(|| hex(&item.seal)),
@@ -167,7 +168,9 @@ impl Listing {
             () if item.seal.is_empty() => "none",
             () => "sealed",
         };
-        let size = item.attributes.map_or("-".to_owned(), |it| words::bytes(it.size));
+        let size = item
+            .attributes
+            .map_or("-".to_owned(), |attributes| words::bytes(attributes.size));
         let mut text = match is_first {
             true => row(["STATE", "SIZE", "DURATION", "SEAL"], "PATH"),
             false => String::new(),
@@ -236,7 +239,7 @@ impl Listing {
         }
         let states = [State::Open, State::Complete, State::Interrupted, State::Archived];
         let counts = states
-            .map(|it| format!("{} {}", self.counts[it as usize], state(it)))
+            .map(|each| format!("{} {}", self.counts[each as usize], state(each)))
             .join(", ");
         let versions = words::count(self.counts[State::Kept as usize], "kept version");
         let mut text = format!(

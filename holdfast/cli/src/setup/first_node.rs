@@ -227,7 +227,8 @@ impl Options {
         );
         let config = holdfast_config::load(&into.join(CONFIG))?;
         let name = escape::path(&config.file);
-        let is_known = |node: &holdfast_config::Node| config.cluster.nodes.iter().any(|it| it.address == node.address);
+        let is_known =
+            |node: &holdfast_config::Node| config.cluster.nodes.iter().any(|known| known.address == node.address);
         ensure!(
             parse::nodes(&named(&self.nodes))?.iter().all(is_known),
             "{name} has other nodes than --node. To begin again, see \"Uninstall\" in docs/install.md"
@@ -248,8 +249,8 @@ impl Options {
         );
         for which in ["second", "third"].iter().skip(nodes.len()) {
             let question = format!("Static address of the {which} server:");
-            nodes.push(question::require(&question, "--node", |it| {
-                parse_answer(it, &nodes, false)
+            nodes.push(question::require(&question, "--node", |answer| {
+                parse_answer(answer, &nodes, false)
             })?);
         }
         if nodes.len() == 2 {
@@ -258,7 +259,7 @@ impl Options {
                 None => {
                     let offer = addresses::offer(&addresses::own());
                     let question = format!("Static address of this server, not the one that phones use{offer}:");
-                    question::require(&question, "--node", |it| parse_answer(it, &nodes, true))?
+                    question::require(&question, "--node", |answer| parse_answer(answer, &nodes, true))?
                 }
             };
             nodes.insert(0, own);
@@ -306,7 +307,7 @@ fn parse_answer(answer: &str, earlier: &[String], is_this_server: bool) -> Resul
     ensure!(
         parse::nodes(&named(earlier))?
             .iter()
-            .all(|it| it.control() != node[0].control()),
+            .all(|other| other.control() != node[0].control()),
         "{address} is the address of another of the three servers"
     );
     ensure!(
@@ -330,10 +331,15 @@ fn with_host_names(nodes: &[String]) -> Option<Vec<String>> {
     }
     let is_valid = |name: &str| {
         name.len() <= 32
-            && name.starts_with(|it: char| it.is_ascii_alphanumeric())
-            && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
+            && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
     };
-    let names = BTreeSet::from_iter(parsed.iter().map(|node| node.name.as_str()).filter(|it| is_valid(it)));
+    let names = BTreeSet::from_iter(
+        parsed
+            .iter()
+            .map(|node| node.name.as_str())
+            .filter(|name| is_valid(name)),
+    );
     let rename = |(node, text): (&holdfast_config::Node, &String)| {
         format!("{}={}", node.name, text.rsplit('=').next().unwrap_or(text))
     };
@@ -341,7 +347,7 @@ fn with_host_names(nodes: &[String]) -> Option<Vec<String>> {
 }
 
 fn is_host_name(text: &str) -> bool {
-    text.starts_with(|it: char| it.is_ascii_alphabetic()) && text.matches(':').count() < 2
+    text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.matches(':').count() < 2
 }
 
 /// Turns each `ADDRESS` into `NAME=ADDRESS`, with the default name for its position: n1, n2 or n3.

@@ -142,15 +142,15 @@ fn table(snapshots: &[control::Snapshot]) -> String {
     let mut table = Table::new();
     let head = ["NAME", "STATE", "TAKEN", "INDEX", "HOLDS", "PATH"];
     table.load_preset(presets::NOTHING).set_header(head);
-    for it in snapshots {
-        let once_taken = |text: String| if it.index > 0 { text } else { "-".to_owned() };
-        let path = if is_readable(it) { &it.path } else { "-" };
+    for snapshot in snapshots {
+        let once_taken = |text: String| if snapshot.index > 0 { text } else { "-".to_owned() };
+        let path = if is_readable(snapshot) { &snapshot.path } else { "-" };
         table.add_row([
-            printable(&it.name),
-            state(it).to_owned(),
-            once_taken(time::local(it.created_unix_ms)),
-            once_taken(it.index.to_string()),
-            words::bytes(it.held_bytes),
+            printable(&snapshot.name),
+            state(snapshot).to_owned(),
+            once_taken(time::local(snapshot.created_unix_ms)),
+            once_taken(snapshot.index.to_string()),
+            words::bytes(snapshot.held_bytes),
             printable(path),
         ]);
     }
@@ -158,8 +158,8 @@ fn table(snapshots: &[control::Snapshot]) -> String {
         column.set_padding((0, 2));
     }
     let rows = table.lines().map(|line| line.trim_end().to_owned());
-    let ended = snapshots.iter().filter(|it| !it.ended.is_empty());
-    let reasons = ended.map(|it| printable(&format!("{} ended because {}.", it.name, it.ended)));
+    let ended = snapshots.iter().filter(|snapshot| !snapshot.ended.is_empty());
+    let reasons = ended.map(|snapshot| printable(&format!("{} ended because {}.", snapshot.name, snapshot.ended)));
     rows.chain(reasons).map(|line| line + "\n").collect()
 }
 
@@ -170,11 +170,13 @@ impl Delete {
         let known = client.list().await?;
         let mut code = ExitCode::SUCCESS;
         for given in self.snapshots {
-            let by_path = known.iter().find(|it| Path::new(&it.path) == Path::new(&given));
+            let by_path = known
+                .iter()
+                .find(|snapshot| Path::new(&snapshot.path) == Path::new(&given));
             let request = DeleteRequest {
                 name: by_path
                     .filter(|_| !given.is_empty())
-                    .map_or(given, |it| it.name.clone()),
+                    .map_or(given, |snapshot| snapshot.name.clone()),
                 ..DeleteRequest::default()
             };
             if let Err(error) = client.delete(request).await {

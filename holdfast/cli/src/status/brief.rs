@@ -67,12 +67,12 @@ fn list(page: &mut Page, problems: &[Problem], explained: usize, listed: usize, 
     }
     let rest = &problems[listed..];
     if !rest.is_empty() {
-        let mark = if rest.iter().any(|it| it.needs_action) {
+        let mark = if rest.iter().any(|problem| problem.needs_action) {
             "  ! "
         } else {
             "  - "
         };
-        let ids = Vec::from_iter(rest.iter().map(|it| it.id.as_str())).join(", ");
+        let ids = Vec::from_iter(rest.iter().map(|problem| problem.id.as_str())).join(", ");
         page.cut(mark, &format!("{} more: {ids}", rest.len()), Style::new());
     }
 }
@@ -93,7 +93,7 @@ fn nodes(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let head = ["NODE", "ROLE", "PBX", "READY"].map(str::to_owned);
     let rows = Vec::from_iter(std::iter::once(head).chain(cluster.nodes.iter().map(row)));
     let [name_width, role_width, pbx_width] =
-        [0, 1, 2].map(|column| rows.iter().map(|it| it[column].len()).max().unwrap_or(0));
+        [0, 1, 2].map(|column| rows.iter().map(|cells| cells[column].len()).max().unwrap_or(0));
     for (number, [name, role, pbx, ready]) in rows.iter().enumerate() {
         let line = format!("{name:name_width$}  {role:role_width$}  {pbx:pbx_width$}  {ready}");
         page.cut("", &line, if number == 0 { text::BOLD } else { Style::new() });

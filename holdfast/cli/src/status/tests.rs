@@ -111,7 +111,7 @@ fn shows(cluster: &ClusterStatus, parts: &[&str]) -> String {
 }
 
 #[test]
-fn it_says_when_each_node_was_verified() {
+fn the_last_scrub_of_each_node_is_shown() {
     let mut status = healthy();
     let scrub = |found| Scrub {
         began_unix_ms: CLOCK.now_unix_ms - 2000,
@@ -253,7 +253,7 @@ fn colour_marks_the_verdict_and_changes_no_word() {
 }
 
 #[test]
-fn only_one_has_the_data() {
+fn status_reports_when_only_one_node_has_the_data() {
     let mut cluster = healthy();
     cluster.active = String::new();
     for peer in &mut cluster.nodes {
@@ -330,7 +330,7 @@ fn catching_up_says_how_long_and_whether_it_stands_still() {
 }
 
 #[test]
-fn duties_not_done() {
+fn a_missing_mount_agent_or_vip_is_reported() {
     shows(
         &with(0, |n| n.writable = false),
         &["n1 is active, but its file system does not serve"],
@@ -367,7 +367,7 @@ fn duties_not_done() {
 }
 
 #[test]
-fn units_not_as_they_should_be() {
+fn units_in_the_wrong_state_are_reported() {
     let state = |index, state: &str| with(index, |n| n.agent.as_mut().unwrap().units[0].state = state.into());
     shows(&state(0, "unhealthy"), &["db on n1 is unhealthy", "journalctl"]);
     shows(&state(0, "stopped"), &["db on n1 is stopped", "[unit-not-running]"]);
@@ -410,7 +410,7 @@ fn notices_and_reasons() {
 }
 
 #[test]
-fn json_of_a_node_that_is_gone_claims_nothing_of_now() {
+fn json_reports_no_current_state_for_an_unreachable_node() {
     let mut cluster = healthy();
     cluster.nodes[0].reachable = false;
     let n1 = &json(&cluster)["nodes"][0];
@@ -486,7 +486,7 @@ fn json_has_its_keys() {
 }
 
 #[test]
-fn json_says_nothing_that_is_only_last_known_as_if_it_were_so() {
+fn json_separates_the_last_known_role_from_the_current_one() {
     let document = json(&unreachable(0));
     let n1 = &document["nodes"][0];
     assert!(document["active"].is_null());

@@ -32,7 +32,7 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     let mut page = Page::new(colour, WIDTH);
     headline(&mut page, status, &assessment);
     problems(&mut page, &assessment.problems, clock);
-    head(&mut page, &cluster, clock);
+    overview(&mut page, &cluster, clock);
     if let Some(calls) = cluster.calls() {
         let count = calls.count.map_or_else(
             || format!("unknown, because {}", calls.unknown_because),
@@ -79,7 +79,7 @@ fn problems(page: &mut Page, problems: &[Problem], clock: &Clock) {
         if !problems.is_empty() {
             page.gap();
             page.styled("", title, BOLD);
-            problems.iter().for_each(|it| problem(page, it, clock));
+            problems.iter().for_each(|each| problem(page, each, clock));
         }
     }
     if !faults.is_empty() {
@@ -113,7 +113,7 @@ pub(super) fn problem(page: &mut Page, problem: &Problem, clock: &Clock) {
 }
 
 /// Adds the overview: which node answered, which one is active, where the VIPs are and how they are fenced.
-fn head(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
+fn overview(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let status = cluster.status;
     let (name, term, asked, now) = (&status.cluster, status.term, &status.asked, clock.at(clock.now_unix_ms));
     page.gap();
@@ -341,10 +341,16 @@ fn software(page: &mut Page, cluster: &Cluster<'_>) {
 fn snapshots(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let mut lines = Vec::new();
     for node in cluster.nodes.iter().filter(|node| node.reachable) {
-        lines.extend(node.status.snapshots.iter().filter(|it| is_readable(it)).map(|it| {
-            let (taken, held) = (clock.at(it.created_unix_ms), words::bytes(it.held_bytes));
-            format!("{}: {}, taken at {taken}, holds {held}", node.name, it.name)
-        }));
+        lines.extend(
+            node.status
+                .snapshots
+                .iter()
+                .filter(|snapshot| is_readable(snapshot))
+                .map(|snapshot| {
+                    let (taken, held) = (clock.at(snapshot.created_unix_ms), words::bytes(snapshot.held_bytes));
+                    format!("{}: {}, taken at {taken}, holds {held}", node.name, snapshot.name)
+                }),
+        );
     }
     for (name, success) in last_successes(cluster.status) {
         lines.push(format!(

@@ -24,12 +24,12 @@ pub(super) async fn run(socket: &Path, as_json: bool, is_verbose: bool) -> Resul
         output::print("\x1b[?25l\x1b[2J")?;
     }
     loop {
-        let look = async {
+        let next_status = async {
             seconds.tick().await;
             ask(socket.to_path_buf()).await
         };
         let answer = tokio::select! {
-            answer = look => answer,
+            answer = next_status => answer,
             interrupted = tokio::signal::ctrl_c() => {
                 interrupted.map_err(Error::Runtime)?;
                 break;

@@ -9,10 +9,10 @@ use std::thread;
 use serde_json::Value;
 
 use super::validate::Site;
-use super::{at, holdfast, told};
+use super::{at, holdfast, outcome};
 
 fn doctor(arguments: &[&str]) -> (i32, Value) {
-    let (code, printed, complaint) = told(&holdfast(&[&["doctor", "--json"], arguments].concat()));
+    let (code, printed, complaint) = outcome(&holdfast(&[&["doctor", "--json"], arguments].concat()));
     let report: Value = serde_json::from_str(&printed).unwrap_or_else(|_| panic!("{printed}{complaint}"));
     for finding in report["findings"].as_array().unwrap() {
         let needs_advice = finding["status"] == "warning" || finding["status"] == "failed";
@@ -104,5 +104,5 @@ fn a_bundle_is_private_and_has_no_secrets_even_if_the_configuration_is_invalid()
     }
     let before = fs::read(site.config()).unwrap();
     let refused = holdfast(&["doctor", "--config", at(&site.config()), "--bundle", at(&site.config())]);
-    assert_eq!((told(&refused).0, fs::read(site.config()).unwrap()), (2, before));
+    assert_eq!((outcome(&refused).0, fs::read(site.config()).unwrap()), (2, before));
 }

@@ -173,8 +173,8 @@ impl Node {
     /// Closes the store and exports it into `out` in the returned directory. Also returns the exit code and the output.
     fn export(self) -> (tempfile::TempDir, (i32, String, String)) {
         drop((self.applier, self.opened));
-        let told = export(self.folder.path());
-        (self.folder, told)
+        let outcome = export(self.folder.path());
+        (self.folder, outcome)
     }
 }
 
@@ -202,7 +202,7 @@ fn assert_root() {
 }
 
 #[test]
-fn all_that_a_store_holds_comes_out() {
+fn everything_in_a_store_is_exported() {
     assert_root();
     let mut node = Node::new();
     let dir = node.create(Ino::ROOT, "dir", libc::S_IFDIR | 0o2755, 0, "");
@@ -393,7 +393,7 @@ fn a_name_with_control_characters_is_escaped_in_messages_and_exact_on_disk() {
 }
 
 #[test]
-fn a_damaged_block_is_told_and_the_rest_comes_out() {
+fn a_damaged_block_is_reported_and_the_rest_is_exported() {
     assert_root();
     let mut node = Node::new();
     let file = node.create(Ino::ROOT, "file", libc::S_IFREG | 0o644, 0, "");
@@ -423,15 +423,15 @@ fn a_damaged_block_is_told_and_the_rest_comes_out() {
 
 /// The contents of such a directory have their own names and inodes, so they can still be read.
 #[test]
-fn directories_whose_attributes_are_damaged_come_out_with_all_in_them() {
+fn directories_with_corrupt_attributes_are_exported_with_their_contents() {
     assert_root();
     let mut node = Node::new();
     let directory = node.create(Ino::ROOT, "dir", libc::S_IFDIR | 0o755, 0, "");
     node.create(directory, "inside", libc::S_IFREG | 0o644, 0, "");
     node.stop();
     let meta = &node.opened.store.meta;
-    let rot = |ino| Change::Put(key::inode(ino), Bytes::from_static(b"rot"));
-    meta.write(vec![rot(Ino::ROOT), rot(directory)]).unwrap();
+    let corrupt = |ino| Change::Put(key::inode(ino), Bytes::from_static(b"rot"));
+    meta.write(vec![corrupt(Ino::ROOT), corrupt(directory)]).unwrap();
     meta.flush().unwrap();
     let (folder, (code, said, complaint)) = node.export();
     assert_eq!(code, 1, "{said}");
@@ -441,7 +441,7 @@ fn directories_whose_attributes_are_damaged_come_out_with_all_in_them() {
 
 /// This store may be the last copy of the files, so the export must not give up.
 #[test]
-fn what_can_t_be_opened_comes_out_as_it_lies_there() {
+fn a_store_that_cannot_be_opened_is_exported_without_replaying_the_log() {
     assert_root();
     let damages: [&[&str]; 5] = [
         &["log/0000000000000001.seg"],

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use holdfast_config::{Config, Health, Unit, UnitControl};
 
-use super::{at, holdfast, told};
+use super::{at, holdfast, outcome};
 
 const NODES: [&str; 6] = [
     "--node",
@@ -20,7 +20,7 @@ const NODES: [&str; 6] = [
 fn init(out: &Path, more: &[&str]) -> (i32, String, String) {
     let mut arguments = vec!["init", "--cluster", "pbx", "--out", at(out)];
     arguments.extend(more);
-    told(&holdfast(&arguments))
+    outcome(&holdfast(&arguments))
 }
 
 fn mode(path: &Path) -> u32 {
@@ -43,7 +43,7 @@ fn refused(more: &[&str], words: &[&str]) {
 }
 
 #[test]
-fn three_ready_folders() {
+fn each_node_gets_a_complete_directory() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("deep/out");
     let mut more = NODES.to_vec();
@@ -91,7 +91,7 @@ fn three_ready_folders() {
             (7500, 7501)
         );
         ids.push(config.cluster.id);
-        let (code, said, _) = told(&holdfast(&["config", "validate", at(&own.join("holdfast.toml"))]));
+        let (code, said, _) = outcome(&holdfast(&["config", "validate", at(&own.join("holdfast.toml"))]));
         assert_eq!(code, 0);
         assert!(
             said.contains(&format!(": node {name} (10.0.0.13{})", this + 1)),
@@ -102,7 +102,7 @@ fn three_ready_folders() {
 }
 
 #[test]
-fn a_folder_still_fits_together_elsewhere() {
+fn a_node_directory_is_still_valid_after_it_is_moved() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("out");
     assert_eq!(init(&out, &NODES).0, 0);
@@ -114,12 +114,12 @@ fn a_folder_still_fits_together_elsewhere() {
 }
 
 #[test]
-fn the_certificate_of_one_cluster_is_none_in_another() {
+fn the_certificate_of_one_cluster_is_refused_in_another() {
     let folder = tempfile::tempdir().unwrap();
     let (one, other) = (folder.path().join("one"), folder.path().join("other"));
     assert_eq!((init(&one, &NODES).0, init(&other, &NODES).0), (0, 0));
     fs::copy(other.join("n1/ca.pem"), one.join("n1/ca.pem")).unwrap();
-    let (code, _, complaint) = told(&holdfast(&["config", "validate", at(&one.join("n1/holdfast.toml"))]));
+    let (code, _, complaint) = outcome(&holdfast(&["config", "validate", at(&one.join("n1/holdfast.toml"))]));
     assert_eq!(code, 1);
     assert!(
         complaint.contains("tls.cert") && complaint.contains("is not signed by the CA"),
@@ -144,7 +144,7 @@ fn an_empty_directory_is_taken_and_a_full_one_is_not() {
 }
 
 #[test]
-fn what_is_refused() {
+fn invalid_arguments_are_refused() {
     refused(&NODES[..4], &["cluster.nodes", "got 2 nodes", "exactly three"]);
     let four = [&NODES[..], &["--node", "n4=10.0.0.134"]].concat();
     refused(&four, &["got 4 nodes", "exactly three"]);

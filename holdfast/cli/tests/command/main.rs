@@ -23,7 +23,7 @@ fn at(path: &Path) -> &str {
 }
 
 /// Returns the exit code, standard output and standard error.
-fn told(output: &Output) -> (i32, String, String) {
+fn outcome(output: &Output) -> (i32, String, String) {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     (
         output.status.code().expect("an exit code"),

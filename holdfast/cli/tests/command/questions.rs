@@ -4,10 +4,10 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use super::daemon::{Answers, Daemon};
-use super::{at, holdfast, told};
+use super::{at, holdfast, outcome};
 
 fn ask(daemon: &Daemon, command: &[&str]) -> (i32, String, String) {
-    told(&holdfast(&[command, &["--socket", at(&daemon.socket())]].concat()))
+    outcome(&holdfast(&[command, &["--socket", at(&daemon.socket())]].concat()))
 }
 
 #[test]
@@ -36,17 +36,17 @@ fn health_is_one_line_with_a_nagios_exit_code() {
     let (code, said, complaint) = ask(&Daemon::with(Answers::default()), &["health"]);
     assert_eq!((code, said.lines().count(), complaint.as_str()), (2, 1, ""));
     assert!(said.starts_with("CRITICAL: no service - [no-active-node]"), "{said}");
-    let (code, said, _) = told(&holdfast(&["health", "--socket", "/nonexistent/a|b\nc"]));
+    let (code, said, _) = outcome(&holdfast(&["health", "--socket", "/nonexistent/a|b\nc"]));
     assert_eq!((code, said.lines().count()), (3, 1));
     assert!(said.starts_with("UNKNOWN: ") && !said.contains('|'), "{said}");
-    assert_eq!(told(&holdfast(&["health", "--no-such-flag"])).0, 3);
-    assert_eq!(told(&holdfast(&["health", "--help"])).0, 0);
+    assert_eq!(outcome(&holdfast(&["health", "--no-such-flag"])).0, 3);
+    assert_eq!(outcome(&holdfast(&["health", "--help"])).0, 0);
 }
 
 #[test]
 fn status_prints_json_without_a_daemon() {
     for target in ["--socket", "--config"] {
-        let (code, said, _) = told(&holdfast(&["status", "--json", target, "/nonexistent/file"]));
+        let (code, said, _) = outcome(&holdfast(&["status", "--json", target, "/nonexistent/file"]));
         let document: serde_json::Value = serde_json::from_str(&said).unwrap();
         assert_eq!((code, &document["health"]), (2, &"critical".into()));
         assert_eq!(document["problems"][0]["id"], "daemon-unreachable");
@@ -65,7 +65,7 @@ fn the_environment_names_the_socket() {
         .env("HOLDFAST_SOCKET", daemon.socket())
         .output()
         .unwrap();
-    assert_eq!(told(&output).0, 0);
+    assert_eq!(outcome(&output).0, 0);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn no_daemon() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("socket");
     let complaint_of = |command: &str| {
-        let (code, said, complaint) = told(&holdfast(&[command, "--socket", at(&socket)]));
+        let (code, said, complaint) = outcome(&holdfast(&[command, "--socket", at(&socket)]));
         assert_eq!(said, "");
         assert!(complaint.contains(at(&socket)), "{complaint}");
         (code, complaint)
@@ -101,7 +101,7 @@ fn a_daemon_that_hangs() {
     let socket = folder.path().join("socket");
     // The kernel accepts the connections, but nothing answers on them.
     let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-    let (code, _, complaint) = told(&holdfast(&["status", "--socket", at(&socket)]));
+    let (code, _, complaint) = outcome(&holdfast(&["status", "--socket", at(&socket)]));
     assert_eq!(code, 2);
     assert!(complaint.contains("did not answer within 3 s"), "{complaint}");
 }
@@ -145,7 +145,7 @@ fn a_check_says_same_different_or_incomplete() {
 }
 
 #[test]
-fn a_switchover_tells_its_steps() {
+fn a_switchover_prints_its_steps() {
     let daemon = Daemon::with(Answers::default());
     let (code, said, _) = ask(&daemon, &["switchover", "--to", "n3"]);
     assert_eq!((code, said.as_str()), (0, "stopping the PBX\nn3 is active.\n"));
@@ -156,7 +156,7 @@ fn a_switchover_tells_its_steps() {
 }
 
 #[test]
-fn a_reader_that_leaves_ends_the_watching() {
+fn status_watch_ends_when_its_output_is_closed() {
     let daemon = Daemon::with(Answers {
         active: Some("n1"),
         ..Answers::default()
@@ -172,5 +172,5 @@ fn a_reader_that_leaves_ends_the_watching() {
         .unwrap();
     assert!(line.starts_with('{') && line.ends_with("}\n"), "{line}");
     let output = watch.wait_with_output().unwrap();
-    assert_eq!(told(&output), (0, String::new(), String::new()));
+    assert_eq!(outcome(&output), (0, String::new(), String::new()));
 }

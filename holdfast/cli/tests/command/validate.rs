@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use super::{at, holdfast, told};
+use super::{at, holdfast, outcome};
 
 /// A node on a loopback address, whose configuration has no findings.
 pub(crate) struct Site {
@@ -26,7 +26,7 @@ impl Site {
         }
         words.extend(["out", "store", "mount"].map(|name| format!("--{name}={}", at(&site.path(name)))));
         words.push(format!("--socket=/run/holdfast-test-{address}1.sock"));
-        let (code, _, complaint) = told(&holdfast(&words.iter().map(String::as_str).collect::<Vec<_>>()));
+        let (code, _, complaint) = outcome(&holdfast(&words.iter().map(String::as_str).collect::<Vec<_>>()));
         assert_eq!(code, 0, "{complaint}");
         site
     }
@@ -47,7 +47,7 @@ impl Site {
     /// Asserts that the file has exactly these warnings. Each is given as text on its line and text in its message.
     fn assert_warnings(&self, expected: &[(&str, &str)]) {
         let config = self.config();
-        let (code, _, complaint) = told(&holdfast(&["config", "validate", "--config", at(&config)]));
+        let (code, _, complaint) = outcome(&holdfast(&["config", "validate", "--config", at(&config)]));
         assert_eq!((code, complaint.lines().count()), (0, expected.len()), "{complaint}");
         let text = fs::read_to_string(&config).unwrap();
         for (warning, (source, message)) in complaint.lines().zip(expected) {
@@ -57,7 +57,7 @@ impl Site {
                 "{warning}"
             );
         }
-        let strict = told(&holdfast(&["config", "validate", "--strict", at(&config)])).0;
+        let strict = outcome(&holdfast(&["config", "validate", "--strict", at(&config)])).0;
         assert_eq!(strict, i32::from(!expected.is_empty()));
     }
 }
@@ -138,7 +138,7 @@ fn a_store_a_mount_point_and_a_port_that_cannot_be_used_are_warnings() {
 fn errors_and_warnings_are_reported_together() {
     let site = Site::new("127.38.4.");
     site.append("[[unit]]\nname = 'a'\nstart = ['/no/such/program']\nrestarts = 'many'\n");
-    let (code, printed, complaint) = told(&holdfast(&["config", "validate", at(&site.config())]));
+    let (code, printed, complaint) = outcome(&holdfast(&["config", "validate", at(&site.config())]));
     assert_eq!((code, printed.as_str()), (1, ""));
     assert!(complaint.ends_with("invalid: 1 error and 1 warning\n"), "{complaint}");
 }
