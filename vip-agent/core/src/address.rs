@@ -100,7 +100,7 @@ pub enum AddressEvent {
 
 /// Whether the kernel has the VIP, as far as this agent knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kernel {
+enum Presence {
     Unknown,
     Held,
     Gone,
@@ -138,7 +138,7 @@ const ASK_NEW_EVERY: Duration = Duration::from_millis(200);
 const ASK_OWNER_EVERY: Duration = Duration::from_secs(2);
 /// The VIP is added when this many probes in a row have reported no other holder. Each probe reports the answers to the
 /// one before it, and the first only discards older answers. Two probes have therefore had time to be answered.
-const QUESTIONS: u32 = 3;
+const PROBES_BEFORE_ADD: u32 = 3;
 /// How long another host's answers can delay adding a VIP that is not new.
 ///
 /// The previous holder's kernel may remove the VIP late, because it looks for expired addresses at most once a second
@@ -156,39 +156,39 @@ const SOURCE_EVERY: Duration = Duration::from_secs(5);
 /// The state of one VIP.
 pub struct Address {
     policy: VipPolicy,
-    kernel: Kernel,
+    presence: Presence,
     /// When the last successful add or renewal was requested. The kernel's lifetime began then or later.
-    renewed: BootMs,
+    renewed_at: BootMs,
     /// Since when this node has had the VIP, for status.
-    since: Option<UnixMs>,
+    held_since: Option<UnixMs>,
     /// The last renewal was confirmed too late to be safe. The VIP is removed, whatever the `Want` is.
-    late: bool,
+    was_renewed_late: bool,
     read_at: Option<BootMs>,
     /// When an add or a renewal was requested that has not been confirmed yet.
-    acted_at: Option<BootMs>,
+    renewal_requested_at: Option<BootMs>,
     dropped_at: Option<BootMs>,
     /// How many probes in a row have reported no other holder while the VIP waits to be added.
-    unanswered: u32,
+    unanswered_probes: u32,
     /// When the last of the probes that precede an add was sent. It is `None` unless those probes are under way.
     asked_at: Option<BootMs>,
     /// Since when only the probes have kept the VIP from being added.
     wanted_since: Option<BootMs>,
     /// How many of the first `ANNOUNCEMENTS` have yet to be sent.
-    announce_left: u32,
+    announcements_left: u32,
     /// When the next announcement is due.
     announce_at: BootMs,
     source: Source,
     /// When the source was last asked to be set or cleared. `None` makes the next request due at once.
-    source_at: Option<BootMs>,
+    source_requested_at: Option<BootMs>,
     /// The routes keep their own source until the `acquire` command has succeeded, because the network would drop what
     /// this node sends from the VIP.
     defers_source: bool,
     /// The routes get their own source back, because the network sends the VIP's traffic to another machine.
     lifts_source: bool,
     /// The routes are checked after the next read, which finds the interface that they depend on.
-    routes_stale: bool,
+    are_routes_stale: bool,
     /// The VIP is renewed at once, because its interface or that interface's MAC address has changed.
-    moved: bool,
+    has_moved: bool,
     /// The next periodic probe is due `PROBE_EVERY` after this time.
     probed_at: Option<BootMs>,
     failed_at: Option<BootMs>,
@@ -211,24 +211,24 @@ impl Address {
     pub fn new(policy: VipPolicy) -> Self {
         Self {
             policy,
-            kernel: Kernel::Unknown,
-            renewed: BootMs(0),
-            since: None,
-            late: false,
+            presence: Presence::Unknown,
+            renewed_at: BootMs(0),
+            held_since: None,
+            was_renewed_late: false,
             read_at: None,
-            acted_at: None,
+            renewal_requested_at: None,
             dropped_at: None,
-            unanswered: 0,
+            unanswered_probes: 0,
             asked_at: None,
             wanted_since: None,
-            announce_left: 0,
+            announcements_left: 0,
             announce_at: BootMs(0),
             source: Source::Unknown,
-            source_at: None,
+            source_requested_at: None,
             defers_source: false,
             lifts_source: false,
-            routes_stale: false,
-            moved: false,
+            are_routes_stale: false,
+            has_moved: false,
             probed_at: None,
             failed_at: None,
             unanswered_query: None,
@@ -243,18 +243,18 @@ impl Address {
 
     /// Returns true if the kernel has the VIP.
     pub fn held(&self) -> bool {
-        self.kernel == Kernel::Held
+        self.presence == Presence::Held
     }
 
     /// Returns true if the VIP has been read back as absent, and its routes need no more waiting for.
     pub fn gone(&self) -> bool {
-        self.kernel == Kernel::Gone && matches!(self.source, Source::Clear | Source::Unanswered)
+        self.presence == Presence::Gone && matches!(self.source, Source::Clear | Source::Unanswered)
     }
 
     /// Returns true if the VIP is present and its routes need no more waiting for, so that the PBX may start.
     pub fn ready(&self) -> bool {
         let is_source = matches!(self.source, Source::Set | Source::Lifted | Source::Unanswered);
-        self.kernel == Kernel::Held && (is_source || self.defers_source)
+        self.presence == Presence::Held && (is_source || self.defers_source)
     }
 
     pub(super) fn set_claim(&mut self, is_new: bool, is_ceded: bool) {
@@ -279,7 +279,7 @@ impl Address {
     }
 
     pub(super) fn is_absent(&self) -> bool {
-        self.kernel == Kernel::Gone
+        self.presence == Presence::Gone
     }
 
     pub(super) fn defer_source(&mut self, is_deferred: bool) {
@@ -288,7 +288,7 @@ impl Address {
 
     pub(super) fn lift_source(&mut self, is_lifted: bool) {
         if std::mem::replace(&mut self.lifts_source, is_lifted) != is_lifted {
-            self.source_at = None;
+            self.source_requested_at = None;
         }
     }
 
@@ -297,7 +297,7 @@ impl Address {
     }
 
     pub fn since(&self) -> Option<UnixMs> {
-        if self.held() { self.since } else { None }
+        if self.held() { self.held_since } else { None }
     }
 
     pub fn interface(&self) -> Option<&str> {
@@ -367,11 +367,11 @@ impl Address {
     }
 
     /// Returns how long the loop of an active node may sleep without delaying an urgent duty on this VIP.
-    pub(super) fn calm_for(&self, now: BootMs) -> Duration {
-        if !self.ready() || self.announce_left > 0 {
+    pub(super) fn may_sleep_for(&self, now: BootMs) -> Duration {
+        if !self.ready() || self.announcements_left > 0 {
             return Duration::ZERO;
         }
-        self.renewed.plus(self.policy.renew_every).since(now)
+        self.renewed_at.plus(self.policy.renew_every).since(now)
     }
 
     pub fn renew_min_lease(&self) -> Duration {
@@ -390,12 +390,12 @@ impl Address {
                 self.hear_read(now, present, notices);
                 if self.reachability.hear_interface(interface, has_link) {
                     // The link has come back. A switch forgets the MAC addresses of a port when its link goes down.
-                    self.announce_afresh(now.boot);
+                    self.restart_announcements(now.boot);
                 }
             }
             AddressEvent::Asked { other } => self.hear_asked(now, other, notices),
             AddressEvent::Failed { what } => {
-                self.kernel = Kernel::Unknown;
+                self.presence = Presence::Unknown;
                 let what = format!("the VIP could not be changed or read: {what}");
                 // A missing interface has an alarm of its own.
                 let what = self.trouble().is_none().then_some(what);
@@ -425,12 +425,12 @@ impl Address {
                 has_default_route,
             } => self.reachability.hear_routes(now.boot, problem, has_default_route),
             AddressEvent::Changed { routing } => {
-                (self.read_at, self.routes_stale) = (None, true);
+                (self.read_at, self.are_routes_stale) = (None, true);
                 if routing {
                     self.reachability.hear_routes_changed();
                 }
             }
-            AddressEvent::Moved => self.moved = self.held(),
+            AddressEvent::Moved => self.has_moved = self.held(),
             // A claim is a conflict only while this node has the VIP. Otherwise an answer shows that the VIP works on
             // its holder.
             AddressEvent::Claimed { mac, .. } if self.is_live(now.boot) => self.conflict.hear_claim(now, mac, notices),
@@ -456,26 +456,26 @@ impl Address {
     fn hear_renewed(&mut self, now: Now, asked: BootMs, lease_left: Duration) {
         // The VIP was absent or may have expired, so it needs announcements and its routes like a VIP that was just
         // added.
-        if self.kernel != Kernel::Held || self.expired(asked) {
-            self.since = Some(now.unix);
-            self.announce_afresh(now.boot);
+        if self.presence != Presence::Held || self.may_have_expired(asked) {
+            self.held_since = Some(now.unix);
+            self.restart_announcements(now.boot);
             self.source = Source::Unknown;
-            self.source_at = None;
+            self.source_requested_at = None;
             self.probed_at = Some(now.boot);
         }
-        if std::mem::take(&mut self.moved) {
-            self.announce_afresh(now.boot);
-            self.source_at = None;
+        if std::mem::take(&mut self.has_moved) {
+            self.restart_announcements(now.boot);
+            self.source_requested_at = None;
         }
         self.reachability.hold(now.boot);
-        self.kernel = Kernel::Held;
-        self.renewed = asked;
-        self.acted_at = None;
+        self.presence = Presence::Held;
+        self.renewed_at = asked;
+        self.renewal_requested_at = None;
         self.dropped_at = None;
 
         // The renewal was requested in time, but the thread may have been paused before the request reached the kernel.
         // The new lifetime could then outlast the wait of the next holder, so the VIP must be removed.
-        self.late = lease_left < self.policy.renew_min_lease;
+        self.was_renewed_late = lease_left < self.policy.renew_min_lease;
     }
 
     /// Counts the result of a probe that precedes an add. `other` is the MAC address of a host that has answered.
@@ -486,14 +486,14 @@ impl Address {
         }
         let Some(mac) = other else {
             // Without a link, no probe was sent. A new VIP must not take that silence as proof that it is free.
-            self.unanswered += u32::from(!self.is_new || self.reachability.has_link());
-            if self.unanswered == QUESTIONS {
+            self.unanswered_probes += u32::from(!self.is_new || self.reachability.has_link());
+            if self.unanswered_probes == PROBES_BEFORE_ADD {
                 notices.clear((Kind::VipConflict, ""));
                 self.conflict = Conflict::default();
             }
             return;
         };
-        self.unanswered = 0;
+        self.unanswered_probes = 0;
         if self.is_new {
             self.owner = Some(mac);
         } else {
@@ -503,69 +503,69 @@ impl Address {
 
     fn hear_read(&mut self, now: Now, present: bool, notices: &mut Notices) {
         // Report a change that this agent has not made, before the known state is overwritten.
-        match (self.kernel, present) {
-            (Kernel::Gone, true) => {
+        match (self.presence, present) {
+            (Presence::Gone, true) => {
                 let what = "something other than vip-agent added the VIP to this node";
                 notices.alarm(now, (Kind::VipStray, ""), what);
             }
-            (Kernel::Held, false) => {
+            (Presence::Held, false) => {
                 let what = "the VIP expired, or something other than vip-agent removed it";
                 notices.inform(now, (Kind::VipVanished, ""), what);
             }
             _ => {}
         }
-        if std::mem::take(&mut self.routes_stale) && present {
-            self.source_at = None;
+        if std::mem::take(&mut self.are_routes_stale) && present {
+            self.source_requested_at = None;
         }
-        if present && self.kernel != Kernel::Held {
+        if present && self.presence != Presence::Held {
             // This agent has found the VIP instead of adding it. Its lifetime is unknown, so it counts as expired, and
             // is either added again or removed.
-            self.since = Some(now.unix);
-            self.renewed = BootMs(0);
+            self.held_since = Some(now.unix);
+            self.renewed_at = BootMs(0);
             self.source = Source::Unknown;
         }
-        self.kernel = if present { Kernel::Held } else { Kernel::Gone };
+        self.presence = if present { Presence::Held } else { Presence::Gone };
         if !present {
-            self.late = false;
-            self.announce_left = 0;
+            self.was_renewed_late = false;
+            self.announcements_left = 0;
         }
         self.read_at = Some(now.boot);
-        if due(self.failed_at, ERROR_OVER_AFTER, now.boot) {
+        if is_due(self.failed_at, ERROR_OVER_AFTER, now.boot) {
             notices.clear((Kind::VipError, ""));
         }
     }
 
     /// Appends the duties that bring the VIP closer to `want`.
     pub fn duties(&mut self, now: Now, want: Want, duties: &mut Vec<Duty>) {
-        let want = if self.late { Want::Drop } else { want };
+        let want = if self.was_renewed_late { Want::Drop } else { want };
 
         // Unanswered probes count only in an unbroken series, so discard them when the VIP is not about to be added.
         match want {
             Want::Hold | Want::Soon => {}
             // `wanted_since` stays, so that a lease that is short for a moment does not restart the wait for another
             // holder.
-            Want::Keep | Want::Lapse => (self.unanswered, self.asked_at) = (0, None),
-            Want::Drop => self.stop_asking(),
+            Want::Keep | Want::Lapse => (self.unanswered_probes, self.asked_at) = (0, None),
+            Want::Drop => self.stop_probing_before_add(),
         }
 
         // Add, renew or remove the VIP first, because only these duties have to meet the lease's deadlines.
         match want {
             Want::Hold if self.is_live(now.boot) => self.renew(now.boot, duties),
-            Want::Hold if self.idle(now.boot) => {
-                if self.nobody_else_has_it(now.boot) {
-                    self.stop_asking();
-                    self.acted_at = Some(now.boot);
+            Want::Hold if self.may_request_renewal(now.boot) => {
+                if self.may_add(now.boot) {
+                    self.stop_probing_before_add();
+                    self.renewal_requested_at = Some(now.boot);
                     duties.push(Duty::AddVip);
                 } else {
-                    self.ask(now.boot, duties);
+                    self.probe_before_add(now.boot, duties);
                 }
             }
             Want::Keep if self.is_live(now.boot) => self.renew(now.boot, duties),
             Want::Hold | Want::Keep | Want::Lapse => {}
-            Want::Drop => self.drop_it(now.boot, duties),
+            Want::Drop => self.remove(now.boot, duties),
             Want::Soon => {
-                self.drop_it(now.boot, duties);
-                self.ask(now.boot, duties);
+                self.remove(now.boot, duties);
+                self.probe_before_add(now.boot, duties);
             }
         }
 
@@ -574,9 +574,9 @@ impl Address {
             self.announce(now.boot, duties);
             self.set_source(now.boot, duties);
         }
-        self.probe(now.boot, duties);
+        self.probe_periodically(now.boot, duties);
         // A removal reads the VIP back anyway.
-        if due(self.read_at, READ_EVERY, now.boot) && !duties.contains(&Duty::DropVip) {
+        if is_due(self.read_at, READ_EVERY, now.boot) && !duties.contains(&Duty::DropVip) {
             self.read_at = Some(now.boot);
             duties.push(Duty::ReadVip);
         }
@@ -584,24 +584,25 @@ impl Address {
 
     /// Returns true if the probes have found no other holder, or if one has been waited for long enough. A new VIP
     /// waits without a limit. The first call begins the wait.
-    fn nobody_else_has_it(&mut self, now: BootMs) -> bool {
+    fn may_add(&mut self, now: BootMs) -> bool {
         let since = *self.wanted_since.get_or_insert(now);
         // Give the health probe time to find another PBX at a routed VIP.
         if self.awaits_probe && now.since(since) < CONTESTED_MAX / 3 {
             return false;
         }
-        (self.unanswered >= QUESTIONS && !self.is_ceded) || (!self.is_new && now.since(since) >= CONTESTED_MAX)
+        (self.unanswered_probes >= PROBES_BEFORE_ADD && !self.is_ceded)
+            || (!self.is_new && now.since(since) >= CONTESTED_MAX)
     }
 
     /// Sends the next of the probes that precede an add, if it is due.
-    fn ask(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
-        let every = match self.unanswered {
+    fn probe_before_add(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
+        let every = match self.unanswered_probes {
             _ if self.is_in_use() => ASK_OWNER_EVERY,
             _ if self.is_new => ASK_NEW_EVERY,
-            1..QUESTIONS => ASK_AGAIN_UNANSWERED,
+            1..PROBES_BEFORE_ADD => ASK_AGAIN_UNANSWERED,
             _ => ASK_EVERY,
         };
-        if due(self.asked_at, every, now) {
+        if is_due(self.asked_at, every, now) {
             let anew = self.asked_at.is_none();
             self.asked_at = Some(now);
             duties.push(Duty::AskForVip { anew });
@@ -609,8 +610,8 @@ impl Address {
     }
 
     /// Sends the periodic probe if it is due, unless the probes that precede an add are under way.
-    fn probe(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
-        if self.asked_at.is_none() && self.reachability.has_link() && due(self.probed_at, PROBE_EVERY, now) {
+    fn probe_periodically(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
+        if self.asked_at.is_none() && self.reachability.has_link() && is_due(self.probed_at, PROBE_EVERY, now) {
             self.probed_at = Some(now);
             self.reachability.witness.probe_sent();
             duties.push(Duty::AskForVip { anew: true });
@@ -621,45 +622,45 @@ impl Address {
     /// could answer, and only shortly after the role began.
     pub(super) fn resume(&mut self, now: BootMs, vip_not_before: BootMs) {
         if !self.is_new && now.since(vip_not_before) >= CONTESTED_MAX {
-            self.unanswered = QUESTIONS;
+            self.unanswered_probes = PROBES_BEFORE_ADD;
         }
     }
 
-    fn stop_asking(&mut self) {
-        (self.unanswered, self.asked_at, self.wanted_since, self.owner) = (0, None, None, None);
+    fn stop_probing_before_add(&mut self) {
+        (self.unanswered_probes, self.asked_at, self.wanted_since, self.owner) = (0, None, None, None);
     }
 
     fn renew(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
-        if (self.moved || now.since(self.renewed) >= self.policy.renew_every) && self.idle(now) {
-            self.acted_at = Some(now);
+        if (self.has_moved || now.since(self.renewed_at) >= self.policy.renew_every) && self.may_request_renewal(now) {
+            self.renewal_requested_at = Some(now);
             duties.push(Duty::RenewVip);
         }
     }
 
     /// Removes the VIP and clears the source. Both duties are repeated until their results confirm them.
-    fn drop_it(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
-        self.announce_left = 0;
+    fn remove(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
+        self.announcements_left = 0;
         self.reachability.release();
-        if self.kernel != Kernel::Gone && due(self.dropped_at, RETRY, now) {
+        if self.presence != Presence::Gone && is_due(self.dropped_at, RETRY, now) {
             self.dropped_at = Some(now);
-            self.kernel = Kernel::Unknown;
+            self.presence = Presence::Unknown;
             duties.push(Duty::DropVip);
         }
-        if self.source != Source::Clear && due(self.source_at, RETRY, now) {
-            self.source_at = Some(now);
+        if self.source != Source::Clear && is_due(self.source_requested_at, RETRY, now) {
+            self.source_requested_at = Some(now);
             duties.push(Duty::ClearSource);
         }
     }
 
-    fn announce_afresh(&mut self, now: BootMs) {
-        (self.announce_left, self.announce_at) = (ANNOUNCEMENTS, now);
+    fn restart_announcements(&mut self, now: BootMs) {
+        (self.announcements_left, self.announce_at) = (ANNOUNCEMENTS, now);
     }
 
     /// Announces the VIP if that is due, or if the VIP must be defended against another host's claim.
     fn announce(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
-        if self.conflict.take_defence(now) || now >= self.announce_at {
-            self.announce_left = self.announce_left.saturating_sub(1);
-            let next = if self.announce_left > 0 {
+        if self.conflict.take_due_defence(now) || now >= self.announce_at {
+            self.announcements_left = self.announcements_left.saturating_sub(1);
+            let next = if self.announcements_left > 0 {
                 ANNOUNCE_EVERY
             } else {
                 ANNOUNCE_AGAIN
@@ -679,8 +680,8 @@ impl Address {
             Source::Set | Source::Lifted => SOURCE_EVERY,
             Source::Unknown | Source::Clear => RETRY,
         };
-        if !self.defers_source && due(self.source_at, every, now) {
-            self.source_at = Some(now);
+        if !self.defers_source && is_due(self.source_requested_at, every, now) {
+            self.source_requested_at = Some(now);
             duties.push(if self.lifts_source {
                 Duty::ClearSource
             } else {
@@ -691,21 +692,21 @@ impl Address {
 
     /// Returns true if the kernel has the VIP with a lifetime that this agent gave it and that has not ended.
     fn is_live(&self, now: BootMs) -> bool {
-        self.kernel == Kernel::Held && !self.expired(now)
+        self.presence == Presence::Held && !self.may_have_expired(now)
     }
 
     /// Returns true if the lifetime of the last renewal may have ended, so that the kernel may have removed the VIP.
-    fn expired(&self, now: BootMs) -> bool {
-        now.since(self.renewed) >= self.policy.valid
+    fn may_have_expired(&self, now: BootMs) -> bool {
+        now.since(self.renewed_at) >= self.policy.valid
     }
 
     /// Returns true unless an add or a renewal was requested within `RETRY` and is still unconfirmed.
-    fn idle(&self, now: BootMs) -> bool {
-        due(self.acted_at, RETRY, now)
+    fn may_request_renewal(&self, now: BootMs) -> bool {
+        is_due(self.renewal_requested_at, RETRY, now)
     }
 }
 
 /// Returns true if an action that was `last` done at that time, or never, is due again.
-fn due(last: Option<BootMs>, every: Duration, now: BootMs) -> bool {
+fn is_due(last: Option<BootMs>, every: Duration, now: BootMs) -> bool {
     last.is_none_or(|last| now.since(last) >= every)
 }

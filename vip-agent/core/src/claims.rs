@@ -73,7 +73,7 @@ impl Claims {
     }
 
     /// Returns the record of rule 4 while that rule applies.
-    pub(super) fn cession(&self, facts: &Facts) -> Option<String> {
+    pub(super) fn ceded_record(&self, facts: &Facts) -> Option<String> {
         let (vip, _) = self.vips.first().filter(|_| self.yields_to_other_pbx())?;
         let text = format!("{CEDED}{vip}");
         (self.has_other_pbx || facts.records.get(&Record::Vips.to_string()) == Some(&text)).then_some(text)
@@ -83,7 +83,7 @@ impl Claims {
     pub(super) fn are_new(&self, facts: &Facts) -> Vec<bool> {
         // These are the VIPs that are not new. `None` stands for all of them.
         let known: Option<Vec<IpAddr>> = match facts.records.get(&Record::Vips.to_string()) {
-            _ if self.cession(facts).is_some() => Some(Vec::new()),
+            _ if self.ceded_record(facts).is_some() => Some(Vec::new()),
             Some(text) if text.starts_with(CEDED) => Some(Vec::new()),
             Some(text) => serde_json::from_str(text).ok(),
             None => (facts.began_empty && !self.is_served_elsewhere).then(Vec::new),
@@ -98,7 +98,7 @@ impl Claims {
     pub(super) fn changed_record(&self, facts: &Facts) -> Option<(String, String)> {
         let known = self.vips.iter().zip(self.are_new(facts)).filter(|(_, is_new)| !is_new);
         let text = serde_json::json!(Vec::from_iter(known.map(|((vip, _), _)| vip))).to_string();
-        let text = self.cession(facts).unwrap_or(text);
+        let text = self.ceded_record(facts).unwrap_or(text);
         let is_due =
             facts.writable && !facts.orders.unconfirmed && facts.records.get(&Record::Vips.to_string()) != Some(&text);
         is_due.then(|| (Record::Vips.to_string(), text))

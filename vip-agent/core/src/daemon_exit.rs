@@ -31,7 +31,7 @@ impl Core {
         };
         self.hear_facts(now, lost);
         // `hear_facts` resets both of these, so they are set after it.
-        self.continuous = false;
+        self.is_connection_unbroken = false;
         self.exit_notice = Some(ExitNotice { boot, term });
     }
 

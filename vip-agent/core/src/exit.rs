@@ -23,7 +23,7 @@ impl Core {
     pub(super) fn after_stop(&self, now: BootMs, standing: Standing) -> AfterStop {
         match self
             .exit_since
-            .filter(|_| self.shutdown && standing != Standing::Handover)
+            .filter(|_| self.is_shutting_down && standing != Standing::Handover)
         {
             _ if self.orders.current().stopped => AfterStop::StaysDown,
             Some(since) if now.since(since) < SUCCESSOR_KNOWN_WITHIN => AfterStop::Undecided,
@@ -35,27 +35,27 @@ impl Core {
     /// Notes the request to exit, and chooses the row of the table above.
     pub(super) fn hear_exit(&mut self, now: BootMs, is_restart: bool) {
         self.exit_since.get_or_insert(now);
-        self.shutdown |= !is_restart && !self.orders.current().maintenance;
+        self.is_shutting_down |= !is_restart && !self.orders.current().maintenance;
     }
 
     /// Turns a requested exit into a shutdown if the node has no role or is giving it up, because the next agent would
     /// have nothing to adopt.
     pub(super) fn settle_exit(&mut self, standing: Standing) {
         let is_ending = matches!(standing, Standing::Idle | Standing::Lost | Standing::Handover);
-        self.shutdown |= self.exit_since.is_some() && is_ending;
+        self.is_shutting_down |= self.exit_since.is_some() && is_ending;
     }
 
     /// Returns true if the agent exits without touching the PBX or the VIP.
     #[doc(hidden)]
     pub fn leaves_pbx(&self) -> bool {
-        self.exit_since.is_some() && !self.shutdown
+        self.exit_since.is_some() && !self.is_shutting_down
     }
 
     /// Returns true while the agent should delay its exit, so that the daemon learns that the VIP is released. The next
     /// node would otherwise wait for the VIP to expire.
     #[doc(hidden)]
     pub fn awaits_switchover(&self, now: BootMs) -> bool {
-        self.continuous
+        self.is_connection_unbroken
             && match self.standing(now) {
                 Standing::Holding => self
                     .exit_since

@@ -12,7 +12,8 @@ impl Core {
     /// Returns everything that is wrong. `holdfast_status::internal::report_of` turns the list into a report.
     #[doc(hidden)]
     pub fn faults(&self, now: Now) -> Vec<Fault> {
-        let stopping = (self.shutdown).then(|| Fault::found(Finding::AgentStopping, "vip-agent is being stopped"));
+        let stopping =
+            (self.is_shutting_down).then(|| Fault::found(Finding::AgentStopping, "vip-agent is being stopped"));
         let no_interface = self.address.as_ref().and_then(Address::trouble);
         let no_interface = no_interface.map(|why| Fault::found(Finding::NoInterface, why));
         let mut faults = Vec::from_iter(stopping.into_iter().chain(no_interface));
@@ -58,6 +59,6 @@ impl Core {
     }
 
     fn is_supervising(&self) -> bool {
-        !self.shutdown && self.facts.as_ref().is_some_and(|facts| facts.role == Role::Active)
+        !self.is_shutting_down && self.facts.as_ref().is_some_and(|facts| facts.role == Role::Active)
     }
 }

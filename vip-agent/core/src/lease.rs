@@ -160,12 +160,12 @@ impl Facts {
     /// Unless the daemon has named the end of the grace period, `grace` counts from the end of the lease, or from the
     /// arrival of the facts if they have no lease.
     pub fn standing(&self, now: BootMs, grace: Duration) -> Standing {
-        let leased = self.lease_left(now) > Duration::ZERO;
-        let local_end = self.lease_until.unwrap_or(self.heard).plus(grace);
-        let until = |ends: BootMs| {
-            if now < ends {
+        let has_lease = self.lease_left(now) > Duration::ZERO;
+        let default_grace_end = self.lease_until.unwrap_or(self.heard).plus(grace);
+        let without_lease = |grace_end: BootMs| {
+            if now < grace_end {
                 Standing::Suspended
-            } else if now < ends.plus(self.hold) {
+            } else if now < grace_end.plus(self.hold) {
                 Standing::Held
             } else {
                 Standing::Lost
@@ -174,17 +174,17 @@ impl Facts {
         match self.role {
             Role::Standby => Standing::Idle,
             Role::Lost => Standing::Lost,
-            Role::Suspended => match until(self.grace_until.unwrap_or(local_end)) {
+            Role::Suspended => match without_lease(self.grace_until.unwrap_or(default_grace_end)) {
                 // The lease is renewed while the disks stall. No other node can serve then, so the PBX keeps running.
-                Standing::Held if self.lease_until.is_some() && now < local_end && !self.orders.stopped => {
+                Standing::Held if self.lease_until.is_some() && now < default_grace_end && !self.orders.stopped => {
                     Standing::Suspended
                 }
                 standing => standing,
             },
-            Role::Promoting | Role::Active if leased => Standing::Holding,
-            Role::Handover if leased => Standing::Handover,
+            Role::Promoting | Role::Active if has_lease => Standing::Holding,
+            Role::Handover if has_lease => Standing::Handover,
             // The lease has expired without newer facts, or a promotion has no lease yet.
-            Role::Promoting | Role::Active | Role::Handover => until(local_end),
+            Role::Promoting | Role::Active | Role::Handover => without_lease(default_grace_end),
         }
     }
 }
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_daemon_is_judged_by_the_lease_that_it_told_last() {
+    fn the_last_lease_applies_while_the_daemon_is_silent() {
         let facts = facts(Role::Active, 2000);
         assert_eq!(facts.standing(BootMs(1999), GRACE), Standing::Holding);
         assert_eq!(facts.standing(BootMs(2000), GRACE), Standing::Suspended);

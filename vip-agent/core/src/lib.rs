@@ -239,25 +239,25 @@ impl From<&Config> for Policy {
 const STUCK_AFTER: Duration = Duration::from_secs(15);
 
 /// The probes for another holder of the VIP begin this long before the VIP may be added.
-const ASK_AHEAD: Duration = Duration::from_millis(150);
+const PROBE_AHEAD: Duration = Duration::from_millis(150);
 
 /// A gap of this length between two steps means that the agent was paused, because it ticks at least every 200 ms.
-const STOOD_STILL: Duration = Duration::from_millis(300);
+const PAUSE_THRESHOLD: Duration = Duration::from_millis(300);
 /// After a pause, the agent needs at most this long to read the facts that the daemon has sent meanwhile.
 const CATCHES_UP_WITHIN: Duration = Duration::from_millis(200);
 
 /// How long a new agent waits for the first facts before it removes a VIP that it finds on this node.
-const FIRST_WORD: Duration = Duration::from_secs(1);
+const FIRST_FACTS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The state of one agent.
 pub struct Core {
     grace: Duration,
     /// When this agent started.
-    started: BootMs,
+    started_at: BootMs,
     /// The daemon's latest message. It stays when the connection ends.
     facts: Option<Facts>,
     /// The connection to the daemon has not ended since the last facts.
-    continuous: bool,
+    is_connection_unbroken: bool,
     /// The first VIP, or `None` if no VIP is configured.
     address: Option<Address>,
     additional: Additional,
@@ -275,23 +275,23 @@ pub struct Core {
     /// See `record::Record::ended_stops`.
     ended_stops: BTreeMap<String, u64>,
     /// This agent's record as it is stored in the register.
-    recorded: Option<record::Record>,
+    stored_record: Option<record::Record>,
     /// How the VIP failed under an earlier agent, when this node was last active.
     earlier_vip_failures: Vec<String>,
     /// The term of the role whose mount the running units use. It is `None` without a role.
-    session: Option<u64>,
+    mount_term: Option<u64>,
     /// Units still run on the mount of an earlier role. Their open files are dead, so they must be killed.
-    stale: bool,
+    has_stale_units: bool,
     /// The term of this node's latest role.
     role_term: u64,
     /// The highest term whose VIPs and units are known to be gone from this node.
-    released: u64,
+    released_term: u64,
     /// The latest term in which the PBX may have run on this node.
-    ran_term: u64,
+    last_run_term: u64,
     /// Since when the agent has been killing a PBX for which `may_linger` is true.
     killing_since: Option<BootMs>,
     /// The agent is exiting, and first stops the PBX and removes the VIPs. See `exit`.
-    shutdown: bool,
+    is_shutting_down: bool,
     /// When this agent was asked to stop or to restart.
     exit_since: Option<BootMs>,
     /// The report of the daemon's exit that has yet to be sent to the peers.
@@ -299,16 +299,16 @@ pub struct Core {
     notices: Notices,
     last_step: BootMs,
     /// The agent was paused. Until this time, newer facts may be waiting to be read.
-    blind_until: BootMs,
+    catching_up_until: BootMs,
 }
 
 impl Core {
     pub fn new(policy: Policy, now: Now) -> Self {
         Self {
             grace: policy.grace,
-            started: now.boot,
+            started_at: now.boot,
             facts: None,
-            continuous: true,
+            is_connection_unbroken: true,
             address: policy.vip.map(Address::new),
             additional: policy
                 .vip
@@ -325,20 +325,20 @@ impl Core {
             starts: starts::Starts::Unknown,
             ended_stops: BTreeMap::new(),
             role_history: mandate::RoleHistory::default(),
-            recorded: None,
+            stored_record: None,
             earlier_vip_failures: Vec::new(),
-            session: None,
-            stale: false,
+            mount_term: None,
+            has_stale_units: false,
             role_term: 0,
-            released: 0,
-            ran_term: 0,
+            released_term: 0,
+            last_run_term: 0,
             killing_since: None,
-            shutdown: false,
+            is_shutting_down: false,
             exit_since: None,
             exit_notice: None,
             notices: Notices::default(),
             last_step: now.boot,
-            blind_until: BootMs(0),
+            catching_up_until: BootMs(0),
         }
     }
 
@@ -346,15 +346,15 @@ impl Core {
     pub fn step(&mut self, now: Now, event: Event) -> Vec<Duty> {
         // Detect a pause of this agent first. The lease may then only seem to have expired, and `goal` must not kill
         // the PBX before the facts that arrived meanwhile have been read.
-        if now.boot.since(self.last_step) >= STOOD_STILL {
-            self.blind_until = now.boot.plus(CATCHES_UP_WITHIN);
+        if now.boot.since(self.last_step) >= PAUSE_THRESHOLD {
+            self.catching_up_until = now.boot.plus(CATCHES_UP_WITHIN);
         }
         self.last_step = now.boot;
 
         // Bring the state up to date, so that every decision below sees the event and the same standing.
         self.follow_claims(&event);
         self.hear(now, event);
-        self.settle();
+        self.note_stopped_units();
         self.defer_sources(now.boot);
         self.notices.forget_old(now.unix);
         let standing = self.standing(now.boot);
@@ -393,9 +393,9 @@ impl Core {
             vip_missing: !self.address_ready(),
             maintenance: orders.intent().suspends_supervision(),
             stopped: orders.intent().forbids_starts(),
-            spares_scripts: standing == Standing::Holding && !self.shutdown && !self.orders.is_stop_due(),
+            spares_scripts: standing == Standing::Holding && !self.is_shutting_down && !self.orders.is_stop_due(),
             orders_unconfirmed: orders.unconfirmed,
-            daemon_gone: !self.continuous,
+            daemon_gone: !self.is_connection_unbroken,
             after_stop: self.after_stop(now.boot, standing),
         });
         if self.reach.is_dns_silent_everywhere(now.boot) {
@@ -406,12 +406,12 @@ impl Core {
         // The rest depends on the states of the units, so it comes after the duties that may have changed them.
         self.update_refusals(now.boot, standing);
         if goal == Goal::Run {
-            self.ran_term = self.role_term;
+            self.last_run_term = self.role_term;
         }
-        let killing = goal == Goal::Kill && self.may_linger();
-        self.killing_since = killing.then(|| self.killing_since.unwrap_or(now.boot));
+        let is_killing = goal == Goal::Kill && self.may_linger();
+        self.killing_since = is_killing.then(|| self.killing_since.unwrap_or(now.boot));
         self.update_reach(now, standing);
-        self.release(standing);
+        self.update_released_term(standing);
         duties
     }
 
@@ -420,19 +420,22 @@ impl Core {
         match &self.facts {
             Some(facts) => facts.standing(now, self.grace),
             // Without a daemon there is no file system. The agent acts as if a lease had expired at its start.
-            None if now.since(self.started) >= self.grace => Standing::Lost,
+            None if now.since(self.started_at) >= self.grace => Standing::Lost,
             None => Standing::Waiting,
         }
     }
 
     /// Returns true once a shutdown has nothing left to do.
     pub fn finished(&self) -> bool {
-        self.shutdown && self.address_gone() && self.pbx.all_stopped() && !self.commands.is_pending(VipCommand::Release)
+        self.is_shutting_down
+            && self.address_gone()
+            && self.pbx.all_stopped()
+            && !self.commands.is_pending(VipCommand::Release)
     }
 
     /// Returns true if units may still run from a role that this node has not released yet.
     pub fn may_linger(&self) -> bool {
-        self.ran_term > self.released && !self.pbx.all_stopped()
+        self.last_run_term > self.released_term && !self.pbx.all_stopped()
     }
 
     /// Returns true if the PBX of a lost role cannot be killed, so that the watchdog must reset the machine.
@@ -472,7 +475,7 @@ impl Core {
     }
 
     pub fn shutting_down(&self) -> bool {
-        self.shutdown
+        self.is_shutting_down
     }
 
     pub fn vip_held(&self) -> bool {
@@ -489,7 +492,7 @@ impl Core {
 
     /// Returns the highest term whose VIPs and units are known to be gone from this node.
     pub fn released_term(&self) -> u64 {
-        self.released
+        self.released_term
     }
 
     pub fn units(&self, now: BootMs) -> Vec<UnitReport> {
@@ -547,7 +550,7 @@ impl Core {
     /// Returns one sentence for status that describes what the agent is doing.
     pub fn phase(&self, now: BootMs) -> String {
         let standing = self.standing(now);
-        if self.shutdown {
+        if self.is_shutting_down {
             return "shutting down: stopping the PBX, then removing the VIP".to_owned();
         }
         if self.facts.is_none() && standing == Standing::Lost {
@@ -563,7 +566,7 @@ impl Core {
             Standing::Suspended if self.is_stalled(now) => {
                 "suspended: writes stall; the PBX keeps running and the VIP stays".to_owned()
             }
-            Standing::Suspended if self.promoting() => "promoting: waiting for a lease".to_owned(),
+            Standing::Suspended if self.is_promoting() => "promoting: waiting for a lease".to_owned(),
             Standing::Suspended => {
                 "suspended: the lease has expired and the VIP is removed; the PBX keeps running for the grace period"
                     .to_owned()
@@ -582,7 +585,9 @@ impl Core {
                 "switchover: the PBX is stopped; removing the VIP".to_owned()
             }
             Standing::Handover => "switchover: stopping the PBX".to_owned(),
-            Standing::Holding if self.stale => "promoting: killing units that still use the previous mount".to_owned(),
+            Standing::Holding if self.has_stale_units => {
+                "promoting: killing units that still use the previous mount".to_owned()
+            }
             Standing::Holding if !self.address_ready() => "promoting: waiting until the VIP can be added".to_owned(),
             Standing::Holding if self.is_vip_unreachable() => "active, but phones may not reach the VIP".to_owned(),
             Standing::Holding if self.commands.is_pending(VipCommand::Acquire) => {
@@ -603,7 +608,7 @@ impl Core {
             Event::Facts(facts) => self.hear_facts(now, facts),
             Event::DaemonExited { boot } => self.hear_daemon_exit(now, boot),
             Event::Disconnected => {
-                self.continuous = false;
+                self.is_connection_unbroken = false;
                 self.pbx.excuse(now.boot);
             }
             Event::Address(event) => {
@@ -672,28 +677,28 @@ impl Core {
         // Follow the role. Units that run at the beginning of a new role use a mount that is gone.
         match facts.role {
             Role::Promoting | Role::Active | Role::Suspended | Role::Handover => {
-                if !self.same_session(&facts) {
-                    self.stale = !self.pbx.all_stopped();
+                if !self.is_same_mount(&facts) {
+                    self.has_stale_units = !self.pbx.all_stopped();
                     self.pbx.begin_role();
                 } else if self.facts.as_ref().is_some_and(|last| last.role == Role::Suspended) {
                     for address in self.addresses_mut() {
                         address.resume(now.boot, facts.vip_not_before);
                     }
                 }
-                self.session = Some(facts.term);
+                self.mount_term = Some(facts.term);
                 self.role_term = facts.term;
             }
             Role::Lost | Role::Standby => {
                 if facts.role == Role::Lost {
                     // An agent that started after the role began has not seen its term, but the PBX may have run in it.
                     self.role_term = self.role_term.max(facts.term);
-                    self.ran_term = self.role_term;
+                    self.last_run_term = self.role_term;
                 }
-                self.session = None;
-                self.stale = false;
+                self.mount_term = None;
+                self.has_stale_units = false;
             }
         }
-        self.continuous = true;
+        self.is_connection_unbroken = true;
         // Drop an unsent report of the daemon's exit. It must wait until the VIP's previous holder has lost the VIP,
         // and a new daemon does not know when that is.
         self.exit_notice = None;
@@ -701,18 +706,18 @@ impl Core {
     }
 
     /// Returns true if the running units may continue under these facts, and false if their mount is gone.
-    fn same_session(&self, facts: &Facts) -> bool {
+    fn is_same_mount(&self, facts: &Facts) -> bool {
         let Some(last) = &self.facts else {
             // This agent has just started. It adopts what runs on an active node, but a new role must begin with
             // nothing running.
             return facts.role != Role::Promoting;
         };
-        match self.session {
+        match self.mount_term {
             Some(_) if facts.mount.is_some() => facts.mount == last.mount,
             // An older daemon does not identify its mount, so the term and the sequence of roles must decide.
             Some(term) if term == facts.term => true,
             // This node was elected again while it was suspended. The mount has not ended, so the calls continue.
-            Some(_) if self.continuous => match last.role {
+            Some(_) if self.is_connection_unbroken => match last.role {
                 Role::Suspended => true,
                 Role::Active => facts.role != Role::Promoting,
                 _ => false,
@@ -722,9 +727,9 @@ impl Core {
     }
 
     /// Completes whatever was waiting for units to stop: the kill of stale units, and the operator's orders.
-    fn settle(&mut self) {
-        if self.stale && self.pbx.all_stopped() {
-            self.stale = false;
+    fn note_stopped_units(&mut self) {
+        if self.has_stale_units && self.pbx.all_stopped() {
+            self.has_stale_units = false;
         }
         self.orders.settle(&self.pbx);
     }
@@ -736,29 +741,29 @@ impl Core {
         };
         let Some(facts) = &self.facts else {
             // The node may be active, with a VIP that the previous agent has left. Give the daemon time to report that.
-            let waiting = now.since(self.started) < FIRST_WORD && !self.shutdown;
-            return if waiting { Want::Lapse } else { Want::Drop };
+            let awaits_facts = now.since(self.started_at) < FIRST_FACTS_WITHIN && !self.is_shutting_down;
+            return if awaits_facts { Want::Lapse } else { Want::Drop };
         };
-        let enough = facts.lease_left(now) >= address.renew_min_lease();
-        let leaving = self.shutdown || standing == Standing::Handover;
+        let has_enough_lease = facts.lease_left(now) >= address.renew_min_lease();
+        let is_leaving = self.is_shutting_down || standing == Standing::Handover;
         match standing {
             // A node that leaves gracefully gives the VIP up only after the PBX has stopped.
-            Standing::Holding | Standing::Handover if leaving && self.pbx.all_stopped() => Want::Drop,
+            Standing::Holding | Standing::Handover if is_leaving && self.pbx.all_stopped() => Want::Drop,
             // The previous holder may still have the VIP. Only the probes may begin, shortly before that time ends.
-            Standing::Holding if now < facts.vip_not_before && now.plus(ASK_AHEAD) >= facts.vip_not_before => {
+            Standing::Holding if now < facts.vip_not_before && now.plus(PROBE_AHEAD) >= facts.vip_not_before => {
                 Want::Soon
             }
             Standing::Holding | Standing::Handover if now < facts.vip_not_before => Want::Drop,
             // The lifetime from a renewal this late could outlast the wait of the next holder.
-            Standing::Holding | Standing::Handover if !enough => Want::Lapse,
-            Standing::Holding if facts.writable && !leaving => Want::Hold,
+            Standing::Holding | Standing::Handover if !has_enough_lease => Want::Lapse,
+            Standing::Holding if facts.writable && !is_leaving => Want::Hold,
             // Probe while the file system is being mounted, instead of afterwards.
-            Standing::Holding if self.promoting() && !leaving => Want::Soon,
+            Standing::Holding if self.is_promoting() && !is_leaving => Want::Soon,
             // The VIP is not added, but it stays while the stopping PBX sends its last messages from it.
             Standing::Holding | Standing::Handover => Want::Keep,
             // Audio and signalling need no disk, so they continue through a stall.
-            Standing::Suspended if self.is_stalled(now) && !leaving && now >= facts.vip_not_before => {
-                if enough {
+            Standing::Suspended if self.is_stalled(now) && !is_leaving && now >= facts.vip_not_before => {
+                if has_enough_lease {
                     Want::Hold
                 } else {
                     Want::Lapse
@@ -775,18 +780,18 @@ impl Core {
         let writable = self.facts.as_ref().is_some_and(|facts| facts.writable);
         match standing {
             // A pause of this agent alone must not kill the PBX. `want_address` makes no such exception for the VIP.
-            Standing::Lost | Standing::Held if now < self.blind_until && self.is_lost_by_age() => Goal::Leave,
-            Standing::Waiting if self.shutdown => Goal::Kill,
+            Standing::Lost | Standing::Held if now < self.catching_up_until && self.is_lost_by_timeout() => Goal::Leave,
+            Standing::Waiting if self.is_shutting_down => Goal::Kill,
             Standing::Waiting => Goal::Leave,
             Standing::Idle | Standing::Lost => Goal::Kill,
-            Standing::Suspended if self.shutdown || self.stale => Goal::Kill,
+            Standing::Suspended if self.is_shutting_down || self.has_stale_units => Goal::Kill,
             Standing::Suspended => Goal::Leave,
-            Standing::Held if self.shutdown || self.stale || self.orders.wants_stop() => Goal::Kill,
+            Standing::Held if self.is_shutting_down || self.has_stale_units || self.orders.wants_stop() => Goal::Kill,
             Standing::Held => Goal::Hold,
-            Standing::Holding | Standing::Handover if self.stale => Goal::Kill,
+            Standing::Holding | Standing::Handover if self.has_stale_units => Goal::Kill,
             Standing::Handover => Goal::Stop,
-            Standing::Holding if self.shutdown && writable => Goal::Stop,
-            Standing::Holding if self.shutdown => Goal::Kill,
+            Standing::Holding if self.is_shutting_down && writable => Goal::Stop,
+            Standing::Holding if self.is_shutting_down => Goal::Kill,
             Standing::Holding if writable && self.orders.wants_stop() => Goal::Stop,
             Standing::Holding if writable => Goal::Run,
             Standing::Holding => Goal::Leave,
@@ -795,24 +800,24 @@ impl Core {
 
     /// Returns true if the daemon's last message still gave this node the role. If the standing is `Lost` or `Held`
     /// nevertheless, only the age of that message has caused it.
-    fn is_lost_by_age(&self) -> bool {
-        let said = self.facts.as_ref().map(|facts| facts.role);
-        matches!(said, Some(Role::Promoting | Role::Active | Role::Handover))
+    fn is_lost_by_timeout(&self) -> bool {
+        let reported_role = self.facts.as_ref().map(|facts| facts.role);
+        matches!(reported_role, Some(Role::Promoting | Role::Active | Role::Handover))
     }
 
     /// Confirms the role's term as released once its VIPs and units are gone. The next holder need not wait for the VIP
     /// to expire then.
-    fn release(&mut self, standing: Standing) {
-        let empty = self.pbx.all_stopped() && self.address_gone();
+    fn update_released_term(&mut self, standing: Standing) {
+        let is_all_gone = self.pbx.all_stopped() && self.address_gone();
         match standing {
             // Only a switchover waits for the command. A node that has lost the role may not reach the API.
             Standing::Handover if self.commands.is_pending(VipCommand::Release) => {}
-            Standing::Idle | Standing::Lost | Standing::Handover if empty => {
-                self.released = self.released.max(self.role_term);
+            Standing::Idle | Standing::Lost | Standing::Handover if is_all_gone => {
+                self.released_term = self.released_term.max(self.role_term);
             }
             // This node has the role. If it has resumed a term that it had released, withdraw that confirmation.
             Standing::Holding | Standing::Suspended | Standing::Held => {
-                self.released = self.released.min(self.role_term.saturating_sub(1));
+                self.released_term = self.released_term.min(self.role_term.saturating_sub(1));
             }
             _ => {}
         }
@@ -830,7 +835,7 @@ impl Core {
         self.standing(now) == Standing::Held && (self.goal(now, Standing::Held) == Goal::Kill || self.pbx.is_dying())
     }
 
-    fn promoting(&self) -> bool {
+    fn is_promoting(&self) -> bool {
         self.facts.as_ref().is_some_and(|facts| facts.role == Role::Promoting)
     }
 

@@ -1,7 +1,7 @@
 //! The PBX as a whole: the order in which its units start and stop, and whether it has failed on this node.
 //!
 //! A *unit* is a part of the PBX, such as its database (docs/units.md). Calls need the *critical* units. `Core` gives
-//! the PBX a `Goal` in each step, and this module passes it on to the `Track` of each unit.
+//! the PBX a `Goal` in each step, and this module passes it on to the `UnitTracker` of each unit.
 //!
 //! A node on which a critical unit has failed reports `PbxFailed`, and `FailedBefore` once it is a standby. That ends
 //! when the PBX has been stable on another node, or with `holdfast clear`. A PBX that fails everywhere therefore visits
@@ -17,7 +17,7 @@ use holdfast_status::internal::Fault;
 use super::Duty;
 use super::notices::Notices;
 use super::step::Step;
-use super::track::{Context, Track};
+use super::track::{Context, UnitTracker};
 use super::unit::{AfterStop, Intervention, Outcome, State, UnitPolicy, UnitReport};
 use crate::clock::{BootMs, Now, UnixMs};
 use crate::lease::{Facts, Standing};
@@ -61,7 +61,7 @@ pub(super) struct Limits {
 
 /// How long the end of the role can still excuse a failure. The file system may have been dead for this long before the
 /// agent learns that the role has ended.
-const EXCUSED: Duration = Duration::from_secs(5);
+const EXCUSABLE_FOR: Duration = Duration::from_secs(5);
 
 /// The limit for the reason of a failure in the register, the values that the nodes share. The reason may quote the
 /// unit's output, and the register is sent with every status.
@@ -78,15 +78,15 @@ struct Failure {
 /// The state of all units on this node.
 pub struct Pbx {
     /// The units in the order of the configuration. Each comes after its dependencies.
-    units: Vec<Track>,
+    units: Vec<UnitTracker>,
     /// The units that a reload has removed or replaced, until they have stopped.
-    retiring: Vec<Track>,
+    retiring: Vec<UnitTracker>,
     /// For each unit, the indexes in `units` of the units that it comes after, directly or through others.
     dependencies: Vec<Vec<usize>>,
     goal: Goal,
     limits: Limits,
     /// When all critical units were first healthy in this role. A stop or a kill of the PBX resets it.
-    all_healthy: Option<UnixMs>,
+    all_healthy_since: Option<UnixMs>,
     failure: Option<Failure>,
 }
 
@@ -95,12 +95,12 @@ impl Pbx {
         let dependencies = dependencies(&policies);
         let units = policies.into_iter().enumerate();
         Self {
-            units: units.map(|(id, policy)| Track::new(id, policy, now)).collect(),
+            units: units.map(|(id, policy)| UnitTracker::new(id, policy, now)).collect(),
             retiring: Vec::new(),
             dependencies,
             goal: Goal::Leave,
             limits: Limits::default(),
-            all_healthy: None,
+            all_healthy_since: None,
             failure: None,
         }
     }
@@ -113,7 +113,7 @@ impl Pbx {
             unit.interventions.forget_own();
         }
         self.allow_start();
-        self.all_healthy = None;
+        self.all_healthy_since = None;
     }
 
     /// Forgets a recent failure, because the role's file system has just ended unexpectedly. That is the likely cause
@@ -164,7 +164,7 @@ impl Pbx {
 
     /// Lets each unit start once, even during maintenance.
     pub(super) fn allow_start(&mut self) {
-        self.units.iter_mut().for_each(Track::allow_start);
+        self.units.iter_mut().for_each(UnitTracker::allow_start);
     }
 
     /// Applies `holdfast pbx restart NAME`, where `path` is `UNIT` or `UNIT/SERVICE`. Returns false if the order must
@@ -226,7 +226,7 @@ impl Pbx {
 
     /// Returns true if a unit or service that calls need is down on purpose. See `interventions`.
     pub(super) fn is_left_alone(&self) -> bool {
-        self.units.iter().any(Track::is_left_alone)
+        self.units.iter().any(UnitTracker::is_left_alone)
     }
 
     pub(super) fn critical_states(&self) -> impl Iterator<Item = State> {
@@ -264,7 +264,7 @@ impl Pbx {
     }
 
     /// Returns how long the loop may sleep without delaying a duty that somebody waits for.
-    pub(super) fn calm_for(&self) -> Duration {
+    pub(super) fn may_sleep_for(&self) -> Duration {
         let calm = self.retiring.iter().chain(&self.units).map(|unit| match unit.state {
             State::Healthy if !unit.is_suspect() => unit.policy.health_every / 4,
             State::Stopped if unit.interventions.concerns_any() => Duration::ZERO,
@@ -276,7 +276,7 @@ impl Pbx {
 
     /// Returns when all critical units were first healthy in this role.
     pub fn all_healthy_since(&self) -> Option<UnixMs> {
-        self.all_healthy
+        self.all_healthy_since
     }
 
     pub(super) fn is_stable(&self, now: BootMs) -> bool {
@@ -290,7 +290,7 @@ impl Pbx {
             .units
             .iter()
             .map(|unit| retiring(&unit.policy.name).unwrap_or(unit));
-        let is_removed = |old: &&Track| self.units.iter().all(|unit| unit.policy.name != old.policy.name);
+        let is_removed = |old: &&UnitTracker| self.units.iter().all(|unit| unit.policy.name != old.policy.name);
         let all = current.chain(self.retiring.iter().filter(is_removed));
         all.map(|unit| unit.report(now)).collect()
     }
@@ -428,7 +428,7 @@ impl Pbx {
     /// Ends the stops through systemd or Docker that were made without a quorum, and so are not in the register. The
     /// order that causes this makes the daemon end the recorded ones.
     pub(super) fn end_local_stops(&mut self) {
-        self.units.iter_mut().for_each(Track::end_local_stops);
+        self.units.iter_mut().for_each(UnitTracker::end_local_stops);
     }
 
     /// Issues the duties that are due for the unit at this index.
@@ -455,14 +455,14 @@ impl Pbx {
                 let context = Context {
                     dependencies_up: dependencies().all(|unit| unit.state == State::Healthy),
                     is_its_turn: dependencies().all(|unit| unit.allows_start_of(&self.units[index].policy)),
-                    dependency_suspect: dependencies().any(Track::is_suspect),
+                    dependency_suspect: dependencies().any(UnitTracker::is_suspect),
                     are_dependencies_checked,
                     maintenance: self.limits.maintenance,
                     may_start: !self.limits.stopped && !self.limits.orders_unconfirmed,
                 };
                 self.units[index].run(context, step);
             }
-            Goal::Leave => self.units[index].finish(step),
+            Goal::Leave => self.units[index].continue_stop(step),
             Goal::Stop => {
                 if self.limits.spares_scripts && self.units[index].wait_for_script(step) {
                     return;
@@ -511,7 +511,7 @@ impl Pbx {
     /// Records the failure of a critical unit, or forgets it once all critical units are healthy.
     fn note_health(&mut self, now: Now) {
         if matches!(self.goal, Goal::Stop | Goal::Kill) {
-            self.all_healthy = None;
+            self.all_healthy_since = None;
         }
         let is_running = self.goal == Goal::Run && !self.limits.vip_missing;
         if let Some((unit, why)) = self.failed_unit(now.boot) {
@@ -520,21 +520,21 @@ impl Pbx {
             self.failure = Some(Failure {
                 unit: unit.to_owned(),
                 why,
-                excusable_until: known.unwrap_or(now.boot.plus(EXCUSED)),
+                excusable_until: known.unwrap_or(now.boot.plus(EXCUSABLE_FOR)),
             });
-        } else if is_running && self.critical().all(Track::is_healthy) {
-            self.all_healthy.get_or_insert(now.unix);
+        } else if is_running && self.critical().all(UnitTracker::is_healthy) {
+            self.all_healthy_since.get_or_insert(now.unix);
             self.failure = None;
         }
     }
 
-    fn critical(&self) -> impl Iterator<Item = &Track> {
+    fn critical(&self) -> impl Iterator<Item = &UnitTracker> {
         self.units.iter().filter(|unit| unit.policy.critical)
     }
 }
 
 /// Returns the register's key for the history of the unit's probes.
-fn record_key(unit: &Track) -> String {
+fn record_key(unit: &UnitTracker) -> String {
     holdfast_status::internal::Record::Probes(&unit.policy.name).to_string()
 }
 

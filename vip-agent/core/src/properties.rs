@@ -1,4 +1,4 @@
-//! Property tests: the invariants in `World::suspect` and `World::suspect_all` hold at every step, whatever the daemon
+//! Property tests: the invariants in `World::assert_duty_invariants` and `World::assert_step_invariants` hold at every step, whatever the daemon
 //! reports and however time passes.
 
 use proptest::prelude::*;

@@ -25,7 +25,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 /// The pause of rule 3 is reset when the VIP has not counted as lost for this long.
-const CALM_AFTER: Duration = Duration::from_secs(60);
+const RESET_PAUSE_AFTER: Duration = Duration::from_secs(60);
 /// How long no packet must arrive for rule 6. A standby's probe would arrive within this time.
 pub const VIP_SILENT_AFTER: Duration = Duration::from_millis(2500);
 /// A repeat waits at most this long for the source to be as rule 6 requires.
@@ -94,7 +94,7 @@ impl Reacquire {
         let is_lost = self.evidence.probes_fail || self.has_check_failed;
         if is_lost {
             self.lost_at = Some(now);
-        } else if self.lost_at.take_if(|at| now.since(*at) >= CALM_AFTER).is_some() {
+        } else if self.lost_at.take_if(|at| now.since(*at) >= RESET_PAUSE_AFTER).is_some() {
             (self.repeats, self.repeat_at) = (0, None);
             notices.clear((Kind::VipAcquireFailed, ""));
         }

@@ -38,11 +38,11 @@ impl Core {
         if self.facts.as_ref().is_some_and(|last| last.records.get(&key) == text) {
             return;
         }
-        self.recorded = text.and_then(|text| serde_json::from_str(text).ok());
+        self.stored_record = text.and_then(|text| serde_json::from_str(text).ok());
         if self.facts.is_some() {
             return;
         }
-        let record = self.recorded.clone();
+        let record = self.stored_record.clone();
         self.orders
             .resume(record.as_ref().map(|it| it.completed.clone()), facts);
         let record = record.unwrap_or_default();
@@ -64,7 +64,7 @@ impl Core {
             failed_unit: self.pbx.lasting_failure(self.last_step),
             vip_failures: failures.map(|fault| fault.what).collect(),
         };
-        let is_new = self.recorded.as_ref() != Some(&record);
+        let is_new = self.stored_record.as_ref() != Some(&record);
         is_new.then(|| (key, serde_json::json!(record).to_string()))
     }
 }

@@ -72,7 +72,8 @@ impl Core {
 
     fn is_pbx_starting(&self, now: BootMs) -> bool {
         let intent = self.orders.current().intent();
-        if self.shutdown || intent.forbids_starts() || self.pbx.is_left_alone() || self.pbx.has_failed_unit(now) {
+        if self.is_shutting_down || intent.forbids_starts() || self.pbx.is_left_alone() || self.pbx.has_failed_unit(now)
+        {
             return false;
         }
         // A node that takes over during maintenance starts the PBX once, as soon as the VIPs are ready.

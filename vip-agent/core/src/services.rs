@@ -380,21 +380,21 @@ impl Services {
     }
 
     /// Gives each service a new grace period.
-    pub(super) fn excuse(&mut self, now: BootMs) {
+    pub(super) fn restart_grace(&mut self, now: BootMs) {
         for service in self.by_id.values_mut() {
             (service.judged_from, service.failures) = (now, 0);
         }
     }
 
     /// Gives a new grace period to each service that has not begun to fail its checks.
-    pub(super) fn excuse_unless_failing(&mut self, now: BootMs) {
+    pub(super) fn restart_grace_unless_failing(&mut self, now: BootMs) {
         for service in self.by_id.values_mut().filter(|service| service.failures == 0) {
             service.judged_from = now;
         }
     }
 
     /// Gives each service that is starting its whole timeout again.
-    pub(super) fn excuse_starts(&mut self, now: BootMs) {
+    pub(super) fn restart_start_timeouts(&mut self, now: BootMs) {
         for service in self.by_id.values_mut().filter(|service| service.up_since.is_none()) {
             service.judged_from = now;
         }

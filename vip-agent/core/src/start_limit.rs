@@ -1,8 +1,8 @@
 //! Decides how long the start of a unit or service may take (docs/pressure.md, "Slow starts").
 //!
 //! 1. The start timeout is paused while the start makes progress on the mount, for up to `START_EXTENSION_MAX`.
-//! 2. It is also paused while the name servers answer no node, until the start has taken `PATIENCE`.
-//! 3. Once the restarts are used up, each start that times out doubles the timeout of the next, up to `PATIENCE`.
+//! 2. It is also paused while the name servers answer no node, until the start has taken `LONG_START_MAX`.
+//! 3. Once the restarts are used up, each start that times out doubles the timeout of the next, up to `LONG_START_MAX`.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use holdfast_config::defaults::START_EXTENSION_MAX;
 
 use crate::clock::BootMs;
 
-const PATIENCE: Duration = Duration::from_secs(15 * 60);
+const LONG_START_MAX: Duration = Duration::from_secs(15 * 60);
 /// The name servers are checked only while a start has taken at least this long.
-const SLOW: Duration = Duration::from_secs(5);
+const SLOW_AFTER: Duration = Duration::from_secs(5);
 
 /// Returns the longest time that the rules can give a start with this configured timeout.
 pub fn longest_start(configured: Duration) -> Duration {
-    configured.max(PATIENCE) + START_EXTENSION_MAX
+    configured.max(LONG_START_MAX) + START_EXTENSION_MAX
 }
 
 /// The extensions of one start timeout. The caller keeps the time from which the timeout counts, `judged_from`, and an
@@ -32,7 +32,7 @@ impl StartLimit {
     /// Returns the timeout after the doublings of rule 3.
     pub(super) fn timeout(&self, configured: Duration) -> Duration {
         let doubled = configured.saturating_mul(2_u32.saturating_pow(self.doublings));
-        doubled.min(PATIENCE).max(configured)
+        doubled.min(LONG_START_MAX).max(configured)
     }
 
     /// Begins a new start. The doublings stay.
@@ -45,7 +45,7 @@ impl StartLimit {
     }
 
     pub(super) fn is_slow(&self, judged_from: BootMs, now: BootMs) -> bool {
-        now.since(judged_from) + self.extension >= SLOW
+        now.since(judged_from) + self.extension >= SLOW_AFTER
     }
 
     /// Applies rule 1 to progress that has gone on for the duration `lasted`.
@@ -58,7 +58,7 @@ impl StartLimit {
         self.extend(
             judged_from,
             now.since(*judged_from),
-            PATIENCE.saturating_sub(self.timeout(configured)),
+            LONG_START_MAX.saturating_sub(self.timeout(configured)),
         );
     }
 

@@ -25,7 +25,7 @@ fn is_start(of: usize) -> impl Fn(&Duty) -> bool {
 }
 
 #[test]
-fn a_promotion_goes_address_announcement_source_units_in_order() {
+fn a_promotion_adds_the_vip_announces_it_sets_the_source_and_then_starts_units() {
     let mut world = active(2);
     let duties = world.take();
     let add = position(&duties, |duty| *duty == Duty::AddVip);
@@ -41,7 +41,7 @@ fn a_promotion_goes_address_announcement_source_units_in_order() {
 
 /// A device that missed the first announcements gets a later one.
 #[test]
-fn the_address_is_announced_now_and_then() {
+fn the_vip_is_announced_periodically() {
     let mut world = active(0);
     world.take();
     world.pass_leased(Role::Active, 7, 25_000);
@@ -209,7 +209,7 @@ fn a_handover_stops_in_reverse_order_then_drops_then_confirms() {
 }
 
 #[test]
-fn a_role_taken_up_again_in_its_term_takes_the_confirmation_back() {
+fn a_role_that_resumes_in_its_term_withdraws_the_release() {
     let mut world = active(1);
     world.hear(Role::Handover, 7, 10_000);
     world.pass(1500);
@@ -245,7 +245,7 @@ fn a_unit_that_does_not_stop_in_time_is_killed() {
 }
 
 #[test]
-fn a_new_role_after_a_loss_that_was_not_heard_of_kills_units_with_dead_files() {
+fn a_new_role_after_a_missed_loss_kills_the_units_of_the_old_mount() {
     let mut world = active(1);
     world.step(Event::Disconnected);
     world.take();
@@ -300,7 +300,7 @@ fn an_agent_that_starts_on_a_standby_clears_away_what_it_finds() {
 }
 
 #[test]
-fn an_agent_without_a_daemon_ends_up_with_nothing() {
+fn an_agent_without_a_daemon_removes_the_vip_and_kills_the_pbx() {
     let mut world = World::new(1);
     world.running = vec![true];
     world.address_until = Some(u64::MAX);
@@ -368,7 +368,7 @@ fn a_unit_that_outlives_its_kill_is_given_up() {
 
 /// Docker is restarting, or is down permanently.
 #[test]
-fn a_unit_of_which_nobody_can_say_how_it_is_is_left_alone_for_a_minute() {
+fn a_unit_with_an_unknown_state_is_left_alone_for_a_minute() {
     let mut world = active(1);
     world.take();
     let said = |world: &World| {
@@ -393,7 +393,7 @@ fn a_unit_of_which_nobody_can_say_how_it_is_is_left_alone_for_a_minute() {
 }
 
 #[test]
-fn a_standby_that_can_not_ask_its_units_serves_only_where_nobody_else_can() {
+fn a_standby_that_cannot_check_its_units_serves_only_as_a_last_resort() {
     let mut world = World::new(1);
     world.hear(Role::Standby, 7, 0);
     world.pass(1000);
@@ -417,7 +417,7 @@ fn a_standby_that_can_not_ask_its_units_serves_only_where_nobody_else_can() {
 
 /// One container of many has ended, and the others still carry calls.
 #[test]
-fn what_of_a_unit_has_ended_is_started_again_without_the_rest() {
+fn revive_restarts_only_the_parts_of_a_unit_that_have_ended() {
     let unit = UnitPolicy {
         can_revive: true,
         ..world::unit("pbx")
@@ -465,7 +465,7 @@ fn a_start_that_fails_in_part_kills_nothing_of_the_rest() {
 }
 
 #[test]
-fn a_unit_of_which_nothing_is_known_yet_is_started_when_it_is() {
+fn a_unit_is_started_only_once_its_state_is_known() {
     let mut world = World::new(1);
     world.unclear[0] = true;
     world.pass_leased(Role::Active, 7, 1000);
@@ -522,7 +522,7 @@ fn what_failed_because_the_daemon_died_is_not_held_against_the_node() {
 }
 
 #[test]
-fn a_unit_that_ends_by_itself_is_started_again() {
+fn a_unit_that_exits_unasked_is_restarted() {
     let mut world = active(1);
     world.take();
     world.running[0] = false;

@@ -42,11 +42,11 @@ pub(super) use recovery::Context;
 /// How often a unit is checked while somebody waits for it to start or stop.
 const POLL: Duration = Duration::from_millis(100);
 /// How often a stopped unit is checked on a standby, in case something else has started it.
-const PATROL_STANDBY: Duration = Duration::from_secs(5);
+const POLL_STOPPED_STANDBY: Duration = Duration::from_secs(5);
 /// How often a stopped unit is checked on the active node, and on a standby while its engine is down.
-const PATROL_ACTIVE: Duration = Duration::from_secs(1);
+const POLL_STOPPED_ACTIVE: Duration = Duration::from_secs(1);
 /// How often a unit is checked while its stop waits for a vendor's script.
-const WATCH_SCRIPT: Duration = Duration::from_millis(250);
+const POLL_SCRIPT: Duration = Duration::from_millis(250);
 /// A kill is repeated after this time. It is longer than a `kill` command may take, which could otherwise never finish.
 const KILL_AGAIN: Duration = Duration::from_secs(6);
 /// A unit that still runs this long after the first kill cannot be killed.
@@ -74,15 +74,15 @@ struct Job {
 #[derive(Default)]
 struct Episode {
     /// The check that is under way. Clearing this discards its answer.
-    probe: Option<Job>,
+    pending_check: Option<Job>,
     /// When the last check was requested. `None` makes the next one due at once.
-    probed: Option<BootMs>,
+    check_requested_at: Option<BootMs>,
     /// When the last check that has been answered was requested.
-    answered: Option<BootMs>,
+    answered_check_began: Option<BootMs>,
     /// The unit's dependencies were healthy when the last check was requested.
-    is_probe_fair: bool,
+    is_check_conclusive: bool,
     /// The dependencies were healthy when the last answered check was requested, and have been since its answer.
-    was_probed_fairly: bool,
+    was_check_conclusive: bool,
     /// The result of the latest check that could determine the unit's health.
     seen: Option<Seen>,
     /// Why the unit is not running, if the latest check was certain that nothing is about to start it.
@@ -116,7 +116,7 @@ struct Episode {
 }
 
 /// The state of one unit.
-pub(super) struct Track {
+pub(super) struct UnitTracker {
     /// The number by which duties and events name the unit.
     pub(super) id: usize,
     pub(super) policy: UnitPolicy,
@@ -160,7 +160,7 @@ pub(super) struct Track {
     freezer: Freezer,
 }
 
-impl Track {
+impl UnitTracker {
     pub(super) fn new(id: usize, policy: UnitPolicy, now: Now) -> Self {
         Self {
             id,
@@ -197,11 +197,11 @@ impl Track {
         if std::mem::replace(&mut self.goal, goal) == goal {
             return;
         }
-        self.services.excuse(now.boot);
+        self.services.restart_grace(now.boot);
         self.probes.forget();
         // An earlier probe may have failed for a reason that is gone, such as a suspended file system.
         let episode = &mut self.episode;
-        (episode.probe, episode.probed) = (None, None);
+        (episode.pending_check, episode.check_requested_at) = (None, None);
         match goal {
             Goal::Run | Goal::Leave | Goal::Hold => (episode.seen, episode.failures) = (None, 0),
             Goal::Stop | Goal::Kill => {
@@ -222,11 +222,16 @@ impl Track {
     pub(super) fn reconfigure(&mut self, policy: UnitPolicy, now: Now) {
         self.restarts.set_limit(policy.restarts, policy.restart_window);
         self.revivals.set_limit(recovery::REVIVALS, policy.restart_window);
-        self.services.excuse(now.boot);
+        self.services.restart_grace(now.boot);
         self.probes.forget();
         self.policy = policy;
         let episode = &mut self.episode;
-        (episode.probe, episode.probed, episode.seen, episode.failures) = (None, None, None, 0);
+        (
+            episode.pending_check,
+            episode.check_requested_at,
+            episode.seen,
+            episode.failures,
+        ) = (None, None, None, 0);
         if self.state == State::Starting {
             self.judged_from = now.boot;
         }
@@ -302,8 +307,8 @@ impl Track {
     /// otherwise wait for it while they stop.
     pub(super) fn stop(&mut self, is_its_turn: bool, after: AfterStop, step: &mut Step<'_>) {
         match self.state {
-            State::Stopped => self.ask(Verb::Look, PATROL_ACTIVE, step),
-            State::Unknown => self.ask(Verb::Look, POLL, step),
+            State::Stopped => self.request_check(Verb::Look, POLL_STOPPED_ACTIVE, step),
+            State::Unknown => self.request_check(Verb::Look, POLL, step),
             State::Failed => self.begin_stop(Verb::Abort, "", step),
             State::Starting | State::Healthy
                 if self.episode.failures >= self.policy.health_failures || self.services.failure().is_some() =>
@@ -312,7 +317,7 @@ impl Track {
             }
             State::Starting | State::Healthy if is_its_turn => self.begin_planned_stop(after, "", step),
             State::Starting | State::Healthy => {}
-            State::Stopping | State::Killing => self.finish(step),
+            State::Stopping | State::Killing => self.continue_stop(step),
         }
     }
 
@@ -323,7 +328,7 @@ impl Track {
         if waits {
             "a script is running its containers, and Holdfast stops them when it has ended"
                 .clone_into(&mut self.detail);
-            self.ask(Verb::Look, WATCH_SCRIPT, step);
+            self.request_check(Verb::Look, POLL_SCRIPT, step);
         }
         waits
     }
@@ -331,16 +336,16 @@ impl Track {
     /// Kills the unit if it runs. A stopped unit is checked periodically, in case something else starts it.
     pub(super) fn kill(&mut self, step: &mut Step<'_>) {
         match self.state {
-            State::Stopped if self.engine_down.is_some() => self.ask(Verb::Look, PATROL_ACTIVE, step),
-            State::Stopped => self.ask(Verb::Look, PATROL_STANDBY, step),
-            State::Unknown => self.ask(Verb::Look, POLL, step),
+            State::Stopped if self.engine_down.is_some() => self.request_check(Verb::Look, POLL_STOPPED_ACTIVE, step),
+            State::Stopped => self.request_check(Verb::Look, POLL_STOPPED_STANDBY, step),
+            State::Unknown => self.request_check(Verb::Look, POLL, step),
             State::Starting | State::Healthy | State::Failed | State::Stopping => self.begin_kill(step),
-            State::Killing => self.finish(step),
+            State::Killing => self.continue_stop(step),
         }
     }
 
     /// Continues a stop or a kill that has begun, whatever the goal is now.
-    pub(super) fn finish(&mut self, step: &mut Step<'_>) {
+    pub(super) fn continue_stop(&mut self, step: &mut Step<'_>) {
         let now = step.now.boot;
         let is_due = self.episode.again_at.is_some_and(|at| now >= at);
         let (name, timeout) = (&self.policy.name, self.policy.stop_timeout);
@@ -354,7 +359,7 @@ impl Track {
                 self.episode.again_at = None;
                 self.begin(Verb::Stop, step);
             }
-            State::Stopping if self.job.is_none() => self.ask(Verb::Look, POLL, step),
+            State::Stopping if self.job.is_none() => self.request_check(Verb::Look, POLL, step),
             State::Killing if is_due => {
                 let (what, advice) = match &self.unclear {
                     Some((_, why)) => (
@@ -370,7 +375,7 @@ impl Track {
                 self.begin_kill(step);
             }
             // A `kill` command may go on after everything is dead, so its end is not awaited.
-            State::Killing => self.ask(Verb::Look, POLL, step),
+            State::Killing => self.request_check(Verb::Look, POLL, step),
             _ => {}
         }
     }
@@ -381,10 +386,10 @@ impl Track {
             self.hear_freezer(now, job, outcome);
         } else if let Some(ended) = self.job.take_if(|running| running.id == job) {
             self.hear_job(now, ended.verb, outcome);
-        } else if let Some(question) = self.episode.probe.take_if(|running| running.id == job) {
-            if let Some(check) = self.verdict(outcome) {
+        } else if let Some(check_job) = self.episode.pending_check.take_if(|running| running.id == job) {
+            if let Some(check) = self.check_from(outcome) {
                 self.hear_answer(now, job, check, notices);
-                self.episode.answered = Some(question.began);
+                self.episode.answered_check_began = Some(check_job.began);
             }
         } else {
             // The job has either restarted a single service or been abandoned.
@@ -393,7 +398,7 @@ impl Track {
     }
 
     /// Converts the outcome of a check to a `Check`. Returns `None` for any other outcome.
-    fn verdict(&mut self, outcome: Outcome) -> Option<Check> {
+    fn check_from(&mut self, outcome: Outcome) -> Option<Check> {
         match outcome {
             Outcome::Observed(observation) => {
                 self.episode.was_up |= observation.is_up();
@@ -423,17 +428,17 @@ impl Track {
         if self.hear_ends(now, &check.ends, notices) {
             return;
         }
-        let is_fair = self.episode.is_probe_fair;
+        let is_conclusive = self.episode.is_check_conclusive;
         let has_calls = check.has_calls;
         let are_calls_unknown = check.are_calls_unknown;
         self.episode.death = check.death.take();
         let seen = self.combine(now.boot, job, check);
-        if !self.discount(now, &seen) {
-            // `hear_seen` counts a failed probe, and `spare_calls` takes that back if the unit is only overloaded.
+        if !self.excuse_by_intervention(now, &seen) {
+            // `hear_seen` counts a failed probe, and `tolerate_overload` takes that back if the unit is only overloaded.
             self.hear_seen(now, seen, notices);
-            self.spare_calls(now, has_calls, are_calls_unknown);
+            self.tolerate_overload(now, has_calls, are_calls_unknown);
         }
-        self.episode.was_probed_fairly = is_fair;
+        self.episode.was_check_conclusive = is_conclusive;
     }
 
     /// Passes the results of the probes and services to their owners, and returns the state of the unit as a whole.
@@ -460,7 +465,7 @@ impl Track {
     /// Applies the outcome of a start, stop or kill. A success does not change `state`, because only a check can
     /// confirm it.
     fn hear_job(&mut self, now: Now, verb: Verb, outcome: Outcome) {
-        self.services.excuse(now.boot);
+        self.services.restart_grace(now.boot);
         if self.state == State::Stopping {
             let again = match outcome {
                 Outcome::Stopped(Err(_)) => Some(STOP_AGAIN),
@@ -480,7 +485,11 @@ impl Track {
             _ => {}
         }
         // A check that was requested while the job ran is out of date.
-        (self.episode.probe, self.episode.probed, self.episode.seen) = (None, None, None);
+        (
+            self.episode.pending_check,
+            self.episode.check_requested_at,
+            self.episode.seen,
+        ) = (None, None, None);
     }
 
     /// Moves the unit to the state that a check has found.
@@ -583,22 +592,22 @@ impl Track {
 
     /// Begins a job. The one before it, if any, is abandoned.
     fn begin(&mut self, verb: Verb, step: &mut Step<'_>) {
-        self.job = Some(issue(self.id, &mut self.next_job, verb, step));
+        self.job = Some(issue_job(self.id, &mut self.next_job, verb, step));
     }
 
     /// Requests a check, unless the last one is still under way or was requested less than `every` ago.
-    fn ask(&mut self, verb: Verb, every: Duration, step: &mut Step<'_>) {
+    fn request_check(&mut self, verb: Verb, every: Duration, step: &mut Step<'_>) {
         let now = step.now.boot;
         let lost_after = self.policy.health_timeout + ANSWER_LOST;
         let is_waiting = self
             .episode
-            .probe
-            .is_some_and(|probe| now.since(probe.began) < lost_after);
-        let is_early = self.episode.probed.is_some_and(|at| now.since(at) < every);
+            .pending_check
+            .is_some_and(|check| now.since(check.began) < lost_after);
+        let is_early = self.episode.check_requested_at.is_some_and(|at| now.since(at) < every);
         if !is_waiting && !is_early {
-            self.episode.probe = Some(issue(self.id, &mut self.next_job, verb, step));
-            self.episode.probed = Some(now);
-            self.episode.is_probe_fair = self.dependencies == Dependencies::Healthy;
+            self.episode.pending_check = Some(issue_job(self.id, &mut self.next_job, verb, step));
+            self.episode.check_requested_at = Some(now);
+            self.episode.is_check_conclusive = self.dependencies == Dependencies::Healthy;
         }
     }
 
@@ -677,7 +686,7 @@ impl Track {
 }
 
 /// Appends a duty for the unit with a new job id.
-fn issue(unit: usize, next_job: &mut u64, verb: Verb, step: &mut Step<'_>) -> Job {
+fn issue_job(unit: usize, next_job: &mut u64, verb: Verb, step: &mut Step<'_>) -> Job {
     let id = std::mem::replace(next_job, *next_job + 1);
     step.duties.push(Duty::Unit { unit, job: id, verb });
     Job {

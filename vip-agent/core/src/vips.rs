@@ -17,8 +17,8 @@ use crate::lease::Standing;
 
 /// The interval of the ticks while anything is changing. A duty that depends on time alone is at most this late.
 const TICK: Duration = Duration::from_millis(20);
-/// The interval while nothing is changing. It must be shorter than `STOOD_STILL`, or it would count as a pause.
-const CALM_TICK: Duration = Duration::from_millis(200);
+/// The interval while nothing is changing. It must be shorter than `PAUSE_THRESHOLD`, or it would count as a pause.
+const IDLE_TICK: Duration = Duration::from_millis(200);
 
 /// A closed gate stops filtering after a minute, so a hold closes it again at this interval.
 const CLOSE_AGAIN_MS: u64 = 10_000;
@@ -81,7 +81,7 @@ impl Core {
                 {
                     self.reach.look_for_other_pbx();
                 }
-                let (are_new, is_ceded) = (claims.are_new(facts), claims.cession(facts).is_some());
+                let (are_new, is_ceded) = (claims.are_new(facts), claims.ceded_record(facts).is_some());
                 self.addresses_mut()
                     .zip(are_new)
                     .for_each(|(address, is_new)| address.set_claim(is_new, is_ceded));
@@ -122,17 +122,19 @@ impl Core {
     /// Returns how long the next `Event::Tick` may wait.
     pub fn next_tick_in(&self, now: BootMs) -> Duration {
         let calm = match self.standing(now) {
-            _ if self.shutdown || self.exit_notice.is_some() => Duration::ZERO,
+            _ if self.is_shutting_down || self.exit_notice.is_some() => Duration::ZERO,
             _ if self.commands.reacquire.lifts_source(now) => Duration::ZERO,
-            Standing::Idle | Standing::Lost if self.pbx.all_stopped() && self.address_gone() => CALM_TICK,
+            Standing::Idle | Standing::Lost if self.pbx.all_stopped() && self.address_gone() => IDLE_TICK,
             Standing::Holding => {
                 let lease_left = self.facts.as_ref().map(|facts| facts.lease_left(now));
-                let addresses = self.addresses().map(|address| address.calm_for(now));
-                addresses.chain(lease_left).fold(self.pbx.calm_for(), Duration::min)
+                let addresses = self.addresses().map(|address| address.may_sleep_for(now));
+                addresses
+                    .chain(lease_left)
+                    .fold(self.pbx.may_sleep_for(), Duration::min)
             }
             _ => Duration::ZERO,
         };
-        calm.clamp(TICK, CALM_TICK)
+        calm.clamp(TICK, IDLE_TICK)
     }
 
     /// Takes an input of the network checks. It has its effect in the next step.

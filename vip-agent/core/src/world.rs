@@ -282,7 +282,7 @@ impl World {
                 urgent.into_iter().rev().for_each(|duty| duties.push_front(duty));
             }
         }
-        self.suspect_all();
+        self.assert_step_invariants();
     }
 
     fn decide(&mut self, event: Event) -> Vec<Duty> {
@@ -292,7 +292,7 @@ impl World {
         }
         let duties = self.core.step(at(self.now), event);
         for duty in &duties {
-            self.suspect(*duty);
+            self.assert_duty_invariants(*duty);
             self.is_resuming &= *duty != Duty::AddVip;
             match duty {
                 Duty::AskForVip { .. } => self.asking_since = self.asking_since.or(Some(self.now)),
@@ -472,7 +472,7 @@ impl World {
     }
 
     /// Asserts the invariants of a duty, at the moment at which it is decided.
-    fn suspect(&self, duty: Duty) {
+    fn assert_duty_invariants(&self, duty: Duty) {
         let now = BootMs(self.now);
         let standing = self.core.standing(now);
         let facts = self.core.facts.as_ref();
@@ -517,7 +517,7 @@ impl World {
                     "started before the address was here"
                 );
                 assert!(!self.core.orders.current().stopped, "started after `pbx stop`");
-                assert!(!self.core.stale, "started beside units of an earlier role");
+                assert!(!self.core.has_stale_units, "started beside units of an earlier role");
             }
             Duty::Unit {
                 verb: Verb::Stop | Verb::Abort,
@@ -531,7 +531,7 @@ impl World {
             } if standing == Standing::Suspended => {
                 let begun = matches!(self.state(unit), "stopping");
                 assert!(
-                    begun || self.core.stale || self.core.shutdown,
+                    begun || self.core.has_stale_units || self.core.is_shutting_down,
                     "killed during the grace"
                 );
             }
@@ -540,7 +540,7 @@ impl World {
     }
 
     /// Asserts the invariants that must hold after every step.
-    fn suspect_all(&self) {
+    fn assert_step_invariants(&self) {
         let now = BootMs(self.now);
         let standing = self.core.standing(now);
         // The VIP stays through a stall of the disks, for as long as the lease lasts.
@@ -548,8 +548,8 @@ impl World {
         if matches!(standing, Standing::Idle | Standing::Lost) || lacks_lease {
             assert_eq!(self.address_until, None, "address still here while {standing:?}");
         }
-        let is_blind = now < self.core.blind_until && self.core.is_lost_by_age();
-        if matches!(standing, Standing::Idle | Standing::Lost) && !is_blind {
+        let is_catching_up = now < self.core.catching_up_until && self.core.is_lost_by_timeout();
+        if matches!(standing, Standing::Idle | Standing::Lost) && !is_catching_up {
             for unit in self.core.units(BootMs(self.now)) {
                 assert!(
                     matches!(unit.state, "unknown" | "stopped" | "stopping"),

@@ -14,7 +14,7 @@ use crate::netlink::{Attachment, Netlink, Sibling};
 
 /// The latest request to the task.
 #[derive(Clone, Default)]
-struct Order {
+struct Request {
     /// `SetSource` or `ClearSource`.
     duty: Option<Duty>,
     /// Counts the additions and removals of the VIP. Each invalidates the result of an earlier request.
@@ -25,7 +25,7 @@ struct Order {
     siblings: Vec<Sibling>,
 }
 
-pub(super) struct RouteKeeper(watch::Sender<Order>);
+pub(super) struct RouteKeeper(watch::Sender<Request>);
 
 impl RouteKeeper {
     /// Starts the task, which sends its results to `report`. `renewer` is the netlink connection that renews the VIP.
@@ -37,37 +37,37 @@ impl RouteKeeper {
         report: impl Fn(AddressEvent) + Send + 'static,
     ) -> Result<Self> {
         let _context = runtime.enter();
-        let (mut netlink, (sender, orders)) = (Netlink::open(vip)?, watch::channel(Order::default()));
+        let (mut netlink, (sender, requests)) = (Netlink::open(vip)?, watch::channel(Request::default()));
         netlink.peers = renewer.peers.clone();
-        runtime.spawn(follow(netlink, orders, report));
+        runtime.spawn(serve_requests(netlink, requests, report));
         Ok(Self(sender))
     }
 
     /// Requests `Duty::SetSource` or `Duty::ClearSource`, in place of any request that has not begun.
-    pub(super) fn order(&self, duty: Duty, renewer: &Netlink) {
-        self.0.send_modify(|order| {
-            order.duty = Some(duty);
-            order.attachment.clone_from(&renewer.attachment);
-            order.siblings.clone_from(&renewer.siblings);
+    pub(super) fn request(&self, duty: Duty, renewer: &Netlink) {
+        self.0.send_modify(|request| {
+            request.duty = Some(duty);
+            request.attachment.clone_from(&renewer.attachment);
+            request.siblings.clone_from(&renewer.siblings);
         });
     }
 
     /// Keeps the result of the request under way from being reported. Call this before the VIP is added or removed.
-    pub(super) fn void_results(&self) {
-        self.0.send_if_modified(|order| {
-            order.generation += 1;
+    pub(super) fn invalidate_results(&self) {
+        self.0.send_if_modified(|request| {
+            request.generation += 1;
             // Do not wake the task, because there is nothing new to do.
             false
         });
     }
 }
 
-async fn follow(mut netlink: Netlink, mut orders: watch::Receiver<Order>, report: impl Fn(AddressEvent)) {
-    while orders.changed().await.is_ok() {
-        let order = orders.borrow_and_update().clone();
-        (netlink.attachment, netlink.siblings) = (order.attachment, order.siblings);
-        let done = match order.duty {
-            Some(Duty::SetSource) => set(&mut netlink).await,
+async fn serve_requests(mut netlink: Netlink, mut requests: watch::Receiver<Request>, report: impl Fn(AddressEvent)) {
+    while requests.changed().await.is_ok() {
+        let request = requests.borrow_and_update().clone();
+        (netlink.attachment, netlink.siblings) = (request.attachment, request.siblings);
+        let done = match request.duty {
+            Some(Duty::SetSource) => set_source_and_check(&mut netlink).await,
             _ => netlink.clear_source().await.map(|()| vec![AddressEvent::SourceCleared]),
         };
         let events = done.unwrap_or_else(|error| {
@@ -78,15 +78,15 @@ async fn follow(mut netlink: Netlink, mut orders: watch::Receiver<Order>, report
             }]
         });
         // Report the result only if neither the duty nor the VIP has changed meanwhile.
-        let latest = orders.borrow().clone();
-        if (latest.duty, latest.generation) == (order.duty, order.generation) {
+        let latest = requests.borrow().clone();
+        if (latest.duty, latest.generation) == (request.duty, request.generation) {
             events.into_iter().for_each(&report);
         }
     }
 }
 
 /// Carries out `Duty::SetSource`, and checks the routes afterwards.
-async fn set(netlink: &mut Netlink) -> Result<Vec<AddressEvent>> {
+async fn set_source_and_check(netlink: &mut Netlink) -> Result<Vec<AddressEvent>> {
     if let Err(error) = netlink.drop_duplicates().await {
         warn!("{}", error.sentence());
     }

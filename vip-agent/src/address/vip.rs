@@ -27,7 +27,7 @@ pub(crate) struct VipDriver {
     routes: RouteKeeper,
     prefix: u8,
     /// The name of the interface and when it was found, unless the kernel has reported a change since.
-    found: Option<(String, BootMs)>,
+    cached_interface: Option<(String, BootMs)>,
     /// The index and the MAC address of the interface at the last read. A change causes `AddressEvent::Moved`.
     identity: Option<(u32, Option<Mac>)>,
     /// The last duty has added or renewed the VIP, and the kernel has reported no change since then.
@@ -40,7 +40,7 @@ pub(crate) struct VipDriver {
     /// The MAC address of the host that has claimed the VIP since the last probe.
     claimant: Option<Mac>,
     /// The last warning, so that one that recurs every few seconds is logged once.
-    warned: String,
+    last_warning: String,
 }
 
 impl VipDriver {
@@ -52,17 +52,17 @@ impl VipDriver {
         runtime: &Handle,
         report: impl Fn(AddressEvent) + Send + 'static,
     ) -> Result<Self> {
-        let alone = Vip {
+        let single_vip = Vip {
             interface: address.interface.clone(),
             valid: vip.valid,
             ..Vip::new(address.address, address.prefix)
         };
-        let netlink = Netlink::open(&alone)?;
+        let netlink = Netlink::open(&single_vip)?;
         Ok(Self {
-            routes: RouteKeeper::start(&alone, &netlink, runtime, report)?,
+            routes: RouteKeeper::start(&single_vip, &netlink, runtime, report)?,
             netlink,
             prefix: address.prefix,
-            found: None,
+            cached_interface: None,
             identity: None,
             is_confirmed: false,
             // The holder of a routed VIP may be on another link, and a router may answer ARP in its place.
@@ -70,13 +70,13 @@ impl VipDriver {
                 && (address.interface.is_some() || !holdfast_config::is_routed(address.address, address.prefix)),
             neighbours: None,
             claimant: None,
-            warned: String::new(),
+            last_warning: String::new(),
         })
     }
 
     /// Discards what is cached, because the kernel has reported a change of its interfaces, addresses or routes.
     pub(crate) fn changed(&mut self) {
-        (self.found, self.is_confirmed) = (None, false);
+        (self.cached_interface, self.is_confirmed) = (None, false);
     }
 
     /// Lists the node's interfaces, for the gate.
@@ -115,9 +115,9 @@ impl VipDriver {
         let was_confirmed = std::mem::take(&mut self.is_confirmed);
         // Do this before the VIP changes, so that a result about the old routes cannot be taken for one about the new.
         if matches!(duty, Duty::AddVip | Duty::DropVip) {
-            self.routes.void_results();
+            self.routes.invalidate_results();
         }
-        let done = match duty {
+        let result = match duty {
             // The kernel has just accepted the VIP, so listing the addresses would show nothing new.
             Duty::ReadVip if was_confirmed => Ok(self.inspect(true).await),
             Duty::AddVip | Duty::RenewVip => self.put(duty).await,
@@ -129,12 +129,12 @@ impl VipDriver {
             Duty::AskForVip { anew } => Ok(self.probe(anew)),
             Duty::Announce => Ok(self.announce()),
             Duty::SetSource | Duty::ClearSource => {
-                self.routes.order(duty, &self.netlink);
+                self.routes.request(duty, &self.netlink);
                 Ok(Vec::new())
             }
             Duty::Unit { .. } | Duty::VipCommand { .. } => Ok(Vec::new()),
         };
-        done.unwrap_or_else(|error| vec![failed(&error)])
+        result.unwrap_or_else(|error| vec![failed(&error)])
     }
 
     /// Returns the claims and probes for the VIP that other hosts have sent since the last call.
@@ -163,7 +163,10 @@ impl VipDriver {
             // the VIP.
             return self.read().await;
         }
-        self.netlink.put_address().await.inspect_err(|_| self.found = None)?;
+        self.netlink
+            .put_address()
+            .await
+            .inspect_err(|_| self.cached_interface = None)?;
         self.is_confirmed = true;
         let mut events = vec![AddressEvent::Renewed { asked }];
         if duty == Duty::AddVip {
@@ -214,12 +217,13 @@ impl VipDriver {
     /// Returns the name of the VIP's interface, or why there is none.
     async fn interface_name(&mut self) -> std::result::Result<String, String> {
         let now = clock::now().boot;
-        self.found.take_if(|(_, at)| now.since(*at) >= LIST_INTERFACES_EVERY);
-        if let Some((name, _)) = &self.found {
+        self.cached_interface
+            .take_if(|(_, at)| now.since(*at) >= LIST_INTERFACES_EVERY);
+        if let Some((name, _)) = &self.cached_interface {
             return Ok(name.clone());
         }
         match (self.netlink.refresh_attachment().await, self.netlink.known_attachment()) {
-            (Ok(name), _) => Ok(self.found.insert((name, now)).0.clone()),
+            (Ok(name), _) => Ok(self.cached_interface.insert((name, now)).0.clone()),
             // An error of a busy kernel does not mean that the interface is gone.
             (Err(error), Some(attachment)) if !error.is_missing_interface() => Ok(attachment.interface.name.clone()),
             (Err(error), _) => Err(error.sentence()),
@@ -262,10 +266,10 @@ impl VipDriver {
     /// Returns the value of a success. An error is logged, unless it is the same as the last one.
     fn warn_once<T>(&mut self, result: Result<T>) -> Option<T> {
         if let Some(text) = result.as_ref().err().map(Error::sentence)
-            && text != self.warned
+            && text != self.last_warning
         {
             warn!("{text}");
-            self.warned = text;
+            self.last_warning = text;
         }
         result.ok()
     }

@@ -49,7 +49,7 @@ impl Conflict {
     }
 
     /// Returns true if a defensive announcement is due, and counts it as sent.
-    pub(super) fn take_defence(&mut self, now: BootMs) -> bool {
+    pub(super) fn take_due_defence(&mut self, now: BootMs) -> bool {
         let is_due = self.needs_defence && now >= self.defend_at;
         if is_due {
             self.interval = (self.interval * 2).clamp(DEFEND_INTERVAL_FIRST, DEFEND_INTERVAL_MAX);

@@ -17,62 +17,62 @@ pub(super) struct Witness {
     /// The VIP has answered a probe of this node at some time.
     ever_answered: bool,
     /// A frame of either kind has arrived at some time.
-    ever_heard: bool,
+    ever_received_frame: bool,
     /// How many probes this node has sent since the last answer.
-    since_answer: u32,
+    probes_since_answer: u32,
     /// How many probes this node has sent since the last frame of either kind.
-    since_frame: u32,
+    probes_since_frame: u32,
     /// How many answers have arrived since a probe last went unanswered.
-    answers: u32,
+    answers_in_a_row: u32,
 }
 
 impl Witness {
     pub(super) fn expect_answers(&mut self, expected: bool) {
         if expected && !self.expects_answers {
-            self.since_answer = 0;
+            self.probes_since_answer = 0;
         }
         self.expects_answers = expected;
     }
 
     pub(super) fn probe_sent(&mut self) {
-        if self.since_answer > 0 {
-            self.answers = 0;
+        if self.probes_since_answer > 0 {
+            self.answers_in_a_row = 0;
         }
         if self.expects_answers {
-            self.since_answer = self.since_answer.saturating_add(1);
-            self.since_frame = self.since_frame.saturating_add(1);
+            self.probes_since_answer = self.probes_since_answer.saturating_add(1);
+            self.probes_since_frame = self.probes_since_frame.saturating_add(1);
         }
     }
 
     pub(super) fn hear_answer(&mut self) {
         self.hear_probe();
-        (self.ever_answered, self.since_answer) = (true, 0);
-        self.answers = self.answers.saturating_add(1);
+        (self.ever_answered, self.probes_since_answer) = (true, 0);
+        self.answers_in_a_row = self.answers_in_a_row.saturating_add(1);
     }
 
     pub(super) fn hear_probe(&mut self) {
-        (self.ever_heard, self.since_frame) = (true, 0);
+        (self.ever_received_frame, self.probes_since_frame) = (true, 0);
     }
 
     /// Discards the counts, which mean nothing while this node has the VIP or no link.
     pub(super) fn suspend(&mut self) {
-        (self.since_answer, self.since_frame, self.answers) = (0, 0, 0);
+        (self.probes_since_answer, self.probes_since_frame, self.answers_in_a_row) = (0, 0, 0);
     }
 
     /// Forgets which frames used to arrive, so that the network is accepted as it is.
     pub(super) fn forget(&mut self) {
         self.suspend();
-        (self.ever_answered, self.ever_heard) = (false, false);
+        (self.ever_answered, self.ever_received_frame) = (false, false);
     }
 
     /// Returns true if frames used to arrive, and have stopped.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.ever_heard && self.since_frame > MISSED_PROBES
+        self.ever_received_frame && self.probes_since_frame > MISSED_PROBES
     }
 
     /// Returns true if the other nodes' probes arrive, but the VIP does not answer.
     fn misses_answers(&self) -> bool {
-        self.ever_heard && self.since_answer > MISSED_PROBES && self.since_frame < MISSED_PROBES
+        self.ever_received_frame && self.probes_since_answer > MISSED_PROBES && self.probes_since_frame < MISSED_PROBES
     }
 
     pub(super) fn answers_have_stopped(&self) -> bool {
@@ -84,6 +84,6 @@ impl Witness {
     }
 
     pub(super) fn works_elsewhere(&self) -> bool {
-        self.answers >= PROVEN_AFTER_ANSWERS
+        self.answers_in_a_row >= PROVEN_AFTER_ANSWERS
     }
 }

@@ -8,7 +8,7 @@ use super::{Goal, Pbx, dependencies};
 use crate::clock::Now;
 use crate::notices::Notices;
 use crate::step::Step;
-use crate::track::Track;
+use crate::track::UnitTracker;
 use crate::unit::{AfterStop, State, UnitPolicy};
 
 /// One unit of the new configuration.
@@ -41,9 +41,9 @@ impl Pbx {
                     track
                 }
                 None => {
-                    let ran = |track: &Track| track.policy.name == policy.name && track.state != State::Stopped;
+                    let ran = |track: &UnitTracker| track.policy.name == policy.name && track.state != State::Stopped;
                     let replaces_running_unit = old.iter().any(ran);
-                    let mut track = Track::new(id, policy, now);
+                    let mut track = UnitTracker::new(id, policy, now);
                     if replaces_running_unit {
                         // The restart is completed even during maintenance.
                         track.allow_start();
@@ -82,7 +82,7 @@ impl Pbx {
                     };
                     unit.stop(later == 0, after, step);
                 }
-                Goal::Leave => unit.finish(step),
+                Goal::Leave => unit.continue_stop(step),
                 Goal::Kill => unit.kill(step),
             }
         }

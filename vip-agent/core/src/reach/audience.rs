@@ -26,9 +26,9 @@ pub(super) struct Audience {
     /// The hosts that have been answered.
     served: BTreeSet<IpAddr>,
     /// When any host was last answered.
-    answered: Option<BootMs>,
+    answered_at: Option<BootMs>,
     /// When a served host first sent a request after the last answer.
-    asked: Option<BootMs>,
+    unanswered_since: Option<BootMs>,
     /// The times of the first and the last request of any host, since a whole period passed without one.
     requests: Option<(BootMs, BootMs)>,
 }
@@ -38,7 +38,7 @@ impl Audience {
     /// counts.
     pub(super) fn inherited(now: BootMs) -> Self {
         Self {
-            answered: Some(now),
+            answered_at: Some(now),
             ..Self::default()
         }
     }
@@ -54,33 +54,34 @@ impl Audience {
 
     pub(super) fn hear(&mut self, now: BootMs, host: IpAddr, is_answer: bool) {
         if !is_answer {
-            self.requests = Some((self.asked_since(now).unwrap_or(now), now));
+            self.requests = Some((self.requests_began(now).unwrap_or(now), now));
         }
         if is_answer {
             self.served.extend((self.served.len() < HOSTS_MAX).then_some(host));
-            (self.answered, self.asked) = (Some(now), None);
+            (self.answered_at, self.unanswered_since) = (Some(now), None);
         } else if (self.served.is_empty() || self.served.contains(&host))
-            && self.answered.is_some_and(|at| now.since(at) >= ANSWER_WITHIN)
+            && self.answered_at.is_some_and(|at| now.since(at) >= ANSWER_WITHIN)
         {
-            self.asked.get_or_insert(now);
+            self.unanswered_since.get_or_insert(now);
         }
     }
 
     /// Returns when the present series of requests began.
-    fn asked_since(&self, now: BootMs) -> Option<BootMs> {
+    fn requests_began(&self, now: BootMs) -> Option<BootMs> {
         let (first, last) = self.requests?;
         (now.since(last) < PERIOD).then_some(first)
     }
 
     /// Returns true if a recent request has had its time to be answered.
     pub(super) fn was_asked(&self, now: BootMs) -> bool {
-        self.asked_since(now).is_some_and(|at| now.since(at) >= ANSWER_WITHIN)
+        self.requests_began(now)
+            .is_some_and(|at| now.since(at) >= ANSWER_WITHIN)
     }
 
     /// Returns true while the evidence lasts.
     pub(super) fn is_served(&self, now: BootMs) -> bool {
-        let is_refused = self.asked.is_some_and(|at| now.since(at) >= ANSWER_WITHIN);
-        self.answered
+        let is_refused = self.unanswered_since.is_some_and(|at| now.since(at) >= ANSWER_WITHIN);
+        self.answered_at
             .is_some_and(|at| !is_refused || now.since(at) < SILENCE_MAX)
     }
 }

@@ -143,12 +143,12 @@ pub(super) struct Reach {
     /// Since when each route has differed. `None` means that the operator has accepted the difference.
     differences: BTreeMap<String, Option<BootMs>>,
     /// The failed check for which this node has given up the role.
-    left_for: Option<Cause>,
+    gave_up_for: Option<Cause>,
     /// When this node was last trusted again without proof of a repair.
     forgiven_at: Option<BootMs>,
     verdict: Verdict,
     /// The period of `JUDGE_EVERY` in which the rules were last applied. New input resets it.
-    judged_in: Option<u64>,
+    judged_period: Option<u64>,
     last_job: u64,
     /// The number of calls, if the PBX reports it.
     pub calls: Option<u64>,
@@ -160,7 +160,7 @@ pub(super) struct Reach {
 
 impl Reach {
     pub(super) fn hear(&mut self, now: BootMs, input: Input) {
-        self.judged_in = None;
+        self.judged_period = None;
         match input {
             Input::OtherPbx | Input::VipTraffic { .. } => {}
             Input::MayNeedBgp => self.may_need_bgp = true,
@@ -206,12 +206,12 @@ impl Reach {
         self.passed_on_active.clear();
         self.has_path.clear();
         self.differences.values_mut().for_each(|since| *since = None);
-        (self.left_for, self.forgiven_at, self.judged_in) = (None, None, None);
+        (self.gave_up_for, self.forgiven_at, self.judged_period) = (None, None, None);
     }
 
     /// Returns the finding of the active node if a standby would serve the phones better.
     pub(super) fn fault(&self) -> Option<Finding> {
-        self.verdict.leave_for.as_ref().map(|cause| cause.finding)
+        self.verdict.give_up_for.as_ref().map(|cause| cause.finding)
     }
 
     /// Returns true if a probe passes only on this node.
@@ -234,21 +234,21 @@ impl Reach {
     pub(super) fn update(&mut self, now: Now, situation: Situation, notices: &mut Notices) {
         let before = std::mem::replace(&mut self.situation, situation);
         let second = round(now.boot, JUDGE_EVERY);
-        if self.judged_in.replace(second) == Some(second) && before == situation {
+        if self.judged_period.replace(second) == Some(second) && before == situation {
             return;
         }
         if before.position != situation.position {
             // The results do not carry over, because the node now sends from another address.
             self.checks.clear();
             self.audiences.clear();
-            self.left_for = self.verdict.leave_for.take().or(self.left_for.take());
+            self.gave_up_for = self.verdict.give_up_for.take().or(self.gave_up_for.take());
         }
 
         // Drop the stale reports before anything uses them as evidence.
         self.peers
             .retain(|peer| now.boot.since(self.rounds[&peer.node].1) <= FRESH_FOR);
         if self.is_active() {
-            (self.left_for, self.last_active) = (None, None);
+            (self.gave_up_for, self.last_active) = (None, None);
         } else if let Some(active) = self.active_peer() {
             self.last_active = Some(active.clone());
         }

@@ -53,7 +53,7 @@ pub(super) struct Cause {
 #[derive(Default)]
 pub(super) struct Verdict {
     /// Why the active node should give up the role.
-    pub leave_for: Option<Cause>,
+    pub give_up_for: Option<Cause>,
     /// A probe passes locally, but fails from the standbys that send it.
     pub fails_from_outside: bool,
     /// The alarms to raise. One that has a finding also counts against this node as a standby.
@@ -119,11 +119,11 @@ impl Reach {
             if is_better_elsewhere && self.is_active() {
                 let (name, finding) = (check.name.clone(), self.finding_for(check));
                 if verdict
-                    .leave_for
+                    .give_up_for
                     .as_ref()
                     .is_none_or(|known| known.finding.grade() < finding.grade())
                 {
-                    verdict.leave_for = Some(Cause { name, finding });
+                    verdict.give_up_for = Some(Cause { name, finding });
                 }
             }
         }
@@ -180,7 +180,7 @@ impl Reach {
 
     /// Returns true while a standby could confirm that a critical probe passes from outside, and none has.
     pub(super) fn awaits_witness(&self, now: BootMs) -> bool {
-        let is_open = |Check { name, error, since, .. }: &Check| {
+        let lacks_confirmation = |Check { name, error, since, .. }: &Check| {
             error.is_none()
                 && self.possible_witnesses(name) > 0
                 && !self.serves_others(now, name)
@@ -191,7 +191,7 @@ impl Reach {
                     .iter()
                     .any(|peer| super::check::passes(state(peer, name)))
         };
-        self.is_active() && self.checks.iter().any(is_open)
+        self.is_active() && self.checks.iter().any(lacks_confirmation)
     }
 
     /// Returns true if the check has ever passed on a standby. Their reports preserve that through a restart of this
@@ -301,7 +301,7 @@ impl Reach {
 
     /// Applies rule 7 to the fault for which this node has given up the role.
     fn judge_past(&mut self, now: BootMs, verdict: &mut Verdict) {
-        let Some(cause) = self.left_for.take() else { return };
+        let Some(cause) = self.gave_up_for.take() else { return };
         let name = &cause.name;
         if cause.finding == Finding::VipFailed {
             let what = format!("{name} stopped answering the standbys when this node was active");
@@ -321,30 +321,30 @@ impl Reach {
             let what = format!("this node could not reach {name} when it was active, and may need `holdfast clear`");
             verdict.add(Kind::VipTargetUnreachable, name, what).finding = Some(cause.finding);
         }
-        self.left_for = Some(cause);
+        self.gave_up_for = Some(cause);
     }
 
     /// Applies rule 5. The active node only reports a route that it lacks and every standby has, because the operator
     /// may be removing that route.
     fn judge_routes(&mut self, now: BootMs, verdict: &mut Verdict) {
         let mut known = std::mem::take(&mut self.differences);
-        let models = if self.is_active() {
+        let references = if self.is_active() {
             Vec::from_iter(self.standbys())
         } else {
             Vec::from_iter(&self.last_active)
         };
-        let (Some(routes), Some(model)) = (&self.routes, models.first()) else {
+        let (Some(routes), Some(reference)) = (&self.routes, references.first()) else {
             self.differences = known;
             return;
         };
         let mut current = Vec::new();
-        for route in model
+        for route in reference
             .routes
             .iter()
-            .filter(|route| models.iter().all(|it| it.routes.contains(route)))
+            .filter(|route| references.iter().all(|it| it.routes.contains(route)))
         {
             let network = format!("{}/{}", route.network, route.prefix);
-            let Some(what) = routes.difference(&model.node, route) else {
+            let Some(what) = routes.difference(&reference.node, route) else {
                 known.remove(&network);
                 continue;
             };

@@ -364,9 +364,9 @@ fn a_probe_moves_the_role_only_if_it_is_critical_and_both_standbys_tested_this_t
         model.pass(8);
         let node = &mut model.nodes[0];
         let now = BootMs(model.now + node.clock_offset);
-        assert!(node.reach.judge(now).leave_for.is_some());
+        assert!(node.reach.judge(now).give_up_for.is_some());
         change(&mut node.reach);
-        assert!(node.reach.judge(now).leave_for.is_none());
+        assert!(node.reach.judge(now).give_up_for.is_none());
     }
 }
 

@@ -2,10 +2,10 @@
 
 use holdfast_status::Kind;
 
-use super::{Step, Track, UNCLEAR_REPORTED_AFTER};
+use super::{Step, UNCLEAR_REPORTED_AFTER, UnitTracker};
 use crate::Goal;
 
-impl Track {
+impl UnitTracker {
     /// Keeps the alarms about this unit raised for as long as their causes last.
     pub(crate) fn update_alarms(&self, maintenance: bool, step: &mut Step<'_>) {
         let name = &self.policy.name;

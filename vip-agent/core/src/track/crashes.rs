@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use holdfast_status::Kind;
 
-use super::{Context, Step, Track};
+use super::{Context, Step, UnitTracker};
 use crate::Goal;
 use crate::clock::{BootMs, Now};
 use crate::mutation::Mutation;
@@ -28,13 +28,13 @@ const FAILOVER_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Crashes {
     /// The totals of crashes and exits in the latest check.
-    heard: Ends,
+    totals: Ends,
     /// How many crashes have not been charged to the budget yet.
     uncounted: u64,
     /// One of the uncounted crashes happened during a start.
     has_ended_a_start: bool,
     /// When the first of the uncounted crashes was noticed.
-    heard_at: Option<BootMs>,
+    first_uncounted_at: Option<BootMs>,
     /// Until this time, a dependency's outage may explain further crashes.
     explained_until: Option<BootMs>,
 }
@@ -43,7 +43,7 @@ impl Crashes {
     pub(super) fn forget_uncounted(&mut self) {
         self.uncounted = 0;
         self.has_ended_a_start = false;
-        self.heard_at = None;
+        self.first_uncounted_at = None;
     }
 
     /// Merges the uncounted crashes, and those before `until`, into one. Something else that is down may have caused
@@ -55,16 +55,16 @@ impl Crashes {
     }
 }
 
-impl Track {
+impl UnitTracker {
     /// Applies rules 1 and 2 to the totals in a check. Returns true if the unit counts as starting again because its
     /// program has ended since the last check. The rest of this check may then describe the old process.
     pub(super) fn hear_ends(&mut self, now: Now, ends: &Ends, notices: &mut Notices) -> bool {
-        let crashes = ends.crashes.saturating_sub(self.crashes.heard.crashes);
-        let exits = ends.exits.saturating_sub(self.crashes.heard.exits);
+        let crashes = ends.crashes.saturating_sub(self.crashes.totals.crashes);
+        let exits = ends.exits.saturating_sub(self.crashes.totals.exits);
         if crashes + exits == 0 {
             return false;
         }
-        self.crashes.heard = ends.clone();
+        self.crashes.totals = ends.clone();
         if self.goal == Goal::Kill || matches!(self.state, State::Unknown | State::Stopping | State::Killing) {
             return false;
         }
@@ -84,7 +84,7 @@ impl Track {
         self.episode.last_error = Some(ends.why.clone());
         if faults > 0 {
             self.crashes.uncounted += faults;
-            self.crashes.heard_at.get_or_insert(now.boot);
+            self.crashes.first_uncounted_at.get_or_insert(now.boot);
         }
         // Of two crashes between two checks, the second has ended the start that followed the first.
         self.crashes.has_ended_a_start |= faults > 1 || (faults > 0 && was_starting);
@@ -102,7 +102,7 @@ impl Track {
 
     /// Returns the time of a crash that is not counted yet. The dependencies must be checked after that.
     pub(crate) fn uncounted_crash_at(&self) -> Option<BootMs> {
-        self.crashes.heard_at
+        self.crashes.first_uncounted_at
     }
 
     /// Counts the crashes unless something else may still explain them.
@@ -140,7 +140,7 @@ impl Track {
             self.episode.is_restart_counted = is_starting;
             return;
         }
-        self.fail(&self.crashes.heard.why.clone(), step.now);
+        self.fail(&self.crashes.totals.why.clone(), step.now);
         if has_ended_a_start && is_starting {
             self.begin(Verb::Abort, step);
         } else {

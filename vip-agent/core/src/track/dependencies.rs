@@ -8,7 +8,7 @@
 //! 4. A critical unit starts as soon as its dependencies pass their probes, even if systemd is still starting one. For
 //!    the other rules, that dependency is down until systemd has finished.
 
-use super::{Context, Track};
+use super::{Context, UnitTracker};
 use crate::clock::BootMs;
 use crate::mutation::Mutation;
 use crate::unit::{State, UnitPolicy};
@@ -24,7 +24,7 @@ pub(super) enum Dependencies {
     Down,
 }
 
-impl Track {
+impl UnitTracker {
     /// Applies rule 4. Returns true if this unit is far enough up for `follower`, which comes after it, to start.
     pub(crate) fn allows_start_of(&self, follower: &UnitPolicy) -> bool {
         let is_ready_early = self.state == State::Starting && self.episode.is_ready_early;
@@ -42,20 +42,20 @@ impl Track {
             Dependencies::Healthy
         };
         if self.dependencies != Dependencies::Healthy {
-            self.episode.was_probed_fairly = false;
+            self.episode.was_check_conclusive = false;
         } else if was_down && (self.episode.failures > 0 || self.services.is_any_failing()) {
             // The check that is under way began while a dependency was down and cannot count. Request the next one at
             // once.
-            self.episode.probe = None;
-            self.episode.probed = None;
+            self.episode.pending_check = None;
+            self.episode.check_requested_at = None;
         }
     }
 
     /// Returns true if a check of this unit that was requested at this time or later has been answered. If none has
     /// even been requested, this makes the next one due at once.
     pub(crate) fn check_since(&mut self, time: BootMs) -> bool {
-        self.episode.probed.take_if(|asked| *asked < time);
-        self.episode.answered.is_some_and(|asked| asked >= time)
+        self.episode.check_requested_at.take_if(|asked| *asked < time);
+        self.episode.answered_check_began.is_some_and(|asked| asked >= time)
     }
 
     /// Applies rule 2 in each step while a dependency is down.
@@ -64,7 +64,7 @@ impl Track {
             self.judged_from = now;
             self.episode.failures = 0;
         }
-        self.services.excuse_unless_failing(now);
+        self.services.restart_grace_unless_failing(now);
     }
 
     /// Returns false while a failed check must not begin a count, because rule 2 applies.
@@ -74,6 +74,6 @@ impl Track {
 
     /// Returns true if the latest failure of the probes cannot be blamed on a dependency.
     pub(super) fn may_blame_probes(&self) -> bool {
-        self.episode.was_probed_fairly || Mutation::NoProbeAfterDependency.is_on()
+        self.episode.was_check_conclusive || Mutation::NoProbeAfterDependency.is_on()
     }
 }

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use holdfast_status::Kind;
 
-use super::{POLL, Step, Track, issue};
+use super::{POLL, Step, UnitTracker, issue_job};
 use crate::clock::Now;
 use crate::{Check, Goal, Seen, State, Verb};
 
 /// How often a unit is checked during a hold.
-const PATROL: Duration = Duration::from_millis(250);
+const POLL_HELD: Duration = Duration::from_millis(250);
 
 /// Whether the unit's processes are frozen.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,15 +32,15 @@ pub(super) enum Freezer {
     Failed(String),
 }
 
-impl Track {
+impl UnitTracker {
     /// Freezes or thaws the unit as its goal requires. Returns true if nothing else may be done with it in this step.
     pub(crate) fn step_freezer(&mut self, step: &mut Step<'_>) -> bool {
         match (&self.freezer, self.goal) {
             (_, Goal::Kill) | (Freezer::Thawed, Goal::Run | Goal::Stop | Goal::Leave) => return false,
             (Freezer::Thawed, Goal::Hold) => self.freeze(step),
-            (Freezer::Frozen, Goal::Hold) => self.ask(Verb::Look, PATROL, step),
+            (Freezer::Frozen, Goal::Hold) => self.request_check(Verb::Look, POLL_HELD, step),
             (Freezer::Frozen, Goal::Run | Goal::Stop) => {
-                self.freezer = Freezer::Thawing(issue(self.id, &mut self.next_job, Verb::Thaw, step).id);
+                self.freezer = Freezer::Thawing(issue_job(self.id, &mut self.next_job, Verb::Thaw, step).id);
             }
             (Freezer::Failed(why), _) => {
                 let name = &self.policy.name;
@@ -57,12 +57,12 @@ impl Track {
 
     fn freeze(&mut self, step: &mut Step<'_>) {
         match self.state {
-            State::Stopped => self.ask(Verb::Look, PATROL, step),
+            State::Stopped => self.request_check(Verb::Look, POLL_HELD, step),
             // A killed process that waits for the mount stays until the hold ends, which is no reason for an alarm.
-            State::Unknown | State::Killing => self.ask(Verb::Look, POLL, step),
+            State::Unknown | State::Killing => self.request_check(Verb::Look, POLL, step),
             State::Starting | State::Healthy => {
                 self.services.expect_start(step.now.boot);
-                self.freezer = Freezer::Freezing(issue(self.id, &mut self.next_job, Verb::Freeze, step).id);
+                self.freezer = Freezer::Freezing(issue_job(self.id, &mut self.next_job, Verb::Freeze, step).id);
             }
             State::Stopping | State::Failed => self.begin_kill(step),
         }

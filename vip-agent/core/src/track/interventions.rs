@@ -3,14 +3,14 @@
 //!
 //! A *part* is the unit as a whole or one of its compose services. It is *left alone* while such an intervention lasts.
 
-use super::{Step, Track};
+use super::{Step, UnitTracker};
 use crate::Goal;
 use crate::clock::Now;
 use crate::interventions::WHOLE;
 use crate::lease::Facts;
 use crate::unit::{Check, Intervention, Seen, State};
 
-impl Track {
+impl UnitTracker {
     /// Reads the stops in force from the facts, and lets the parts start whose stop has ended.
     pub(crate) fn hear_stops(&mut self, facts: &Facts) {
         let ended = self.interventions.hear_records(&self.policy.name, facts);
@@ -37,7 +37,7 @@ impl Track {
             self.interventions
                 .observe(part, Some(intervention), true, self.goal != Goal::Kill, now);
             // A check that is under way may have seen the earlier state.
-            (self.episode.probe, self.episode.probed) = (None, None);
+            (self.episode.pending_check, self.episode.check_requested_at) = (None, None);
         }
     }
 
@@ -90,7 +90,7 @@ impl Track {
 
     /// Returns true if an intervention explains what a check has seen, so that it is not a fault. The unit then counts
     /// as stopped or starting.
-    pub(super) fn discount(&mut self, now: Now, seen: &Seen) -> bool {
+    pub(super) fn excuse_by_intervention(&mut self, now: Now, seen: &Seen) -> bool {
         if self.goal != Goal::Run || !matches!(self.state, State::Starting | State::Healthy | State::Failed) {
             return false;
         }

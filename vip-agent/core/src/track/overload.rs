@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use holdfast_status::Kind;
 
-use super::{Step, Track};
+use super::{Step, UnitTracker};
 use crate::Goal;
 use crate::clock::Now;
 use crate::unit::{ProbeCause, State};
 
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(10 * 60);
 
-impl Track {
+impl UnitTracker {
     /// Resets the count of failed checks if one of the cases above applies to the latest check.
-    pub(super) fn spare_calls(&mut self, now: Now, has_calls: bool, are_calls_unknown: bool) {
+    pub(super) fn tolerate_overload(&mut self, now: Now, has_calls: bool, are_calls_unknown: bool) {
         // Cases 1 and 2. This is also true if no probe fails.
         let is_explained = self.probes.counted_causes().all(|cause| match cause {
             ProbeCause::Busy => has_calls,
@@ -46,7 +46,7 @@ impl Track {
         };
         if is_spared {
             (self.judged_from, self.episode.failures) = (now, 0);
-            self.services.excuse(now);
+            self.services.restart_grace(now);
         }
     }
 

@@ -9,7 +9,7 @@ use holdfast_status::Kind;
 
 use std::time::Duration;
 
-use super::{PATROL_ACTIVE, POLL, Step, Track, UNKILLABLE_AFTER, issue};
+use super::{POLL, POLL_STOPPED_ACTIVE, Step, UNKILLABLE_AFTER, UnitTracker, issue_job};
 use crate::clock::{BootMs, Now};
 use crate::mutation::Mutation;
 use crate::probes::Remedy;
@@ -25,7 +25,7 @@ const REVIVE_AFTER_START: Duration = Duration::from_secs(15);
 const UNCLEAR_FAILS_AFTER: Duration = Duration::from_secs(60);
 
 /// How often a unit is checked while somebody else has stopped it or is restarting it.
-const WATCH: Duration = Duration::from_millis(500);
+const POLL_LEFT_ALONE: Duration = Duration::from_millis(500);
 
 /// A faulty unit waits this long for Docker or systemd, which may only be restarting, before it has failed.
 const ENGINE_PATIENCE: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ const ENGINE_PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) struct Context {
     /// Every dependency has become healthy.
     pub dependencies_up: bool,
-    /// The dependencies allow this unit to start. See `Track::allows_start_of`.
+    /// The dependencies allow this unit to start. See `UnitTracker::allows_start_of`.
     pub is_its_turn: bool,
     /// The latest check of a dependency has failed, which may be why this unit's probes fail.
     pub dependency_suspect: bool,
@@ -47,7 +47,7 @@ pub(crate) struct Context {
     pub may_start: bool,
 }
 
-impl Track {
+impl UnitTracker {
     /// Issues the duties of one step for `Goal::Run`.
     pub(crate) fn run(&mut self, context: Context, step: &mut Step<'_>) {
         self.follow_interventions(step.now);
@@ -56,16 +56,18 @@ impl Track {
         let is_restart_ordered = std::mem::take(&mut self.is_restart_ordered);
         match self.state {
             // First find out whether the unit runs, because a probe may pass without it.
-            State::Unknown => self.ask(Verb::Look, POLL, step),
+            State::Unknown => self.request_check(Verb::Look, POLL, step),
             State::Stopped if may_start && context.is_its_turn => {
                 self.start_due = false;
                 self.enter(step.now, State::Starting, "");
                 self.begin(Verb::Start, step);
             }
             // Only `Verb::Check` reports the individual services.
-            State::Stopped if self.interventions.concerns_any() => self.ask(Verb::Check, WATCH, step),
+            State::Stopped if self.interventions.concerns_any() => {
+                self.request_check(Verb::Check, POLL_LEFT_ALONE, step)
+            }
             State::Stopped if context.maintenance || self.interventions.is_upgrading() => {
-                self.ask(Verb::Look, PATROL_ACTIVE, step);
+                self.request_check(Verb::Look, POLL_STOPPED_ACTIVE, step);
             }
             State::Stopped => {}
             State::Starting | State::Healthy | State::Failed if is_restart_ordered => {
@@ -77,7 +79,7 @@ impl Track {
                 self.begin_planned_stop(after, "being restarted at an operator's request", step);
             }
             State::Starting | State::Healthy | State::Failed => self.supervise(context, step),
-            State::Stopping | State::Killing => self.finish(step),
+            State::Stopping | State::Killing => self.continue_stop(step),
         }
     }
 
@@ -88,7 +90,7 @@ impl Track {
         if is_down_on_purpose {
             // Any probe may fail for that reason, so only the crash of another service counts.
             (self.judged_from, self.episode.failures) = (now, 0);
-            self.services.excuse(now);
+            self.services.restart_grace(now);
         }
 
         // The restarts that an operator has ordered come before the test for maintenance, because they apply then too.
@@ -114,7 +116,7 @@ impl Track {
             // Restarting it would not help. It gets a new grace period when the upgrade has ended.
             self.judged_from = now;
             self.episode.failures = 0;
-            self.services.excuse(now);
+            self.services.restart_grace(now);
             self.crashes.forget_uncounted();
         } else if !context.dependencies_up {
             self.wait_for_dependencies(now);
@@ -128,9 +130,13 @@ impl Track {
 
         // Request the next check last, because its interval depends on the state that a repair has left.
         match self.state {
-            State::Starting if is_down_on_purpose => self.ask(Verb::Check, WATCH, step),
-            State::Starting if !context.maintenance || self.job.is_some() => self.ask(Verb::Check, POLL, step),
-            State::Starting | State::Healthy | State::Failed => self.ask(Verb::Check, self.policy.health_every, step),
+            State::Starting if is_down_on_purpose => self.request_check(Verb::Check, POLL_LEFT_ALONE, step),
+            State::Starting if !context.maintenance || self.job.is_some() => {
+                self.request_check(Verb::Check, POLL, step)
+            }
+            State::Starting | State::Healthy | State::Failed => {
+                self.request_check(Verb::Check, self.policy.health_every, step)
+            }
             _ => {}
         }
     }
@@ -144,7 +150,7 @@ impl Track {
         let is_down = self.episode.start_error.is_some() || (self.state != State::Starting && self.has_ended());
         if self.job.is_none() && !is_down {
             if context.dependency_suspect {
-                self.services.excuse_starts(now);
+                self.services.restart_start_timeouts(now);
             }
             let may_blame_probes = self.may_blame_probes();
             let actions = self
@@ -181,7 +187,7 @@ impl Track {
                 Action::RestartUnit(why) => return self.restart(&why, step),
                 Action::Restart { id, verb, is_awaited } => {
                     self.services
-                        .restarting(id, issue(self.id, &mut self.next_job, verb, step).id);
+                        .restarting(id, issue_job(self.id, &mut self.next_job, verb, step).id);
                     if is_awaited && self.state == State::Healthy {
                         self.enter(step.now, State::Starting, self.services.awaited().unwrap_or_default());
                     }
@@ -409,7 +415,7 @@ impl Track {
     /// Gives the unit its full restart budget and a new grace period. A failed unit is retried at once.
     pub(crate) fn forget_failures(&mut self, now: Now) {
         self.reset_budget();
-        self.services.excuse(now.boot);
+        self.services.restart_grace(now.boot);
         (self.judged_from, self.episode.failures) = (now.boot, 0);
         if self.state == State::Failed {
             self.episode.again_at = None;

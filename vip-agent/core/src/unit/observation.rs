@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_probes_decide_only_where_the_kind_is_unsure() {
+    fn the_probes_decide_only_if_the_reported_state_is_uncertain() {
         let unclear = Seen::Unclear("no answer".to_owned());
         let unsure = Reported::Seen(unclear.clone());
         let by_status = Reported::StoppedByStatus("stopped".to_owned());

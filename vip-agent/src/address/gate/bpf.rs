@@ -209,16 +209,16 @@ impl Program {
             .pointer(16, c"Apache-2.0".as_ptr())
             .bytes(48, NAME);
         // SAFETY: the code has the stated length, and the licence is a C string.
-        Self::of(unsafe { fields.open(PROG_LOAD) }?)
+        Self::from_fd(unsafe { fields.open(PROG_LOAD) }?)
     }
 
     fn by_id(id: u32) -> io::Result<Self> {
         // SAFETY: there is no pointer in the fields.
-        Self::of(unsafe { Fields::new().word(0, id).open(PROG_GET_FD_BY_ID) }?)
+        Self::from_fd(unsafe { Fields::new().word(0, id).open(PROG_GET_FD_BY_ID) }?)
     }
 
     /// Asks the kernel for the id, the name and the map of an open program.
-    fn of(fd: OwnedFd) -> io::Result<Self> {
+    fn from_fd(fd: OwnedFd) -> io::Result<Self> {
         let mut map_id = 0_u32;
         // nr_map_ids and map_ids of `bpf_prog_info`, in which the kernel returns the id at 4 and the name at 64.
         let mut info = Fields::new().word(52, 1).pointer(56, &raw mut map_id);

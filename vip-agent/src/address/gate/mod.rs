@@ -52,9 +52,9 @@ impl Gate {
         for position in 0..addresses.len() {
             gate.set_interface(position, None);
         }
-        addresses.iter().try_for_each(|address| gate.test(*address))?;
+        addresses.iter().try_for_each(|address| gate.check_clock(*address))?;
 
-        // The test has overwritten the end of the lease, so set the real one last. If that of an earlier gate cannot be
+        // `check_clock` has overwritten the end of the lease, so set the real one last. If that of an earlier gate cannot be
         // read, close this gate at once.
         let earlier = interfaces
             .iter()
@@ -65,7 +65,7 @@ impl Gate {
     }
 
     /// Checks that the gate closes by the agent's clock. The two clocks differ in a time namespace with an offset.
-    fn test(&self, address: IpAddr) -> Result<()> {
+    fn check_clock(&self, address: IpAddr) -> Result<()> {
         let drops = |after: Duration| {
             self.close_at(clock::now().boot.plus(after));
             let verdict = self.egress.verdict(&frame_from(address));

@@ -147,11 +147,11 @@ fn refusal(address: IpAddr) -> Pattern {
     }
 }
 
-/// Builds a BPF program. All jumps go forward: `jump` leaves its target open, and `land` fills it in.
+/// Builds a BPF program. All jumps go forward: `jump` leaves its target open, and `resolve_jumps` fills it in.
 #[derive(Default)]
 struct Assembler {
     code: Vec<[u8; 8]>,
-    /// The jumps whose target is the next call of `land`.
+    /// The jumps whose target is the next call of `resolve_jumps`.
     jumps: Vec<usize>,
 }
 
@@ -175,7 +175,7 @@ impl Assembler {
         self.emit(CALL, 0, 0, 0, helper);
     }
 
-    /// Appends a conditional jump to the next `land`. Depending on `condition`, it compares the register `left` with
+    /// Appends a conditional jump to the next `resolve_jumps`. Depending on `condition`, it compares the register `left` with
     /// the register `right` or with `value`.
     fn jump(&mut self, condition: u8, left: u8, right: u8, value: i32) {
         self.jumps.push(self.code.len());
@@ -183,7 +183,7 @@ impl Assembler {
     }
 
     /// Makes the next instruction the target of all open jumps.
-    fn land(&mut self) {
+    fn resolve_jumps(&mut self) {
         for jump in std::mem::take(&mut self.jumps) {
             let distance = (self.code.len() - jump - 1) as i16;
             self.code[jump][2..4].copy_from_slice(&distance.to_ne_bytes());
@@ -219,13 +219,13 @@ impl Assembler {
         // The node's own probes must fail at once. They pass the loopback interface, which has a gate if it has a VIP.
         self.emit(LOAD_U32, 1, PACKET, INTERFACE, 0);
         self.jump(IF_EQUAL, 1, 0, LOOPBACK as i32);
-        // Each pattern lands its own jumps, but these must skip all patterns.
+        // Each pattern resolves its own jumps, but these must skip all patterns.
         let past_patterns = std::mem::take(&mut self.jumps);
         for (position, address) in addresses.iter().enumerate() {
             self.drop_matching(Direction::Egress, position, &refusal(*address));
         }
         self.jumps = past_patterns;
-        self.land();
+        self.resolve_jumps();
     }
 
     /// Lets the packet pass unless the lease has ended. An end of zero means that there is nothing to silence.
@@ -239,11 +239,11 @@ impl Assembler {
         self.jump(IF_AT_LEAST, 0, 0, CLOSED_FOR.as_millis() as i32);
         // The gate is closed, so the two instructions of the verdict are skipped.
         self.emit(JUMP, 0, 0, 2, 0);
-        self.land();
+        self.resolve_jumps();
         self.exit(PASS);
     }
 
-    /// Makes the IP header readable. A driver may leave it outside the part of the packet that `compare` can read.
+    /// Makes the IP header readable. A driver may leave it outside the part of the packet that `jump_unless_equal` can read.
     fn pull_headers(&mut self) {
         for ethernet_and_ip_bytes in [14 + 20, 14 + 40] {
             self.emit(COPY, 1, PACKET, 0, 0);
@@ -258,10 +258,10 @@ impl Assembler {
         self.emit(LOAD_U32, 1, PACKET, PROTOCOL, 0);
         self.jump(IF_NOT_EQUAL_U32, 1, 0, pattern.protocol.to_be().into());
         for (offset, bytes) in &pattern.fields {
-            self.compare(*offset, bytes);
+            self.jump_unless_equal(*offset, bytes);
         }
         self.exit(DROP);
-        self.land();
+        self.resolve_jumps();
     }
 
     /// Jumps if the packet belongs to another holder of the VIP, and this node only forwards it for a client such as a
@@ -284,7 +284,7 @@ impl Assembler {
 
     /// Jumps unless the packet has these bytes at this offset from its network header. They must be one byte, or up to
     /// four 32-bit words.
-    fn compare(&mut self, offset: i32, bytes: &[u8]) {
+    fn jump_unless_equal(&mut self, offset: i32, bytes: &[u8]) {
         // Copy the packet's bytes to the stack. The helper fails if the packet is too short.
         self.emit(COPY, 1, PACKET, 0, 0);
         self.set(2, offset);

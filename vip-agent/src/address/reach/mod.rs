@@ -98,9 +98,11 @@ impl Checker {
 
     /// Uses the probes of these units from now on.
     pub(crate) fn follow(&self, units: &[Unit]) {
-        let _ = self
-            .inputs
-            .send(Input::Probes(unit_probes::of(units, &self.vips, self.static_address)));
+        let _ = self.inputs.send(Input::Probes(unit_probes::aimed_at_vips(
+            units,
+            &self.vips,
+            self.static_address,
+        )));
     }
 
     /// Runs these checks concurrently, as one round.

@@ -9,7 +9,7 @@ use vip_agent_core::internal::reach::UnitProbe;
 
 /// Returns the probes that can be sent to a VIP. The critical ones come first, because only the first of two equal
 /// probes is used.
-pub(super) fn of(units: &[Unit], vips: &[IpAddr], static_address: IpAddr) -> Vec<UnitProbe> {
+pub(super) fn aimed_at_vips(units: &[Unit], vips: &[IpAddr], static_address: IpAddr) -> Vec<UnitProbe> {
     let mut all = Vec::new();
     for unit in units {
         for (position, probe) in unit.probes().enumerate() {
