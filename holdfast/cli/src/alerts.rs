@@ -35,7 +35,8 @@ impl Alerts {
             !answer.errors.is_empty(),
             "no receiver is configured; set `command` or `webhook` in [alerts]"
         );
-        for (name, error) in BTreeMap::from_iter(&answer.errors) {
+        let by_name: BTreeMap<_, _> = answer.errors.iter().collect();
+        for (name, error) in by_name {
             output::print(&format!(
                 "{name}: {}\n",
                 if error.is_empty() { "delivered" } else { error }

@@ -159,7 +159,8 @@ impl Check {
 /// Shows the progress line. It has a bar only once data is compared, because the total amount is known only after the
 /// metadata, which is compared first.
 fn show_progress(done: &CheckProgress) {
-    let (keys, total) = (count(done.keys, "key"), bytes(done.bytes_total));
+    let keys = count(done.keys, "key");
+    let total = bytes(done.bytes_total);
     if done.bytes == 0 {
         progress::show(0, 0, format!("compared {keys} of metadata; {total} of data to compare"));
     } else {

@@ -62,14 +62,8 @@ impl Drill {
         };
         let context = screen.context(drill::NAME, &self.target, flags)?;
         let results = || {
-            Vec::from_iter(
-                screen
-                    .drills
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .iter()
-                    .map(to_json),
-            )
+            let drills = screen.drills.lock().unwrap_or_else(PoisonError::into_inner);
+            drills.iter().map(to_json).collect::<Vec<_>>()
         };
         if !self.all {
             let has_passed = drill::once(&context)?;

@@ -129,7 +129,8 @@ fn line(event: &Event) -> String {
         kind::PROBLEM_CLEARED => "cleared",
         _ => event.severity.as_str(),
     };
-    let (time, what) = (time::local(event.unix_ms), problem.unwrap_or(&event.kind));
+    let time = time::local(event.unix_ms);
+    let what = problem.unwrap_or(&event.kind);
     // Show the id of the events that `holdfast why --event` can explain.
     let id = event.details.get("placement").map(|_| format!(" [id {:.8}]", event.id));
     printable(&format!(

@@ -22,23 +22,29 @@ use crate::{local, progress};
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// A file in memory to which the worker writes, and how much of it has been shown.
-struct Transcript(File, u64);
+struct Transcript {
+    file: File,
+    shown_bytes: u64,
+}
 
 impl Transcript {
     fn new() -> io::Result<Self> {
         let file = memfd_create("holdfast-output", MemfdFlags::empty())?;
         fcntl_setfl(&file, OFlags::APPEND)?;
-        Ok(Self(file.into(), 0))
+        Ok(Self {
+            file: file.into(),
+            shown_bytes: 0,
+        })
     }
 
     /// Copies to `out` what the worker has written since the last call.
     fn show(&mut self, out: &mut dyn Write) {
         let mut buffer = [0; 8192];
-        while let Ok(length @ 1..) = self.0.read_at(&mut buffer, self.1) {
+        while let Ok(length @ 1..) = self.file.read_at(&mut buffer, self.shown_bytes) {
             progress::clear();
             // The reader may have gone, which changes nothing for the procedure.
             let _ = out.write_all(&buffer[..length]).and_then(|()| out.flush());
-            self.1 += length as u64;
+            self.shown_bytes += length as u64;
         }
     }
 }
@@ -53,19 +59,25 @@ struct Worker {
 
 impl Worker {
     fn start() -> io::Result<Self> {
-        let (output, errors) = (Transcript::new()?, Transcript::new()?);
+        let output = Transcript::new()?;
+        let errors = Transcript::new()?;
         let (socket, worker_socket) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         // A duplicate does not have CLOEXEC, so the worker inherits it.
         let worker_socket = rustix::io::dup(worker_socket)?;
         // If both outputs go to one place, one file keeps their lines in order.
-        let (stdout, stderr) = (io::stdout(), io::stderr());
+        let stdout = io::stdout();
+        let stderr = io::stderr();
         let identity = |file| fstat(file).map(|stat| (stat.st_dev, stat.st_ino)).ok();
         let is_same_file = identity(stdout.as_fd()) == identity(stderr.as_fd());
-        let for_errors = rustix::io::dup(if is_same_file { &output.0 } else { &errors.0 })?;
-        let numbers = [worker_socket.as_raw_fd(), output.0.as_raw_fd(), for_errors.as_raw_fd()];
+        let for_errors = rustix::io::dup(if is_same_file { &output.file } else { &errors.file })?;
+        let numbers = [
+            worker_socket.as_raw_fd(),
+            output.file.as_raw_fd(),
+            for_errors.as_raw_fd(),
+        ];
         // The worker inherits only the duplicate for its standard error, not this descriptor.
-        rustix::io::fcntl_setfd(&errors.0, rustix::io::FdFlags::CLOEXEC)?;
+        rustix::io::fcntl_setfd(&errors.file, rustix::io::FdFlags::CLOEXEC)?;
         let mut command = holdfast_system::program::unlimited(holdfast_config::version::installed_path()?);
         command.args(std::env::args_os().skip(1));
         command.env(VARIABLE, numbers.map(|number| number.to_string()).join(","));

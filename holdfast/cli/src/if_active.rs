@@ -70,13 +70,8 @@ impl IfActive {
         })?;
         let is_active = status.role() == Role::Active && status.writable;
         // A job must not run on a directory whose bind mount is missing, because it would see the local files.
-        if let Some(directory) = status
-            .agent
-            .iter()
-            .flat_map(|agent| &agent.unbound)
-            .next()
-            .filter(|_| is_active)
-        {
+        let unbound = status.agent.iter().flat_map(|agent| &agent.unbound).next();
+        if is_active && let Some(directory) = unbound {
             bail!(
                 "this node is active, but {} does not show the replicated data; see `holdfast status`",
                 escape::path(directory)

@@ -33,7 +33,8 @@ pub(crate) async fn calls_at_stake(socket: &Path, interrupts: Interrupts<'_>) ->
 pub(crate) async fn warn(socket: &Path, interrupts: Interrupts<'_>) -> bool {
     let at_stake = calls_at_stake(socket, interrupts).await;
     if let Some(count) = at_stake {
-        let (calls, seconds) = (words::count(count, "call"), CANCEL_WITHIN.as_secs());
+        let calls = words::count(count, "call");
+        let seconds = CANCEL_WITHIN.as_secs();
         output::progress("");
         output::complain(&format!(
             "This interrupts {calls} in progress. Press Ctrl-C within {seconds} seconds to cancel."

@@ -42,10 +42,8 @@ pub struct Leave {
 impl Leave {
     pub(crate) fn run(self) -> Result<()> {
         anyhow::ensure!(rustix::process::geteuid().is_root(), "run `holdfast leave` as root");
-        let (config, screen) = (
-            holdfast_config::load_without_keys(defaults::CONFIG_FILE.as_ref())?,
-            Screen::default(),
-        );
+        let config = holdfast_config::load_without_keys(defaults::CONFIG_FILE.as_ref())?;
+        let screen = Screen::default();
         let flags = Flags {
             dry_run: self.dry_run,
             yes: self.yes,
@@ -57,22 +55,27 @@ impl Leave {
                 "This server has left the cluster. Its PBX is disabled, and its directories do not have the current data.",
             )?);
         }
-        config
-            .vip
-            .iter()
-            .try_for_each(|vip| ensure_session_survives(vip.address))?;
+        if let Some(vip) = &config.vip {
+            ensure_session_survives(vip.address)?;
+        }
         if leave::run(&context, self.to.as_deref(), self.start.as_deref())? == Ended::Done {
             say(
                 "This server now has the PBX and its data, without Holdfast. Make a test call, and set up backups for it.",
             )?;
             let directories = links(&config.units).into_iter().chain(binds(&config.units));
-            let kept = directories
-                .flat_map(|directory| Vec::from_iter(replaced_names(&directory).take_while(|path| path.exists())));
-            if let kept @ [_, ..] = &Vec::from_iter(kept.map(escape::path))[..] {
+            let mut kept = Vec::new();
+            for directory in directories {
+                kept.extend(
+                    replaced_names(&directory)
+                        .take_while(|path| path.exists())
+                        .map(escape::path),
+                );
+            }
+            if !kept.is_empty() {
                 say(&format!(
                     "This server's own directories, which were hidden under the replicated ones, have been renamed. The PBX \
                      does not use them. Once it works, delete {}.",
-                    words::list(kept)
+                    words::list(&kept)
                 ))?;
             }
             if let Some(vip) = &config.vip {

@@ -142,7 +142,7 @@ fn removal_command(directories: &[&PathBuf], may_use_pattern: bool) -> Vec<Strin
 
 /// Returns the text that tells the operator when and how to delete the directories that were set aside.
 fn old_data_advice(data: &Data) -> String {
-    let kept = Vec::from_iter(data.directories().iter().map(|directory| aside(directory)));
+    let kept: Vec<_> = data.directories().iter().map(|directory| aside(directory)).collect();
     // The advised command must not empty another volume, such as that of DRBD, so it leaves out links and mounts.
     let mounts = holdfast_system::mounts::own();
     let is_plain = |path: &&PathBuf| {
@@ -195,11 +195,12 @@ impl Migrate {
             let discovery = self.discovery(config.units.clone());
             let mut discovered = self.named()?;
             if config.units.iter().any(has_links) {
-                let known = replicated(&config.units)
+                let known: Vec<PathBuf> = replicated(&config.units)
                     .into_iter()
                     .chain(self.named()?)
-                    .chain([config.mount.path.clone()]);
-                discovered.extend(discovery.directories(&Vec::from_iter(known))?);
+                    .chain([config.mount.path.clone()])
+                    .collect();
+                discovered.extend(discovery.directories(&known)?);
             }
             return match convert_links(&context, discovered, self.accept)? {
                 Ended::Unchanged => Ok(()),
@@ -208,12 +209,13 @@ impl Migrate {
                 )?),
             };
         }
-        self.pbx.profile.into_iter().for_each(Profile::note_ambiguity);
-        self.profile = self
-            .pbx
-            .profile
-            .map(|profile| internal::Profile::load_installed(&profile.source()))
-            .transpose()?;
+        self.profile = match self.pbx.profile {
+            Some(profile) => {
+                profile.note_ambiguity();
+                Some(internal::Profile::load_installed(&profile.source())?)
+            }
+            None => None,
+        };
         // Only the required units decide how the data gets into the cluster.
         let required = self
             .profile
@@ -252,7 +254,12 @@ impl Migrate {
         if migration.run(&context)? == Ended::Unchanged {
             return Ok(());
         }
-        // The migration is done. Discovery may have added directories, so read the list from the new configuration.
+        self.print_next_steps(data)
+    }
+
+    /// Prints what is left for the operator after a successful migration, and the cluster's health.
+    fn print_next_steps(&self, data: &Data) -> Result<()> {
+        // Discovery may have added directories, so read the list from the new configuration.
         let data = &match data {
             Data::Linked(_) => Data::Linked(
                 replicated(&holdfast_config::load(&self.config)?.units)
@@ -340,7 +347,7 @@ impl Migrate {
         let mut all = replicated(units);
         let has_directories = !all.is_empty();
         all.extend(self.named()?);
-        let mut all = Vec::from_iter(all);
+        let mut all: Vec<PathBuf> = all.into_iter().collect();
         ensure!(
             !all.is_empty(),
             "expected the PBX's data directory, such as /var/lib/pbx; got none"
@@ -351,13 +358,12 @@ impl Migrate {
         let is_begun = config.mount.path == all[0]
             || config.file.with_file_name(OLD_MIGRATION_MARKER).exists()
             || import::is_unfinished(&config.mount.path);
-        Ok(
-            if has_directories || all.len() > 1 || (!self.pbx.service.is_empty() && !is_begun) {
-                Data::Linked(all)
-            } else {
-                Data::Mounted(all.remove(0))
-            },
-        )
+        let links_for_service = !self.pbx.service.is_empty() && !is_begun;
+        if has_directories || all.len() > 1 || links_for_service {
+            Ok(Data::Linked(all))
+        } else {
+            Ok(Data::Mounted(all.remove(0)))
+        }
     }
 
     /// Returns this node's future configuration and the profile's files.
@@ -375,7 +381,8 @@ impl Migrate {
             (None, Some(present)) => present,
             (None, None) => {
                 let is_free = |address: &IpAddr| config.cluster.nodes.iter().all(|node| node.address != *address);
-                let others = addresses::offer(&Vec::from_iter(addresses::own().into_iter().filter(is_free)));
+                let free: Vec<IpAddr> = addresses::own().into_iter().filter(is_free).collect();
+                let others = addresses::offer(&free);
                 question::require(&format!("Address that phones use{others}:"), "--vip", |answer| {
                     let (vip, prefix) = parse::vip_here(answer, is_ipv6)?;
                     ensure!(is_free(&vip), "{vip} is the address of a node");
@@ -468,11 +475,10 @@ impl Migrate {
             config.classes.clone(),
         ]
         .concat();
-        let values = Vec::from_iter(
-            rules
-                .iter()
-                .filter_map(|rule| Some(("classes", rule.path.to_str()?, &*rule.class))),
-        );
+        let values: Vec<_> = rules
+            .iter()
+            .filter_map(|rule| Some(("classes", rule.path.to_str()?, &*rule.class)))
+            .collect();
         Ok(edit::with_values(&config.file, &text::read(&config.file)?, &values)?)
     }
 }

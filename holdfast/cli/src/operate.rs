@@ -129,7 +129,8 @@ fn failed(error: &anyhow::Error) -> Error {
 
 async fn stop(target: &Target) -> Result<()> {
     interruption::warn(&target.resolve()?, Interrupts::Active).await;
-    let done = match Key::Stop.in_force(&give(target, &[(Key::Stop, true)]).await?.1) {
+    let (_, stored) = give(target, &[(Key::Stop, true)]).await?;
+    let done = match Key::Stop.in_force(&stored) {
         Some(_) => "The PBX is stopped. It stays stopped until `holdfast pbx start`.",
         None => {
             "The PBX is stopped on this node only, because there is no quorum. Another node may run it. If this node \
@@ -169,11 +170,11 @@ pub(crate) fn check_images(status: &ClusterStatus, prefix: &str) -> Result<()> {
         .iter()
         .flat_map(|agent| &agent.software)
         .find(|item| item.required && item.digest == "missing" && item.key.starts_with(prefix));
-    missing.map_or(Ok(()), |image| {
-        Err(Error::NotRestarted {
-            why: format!("{} lacks {}; load it first", status.active, image.name),
-        })
-    })
+    if let Some(image) = missing {
+        let why = format!("{} lacks {}; load it first", status.active, image.name);
+        return Err(Error::NotRestarted { why });
+    }
+    Ok(())
 }
 
 /// Restarts the whole PBX, and waits until it runs.
@@ -240,7 +241,8 @@ impl Drain {
     /// Gives the drain order, waits for the switchover if the node is active, and warns if the node must not be stopped
     /// yet.
     fn drain_and_wait(self, wait: &WaitForPbx) -> Result<()> {
-        let (node, socket) = (&self.node, self.target.resolve()?);
+        let node = &self.node;
+        let socket = self.target.resolve()?;
         block_on(async {
             // Find the active node before the order too, because the switchover may be over by the time the order is
             // confirmed.

@@ -67,7 +67,8 @@ impl Command {
 
     pub(crate) fn run(self) -> Result<()> {
         let (Self::Continue { which, .. } | Self::Abort { which, .. }) = &self;
-        let (screen, name) = (Screen::default(), which.name.as_deref());
+        let screen = Screen::default();
+        let name = which.name.as_deref();
         let socket = which.target.resolve()?;
         let context = screen.bare_context(config_file(&which.target, &socket), socket, Flags::default())?;
         on_interrupt(|| ());

@@ -32,8 +32,11 @@ pub(crate) fn ask(question: &str) -> Result<String> {
 pub(crate) fn ask_for<T>(question: &str, parse: impl Fn(&str) -> Result<T>) -> Result<Option<T>> {
     loop {
         let answer = ask(question)?;
-        let why = match (!answer.is_empty()).then(|| parse(&answer)).transpose() {
-            Ok(parsed) => return Ok(parsed),
+        if answer.is_empty() {
+            return Ok(None);
+        }
+        let why = match parse(&answer) {
+            Ok(parsed) => return Ok(Some(parsed)),
             Err(error) => match error.downcast_ref() {
                 // Leave out the error's key. It names a command-line option, which the operator has not typed here.
                 Some(Error::Plan { problem, right, .. }) => format!("{problem}; {right}"),

@@ -35,7 +35,8 @@ pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
     if review.is_truncated() {
         output::complain(&format!("{name}: there may be more findings than these"));
     }
-    let (errors, warnings) = (review.count(Severity::Error), review.count(Severity::Warning));
+    let errors = review.count(Severity::Error);
+    let warnings = review.count(Severity::Warning);
     let counted = count(warnings as u64, "warning");
     match review.config() {
         None => {
@@ -62,9 +63,10 @@ pub(crate) fn report(file: &Path, is_strict: bool) -> Result<bool> {
 
 /// Warns about data outside the mount, and returns what Holdfast does differently from Compose.
 fn review_compose(review: &mut Review) -> Vec<String> {
-    let (Some(config), mut differences) = (review.config().cloned(), Vec::new()) else {
+    let Some(config) = review.config().cloned() else {
         return Vec::new();
     };
+    let mut differences = Vec::new();
     for (index, unit) in config.own_units().iter().enumerate() {
         let remarks = preflight::compose::remarks(&config, unit).unwrap_or_default();
         for location in &remarks.local_data {

@@ -30,7 +30,8 @@ pub(crate) struct Follower {
 /// No other thread may use the environment, and nothing may have closed the descriptors that the process has inherited.
 pub unsafe fn become_worker() -> bool {
     let text = std::env::var(VARIABLE).unwrap_or_default();
-    let Ok(numbers) = <[RawFd; 3]>::try_from(Vec::from_iter(text.split(',').flat_map(str::parse))) else {
+    let numbers: Vec<RawFd> = text.split(',').flat_map(str::parse).collect();
+    let Ok(numbers) = <[RawFd; 3]>::try_from(numbers) else {
         return false;
     };
     // SAFETY: the caller guarantees both conditions, and the follower has opened these descriptors for this process.

@@ -132,7 +132,8 @@ impl Backup {
                 checked?;
             }
             Self::Release { name, target } => {
-                let (repository, host) = (repository(&target)?, cluster(&target)?.cluster);
+                let repository = repository(&target)?;
+                let host = cluster(&target)?.cluster;
                 check_releasable(&repository, &name, &target.resolve()?, &settings(&target))?;
                 let released = backup::release(&repository, &host, &name);
                 record_command(&target, format!("backup release {name}"), &released);
@@ -146,7 +147,7 @@ impl Backup {
                 };
                 let listed = repository(&target)?.complete(&host, own)?;
                 say(&match json {
-                    true => format!("{:#}", serde_json::Value::from_iter(listed.iter().map(Listed::json))),
+                    true => format!("{:#}", listed.iter().map(Listed::json).collect::<serde_json::Value>()),
                     false => describe(&listed),
                 })?;
             }
@@ -224,7 +225,8 @@ fn describe<'a>(listed: impl IntoIterator<Item = &'a Listed> + Clone) -> String 
         true => backup.to_string(),
         false => format!("{backup} ({origin})"),
     };
-    Vec::from_iter(listed.into_iter().map(line)).join("\n")
+    let lines: Vec<String> = listed.into_iter().map(line).collect();
+    lines.join("\n")
 }
 
 /// Adds a command to the event history. An older daemon refuses that, which must not fail the command.
@@ -250,7 +252,8 @@ fn cluster(target: &Target) -> Result<ClusterStatus> {
 fn record(target: &Target, fact: Fact) -> Result<()> {
     block_on(async {
         let daemon = Daemon::connect(target.resolve()?).await?;
-        let (mut client, request) = (BackupsClient::new(daemon.channel()), RecordRequest { fact: Some(fact) });
+        let mut client = BackupsClient::new(daemon.channel());
+        let request = RecordRequest { fact: Some(fact) };
         daemon.answer(ANSWER_WITHIN, client.record(request)).await.map(drop)
     })
 }

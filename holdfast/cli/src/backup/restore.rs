@@ -151,7 +151,7 @@ impl Restore {
             if let Some(misdated) = listed.iter().rfind(|entry| entry.is_misdated()) {
                 Screen::default().say(&format!("Note: the repository has the backup {}.", misdated.backup));
             }
-            let newest = BTreeMap::from_iter(listed.iter().map(|entry| (entry.origin, entry)));
+            let newest: BTreeMap<_, _> = listed.iter().map(|entry| (entry.origin, entry)).collect();
             if newest.len() > 1 {
                 let choices = format!(
                     "the repository has backups of several file systems named {host:?}. The latest of each is:\n{}\n",

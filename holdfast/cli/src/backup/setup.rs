@@ -62,13 +62,11 @@ impl Setup {
         if let Ok(repository) = job.existing() {
             self.offer_restore(&repository)?;
         }
-        let (screen, flags) = (
-            Screen::default(),
-            Flags {
-                dry_run: self.dry_run,
-                yes: false,
-            },
-        );
+        let screen = Screen::default();
+        let flags = Flags {
+            dry_run: self.dry_run,
+            yes: false,
+        };
         if job.run(&screen.context(NAME, &self.target, flags)?)? == Ended::Unchanged {
             return Ok(());
         }
@@ -86,14 +84,17 @@ impl Setup {
     /// If the repository has no backup of this file system, offers to restore the latest one of each other cluster in
     /// it.
     fn offer_restore(&self, repository: &Repository) -> Result<()> {
-        let (cluster, mut latest) = (super::cluster(&self.target)?, Vec::new());
+        let cluster = super::cluster(&self.target)?;
+        let mut latest = Vec::new();
         for host in repository.hosts()? {
             let (host, own) = super::host_and_file_system(&cluster, Some(host));
             let mut listed = repository.complete(&host, own)?;
             if listed.iter().any(|entry| entry.origin == Origin::Own) {
                 return Ok(());
             }
-            latest.extend(listed.pop().map(|entry| (host, entry.backup)));
+            if let Some(newest) = listed.pop() {
+                latest.push((host, newest.backup));
+            }
         }
         for (host, backup) in latest {
             say(&format!(

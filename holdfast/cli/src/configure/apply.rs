@@ -108,7 +108,9 @@ impl Apply {
         if shows_changes && (answer.committed || problems.is_empty()) {
             print(&report(&answer))?;
         }
-        problems.iter().for_each(|problem| complain(&printable(problem)));
+        for problem in &problems {
+            complain(&printable(problem));
+        }
         if answer.committed
             && let Err(error) = crate::retention::Retention::after_apply(self.target)
         {
@@ -131,11 +133,14 @@ fn taken_vip(target: &Target, text: Option<&str>) -> Option<IpAddr> {
     let file = PathBuf::from(&Cluster::of(&status).asked()?.status.config_file);
     let text = text.map(str::to_owned).or_else(|| text::read(&file).ok())?;
     let future = holdfast_config::parse_without_keys(&file, &text).ok()?;
-    let (vip, present) = (future.vip.as_ref()?, status.vip.split('/').next()?.parse().ok()?);
+    let vip = future.vip.as_ref()?;
+    let present = status.vip.split('/').next()?.parse().ok()?;
     let would_wait =
         !vip.has_address(present) && vip.probe && vip.commands.acquire.is_empty() && !is_local(vip.address);
-    (would_wait && is_local(future.cluster.nodes[future.this].address) && install::is_in_use(vip.address).ok()?)
-        .then_some(vip.address)
+    if !would_wait || !is_local(future.cluster.nodes[future.this].address) {
+        return None;
+    }
+    install::is_in_use(vip.address).ok()?.then_some(vip.address)
 }
 
 fn report(answer: &ApplyAnswer) -> String {

@@ -39,10 +39,11 @@ pub(crate) fn prefix_of(address: IpAddr) -> Option<u8> {
 
 /// Returns the part of a question that lists these addresses of this server.
 pub(crate) fn offer(addresses: &[IpAddr]) -> String {
-    match Vec::from_iter(addresses.iter().map(IpAddr::to_string)) {
-        all if all.is_empty() => String::new(),
-        all => format!(" (this server has {})", words::list(&all)),
+    if addresses.is_empty() {
+        return String::new();
     }
+    let all: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
+    format!(" (this server has {})", words::list(&all))
 }
 
 /// Returns the host name of the machine with this address, without its domain, if that is known.

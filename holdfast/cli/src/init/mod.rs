@@ -137,7 +137,8 @@ impl Init {
     /// Returns the configuration for the node at index `this`, without what a profile adds.
     fn config(&self, nodes: &[Node], this: usize, vip: Option<(IpAddr, u8)>, id: &str, out: &Path) -> Config {
         let directory = out.join(&nodes[this].name);
-        let (store, mount) = (Store::default(), Mount::default());
+        let store = Store::default();
+        let mount = Mount::default();
         let tls = Tls {
             ca: directory.join("ca.pem"),
             cert: directory.join("node.pem"),
@@ -203,10 +204,8 @@ impl Init {
                     false => "Install the PBX on each server.",
                 })
             });
-            text += &format!(
-                "1. {}\n",
-                Vec::from_iter(step.lines().map(crate::escape::printable)).join("\n   ")
-            );
+            let lines: Vec<String> = step.lines().map(crate::escape::printable).collect();
+            text += &format!("1. {}\n", lines.join("\n   "));
             "holdfast vip-agent"
         } else {
             text += "1. Add no units. `holdfast migrate` adds them and the VIP later; see docs/migrate.md.\n";

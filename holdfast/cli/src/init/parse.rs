@@ -78,8 +78,12 @@ pub(crate) fn vip(text: &str, prefers_ipv6: bool) -> Result<(IpAddr, u8)> {
 
 /// Does what `vip` does. If the prefix is missing, it is that of this server's network with the address.
 pub(crate) fn vip_here(text: &str, prefers_ipv6: bool) -> Result<(IpAddr, u8)> {
-    let known = |address| Some((address, super::addresses::prefix_of(address)?));
-    (text.trim().parse().ok().and_then(known)).map_or_else(|| vip(text, prefers_ipv6), Ok)
+    if let Ok(address) = text.trim().parse::<IpAddr>()
+        && let Some(prefix) = super::addresses::prefix_of(address)
+    {
+        return Ok((address, prefix));
+    }
+    vip(text, prefers_ipv6)
 }
 
 /// Parses an IP address, or resolves a host name that has exactly one. Returns `None` if the text is neither. `flag` is

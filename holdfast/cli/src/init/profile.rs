@@ -56,7 +56,8 @@ impl Profile {
 }
 
 fn describe(error: &anyhow::Error) -> String {
-    Vec::from_iter(format!("{error:#}").lines().map(crate::escape::printable)).join("\n")
+    let lines: Vec<String> = format!("{error:#}").lines().map(crate::escape::printable).collect();
+    lines.join("\n")
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]

@@ -46,7 +46,7 @@ impl Discovery<'_> {
     /// Returns the directories that are taken in besides the `named` ones.
     pub(crate) fn directories(&self, named: &[PathBuf]) -> Result<Vec<PathBuf>> {
         let of_settings = self.profile.map(Profile::directories).transpose()?.unwrap_or_default();
-        let found = BTreeSet::from_iter(self.databases().chain(of_settings.replicated));
+        let found: BTreeSet<PathBuf> = self.databases().chain(of_settings.replicated).collect();
         let is_of_pbx = self.ownership();
         let mut taken = named.to_vec();
         // A named directory may be a link to a volume.
@@ -111,7 +111,7 @@ impl Discovery<'_> {
     pub(super) fn compare_named_files(&self, file: &Path, text: &str) -> Result<(String, Vec<PathBuf>)> {
         let (text, compared) = self.with_named_files(file, text, &[])?;
         let future = holdfast_config::parse_without_keys(file, &text)?;
-        let mut replicated = Vec::from_iter(super::replicated(&future.units));
+        let mut replicated: Vec<PathBuf> = super::replicated(&future.units).into_iter().collect();
         replicated.push(future.mount.path.clone());
         let is_of_pbx = self.ownership();
         let mut unconfirmed = compared.clone();
@@ -144,7 +144,7 @@ impl Discovery<'_> {
         added: &[PathBuf],
     ) -> Result<(String, Vec<PathBuf>)> {
         let future = holdfast_config::parse_without_keys(file, text)?;
-        let mut replicated = Vec::from_iter(super::replicated(&future.units));
+        let mut replicated: Vec<PathBuf> = super::replicated(&future.units).into_iter().collect();
         replicated.extend_from_slice(added);
         replicated.push(future.mount.path.clone());
         let common = Common {
@@ -158,10 +158,11 @@ impl Discovery<'_> {
             .unwrap_or_default();
         let shared = named.replicated.iter().filter(|directory| is_shared(directory));
         let needs = shared.chain(&named.files).filter_map(|path| common.need_of(path));
-        let compared = Vec::from_iter(needs.flat_map(|need| need.compared).collect::<BTreeSet<_>>());
+        let compared: BTreeSet<PathBuf> = needs.flat_map(|need| need.compared).collect();
+        let compared: Vec<PathBuf> = compared.into_iter().collect();
 
         let text = edit::with_paths(file, text, (self.main_unit(), "compare"), &compared)?;
-        let required = Vec::from_iter(common.required(&named));
+        let required: Vec<PathBuf> = common.required(&named).into_iter().collect();
         let text = edit::with_paths(file, &text, (self.main_unit(), "requires"), &required)?;
         Ok((text, compared))
     }

@@ -58,7 +58,8 @@ impl Move {
         let config = self.here.config()?;
         let answer = change(&config, member_at(&config, &self.node, Some(&self.addr))?, Change::Move)?;
         let member = find(&answer, &self.node)?;
-        let (node, address) = (&self.node, &member.address);
+        let node = &self.node;
+        let address = &member.address;
         let next = if answer.took.contains(node) {
             "configure that address, then run `systemctl restart holdfast`"
         } else {

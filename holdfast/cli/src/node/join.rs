@@ -80,7 +80,8 @@ impl Join {
             "this token is for the server with the address {}. Use the line that `holdfast setup` printed for this one",
             token.node
         );
-        let (_lock, key_file) = (install::lock(into)?, into.join(join::KEY_FILE));
+        let _lock = install::lock(into)?;
+        let key_file = into.join(join::KEY_FILE);
         // If the token's CA is installed already, an earlier run got that far. It was interrupted if `join.key` still
         // exists.
         if read_pem(&into.join("ca.pem")).is_ok_and(|ca| token.pins(&ca)) {
@@ -127,7 +128,8 @@ impl Join {
     /// Takes the place of a failed node. A secret is kept in `join.key` until the node has started, so that this
     /// machine can repeat the command with the same token.
     fn replace(&self, token: &JoinToken, into: &Path) -> anyhow::Result<()> {
-        let (_lock, key_file) = (install::lock(into)?, into.join(join::KEY_FILE));
+        let _lock = install::lock(into)?;
+        let key_file = into.join(join::KEY_FILE);
         let [ca, ..] = redeem::identity(token);
         let is_repeated = key_file.exists() && read_pem(&into.join("ca.pem")).is_ok_and(|known| known == ca);
         if !is_repeated {
@@ -156,14 +158,17 @@ impl Join {
         }
         let identity = identity?;
         let theirs = block_on(async { Ok(redeem::configuration(token, own, &identity).await) })??;
-        let (with_backups, file) = (theirs.backup_timer, into.join(install::CONFIG));
+        let with_backups = theirs.backup_timer;
+        let file = into.join(install::CONFIG);
         let (all, config) = match file.exists() {
             true => (Vec::new(), holdfast_config::load_without_keys(&file)?),
             false => self.replacement_files(into, token, identity, theirs)?,
         };
         let mut job = join::Job::new(&token.node, all);
-        (job.with_backups, job.no_start) = (with_backups, self.no_start);
-        let (screen, yes) = (Screen::default(), self.open_ports);
+        job.with_backups = with_backups;
+        job.no_start = self.no_start;
+        let screen = Screen::default();
+        let yes = self.open_ports;
         job.run(&screen.context_at(join::NAME, file, config.socket, Flags { dry_run: false, yes })?)?;
         Ok(say(
             "The resync begins automatically; `holdfast wait --timeout 8h` returns when the cluster is healthy.",
@@ -180,7 +185,9 @@ impl Join {
         theirs: Configuration,
     ) -> anyhow::Result<(Vec<SharedFile>, Config)> {
         let (mut all, config) = self.files(into, &token.node, identity, theirs)?;
-        let (node, own, found) = (&token.node, &token.address, config.cluster.nodes[config.this].address);
+        let node = &token.node;
+        let own = &token.address;
+        let found = config.cluster.nodes[config.this].address;
         ensure!(
             own.parse() == Ok(found),
             "{node} was moved to {found} after this token for {own} was created. Use the token from the latest `holdfast node replace {node}`"
@@ -239,7 +246,8 @@ impl Join {
     }
 
     fn start(&self, config: &Config, with_backups: bool) -> anyhow::Result<()> {
-        let (node, cluster) = (&config.cluster.nodes[config.this].name, &config.cluster.name);
+        let node = &config.cluster.nodes[config.this].name;
+        let cluster = &config.cluster.name;
         say(&format!(
             "{node} of cluster {cluster}: the configuration is in {}",
             self.into.display()
@@ -289,7 +297,9 @@ fn ensure_store_is_empty(store: &Path) -> anyhow::Result<()> {
 /// incomplete token, and two blank lines end input that has none.
 fn read_pasted_token(from: &mut impl BufRead) -> std::io::Result<String> {
     let mut from = from.take(FILE_BYTES_MAX as u64);
-    let (mut token, mut blank_lines, mut has_text) = (String::new(), 0, false);
+    let mut token = String::new();
+    let mut blank_lines = 0;
+    let mut has_text = false;
     while token.lines().count() < token::LINES_MAX && token::decode(&token).is_err() {
         let mut line = Vec::new();
         if from.read_until(b'\n', &mut line)? == 0 {
@@ -308,7 +318,8 @@ fn read_pasted_token(from: &mut impl BufRead) -> std::io::Result<String> {
         let is_blank = line.trim().is_empty();
         has_text |= !is_blank;
         blank_lines = if is_blank && has_text { blank_lines + 1 } else { 0 };
-        if blank_lines > usize::from(token.is_empty()) {
+        let blank_lines_max = if token.is_empty() { 1 } else { 0 };
+        if blank_lines > blank_lines_max {
             break;
         }
         if !token.is_empty() || line.contains(token::HEAD) {

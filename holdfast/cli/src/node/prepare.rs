@@ -28,13 +28,12 @@ impl Prepare {
         let config = holdfast_config::load(&self.config)?;
         // The error is ignored, because the command must also work while the daemon is stopped.
         let status = local::run(Nodes(&config).status(config.this)).unwrap_or_default();
-        let pbx_jails = Vec::from_iter(
-            status
-                .nodes
-                .into_iter()
-                .filter_map(|view| view.status)
-                .flat_map(|node| node.pbx_jails),
-        );
+        let pbx_jails: Vec<_> = status
+            .nodes
+            .into_iter()
+            .filter_map(|view| view.status)
+            .flat_map(|node| node.pbx_jails)
+            .collect();
         let mut lines = survey::prepare(&config, &pbx_jails)?;
         let has_opened = install::offer_ports(
             &config,

@@ -60,10 +60,8 @@ pub(super) async fn redeem(token: &JoinToken, own: IpAddr, machine: &str) -> any
     };
     // The outer error is retried. The inner one is the issuer's refusal of the token, which is final.
     let ask = async || {
-        let (channel, machine) = (
-            connect(issuer, own, &invited).await?,
-            blake3::hash(machine.as_bytes()).as_bytes().to_vec(),
-        );
+        let channel = connect(issuer, own, &invited).await?;
+        let machine = blake3::hash(machine.as_bytes()).as_bytes().to_vec();
         match JoiningClient::new(channel).redeem(RedeemRequest { machine }).await {
             Err(status) if status.code() == Code::FailedPrecondition => Ok(Err(status.message().to_owned())),
             answer => Ok(Ok(answer.map_err(|status| refusal(&status))?.into_inner())),

@@ -101,7 +101,8 @@ impl Replace {
         let (pair, validity) = match answer.knows_old_key {
             Some(knows_old_key) => {
                 let lifetime_ms = u64::try_from(self.expires.as_millis()).unwrap_or(u64::MAX);
-                (token.issuer, token.expires_unix_ms) = (own.clone(), now.saturating_add(lifetime_ms));
+                token.issuer = own.clone();
+                token.expires_unix_ms = now.saturating_add(lifetime_ms);
                 let invited = authority.certify_token(&token_name(&self.node), self.expires)?;
                 invite(&config.file, &token, &invited, pair)?;
                 (invited, validity(&token, knows_old_key))
@@ -113,9 +114,11 @@ impl Replace {
                 ),
             ),
         };
-        (token.certificate, token.key) = (pem::certificate(&pair.certificate)?, pem::key(&pair.key)?);
+        token.certificate = pem::certificate(&pair.certificate)?;
+        token.key = pem::key(&pair.key)?;
         let token = token::encode(&token);
-        let (node, address) = (&self.node, &new_member.address);
+        let node = &self.node;
+        let address = &new_member.address;
         print(&format!(
             "{node} will be a new machine at {address}.\n{}\n\n",
             describe_adoption(&answer)

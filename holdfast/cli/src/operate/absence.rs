@@ -63,7 +63,7 @@ impl Wait {
         let lines = match self.reported_at {
             // The command ends with the warning in a moment.
             _ if self.no_prospect_since.is_some() => return (Vec::new(), false),
-            None => Vec::from_iter(warning),
+            None => warning.into_iter().collect(),
             Some(at) if now >= at + PROGRESS_EVERY => vec![format!("Waiting: {why}")],
             Some(_) => return (Vec::new(), false),
         };

@@ -51,7 +51,8 @@ type Found = [(usize, Change)];
 impl Local {
     pub(super) async fn run(self) -> Result<()> {
         let config = load_config(&self.target).await?;
-        let (nodes, mut failures) = (Nodes(&config), Vec::new());
+        let nodes = Nodes(&config);
+        let mut failures = Vec::new();
         let status = nodes.status(config.this).await?;
         ensure!(
             !self.copy || status.active == status.asked,
@@ -97,9 +98,9 @@ impl Local {
             .map(std::path::absolute)
             .collect::<Result<Vec<_>, _>>()?;
         let members = nodes.0.cluster.nodes.iter().enumerate();
-        let chosen = Vec::from_iter(
-            members.filter(|(_, it)| !it.removed && self.node.as_ref().is_none_or(|name| *name == it.name)),
-        );
+        let chosen: Vec<_> = members
+            .filter(|(_, member)| !member.removed && self.node.as_ref().is_none_or(|name| *name == member.name))
+            .collect();
         ensure!(
             !chosen.is_empty(),
             "--node: expected the name of a node; `holdfast status` lists them"
@@ -108,11 +109,12 @@ impl Local {
         for (node, member) in chosen {
             match LocalFiles(nodes, node).list().await {
                 Ok(listed) => {
-                    let more = format!(
-                        "{}: up to {} more follow when these are settled",
-                        member.name, listed.omitted
-                    );
-                    failures.extend((listed.omitted > 0).then_some(more));
+                    if listed.omitted > 0 {
+                        failures.push(format!(
+                            "{}: up to {} more follow when these are settled",
+                            member.name, listed.omitted
+                        ));
+                    }
                     found.extend(listed.changes.into_iter().map(|change| (node, change)));
                 }
                 Err(error) => failures.push(escape::printable(&format!("{error:#}"))),
@@ -167,12 +169,13 @@ async fn show(files: &LocalFiles<'_>, change: &Change) -> Result<()> {
 /// Copies each file once into the replicated directories, keeps the files that it replaces, and then dismisses the
 /// changes.
 async fn copy(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
-    let (kept, files) = (
-        place_for_replaced(nodes.0)?,
-        BTreeMap::from_iter(found.iter().map(|entry| (full_path(&entry.1), entry))),
-    );
-    for (path, (node, change)) in &files {
-        let copied = LocalFiles(nodes, *node).copy(change, &kept).await;
+    let kept = place_for_replaced(nodes.0)?;
+    let files: BTreeMap<_, _> = found
+        .iter()
+        .map(|(node, change)| (full_path(change), (*node, change)))
+        .collect();
+    for (path, &(node, change)) in &files {
+        let copied = LocalFiles(nodes, node).copy(change, &kept).await;
         copied.with_context(|| format!("copying {}", escape::path(path)))?;
     }
     say(&format!(
@@ -187,10 +190,10 @@ async fn copy(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
 
 /// Tells each node to stop reporting its changes in `found`, which is ordered by node.
 async fn dismiss(nodes: &Nodes<'_>, found: &Found) -> Result<()> {
-    for group in found.chunk_by(|one, other| one.0 == other.0) {
-        LocalFiles(nodes, group[0].0)
-            .dismiss(group.iter().map(|entry| entry.1.clone()).collect())
-            .await?;
+    for group in found.chunk_by(|(one, _), (other, _)| one == other) {
+        let (node, _) = group[0];
+        let changes = group.iter().map(|(_, change)| change.clone()).collect();
+        LocalFiles(nodes, node).dismiss(changes).await?;
     }
     Ok(())
 }

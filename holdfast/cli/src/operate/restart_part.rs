@@ -69,8 +69,11 @@ fn parts(agent: &AgentReport) -> impl Iterator<Item = (String, &UnitStatus)> {
 
 /// Returns the path of the part that `name` means. The name of a unit takes precedence over that of a service.
 fn resolve(agent: &AgentReport, name: &str) -> std::result::Result<String, String> {
-    let all = Vec::from_iter(parts(agent).map(|(path, _)| path));
-    let named = Vec::from_iter(parts(agent).filter(|(_, part)| part.name == name).map(|(path, _)| path));
+    let all: Vec<String> = parts(agent).map(|(path, _)| path).collect();
+    let named: Vec<String> = parts(agent)
+        .filter(|(_, part)| part.name == name)
+        .map(|(path, _)| path)
+        .collect();
     match named.as_slice() {
         _ if all.iter().any(|path| path == name) => Ok(name.to_owned()),
         _ if all.is_empty() => Err("the configuration has no [[unit]]".to_owned()),

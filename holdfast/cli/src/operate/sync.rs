@@ -42,7 +42,8 @@ pub struct SyncFiles {
 
 /// Loads the configuration file that the running daemon uses.
 pub(super) async fn load_config(target: &Target) -> Result<holdfast_config::Config> {
-    let (target, socket) = (target.clone(), target.resolve()?);
+    let socket = target.resolve()?;
+    let target = target.clone();
     let file = tokio::task::spawn_blocking(move || procedure::config_file(&target, &socket)).await?;
     Ok(holdfast_config::load(&file)?)
 }
@@ -51,7 +52,8 @@ impl SyncFiles {
     pub(super) async fn run(self) -> Result<()> {
         let config = load_config(&self.target).await?;
         let nodes = Nodes(&config);
-        let (status, own) = (nodes.status(config.this).await?, nodes.read_files(config.this).await?);
+        let status = nodes.status(config.this).await?;
+        let own = nodes.read_files(config.this).await?;
         ensure!(
             self.force || status.active == status.asked,
             "this node is not active. Run the command on the active node, or add --force if this one has the right files"
@@ -66,7 +68,8 @@ impl SyncFiles {
                 )));
             }
         }
-        let (mut changes, mut failures) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut failures = Vec::new();
         for node in
             (0..config.cluster.nodes.len()).filter(|node| *node != config.this && !config.cluster.nodes[*node].removed)
         {
@@ -101,10 +104,11 @@ impl SyncFiles {
                 }
             }
         }
+        let failures: Vec<String> = failures.iter().map(|failure| escape::printable(failure)).collect();
         ensure!(
             failures.is_empty(),
             "not everything can be copied:\n  {}",
-            Vec::from_iter(failures.iter().map(|failure| escape::printable(failure))).join("\n  ")
+            failures.join("\n  ")
         );
         Ok(())
     }
@@ -141,7 +145,13 @@ fn compare(
             continue;
         }
         let mut differs = false;
-        for path in BTreeSet::from_iter(old.entries.iter().chain(&new.entries).map(|entry| &entry.path)) {
+        let paths: BTreeSet<_> = old
+            .entries
+            .iter()
+            .chain(&new.entries)
+            .map(|entry| &entry.path)
+            .collect();
+        for path in paths {
             let [before, after] = [old, new].map(|tree| tree.entries.iter().find(|entry| entry.path == *path));
             let file = Path::new(&old.path).join(OsStr::from_bytes(path));
             let name = format!("{peer}: {}", escape::path(file.components().as_path()));
@@ -157,7 +167,9 @@ fn compare(
             }
             differs = true;
         }
-        needed.extend(differs.then(|| new.clone()));
+        if differs {
+            needed.push(new.clone());
+        }
     }
     Ok(needed)
 }

@@ -56,15 +56,17 @@ impl Accept {
 
 /// Prints an `accept` command for each version that a reachable node offers.
 fn list(status: &ClusterStatus) -> Result<()> {
-    let lines = BTreeSet::from_iter(reachable(status).flat_map(|node| {
-        let versions = node.agent.iter().flat_map(|agent| &agent.versions);
-        versions.map(|version| {
-            format!(
-                "holdfast pbx accept {}    # unit {} on {}: {}",
-                version.name, version.unit, node.name, version.description
-            )
+    let lines: BTreeSet<_> = reachable(status)
+        .flat_map(|node| {
+            let versions = node.agent.iter().flat_map(|agent| &agent.versions);
+            versions.map(|version| {
+                format!(
+                    "holdfast pbx accept {}    # unit {} on {}: {}",
+                    version.name, version.unit, node.name, version.description
+                )
+            })
         })
-    }));
+        .collect();
     if lines.is_empty() {
         return say("No node has another version than the data.");
     }
@@ -75,7 +77,7 @@ fn list(status: &ClusterStatus) -> Result<()> {
 /// `UNIT/VERSION`. A restart of the PBX makes them the versions of the data. It fails if such an image is missing.
 pub(super) fn edits(status: &ClusterStatus) -> Result<Vec<String>> {
     let versions = active_agent(status).into_iter().flat_map(|agent| &agent.versions);
-    let edits = Vec::from_iter(versions.filter(|version| version.is_edit));
+    let edits: Vec<_> = versions.filter(|version| version.is_edit).collect();
     if let Some(edit) = edits.iter().find(|version| !version.lacking_image.is_empty()) {
         let why = format!(
             "{} lacks the image {}; load it first",

@@ -178,7 +178,8 @@ impl Recordings {
                     target,
                 } => {
                     let active = Active::connect(&target).await?;
-                    let (paths, dry_run) = (active.all_relative(&paths)?, !yes);
+                    let paths = active.all_relative(&paths)?;
+                    let dry_run = !yes;
                     purge(
                         &active,
                         PurgeRequest {
@@ -198,9 +199,10 @@ impl Recordings {
                     let outcome = tokio::task::spawn_blocking(move || retention.run())
                         .await
                         .unwrap_or_else(|panic| Err(panic.into()));
-                    Ok(outcome
-                        .map_err(|error| complain(&escape::printable(&format!("holdfast: {error:#}"))))
-                        .is_ok())
+                    if let Err(error) = &outcome {
+                        complain(&escape::printable(&format!("holdfast: {error:#}")));
+                    }
+                    Ok(outcome.is_ok())
                 }
                 Self::Reindex { new_archive, target } => reindex(&Active::connect(&target).await?, new_archive).await,
             }
@@ -260,7 +262,11 @@ impl Active {
         let is_bound =
             Mounts::read().is_ok_and(|all| resolved.ancestors().any(|directory| all.is_bound(directory, &mount)));
         let top = if is_bound { Path::new("/") } else { &mount };
-        let relative = PathBuf::from_iter(resolved.strip_prefix(top).map_err(|_| outside())?.components());
+        let relative: PathBuf = resolved
+            .strip_prefix(top)
+            .map_err(|_| outside())?
+            .components()
+            .collect();
         Ok(Bytes::copy_from_slice(relative.as_os_str().as_bytes()))
     }
 
@@ -309,7 +315,8 @@ async fn list(selection: &Selection, verify: bool, verify_archive: bool) -> Resu
         earlier: selection.all,
     };
     let mut items = active.list(request).await?;
-    let (mut listing, mut is_intact) = (Listing::new(selection.json, verify), true);
+    let mut listing = Listing::new(selection.json, verify);
+    let mut is_intact = true;
     while let Some(item) = active.next(&mut items).await? {
         is_intact &= !active.has_failed(&item) && ![item.matches_seal, item.archive_matches].contains(&Some(false));
         if item.state() != State::Unspecified && print(&listing.add(&item, &active.shown(&item)))? == Reader::Gone {
@@ -337,7 +344,9 @@ async fn repair(active: &Active, paths: &[PathBuf], dry_run: bool, undo: bool) -
         (true, false) => ("has its original header again", "Reverted"),
         (true, true) => ("would get its original header again", "Would revert"),
     };
-    let (mut changed, mut skipped, mut has_succeeded) = (0, 0, true);
+    let mut changed = 0;
+    let mut skipped = 0;
+    let mut has_succeeded = true;
     while let Some(item) = active.next(&mut items).await? {
         let is_named = paths.contains(&item.path);
         let outcome = if active.has_failed(&item) {
@@ -379,7 +388,8 @@ async fn hold(Hold { paths, reason, target }: Hold, release: bool) -> Result<boo
             RetentionClient::new(active.daemon.channel()).hold(request),
         )
         .await?;
-    let (mut changed, mut has_succeeded) = (0, true);
+    let mut changed = 0;
+    let mut has_succeeded = true;
     while let Some(item) = active.next(&mut items).await? {
         has_succeeded &= !active.has_failed(&item);
         changed += u64::from(item.changed);
@@ -402,10 +412,9 @@ async fn reindex(active: &Active, new_archive: bool) -> Result<bool> {
         .next(&mut answers)
         .await?
         .ok_or(Error::Incomplete("the result"))?;
-    answer
-        .failures
-        .iter()
-        .for_each(|failure| complain(&escape::printable(failure)));
+    for failure in &answer.failures {
+        complain(&escape::printable(failure));
+    }
     print(&format!(
         "Added {} from the archive to the list.\n",
         words::count(answer.added, "recording")
@@ -425,14 +434,16 @@ async fn purge(active: &Active, request: PurgeRequest) -> Result<bool> {
         .daemon
         .answer(ANSWER_WITHIN, active.client().purge(request))
         .await?;
-    let (verb, mut has_succeeded) = (if yes { "removed" } else { "would remove" }, true);
+    let verb = if yes { "removed" } else { "would remove" };
+    let mut has_succeeded = true;
     let mut is_refused = false;
     while let Some(item) = active.next(&mut items).await? {
         is_refused |= item.refused;
         if active.has_failed(&item) {
             has_succeeded = false;
         } else {
-            let (path, kind) = (active.shown(&item), text::kind(&item));
+            let path = active.shown(&item);
+            let kind = text::kind(&item);
             let reader = print(&match item.skipped.as_str() {
                 "" => format!("{path}: {verb} {kind}\n"),
                 why => format!("{path}: {verb} {kind} from the list; {why}\n"),

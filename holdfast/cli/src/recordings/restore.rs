@@ -116,7 +116,8 @@ impl Restore {
     /// Returns the paths that have something to restore, and false if the daemon has reported a failure for any
     /// candidate.
     async fn find(&self, active: &Active, paths: &[Bytes]) -> Result<(BTreeMap<Bytes, Found>, bool)> {
-        let (mut found, mut has_succeeded) = (BTreeMap::<Bytes, Found>::new(), true);
+        let mut found: BTreeMap<Bytes, Found> = BTreeMap::new();
+        let mut has_succeeded = true;
         let mut left_out = BTreeSet::new();
         for path in paths {
             let request = ListRequest {
@@ -140,7 +141,9 @@ impl Restore {
                 } else if self.id.as_ref().is_none_or(|id| *id == item.id) {
                     has_succeeded &= !active.has_failed(&item);
                     let Found { newest, archived, .. } = found.entry(item.path.clone()).or_default();
-                    archived.extend((!item.local && !item.deleted).then(|| item.id.clone()));
+                    if !item.local && !item.deleted {
+                        archived.insert(item.id.clone());
+                    }
                     // The daemon lists kept versions last, so with `<=` they win against an archived copy of the same
                     // content.
                     if newest
@@ -171,10 +174,8 @@ impl Restore {
             path: given.clone(),
             source,
         };
-        let (mount, relative) = (
-            RootedPath::open_root(&active.mount).map_err(failed)?,
-            Path::new(OsStr::from_bytes(&item.path)),
-        );
+        let mount = RootedPath::open_root(&active.mount).map_err(failed)?;
+        let relative = Path::new(OsStr::from_bytes(&item.path));
         let original = mount.join(relative);
         // Content is never overwritten. Only an empty file is replaced, and otherwise the item gets a name next to it.
         let replaces = empty.is_some() && self.to.is_none();

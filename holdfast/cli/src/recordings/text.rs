@@ -57,10 +57,10 @@ pub(super) fn kind(item: &Item) -> String {
 /// Returns true if the archived copy is missing or corrupt. The result of a verification in this run takes precedence
 /// over what the daemon has recorded.
 fn is_missing(item: &Item) -> bool {
-    item.archive_matches
-        .map_or(item.archived.as_ref().is_some_and(|copy| copy.missing), |matches| {
-            !matches
-        })
+    match item.archive_matches {
+        Some(matches) => !matches,
+        None => item.archived.as_ref().is_some_and(|copy| copy.missing),
+    }
 }
 
 fn hold(item: &Item) -> Option<&LegalHold> {
@@ -143,7 +143,8 @@ impl Listing {
 
     /// Returns the text to print for one more item.
     pub(super) fn add(&mut self, item: &Item, path: &str) -> String {
-        let (is_first, is_first_recording) = (self.counts == [0; 6], self.recordings() == 0);
+        let is_first = self.counts == [0; 6];
+        let is_first_recording = self.recordings() == 0;
         let verdicts = [item.matches_seal, item.archive_matches];
         let differs = verdicts.contains(&Some(false));
         let matches = !differs && verdicts.contains(&Some(true));
@@ -204,7 +205,8 @@ impl Listing {
         let at = |unix_ms| self.clock.at(unix_ms);
         let mut notes = Vec::new();
         if item.state() == State::Kept {
-            let (kept, until) = (at(item.kept_unix_ms), at(item.expires_unix_ms));
+            let kept = at(item.kept_unix_ms);
+            let until = at(item.expires_unix_ms);
             notes.push(format!(
                 "id {}, {} at {kept}, kept until {until}",
                 item.id, item.kept_because
@@ -212,11 +214,21 @@ impl Listing {
         } else if !item.local {
             notes.push(format!("id {}, only in the archive", item.id));
         }
-        notes.extend(hold(item).map(|hold| format!("legal hold since {}: {}", at(hold.unix_ms), hold.reason)));
-        notes.extend((item.deleted && !item.local).then(|| "deleted or replaced on the mount".to_owned()));
-        notes.extend(item.interrupted_by.as_ref().map(|failover| self.failover(failover)));
-        notes.extend((item.repair.as_ref()).map(|repair| format!("repaired at {}", at(repair.unix_ms))));
-        notes.extend(item.needs_repair.then(|| "the header is wrong".to_owned()));
+        if let Some(hold) = hold(item) {
+            notes.push(format!("legal hold since {}: {}", at(hold.unix_ms), hold.reason));
+        }
+        if item.deleted && !item.local {
+            notes.push("deleted or replaced on the mount".to_owned());
+        }
+        if let Some(failover) = &item.interrupted_by {
+            notes.push(self.failover(failover));
+        }
+        if let Some(repair) = &item.repair {
+            notes.push(format!("repaired at {}", at(repair.unix_ms)));
+        }
+        if item.needs_repair {
+            notes.push("the header is wrong".to_owned());
+        }
         if is_missing(item) {
             notes.push("the archived copy is missing or corrupt".to_owned());
         }

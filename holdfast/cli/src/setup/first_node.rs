@@ -77,8 +77,11 @@ impl Options {
             "{} holds the CA of another cluster. Move it away first",
             escape::path(into.join("ca"))
         );
-        self.profile.into_iter().for_each(Profile::note_ambiguity);
-        let (nodes, vip) = (self.nodes()?, self.vip()?);
+        if let Some(profile) = self.profile {
+            profile.note_ambiguity();
+        }
+        let nodes = self.nodes()?;
+        let vip = self.vip()?;
         let own = parse::nodes(&nodes)?.into_iter().find(|node| is_local(node.address));
         let own = own.context("--node: expected this server's address among the three; got none that it has")?;
         if vip.is_none() {
@@ -266,7 +269,10 @@ impl Options {
         }
         // Host names are used only in an interactive setup, because scripts and --priority rely on the default names.
         let is_free_to_name = self.nodes.is_empty() && self.priorities.is_empty() && question::is_at_terminal();
-        Ok((is_free_to_name.then(|| with_host_names(&nodes)).flatten()).unwrap_or_else(|| named(&nodes)))
+        if is_free_to_name && let Some(renamed) = with_host_names(&nodes) {
+            return Ok(renamed);
+        }
+        Ok(named(&nodes))
     }
 
     /// Returns the VIP as `holdfast init` takes it, and asks if no option decides. With a profile, an answer is
@@ -334,12 +340,11 @@ fn with_host_names(nodes: &[String]) -> Option<Vec<String>> {
             && name.starts_with(|c: char| c.is_ascii_alphanumeric())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
     };
-    let names = BTreeSet::from_iter(
-        parsed
-            .iter()
-            .map(|node| node.name.as_str())
-            .filter(|name| is_valid(name)),
-    );
+    let names: BTreeSet<_> = parsed
+        .iter()
+        .map(|node| node.name.as_str())
+        .filter(|name| is_valid(name))
+        .collect();
     let rename = |(node, text): (&holdfast_config::Node, &String)| {
         format!("{}={}", node.name, text.rsplit('=').next().unwrap_or(text))
     };

@@ -56,7 +56,9 @@ impl Setup {
     pub fn run(self) -> Result<ExitCode> {
         ensure!(rustix::process::geteuid().is_root(), "run `holdfast setup` as root");
         let into = std::path::absolute(&self.into).context("--into")?;
-        let (file, ca, screen) = (into.join(install::CONFIG), into.join("ca"), Screen::default());
+        let file = into.join(install::CONFIG);
+        let ca = into.join("ca");
+        let screen = Screen::default();
         let flags = Flags {
             dry_run: self.dry_run,
             yes: self.open_ports,

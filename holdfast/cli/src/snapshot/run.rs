@@ -155,7 +155,8 @@ impl Run {
         snapshot: &Snapshot,
         events: &mut Streaming<CreateEvent>,
     ) -> io::Result<(u8, bool)> {
-        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
         let mut child = self.spawn(ready, snapshot)?;
         let mut ended = false;
         loop {

@@ -18,7 +18,8 @@ const HEALTHY_HEIGHT: usize = 12;
 const HEIGHT: usize = 23;
 
 pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> String {
-    let (cluster, assessment) = (Cluster::of(status), report::assess(status));
+    let cluster = Cluster::of(status);
+    let assessment = report::assess(status);
     let problems = &assessment.problems;
     let draw = |explained: usize, listed: usize| {
         let mut page = Page::new(colour, WIDTH);
@@ -42,7 +43,8 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
     // Try ever shorter layouts until one fits. Each is a pair of how many problems are explained and how many are
     // listed. The least important problems lose their advice first, and then their line. The worst problem keeps its
     // advice longest, unless the cluster is healthy.
-    let (all, worst) = (problems.len(), problems.len().min(1));
+    let all = problems.len();
+    let worst = problems.len().min(1);
     let less_advice = (worst..=all).rev().map(|explained| (explained, all));
     let fewer = |explained: usize| (worst..=all).rev().map(move |listed| (explained, listed));
     let shortest_lists = fewer(worst).filter(|_| assessment.health != Health::Ok).chain(fewer(0));
@@ -72,7 +74,11 @@ fn list(page: &mut Page, problems: &[Problem], explained: usize, listed: usize, 
         } else {
             "  - "
         };
-        let ids = Vec::from_iter(rest.iter().map(|problem| problem.id.as_str())).join(", ");
+        let ids = rest
+            .iter()
+            .map(|problem| problem.id.as_str())
+            .collect::<Vec<_>>()
+            .join(", ");
         page.cut(mark, &format!("{} more: {ids}", rest.len()), Style::new());
     }
 }
@@ -91,7 +97,7 @@ fn nodes(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
         [node.name.to_owned(), node.role_word().to_owned(), pbx, ready]
     };
     let head = ["NODE", "ROLE", "PBX", "READY"].map(str::to_owned);
-    let rows = Vec::from_iter(std::iter::once(head).chain(cluster.nodes.iter().map(row)));
+    let rows: Vec<_> = std::iter::once(head).chain(cluster.nodes.iter().map(row)).collect();
     let [name_width, role_width, pbx_width] =
         [0, 1, 2].map(|column| rows.iter().map(|cells| cells[column].len()).max().unwrap_or(0));
     for (number, [name, role, pbx, ready]) in rows.iter().enumerate() {

@@ -42,7 +42,8 @@ impl Page {
     /// Does what `styled` does, but cuts the text so that it takes one line.
     pub(super) fn cut(&mut self, indent: &str, text: &str, style: Style) {
         const MORE: &str = "...";
-        let (mut text, room) = (printable(text), self.width - indent.len());
+        let mut text = printable(text);
+        let room = self.width - indent.len();
         if display_width(&text) > room {
             while display_width(&text) + MORE.len() > room {
                 text.pop();

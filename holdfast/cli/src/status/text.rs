@@ -28,7 +28,8 @@ pub fn text(status: &ClusterStatus, clock: &Clock) -> String {
 }
 
 pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> String {
-    let (cluster, assessment) = (Cluster::of(status), report::assess(status));
+    let cluster = Cluster::of(status);
+    let assessment = report::assess(status);
     let mut page = Page::new(colour, WIDTH);
     headline(&mut page, status, &assessment);
     problems(&mut page, &assessment.problems, clock);
@@ -41,7 +42,9 @@ pub(super) fn render(status: &ClusterStatus, clock: &Clock, colour: bool) -> Str
         page.line("", &format!("Calls: {count}"));
     }
     if let Some(order) = cluster.waiting() {
-        let (command, node, since) = (&order.value, &order.node, clock.at(order.unix_ms));
+        let command = &order.value;
+        let node = &order.node;
+        let since = clock.at(order.unix_ms);
         page.line(
             "",
             &format!("`holdfast {command}` on {node} has been waiting for an idle PBX since {since}"),
@@ -79,7 +82,9 @@ fn problems(page: &mut Page, problems: &[Problem], clock: &Clock) {
         if !problems.is_empty() {
             page.gap();
             page.styled("", title, BOLD);
-            problems.iter().for_each(|each| problem(page, each, clock));
+            for each in problems {
+                problem(page, each, clock);
+            }
         }
     }
     if !faults.is_empty() {
@@ -115,7 +120,10 @@ pub(super) fn problem(page: &mut Page, problem: &Problem, clock: &Clock) {
 /// Adds the overview: which node answered, which one is active, where the VIPs are and how they are fenced.
 fn overview(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let status = cluster.status;
-    let (name, term, asked, now) = (&status.cluster, status.term, &status.asked, clock.at(clock.now_unix_ms));
+    let name = &status.cluster;
+    let term = status.term;
+    let asked = &status.asked;
+    let now = clock.at(clock.now_unix_ms);
     page.gap();
     page.line("", &format!("Cluster {name}, term {term}, as {asked} sees it at {now}"));
     let active = match cluster.active() {
@@ -227,17 +235,16 @@ fn last_failover(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
         title += &format!(" ({})", failover.reason);
     }
     // The phases are shown as they happened: the first write may come before the PBX is healthy.
-    let mut passed = Vec::from_iter(
-        phases(failover)
-            .into_iter()
-            .filter_map(|(phase, ms)| Some((ms?, phase))),
-    );
+    let mut passed: Vec<_> = phases(failover)
+        .into_iter()
+        .filter_map(|(phase, ms)| Some((ms?, phase)))
+        .collect();
     passed.sort_by_key(|(ms, _)| *ms);
     let describe = |(ms, phase)| match phase {
         "detected" if failover.planned => format!("PBX stopped {}", words::seconds(ms)),
         _ => format!("{} {}", phase_for_people(phase), words::seconds(ms)),
     };
-    let passed = Vec::from_iter(passed.into_iter().map(describe)).join(", ");
+    let passed = passed.into_iter().map(describe).collect::<Vec<_>>().join(", ");
     page.gap();
     page.line("", &title);
     page.line(
@@ -281,7 +288,8 @@ fn recordings(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
         };
         lines.push(format!("Archive {}: {backlog}{counting}", recordings.archive_url));
         lines.extend(recordings.census.map(|census| {
-            let (covered, archived) = (words::count(census.covered_files, "file"), census.archived_files);
+            let covered = words::count(census.covered_files, "file");
+            let archived = census.archived_files;
             let last = match census.last_upload_unix_ms {
                 0 => "no upload yet".to_owned(),
                 unix_ms => format!("last upload at {}", clock.at(unix_ms)),
@@ -294,7 +302,8 @@ fn recordings(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
         }));
     }
     if recordings.kept_versions > 0 {
-        let (versions, bytes) = (recordings.kept_versions, words::bytes(recordings.kept_bytes));
+        let versions = recordings.kept_versions;
+        let bytes = words::bytes(recordings.kept_bytes);
         lines.push(format!("{} ({bytes})", words::count(versions, "kept version")));
     }
     if !lines.is_empty() {
@@ -306,7 +315,9 @@ fn recordings(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
 
 fn scrubs(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
     let answering = cluster.nodes.iter().filter(|node| node.reachable);
-    let scrubs = Vec::from_iter(answering.filter_map(|node| Some((node.name, node.status.scrub.as_ref()?))));
+    let scrubs: Vec<_> = answering
+        .filter_map(|node| Some((node.name, node.status.scrub.as_ref()?)))
+        .collect();
     if !scrubs.is_empty() {
         page.gap();
         page.styled("", "Last scrub", BOLD);
@@ -347,7 +358,8 @@ fn snapshots(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
                 .iter()
                 .filter(|snapshot| is_readable(snapshot))
                 .map(|snapshot| {
-                    let (taken, held) = (clock.at(snapshot.created_unix_ms), words::bytes(snapshot.held_bytes));
+                    let taken = clock.at(snapshot.created_unix_ms);
+                    let held = words::bytes(snapshot.held_bytes);
                     format!("{}: {}, taken at {taken}, holds {held}", node.name, snapshot.name)
                 }),
         );
@@ -365,11 +377,9 @@ fn snapshots(page: &mut Page, cluster: &Cluster<'_>, clock: &Clock) {
                 words::duration(age_s)
             ));
             lines.push(verification(cluster, clock));
-            lines.extend(
-                AppendOnly::of(&cluster.orders)
-                    .0
-                    .map(|_| "It is append-only, so its server must prune it".to_owned()),
-            );
+            if AppendOnly::of(&cluster.orders).0.is_some() {
+                lines.push("It is append-only, so its server must prune it".to_owned());
+            }
         }
     }
     if !lines.is_empty() {

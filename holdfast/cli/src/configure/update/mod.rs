@@ -203,7 +203,9 @@ impl UpdateProfile {
             !config.units.is_empty(),
             "the cluster has no PBX yet. Run `holdfast migrate` first"
         );
-        self.profile.into_iter().for_each(Profile::note_ambiguity);
+        if let Some(profile) = self.profile {
+            profile.note_ambiguity();
+        }
         let named = self.profile.map(Profile::source);
         if let Some(source) = named.as_ref().or(record.map(|record| &record.source)) {
             let profile = internal::Profile::load_installed(source)
@@ -300,10 +302,11 @@ fn with_classes(config: &Config, text: &str, profile: &internal::Profile) -> Res
     rules.retain(|rule| config.classes.iter().all(|known| known.path != rule.path));
     // Another class for existing files could let them expire as recordings, which only the operator may decide.
     rules.retain(|rule| !config.mount.path.join(&rule.path).exists());
-    let values = rules
+    let values: Vec<_> = rules
         .iter()
-        .filter_map(|rule| Some(("classes", rule.path.to_str()?, rule.class.as_str())));
-    Ok(edit::with_values(&config.file, text, &Vec::from_iter(values))?)
+        .filter_map(|rule| Some(("classes", rule.path.to_str()?, rule.class.as_str())))
+        .collect();
+    Ok(edit::with_values(&config.file, text, &values)?)
 }
 
 /// Refuses probes that the running PBX fails, because they would restart it on one node after the other.

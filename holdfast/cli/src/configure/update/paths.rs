@@ -20,7 +20,7 @@ fn discovery<'a>(future: &Config, profile: &'a Profile) -> Discovery<'a> {
 /// Returns the directories that a migration with this profile would replicate. It leaves out those that overlap a
 /// replicated one, or that a unit accepts as local.
 pub(super) fn new_directories(future: &Config, profile: &Profile, new_binds: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    let mut replicated = Vec::from_iter(binds(&future.units).into_iter().chain(links(&future.units)));
+    let mut replicated: Vec<_> = binds(&future.units).into_iter().chain(links(&future.units)).collect();
     replicated.push(future.mount.path.clone());
     let is_settled = |directory: &Path| {
         let overlaps = |known: &PathBuf| directory.starts_with(known) || known.starts_with(directory);
