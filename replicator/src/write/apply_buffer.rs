@@ -80,7 +80,8 @@ impl ApplyBuffer {
         if self.entries.is_empty() || !is_due {
             return None;
         }
-        (self.bytes, self.urgent) = (0, false);
+        self.bytes = 0;
+        self.urgent = false;
         Some(std::mem::take(&mut self.entries))
     }
 

@@ -32,7 +32,10 @@ pub(super) fn unchanged_inode(
     let (Op::SetAttr { set, .. }, Reply::Inode(ino, new)) = (op, reply) else {
         return None;
     };
-    let old = inode_of(before, *ino).filter(|_| set.atime.or(set.mtime).is_none())?;
+    let old = inode_of(before, *ino)?;
+    if set.atime.is_some() || set.mtime.is_some() {
+        return None;
+    }
     let is_unchanged = |effect: &Effect| match effect {
         Effect::Put { key, .. } if *key == key::inode(*ino) => {
             Inode {
@@ -63,8 +66,10 @@ impl CtimeChanges {
         op: &Op,
         (effects, reply): (&[Effect], &Reply),
     ) -> bool {
+        if unchanged_inode(before, op, (effects, reply)).is_some() {
+            return self.unreceived.is_none();
+        }
         match op {
-            _ if unchanged_inode(before, op, (effects, reply)).is_some() => return self.unreceived.is_none(),
             // A write changes the mode only if it clears a set-id bit.
             Op::Write { clear_setid: false, .. } => {}
             Op::Write { ino, .. } if inode_of(before, *ino).is_some_and(|inode| inode.mode & SET_ID_BITS == 0) => {}

@@ -39,22 +39,34 @@ pub struct Confirmed {
 /// The log indexes that a lane holds back while the other nodes are expected to receive or commit them, each with the
 /// time at which it began to wait. The oldest comes first.
 #[derive(Default)]
-struct Waits(VecDeque<(u64, u64)>);
+struct Waits {
+    pending: VecDeque<IndexWait>,
+}
+
+struct IndexWait {
+    since_ms: u64,
+    index: u64,
+}
 
 impl Waits {
     /// Begins a wait for the index `wanted`, if it is new, and ends the waits for the indexes up to `reached`.
     fn update(&mut self, now_ms: u64, wanted: u64, reached: u64) {
-        if self.0.back().is_none_or(|(_, index)| *index < wanted) {
-            self.0.push_back((now_ms, wanted));
+        if self.pending.back().is_none_or(|newest| newest.index < wanted) {
+            self.pending.push_back(IndexWait {
+                since_ms: now_ms,
+                index: wanted,
+            });
         }
-        while self.0.front().is_some_and(|(_, index)| *index <= reached) {
-            self.0.pop_front();
+        while self.pending.front().is_some_and(|oldest| oldest.index <= reached) {
+            self.pending.pop_front();
         }
     }
 
     /// Returns the time at which the oldest wait has lasted for `STALL_MS`, or `u64::MAX` if nothing waits.
     fn overdue_ms(&self) -> u64 {
-        self.0.front().map_or(u64::MAX, |(since_ms, _)| since_ms + STALL_MS)
+        self.pending
+            .front()
+            .map_or(u64::MAX, |oldest| oldest.since_ms + STALL_MS)
     }
 }
 
@@ -118,7 +130,8 @@ impl Fanout {
         match message {
             PeerMessage::SyncNow(sync) => {
                 let lane = self.lanes.entry(to).or_default();
-                (lane.sync, lane.sync_index) = (Some(sync), lane.last_pushed);
+                lane.sync = Some(sync);
+                lane.sync_index = lane.last_pushed;
             }
             PeerMessage::Raft(mut raft) if raft.message.msg_type == MessageType::MsgAppend => {
                 let lane = self.lanes.entry(to).or_default();
@@ -140,7 +153,8 @@ impl Fanout {
                     && fingerprints::covers(&raft.message, &previous.message)
                     && join::extend(&mut previous.message, &mut raft.message)
                 {
-                    (previous.last_index, previous.message.context) = (raft.last_index, raft.message.context);
+                    previous.last_index = raft.last_index;
+                    previous.message.context = raft.message.context;
                 } else {
                     lane.appends.push(PeerMessage::Raft(raft));
                 }
@@ -179,13 +193,17 @@ impl Fanout {
                     continue;
                 }
                 if !lane.appends.is_empty() {
-                    (lane.sent_ms, lane.last_awaited, lane.bytes) = (now_ms, lane.last_pushed, 0);
+                    lane.sent_ms = now_ms;
+                    lane.last_awaited = lane.last_pushed;
+                    lane.bytes = 0;
                 }
-                lane.receipt_waits.0.clear();
-                lane.commit_waits.0.clear();
+                lane.receipt_waits.pending.clear();
+                lane.commit_waits.pending.clear();
                 lane.sync_index = 0;
                 // The entries go before the sync request, because it covers only what the standby has received by then.
-                lane.appends.drain(..).for_each(|append| send(*id, append));
+                for append in lane.appends.drain(..) {
+                    send(*id, append);
+                }
                 if let Some(sync) = lane.sync.take() {
                     // The standby may answer only after its sync, and later entries must not wait for its disk.
                     lane.last_awaited = 0;
@@ -205,7 +223,10 @@ impl Fanout {
         let is_ahead =
             |other: Confirmed| other.received > of_preferred.received || other.durable > of_preferred.durable;
         match standbys.find(|id| is_ahead(confirmed(*id))) {
-            Some(other) if now_ms >= since_ms + KEEP_PREFERRED_MS => self.preferred.insert((other, now_ms)).0,
+            Some(other) if now_ms >= since_ms + KEEP_PREFERRED_MS => {
+                self.preferred = Some((other, now_ms));
+                other
+            }
             _ => preferred,
         }
     }

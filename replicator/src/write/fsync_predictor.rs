@@ -41,8 +41,8 @@ impl FsyncPredictor {
     /// Records a change to a file. `is_at_start` is true for a write at offset 0, which suggests that the file is new. Only
     /// such writes use up the prediction for new files, so a recorder's constant appends do not affect it.
     pub fn changed(&mut self, ino: Ino, is_at_start: bool) {
-        let is_new = |predictor: &Self| is_at_start && predictor.new_file_credit > 0;
-        let expected = self.count_change(ino).unwrap_or_else(|| is_new(self));
+        let is_expected_if_new = is_at_start && self.new_file_credit > 0;
+        let expected = self.count_change(ino).unwrap_or(is_expected_if_new);
         if is_at_start {
             self.new_file_credit = self.new_file_credit.saturating_sub(1);
         }

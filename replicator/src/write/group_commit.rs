@@ -55,12 +55,15 @@ impl GroupCommit {
 
     /// Takes the batch, in order, if it is due.
     pub fn due(&mut self, now_ms: u64) -> Option<Vec<Persist>> {
-        if self.persists.is_empty()
-            || !(self.urgent || self.bytes >= BATCH_BYTES || now_ms >= self.since_ms + DELAY_MS_MAX)
-        {
+        if self.persists.is_empty() {
             return None;
         }
-        (self.urgent, self.bytes) = (false, 0);
+        let is_due = self.urgent || self.bytes >= BATCH_BYTES || now_ms >= self.since_ms + DELAY_MS_MAX;
+        if !is_due {
+            return None;
+        }
+        self.urgent = false;
+        self.bytes = 0;
         Some(std::mem::take(&mut self.persists))
     }
 

@@ -278,10 +278,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     /// Answers a `chmod` or `chown` to the values that the inode already has, without making an entry. The answer waits
     /// until the earlier change that set those values is as safe as the request and the inode's class require.
     fn answer_unchanged(&mut self, request: Request, ino: Ino, inode: Inode) {
-        let (wait, index) = match (
-            request.wait.max(inode.class.profile().write),
-            self.ctime_changes.unreceived,
-        ) {
+        let required = request.wait.max(inode.class.profile().write);
+        let (wait, index) = match (required, self.ctime_changes.unreceived) {
             (Wait::Committed, _) => (Wait::Committed, LogIndex(self.synced.needs(ino))),
             (wait, Some(index)) => (wait, index),
             // A standby already has every change of a mode or an owner.
@@ -306,12 +304,13 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
         // Two kinds of changes wait less than their class requires: writes to recordings if write-behind is on, and
         // changes of nothing but a ctime, unless the class commits every change.
         let is_recording_write = class == Some(Class::Recordings) && matches!(request.op, Op::Write { .. });
-        let mut wait =
-            if (is_recording_write && self.write_behind) || (is_only_ctime && profile.write < Wait::Committed) {
-                request.wait
-            } else {
-                request.wait.max(profile.write)
-            };
+        let is_written_behind = is_recording_write && self.write_behind;
+        let is_exempt_ctime_change = is_only_ctime && profile.write < Wait::Committed;
+        let mut wait = if is_written_behind || is_exempt_ctime_change {
+            request.wait
+        } else {
+            request.wait.max(profile.write)
+        };
         // A class may limit how much is acknowledged before it is committed. Beyond that limit, the change waits.
         if wait < Wait::Committed
             && let Some(limit) = profile.behind
@@ -382,8 +381,8 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
             Wait::Committed => {
                 // Start the sync at once. Like an fsync, this wait also covers the names that lead to the file.
                 self.urgency.now();
-                self.awaiting_commit
-                    .push(index.0.max(self.synced.names()), request.deadline_ms, answer);
+                let index_with_names = index.0.max(self.synced.names());
+                self.awaiting_commit.push(index_with_names, request.deadline_ms, answer);
             }
         }
     }
@@ -422,9 +421,9 @@ impl<D: Disk, M: Meta> Sequencer<D, M> {
     pub fn progress(&mut self, received: u64, committed: u64) {
         // Update the cache before answering, so that an fsync that follows an answer finds the new commit index.
         self.synced.committed(committed);
-        let answered = self.awaiting_receipt.reached(received)
-            + self.awaiting_commit.reached(committed)
-            + self.awaiting_predicted_commit.reached(committed);
+        let mut answered = self.awaiting_receipt.reached(received);
+        answered += self.awaiting_commit.reached(committed);
+        answered += self.awaiting_predicted_commit.reached(committed);
         self.acknowledged += answered as u64;
         self.unreceived.reached(LogIndex(received));
         self.ctime_changes.received(LogIndex(received));

@@ -31,7 +31,8 @@ impl Waiting {
     pub(crate) fn reached(&mut self, index: u64) -> usize {
         let mut answered = 0;
         while let Some(first) = self.waiters.first_entry() {
-            if first.key().0 > index {
+            let (awaited, _) = *first.key();
+            if awaited > index {
                 break;
             }
             (first.remove().answer)(Ok(()));
