@@ -96,7 +96,8 @@ impl<B: Backend> Dispatcher<B> {
         // The read and the deadline compete for the reply. The first to take it answers, so a stalled disk cannot keep
         // the request waiting.
         let pending = Arc::new(PendingReply::new(reply));
-        let (dispatcher, pending_for_read) = (Arc::clone(self), Arc::clone(&pending));
+        let dispatcher = Arc::clone(self);
+        let pending_for_read = Arc::clone(&pending);
         self.read_pool.run(deadline_ms, pending, move || {
             let found = find(&dispatcher);
             // The lease is checked after the read. It may have expired during the read, and another node may have
