@@ -181,11 +181,13 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                 self.write_all_queued(pause)?;
             }
             // The entry at the start of a term or a section is empty.
-            let effects = match entry.data.is_empty() {
-                true => Vec::new(),
-                false => self.decode(entry)?,
+            let effects = if entry.data.is_empty() {
+                Vec::new()
+            } else {
+                self.decode(entry)?
             };
-            let (term, data) = (entry.term, &entry.data);
+            let term = entry.term;
+            let data = &entry.data;
             self.has_new_ancestry |= self.store.lock_ancestry().record(entry.index, term, data, &effects);
             for effect in effects {
                 let index = entry.index;
@@ -198,8 +200,9 @@ impl<D: Disk, M: Meta> Applier<D, M> {
                     self.apply_effect(index, effect)?;
                     continue;
                 };
-                if index <= self.redo.until || checks_to_skip > 0 || !self.answers {
-                    let why = if index <= self.redo.until { REDOING } else { BEHIND };
+                let is_redoing = index <= self.redo.until;
+                if is_redoing || checks_to_skip > 0 || !self.answers {
+                    let why = if is_redoing { REDOING } else { BEHIND };
                     let found = Err(why.into());
                     answer(Part { id, index, found });
                 } else {
@@ -282,8 +285,12 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         // Snapshots save the old data before the effect destroys it.
         self.snapshots.preserve(&effect);
         match effect {
-            Effect::Put { key, value } => drop(self.settled.keys.insert(key, Some(value))),
-            Effect::Delete { key } => drop(self.settled.keys.insert(key, None)),
+            Effect::Put { key, value } => {
+                self.settled.keys.insert(key, Some(value));
+            }
+            Effect::Delete { key } => {
+                self.settled.keys.insert(key, None);
+            }
             Effect::Write { ino, offset, data } => {
                 self.settled.files.insert(ino);
                 self.queue_write(index, ino, offset, &data)?;
@@ -320,7 +327,11 @@ impl<D: Disk, M: Meta> Applier<D, M> {
             self.write_large()?;
         }
         let (head, whole, tail) = split_blocks(data, offset);
-        let bypass = (!whole.is_empty()).then(|| self.store.placements.get(index)).flatten();
+        let bypass = if whole.is_empty() {
+            None
+        } else {
+            self.store.placements.get(index)
+        };
         if whole.len() < LARGE && bypass.is_none() {
             return self.queue_small(index, ino, offset, data);
         }
@@ -478,7 +489,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
     /// Truncates a file and its checksums. The data file is changed last, because the new checksum of a partial last
     /// block is computed from the block's old content.
     fn truncate(&mut self, index: LogIndex, ino: Ino, size: u64) -> Result<(), StoreError> {
-        let (block, inside) = (size / BLOCK, (size % BLOCK) as usize);
+        let block = size / BLOCK;
+        let inside = (size % BLOCK) as usize;
         if inside == 0 {
             self.sums
                 .cut(&self.store.meta, ino, block, &mut self.range_deletes, &mut self.digest)?;

@@ -68,7 +68,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
         unsynced_files.retain(|ino| !log_if_failed(&self.store.data.sync_through(*ino)));
         // Read each block back before its checksum is set, because a faulty disk may not have stored it.
         for (block, outcome) in blocks.iter().zip(&mut outcomes) {
-            let (ino, number) = (block.ino, block.number);
+            let ino = block.ino;
+            let number = block.number;
             if *outcome != Mended::Done {
                 continue;
             }
@@ -104,7 +105,8 @@ impl<D: Disk, M: Meta> Applier<D, M> {
 
     /// Writes one block to its data file, but only if the peer's data is certain to be the current content.
     fn write_block(&mut self, block: &Block, since: &Since) -> Result<Mended, StoreError> {
-        let (ino, number) = (block.ino, block.number);
+        let ino = block.ino;
+        let number = block.number;
         if self.is_redoing() {
             return Ok(Mended::Changed);
         }

@@ -68,9 +68,18 @@ pub struct Entry {
 }
 
 const VERSION: u8 = 1;
+const TAG_PUT: u8 = 1;
+const TAG_DELETE: u8 = 2;
+const TAG_WRITE: u8 = 3;
+const TAG_TRUNCATE: u8 = 4;
+const TAG_ZERO: u8 = 5;
+const TAG_PURGE: u8 = 6;
 const TAG_CHECK: u8 = 7;
 /// The tag of a write that consists only of zeros.
 const TAG_WRITE_ZEROS: u8 = 8;
+/// The tags of a `CheckPart`.
+const PART_META: u8 = 1;
+const PART_DATA: u8 = 2;
 /// The length of an entry's header, which holds the version and the term.
 const HEADER_LEN: usize = 9;
 
@@ -129,8 +138,8 @@ fn skim(entry: &[u8]) -> impl Iterator<Item = Skimmed<'_>> {
     let next = move || {
         let effect = from;
         let tag = from.try_get_u8().ok()?;
-        if let 1 | 2 = tag {
-            let is_put = tag == 1;
+        if let TAG_PUT | TAG_DELETE = tag {
+            let is_put = tag == TAG_PUT;
             bytes(&mut from)?;
             if is_put {
                 bytes(&mut from)?;
@@ -139,11 +148,15 @@ fn skim(entry: &[u8]) -> impl Iterator<Item = Skimmed<'_>> {
             return Some(Skimmed::Key(KeyChange { is_put, encoded }));
         }
         let ino = Ino(from.try_get_u64_le().ok()?);
-        let start = if tag == 6 { 0 } else { from.try_get_u64_le().ok()? };
+        let start = if tag == TAG_PURGE {
+            0
+        } else {
+            from.try_get_u64_le().ok()?
+        };
         let (kind, len, data) = match tag {
-            3 => bytes(&mut from).map(|data| (ChangeKind::Write, data.len() as u64, data))?,
-            4 | 6 => (ChangeKind::Cut, u64::MAX, &[][..]),
-            5 => (ChangeKind::Punch, from.try_get_u64_le().ok()?, &[][..]),
+            TAG_WRITE => bytes(&mut from).map(|data| (ChangeKind::Write, data.len() as u64, data))?,
+            TAG_TRUNCATE | TAG_PURGE => (ChangeKind::Cut, u64::MAX, &[][..]),
+            TAG_ZERO => (ChangeKind::Punch, from.try_get_u64_le().ok()?, &[][..]),
             TAG_WRITE_ZEROS => (ChangeKind::WriteZeros, from.try_get_u32_le().ok()?.into(), &[][..]),
             _ => return None,
         };
@@ -253,12 +266,12 @@ impl Effect {
     fn encode(&self, out: &mut BytesMut) {
         match self {
             Self::Put { key, value } => {
-                out.put_u8(1);
+                out.put_u8(TAG_PUT);
                 put_bytes(out, key);
                 put_bytes(out, value);
             }
             Self::Delete { key } => {
-                out.put_u8(2);
+                out.put_u8(TAG_DELETE);
                 put_bytes(out, key);
             }
             Self::Write { ino, offset, data } if is_encoded_as_zeros(data) => {
@@ -268,24 +281,24 @@ impl Effect {
                 out.put_u32_le(u32::try_from(data.len()).expect("effects are far below 4 GiB"));
             }
             Self::Write { ino, offset, data } => {
-                out.put_u8(3);
+                out.put_u8(TAG_WRITE);
                 out.put_u64_le(ino.0);
                 out.put_u64_le(*offset);
                 put_bytes(out, data);
             }
             Self::Truncate { ino, size } => {
-                out.put_u8(4);
+                out.put_u8(TAG_TRUNCATE);
                 out.put_u64_le(ino.0);
                 out.put_u64_le(*size);
             }
             Self::Zero { ino, offset, len } => {
-                out.put_u8(5);
+                out.put_u8(TAG_ZERO);
                 out.put_u64_le(ino.0);
                 out.put_u64_le(*offset);
                 out.put_u64_le(*len);
             }
             Self::Purge { ino } => {
-                out.put_u8(6);
+                out.put_u8(TAG_PURGE);
                 out.put_u64_le(ino.0);
             }
             Self::Check { id, part } => {
@@ -293,12 +306,12 @@ impl Effect {
                 out.put_u64_le(*id);
                 match part {
                     CheckPart::Meta { from, limit } => {
-                        out.put_u8(1);
+                        out.put_u8(PART_META);
                         put_bytes(out, from);
                         out.put_u32_le(*limit);
                     }
                     CheckPart::Data { ino, offset, len } => {
-                        out.put_u8(2);
+                        out.put_u8(PART_DATA);
                         out.put_u64_le(ino.0);
                         out.put_u64_le(*offset);
                         out.put_u64_le(*len);
@@ -311,35 +324,40 @@ impl Effect {
     fn decode(from: &mut Bytes) -> Result<Self, String> {
         let mut from = FieldReader(from);
         Ok(match from.u8()? {
-            1 => Self::Put {
+            TAG_PUT => Self::Put {
                 key: from.bytes()?,
                 value: from.bytes()?,
             },
-            2 => Self::Delete { key: from.bytes()? },
-            3 => {
-                let (ino, offset, data) = (Ino(from.u64()?), from.u64()?, from.bytes()?);
+            TAG_DELETE => Self::Delete { key: from.bytes()? },
+            TAG_WRITE => {
+                let ino = Ino(from.u64()?);
+                let offset = from.u64()?;
+                let data = from.bytes()?;
                 within_a_file(offset, data.len() as u64)?;
                 Self::Write { ino, offset, data }
             }
-            4 => {
-                let (ino, size) = (Ino(from.u64()?), from.u64()?);
+            TAG_TRUNCATE => {
+                let ino = Ino(from.u64()?);
+                let size = from.u64()?;
                 within_a_file(size, 0)?;
                 Self::Truncate { ino, size }
             }
-            5 => {
-                let (ino, offset, len) = (Ino(from.u64()?), from.u64()?, from.u64()?);
+            TAG_ZERO => {
+                let ino = Ino(from.u64()?);
+                let offset = from.u64()?;
+                let len = from.u64()?;
                 within_a_file(offset, len)?;
                 Self::Zero { ino, offset, len }
             }
-            6 => Self::Purge { ino: Ino(from.u64()?) },
+            TAG_PURGE => Self::Purge { ino: Ino(from.u64()?) },
             TAG_CHECK => {
                 let id = from.u64()?;
                 let part = match from.u8()? {
-                    1 => CheckPart::Meta {
+                    PART_META => CheckPart::Meta {
                         from: from.bytes()?,
                         limit: from.u32()?,
                     },
-                    2 => CheckPart::Data {
+                    PART_DATA => CheckPart::Data {
                         ino: Ino(from.u64()?),
                         offset: from.u64()?,
                         len: from.u64()?,
@@ -349,7 +367,9 @@ impl Effect {
                 Self::Check { id, part }
             }
             TAG_WRITE_ZEROS => {
-                let (ino, offset, len) = (Ino(from.u64()?), from.u64()?, from.u32()? as usize);
+                let ino = Ino(from.u64()?);
+                let offset = from.u64()?;
+                let len = from.u32()? as usize;
                 within_a_file(offset, len as u64)?;
                 if !(BLOCK as usize..=MAX_WRITE).contains(&len) {
                     return Err(format!("{len} zeros in one write"));

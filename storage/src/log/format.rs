@@ -308,7 +308,8 @@ fn record_at(bytes: &[u8], at: usize) -> Option<(Record, usize)> {
             let kind = head.get_u8();
             head.advance(2);
             let len = head.get_u32_le() as usize;
-            let (index, term) = (LogIndex(head.get_u64_le()), Term(head.get_u64_le()));
+            let index = LogIndex(head.get_u64_le());
+            let term = Term(head.get_u64_le());
             let data = at + ENTRY_HEAD..at + ENTRY_HEAD + len;
             let end = data.end;
             let is_valid = end <= bytes.len() && index.0.max(term.0) < NUMBER_MAX;
@@ -325,7 +326,8 @@ fn record_at(bytes: &[u8], at: usize) -> Option<(Record, usize)> {
         }
         TAG_HARD_STATE => {
             let mut from = bytes.get(at + 8..at + HARD_STATE)?;
-            let (term, vote) = (Term(from.get_u64_le()), from.get_u64_le());
+            let term = Term(from.get_u64_le());
+            let vote = from.get_u64_le();
             let state = HardState {
                 term,
                 vote,

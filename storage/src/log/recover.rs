@@ -63,10 +63,16 @@ pub(super) fn open<D: Disk>(
     let Files { mut used, mut free } = Files::open(disk, geometry)?;
     // Scan without changing anything. The quick scan of the recent segments falls back to a scan of all.
     let all = used.make_contiguous();
-    let recent = (extent == Extent::Recent).then(|| scan_recent(log_id, geometry, all, trimmed));
-    let ((Intact { replay, end }, passed), unread) = match recent.flatten() {
-        Some((intact, unread)) => ((intact, None), Some(unread)),
-        None => (scan_all(log_id, geometry, all, trimmed)?, None),
+    let recent = match extent {
+        Extent::Recent => scan_recent(log_id, geometry, all, trimmed),
+        Extent::All => None,
+    };
+    let (Intact { replay, end }, passed, unread) = match recent {
+        Some((intact, unread)) => (intact, None, Some(unread)),
+        None => {
+            let (intact, passed) = scan_all(log_id, geometry, all, trimmed)?;
+            (intact, passed, None)
+        }
     };
     let Replay {
         index,
@@ -92,8 +98,11 @@ pub(super) fn open<D: Disk>(
     let at_newest = end.segment + 1 == used.len();
     let offset = if used.is_empty() {
         geometry.segment_bytes
+    } else if at_newest {
+        end.offset
     } else {
-        end.offset * u64::from(at_newest)
+        // The chain ends before the newest segment, which is therefore empty.
+        0
     };
     let last = index.last();
     let recovered = Recovered {
@@ -332,13 +341,15 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
         let number = self.segments[segment].number;
         // A valid header with another id or number is left over from an earlier use of the file.
         let expected = replay.expects(number);
-        if header.log_id != self.log_id || header.segment != number || expected.is_some_and(|n| n != header.batch) {
+        let is_other_batch = expected.is_some_and(|expected| expected != header.batch);
+        if header.log_id != self.log_id || header.segment != number || is_other_batch {
             return Ok(BatchAt::Nothing);
         }
         if header.disk_len() > self.geometry.segment_bytes - offset {
             return Ok(BatchAt::Torn("its length exceeds the segment".to_owned()));
         }
-        let (hash, len) = (header.records_hash, HEADER + header.records_len as usize);
+        let hash = header.records_hash;
+        let len = HEADER + header.records_len as usize;
         let found = match self.bytes(segment, offset, header.disk_len()) {
             Ok(bytes) => format::hash(&bytes[HEADER..len]),
             Err(LogError::Io { source, .. }) if is_unreadable(&source) => return unreadable(source),
@@ -449,13 +460,12 @@ impl<'a, F: DiskFile> Scanner<'a, F> {
                 read = file.read_at(&mut self.buffer[..count as usize], offset);
             }
             self.window = None;
-            if (read.map_err(|source| LogError::Io {
+            let read_bytes = read.map_err(|source| LogError::Io {
                 what: "reading",
                 path: path(),
                 source,
-            })? as u64)
-                < count
-            {
+            })?;
+            if (read_bytes as u64) < count {
                 return Err(self.damaged(segment, offset, "the file is too short".to_owned()));
             }
             self.window = Some((segment, offset, count));
@@ -528,7 +538,8 @@ impl Replay {
             self.continue_index_at(header)?;
             self.bypasses.split_off(&header.first);
         }
-        let (mut next, mut bypassed) = (header.first, 0);
+        let mut next = header.first;
+        let mut bypassed = 0;
         for record in format::records(records) {
             match record.map_err(|BadRecord { at }| format!("the record at byte {at} of the batch is unreadable"))? {
                 Record::HardState(state) => self.hard_state = state,
@@ -563,7 +574,9 @@ impl Replay {
             return Err(format!("the batch does not have {} entries", header.entries));
         }
         if header.entries > 0 {
-            let (first, last, len) = (header.first, LogIndex(next.0 - 1), header.disk_len());
+            let first = header.first;
+            let last = LogIndex(next.0 - 1);
+            let len = header.disk_len();
             let len = u32::try_from(len).expect("segments are at most 2 GiB");
             self.index.push(BatchRef {
                 first,
@@ -581,7 +594,8 @@ impl Replay {
 
     /// Makes the index end just before the batch's first entry, or fails if that would leave a gap.
     fn continue_index_at(&mut self, header: &Header) -> Result<(), String> {
-        let (before, term) = (header.before.0, known_term(header.before.1));
+        let before = header.before.0;
+        let term = known_term(header.before.1);
         let last = self.index.last();
         if header.first != before.next() {
             return Err(format!("entries start at {} after {before}", header.first));
@@ -603,7 +617,8 @@ impl Replay {
     /// Fails if entries are missing. The log must continue from the checkpoint (`trimmed`) without a gap, and it must
     /// reach both the checkpoint and the commit index.
     fn refuse_gaps(&self, trimmed: LogIndex) -> Result<(), LogError> {
-        let (first, last) = (self.index.first(), self.index.last());
+        let first = self.index.first();
+        let last = self.index.last();
         if first > trimmed.next() {
             return Err(LogError::Trimmed {
                 index: trimmed.next(),

@@ -365,7 +365,8 @@ impl<D: Disk> Log<D> {
         bypassed: &BypassEntries,
         padding: std::ops::Range<usize>,
     ) {
-        let (len, padded) = (padding.start, padding.end);
+        let len = padding.start;
+        let padded = padding.end;
         self.buffer.grow(padded);
         let mut out = &mut self.buffer[HEADER..len];
         if let Some(state) = state {
@@ -429,7 +430,8 @@ impl<D: Disk> Log<D> {
             }
         }
         let small = |number: u64| u32::try_from(number).expect("segments are at most 2 GiB");
-        let (offset, len) = (small(self.cursor.offset), small(len));
+        let offset = small(self.cursor.offset);
+        let len = small(len);
         let bypassed: u64 = bypassed
             .range(first.index..=last.index)
             .map(|(_, bypassed)| bypassed.bytes)

@@ -82,7 +82,8 @@ impl Extents {
             .into_iter()
             .chain(self.0.range(from..to))
             .map(|(start, extent)| {
-                let (cut_from, cut_to) = ((*start).max(from), extent.to.min(to));
+                let cut_from = (*start).max(from);
+                let cut_to = extent.to.min(to);
                 let data = extent
                     .data
                     .as_ref()

@@ -58,7 +58,8 @@ impl Keys {
             Some(_) => true,
             None => false,
         };
-        let was_cached = self.old.remove(key).is_some() | self.young.contains_key(key);
+        let was_in_old = self.old.remove(key).is_some();
+        let was_cached = was_in_old || self.young.contains_key(key);
         // Keys that start with `c` (directory entries for `readdir`) are only read by scans, so they are not cached.
         // Nor is a key that was neither pending nor cached.
         if (was_pending && key.first() != Some(&b'c')) || was_cached {

@@ -43,7 +43,8 @@ impl Slot {
             return None;
         }
         let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
-        let (sequence, index) = (number(8), LogIndex(number(16)));
+        let sequence = number(8);
+        let index = LogIndex(number(16));
         (sequence.max(index.0) < NUMBER_MAX).then_some(Self { sequence, index })
     }
 }
@@ -110,7 +111,10 @@ pub(crate) fn published<D: Disk>(disk: &D) -> Result<LogIndex, StoreError> {
 pub(crate) fn publish<D: Disk>(disk: &D, index: LogIndex) -> Result<(), StoreError> {
     // Overwrite the older slot, so that the newer one survives if a crash tears this write.
     let newest = newest(disk)?;
-    let (number, sequence) = newest.map_or((0, 1), |(number, slot)| (1 - number, slot.sequence + 1));
+    let (number, sequence) = match newest {
+        Some((newest_number, slot)) => (1 - newest_number, slot.sequence + 1),
+        None => (0, 1),
+    };
     let path = SLOTS[number];
     let how = OpenHow {
         create: true,

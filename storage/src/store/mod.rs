@@ -99,7 +99,8 @@ const TRUNCATION_RETRIES_MAX: u32 = 16;
 
 /// Returns how many bytes of a block are covered by `pieces`, the changes that are not yet applied.
 fn pending_in(pieces: &[Piece], block: u64) -> u64 {
-    let (from, to) = (block * BLOCK, (block + 1) * BLOCK);
+    let from = block * BLOCK;
+    let to = (block + 1) * BLOCK;
     pieces
         .iter()
         .map(|piece| piece.to.min(to).saturating_sub(piece.from.max(from)))
@@ -431,7 +432,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
         let mut quiet_rereads = 0;
         while sum != sums::DAMAGED && *rereads < REREADS_MAX && quiet_rereads < QUIET_REREADS_MAX {
             *rereads += 1;
-            let (applied, pieces) = (self.applied(), pending());
+            let applied = self.applied();
+            let pieces = pending();
             let mismatch = self.first_mismatch(ino, number..number + 1, &mut block, &pieces, *rereads % 2 == 1)?;
             let Some((_, stored)) = mismatch else { return Ok(()) };
             // A mismatch counts toward corruption only if no write to the block was pending and its checksum is
@@ -519,7 +521,8 @@ impl<D: Disk, M: Meta> Store<D, M> {
                 .iter()
                 .any(|piece| piece.data.is_some() && piece.from < (block + 1) * BLOCK && piece.to > block * BLOCK)
         };
-        let (mut block, end) = (offset / BLOCK, size.div_ceil(BLOCK));
+        let mut block = offset / BLOCK;
+        let end = size.div_ceil(BLOCK);
         while block < end {
             for sum in sums::read(&self.meta, ino, block..end.min(block + sums::GROUP))? {
                 if sum == sums::HOLE && !is_pending(block) {
