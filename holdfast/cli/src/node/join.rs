@@ -67,13 +67,12 @@ impl Join {
         }
     }
 
-    /// Joins a new cluster. The key waits in `join.key` until the node has started, so that the command can be repeated.
+    /// Joins a new cluster. The node's key is kept in `join.key` until the node has started, so that the command can be
+    /// repeated after an interruption.
     #[expect(
         clippy::disallowed_methods,
         reason = "it is in the configuration or the installation"
     )]
-    /// Joins a new cluster. The node's key is kept in `join.key` until the node has started, so that the command can be
-    /// repeated after an interruption.
     fn enrol(&self, token: &Token, into: &Path) -> anyhow::Result<()> {
         ensure!(
             is_local(token.node),
@@ -119,14 +118,12 @@ impl Join {
         )?)
     }
 
-    /// Takes the place of a failed node. A secret waits in `join.key` until the node has started, so that this machine
-    /// can repeat the command.
+    /// Takes the place of a failed node. A secret is kept in `join.key` until the node has started, so that this
+    /// machine can repeat the command with the same token.
     #[expect(
         clippy::disallowed_methods,
         reason = "it is in the configuration or the installation"
     )]
-    /// Takes the place of a failed node. A secret is kept in `join.key` until the node has started, so that this
-    /// machine can repeat the command with the same token.
     fn replace(&self, token: &JoinToken, into: &Path) -> anyhow::Result<()> {
         let _lock = install::lock(into)?;
         let key_file = into.join(join::KEY_FILE);

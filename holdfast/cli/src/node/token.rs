@@ -21,8 +21,8 @@ pub(crate) fn encode(token: &JoinToken) -> String {
     format!("{HEAD}{}", URL_SAFE_NO_PAD.encode(all))
 }
 
-/// Finds the last token in a text, such as the saved output of `holdfast node replace`. A terminal or a mail program may
-/// have broken it into lines.
+/// Finds the last token in a text, such as the saved output of `holdfast node replace`. A terminal or a mail program
+/// may have broken it into lines.
 pub(crate) fn decode(text: &str) -> anyhow::Result<JoinToken> {
     let Some((_, rest)) = text.rsplit_once(HEAD) else {
         bail!("expected a join token, which begins with {HEAD}; got text without one. {AGAIN}");
