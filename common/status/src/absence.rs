@@ -62,7 +62,8 @@ impl Obstacle {
     /// Returns the obstacle as a text whose numbers change rarely. This suits a command that prints each new reason
     /// while it waits.
     pub fn lasting_reason(cluster: &Cluster<'_>, node: &Node<'_>) -> Option<String> {
-        let (name, Self { why, outlook }) = (node.name, Self::of(cluster, node)?);
+        let name = node.name;
+        let Self { why, outlook } = Self::of(cluster, node)?;
         Some(match outlook {
             Outlook::CatchesUp { left_ms: 0 } => format!("{name} is catching up"),
             Outlook::CatchesUp { left_ms } => {
@@ -75,16 +76,15 @@ impl Obstacle {
 
     /// Describes a node that is catching up. If its lag is not shrinking, waiting does not help.
     fn of_catch_up(cluster: &Cluster<'_>, node: &Node<'_>) -> Self {
+        if node.status.lag_still_ms > 0 {
+            return Self {
+                why: format!("{} is behind, and its lag is not shrinking", node.name),
+                outlook: Outlook::Open,
+            };
+        }
         let behind = format!("{} is {} behind", node.name, cluster.lag_of(node));
         let left_ms = node.status.lag_left_ms;
         let why = match left_ms {
-            _ if node.status.lag_still_ms > 0 => {
-                let (why, outlook) = (
-                    format!("{} is behind, and its lag is not shrinking", node.name),
-                    Outlook::Open,
-                );
-                return Self { why, outlook };
-            }
             0 => format!("{behind} and is catching up"),
             _ => format!(
                 "{behind} and needs about {} to catch up at the current load",
@@ -112,10 +112,11 @@ pub struct Absence {
 impl Absence {
     /// Predicts what would happen to writes without the node named `absent`.
     pub fn of(cluster: &Cluster<'_>, absent: &str) -> Self {
-        let others = Vec::from_iter(cluster.nodes.iter().filter(|node| node.name != absent));
+        let others: Vec<_> = cluster.nodes.iter().filter(|node| node.name != absent).collect();
         let links = others.iter().flat_map(|node| &node.status.links);
-        let links_between = Vec::from_iter(links.filter(|link| link.peer != absent));
-        let names = words::list(&Vec::from_iter(others.iter().map(|node| node.name)));
+        let links_between: Vec<_> = links.filter(|link| link.peer != absent).collect();
+        let names: Vec<&str> = others.iter().map(|node| node.name).collect();
+        let names = words::list(&names);
         let is_cut = links_between.iter().any(|link| {
             let connection = link.replication.as_ref();
             connection.is_some_and(|connection| !connection.error.is_empty())
@@ -142,7 +143,8 @@ impl Absence {
 
     /// Returns a sentence that warns that writes would stop, or `None` if they would not.
     pub fn stop(&self) -> Option<String> {
-        let (node, Obstacle { why, outlook }) = (&self.node, self.obstacle.as_ref()?);
+        let node = &self.node;
+        let Obstacle { why, outlook } = self.obstacle.as_ref()?;
         Some(match outlook {
             Outlook::CatchesUp { .. } => format!("Without {node}, all writes would stop until a catch-up ends: {why}."),
             Outlook::Open => format!("Without {node}, all writes would stop: {why}."),
@@ -151,7 +153,8 @@ impl Absence {
 
     /// Returns a sentence that warns that writes would be slow, or `None` if they would not.
     pub fn delay(&self) -> Option<String> {
-        let (node, others, ms) = (&self.node, &self.others, self.round_trip?.as_millis());
+        let Self { node, others, .. } = self;
+        let ms = self.round_trip?.as_millis();
         Some(format!(
             "Without {node}, every write takes a round trip between {others}, which is about {ms} ms."
         ))

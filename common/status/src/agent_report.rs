@@ -9,7 +9,7 @@ use holdfast_proto::control::{AgentReport, Notice};
 /// Returns a report in which only the fields that follow from these faults are set. `is_standby` is true while the node
 /// has no role.
 pub fn report_of(faults: &[Fault], is_standby: bool) -> AgentReport {
-    let findings = Findings::from_iter(faults.iter().filter_map(|fault| fault.finding));
+    let findings: Findings = faults.iter().filter_map(|fault| fault.finding).collect();
     // A fault with a finding and a text becomes a sentence in one of two lists. An obstacle is something that the node
     // lacks. An objection makes the node ineligible, unless the fault is already reported as an alarm.
     let described = faults
@@ -17,8 +17,7 @@ pub fn report_of(faults: &[Fault], is_standby: bool) -> AgentReport {
         .filter(|fault| fault.finding.is_some() && !fault.what.is_empty());
     let (obstacles, mut objections): (Vec<_>, Vec<_>) = described.partition(|fault| fault.kind.has(Mark::Obstacle));
     objections.retain(|fault| fault.alarm.is_none());
-    let objection_findings = Findings::from_iter(objections.iter().filter_map(|fault| fault.finding));
-    let sentences = |faults: &[&Fault]| Vec::from_iter(faults.iter().map(|fault| fault.what.clone()));
+    let objection_findings: Findings = objections.iter().filter_map(|fault| fault.finding).collect();
     let beyond_repair = || faults.iter().filter(|fault| fault.is_beyond_repair);
     AgentReport {
         findings: Some(findings.bits()),
@@ -32,6 +31,10 @@ pub fn report_of(faults: &[Fault], is_standby: bool) -> AgentReport {
         stopping: findings.contains(Finding::AgentStopping),
         ..AgentReport::default()
     }
+}
+
+fn sentences(faults: &[&Fault]) -> Vec<String> {
+    faults.iter().map(|fault| fault.what.clone()).collect()
 }
 
 /// Returns the notice for a fault that status lists as a problem of its own.

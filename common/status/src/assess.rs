@@ -28,21 +28,7 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
     // Look for planned problems last, because that needs the complete list.
     problems.extend(procedures::problems(&cluster));
     planned::review(&cluster, &mut problems);
-    // The usual advice copies the active node's files to the standbys, which is wrong if those files are outdated.
-    if let Some(alarm) = cluster
-        .active()
-        .and_then(|node| crate::software::outdated_files(node.agent()?))
-    {
-        for problem in problems
-            .iter_mut()
-            .filter(|problem| problem.id == Kind::SoftwareDiffers)
-        {
-            problem.advice = format!(
-                "The active node's files may be outdated. Follow the advice of `{}` first.",
-                alarm.id
-            );
-        }
-    }
+    advise_on_outdated_files(&cluster, &mut problems);
 
     // Of several problems with the same key, the first stays.
     let mut seen_keys = HashSet::new();
@@ -58,6 +44,24 @@ pub fn assess(status: &ClusterStatus) -> Assessment {
         problem.advice = printable(&problem.advice);
     }
     Assessment::of(problems)
+}
+
+/// Replaces the advice about different software if the active node's Compose files may be outdated. The usual advice
+/// would copy those files to the standbys.
+fn advise_on_outdated_files(cluster: &Cluster<'_>, problems: &mut [Problem]) {
+    let active_agent = cluster.active().and_then(|node| node.agent());
+    let Some(alarm) = active_agent.and_then(crate::software::outdated_files) else {
+        return;
+    };
+    for problem in problems
+        .iter_mut()
+        .filter(|problem| problem.id == Kind::SoftwareDiffers)
+    {
+        problem.advice = format!(
+            "The active node's files may be outdated. Follow the advice of `{}` first.",
+            alarm.id
+        );
+    }
 }
 
 /// Removes each problem that follows from another problem of the same node or of the whole cluster. The catalog lists

@@ -56,7 +56,8 @@ impl Attempts {
             self.succeeded_unix_ms = Some(now_unix_ms);
         }
         self.failure = failure.map(|why| words::abridge(&why));
-        (self.unfinished_unix_ms, self.ended_unix_ms) = (None, now_unix_ms);
+        self.unfinished_unix_ms = None;
+        self.ended_unix_ms = now_unix_ms;
     }
 
     /// Returns true if the last attempt has failed or has not ended.
@@ -161,7 +162,9 @@ pub fn notices(given: &Orders, now_unix_ms: u64) -> Vec<Notice> {
     if jobs::max_age_s(given).is_none() {
         return Vec::new();
     }
-    let (check, prune, last) = (Check::of(given).attempts, Prune::of(given).0, LastBackup::of(given));
+    let check = Check::of(given).attempts;
+    let Prune(prune) = Prune::of(given);
+    let last = LastBackup::of(given);
     let all = [
         (
             Kind::BackupCheckFailed,

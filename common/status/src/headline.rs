@@ -49,38 +49,37 @@ fn describe_serving(cluster: &Cluster<'_>, active: &Node<'_>) -> String {
 
 /// Describes which standby would take over if the active node died.
 fn describe_takeover(cluster: &Cluster<'_>) -> String {
-    let (ready, others) = match cluster
+    let facts_after_loss = cluster
         .placement()
-        .and_then(|facts| Some(facts.without(facts.holder()?)))
-    {
+        .and_then(|facts| Some(facts.without(facts.holder()?)));
+    let (ready, others) = match facts_after_loss {
         Some(facts) => {
             let successors = place(&facts).successors;
+            // Without a successor, as without a quorum, no node counts as ready.
             let is_ready = |node: &_| !successors.is_empty() && facts.findings(*node).is_ready();
-            let ready = Vec::from_iter(holdfast_placement::Node::ALL.into_iter().filter(is_ready));
-            let names = |nodes: &[holdfast_placement::Node]| {
-                Vec::from_iter(
-                    nodes
-                        .iter()
-                        .filter_map(|node| Some(cluster.nodes.get(node.index())?.name)),
-                )
-            };
-            (names(&ready), names(&successors))
+            let ready: Vec<_> = holdfast_placement::Node::ALL.into_iter().filter(is_ready).collect();
+            (names_of(cluster, &ready), names_of(cluster, &successors))
         }
-        // An active node of an older release does not publish its facts.
-        None => {
+        // An active node of an older release does not publish its facts. The standbys' own reports count instead, but
+        // only if both are there to form a quorum.
+        None if cluster.nodes.iter().all(|node| node.reachable) => {
             let ready = cluster.nodes.iter().filter(|node| node.could_take_over());
-            let has_quorum = cluster.nodes.iter().all(|node| node.reachable);
-            (
-                Vec::from_iter(ready.filter(|_| has_quorum).map(|node| node.name)),
-                Vec::new(),
-            )
+            (ready.map(|node| node.name).collect(), Vec::new())
         }
+        None => (Vec::new(), Vec::new()),
     };
     match (ready.as_slice(), others.as_slice()) {
         ([], []) => "no standby could take over".to_owned(),
         ([], others) => format!("{} would take over, but is not ready", others.join(" or ")),
         (ready, _) => format!("{} could take over", words::list(ready)),
     }
+}
+
+fn names_of<'a>(cluster: &Cluster<'a>, nodes: &[holdfast_placement::Node]) -> Vec<&'a str> {
+    nodes
+        .iter()
+        .filter_map(|node| Some(cluster.nodes.get(node.index())?.name))
+        .collect()
 }
 
 /// Describes what service phones get while the verdict is critical.
@@ -96,12 +95,14 @@ fn describe_outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
         "" => node.role == Role::Active,
         _ => node.holds_vip(),
     };
-    let Some((node, agent)) =
-        (cluster.nodes.iter().find(is_called_by_phones)).and_then(|node| Some((node, node.agent()?)))
-    else {
+    let Some(node) = cluster.nodes.iter().find(is_called_by_phones) else {
         return NO_SERVICE.to_owned();
     };
-    let (name, findings) = (node.name, findings_of(agent));
+    let Some(agent) = node.agent() else {
+        return NO_SERVICE.to_owned();
+    };
+    let name = node.name;
+    let findings = findings_of(agent);
     let is_overloaded = |unit: &UnitStatus| {
         let mut problems = assessment.problems.iter();
         problems.any(|problem| problem.id == Kind::UnitOverloaded && problem.subject == unit.name)
@@ -117,13 +118,13 @@ fn describe_outage(cluster: &Cluster<'_>, assessment: &Assessment) -> String {
         true => part.has_sip_probe,
         false => !part.non_critical,
     };
-    if is_vip_useless {
-        NO_SERVICE.to_owned()
-    } else if agent
+    let is_needed_unit_overloaded = agent
         .units
         .iter()
-        .any(|unit| is_overloaded(unit) && parts(unit).any(is_needed_for_calls))
-    {
+        .any(|unit| is_overloaded(unit) && parts(unit).any(is_needed_for_calls));
+    if is_vip_useless {
+        NO_SERVICE.to_owned()
+    } else if is_needed_unit_overloaded {
         "the PBX still has calls, but may accept no new ones".to_owned()
     } else if !all_parts().any(|part| is_needed_for_calls(part) && part.state() == UnitState::Healthy) {
         NO_SERVICE.to_owned()

@@ -48,9 +48,8 @@ pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
     };
     let mut problems = Vec::new();
     // A stop or a drain that a procedure has given is left out, because the procedure is reported itself.
-    if let Some(order) = cluster
-        .in_force(Key::Stop)
-        .filter(|_| !cluster.is_held_by_procedure(Key::Stop))
+    if let Some(order) = cluster.in_force(Key::Stop)
+        && !cluster.is_held_by_procedure(Key::Stop)
     {
         let what = "the PBX is kept stopped";
         problems.push(problem(Kind::PbxStopped, order, what, "pbx start"));
@@ -59,11 +58,12 @@ pub(super) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
         let what = "maintenance is on: a PBX that fails is neither restarted nor moved";
         problems.push(problem(Kind::MaintenanceOn, order, what, "maintenance off"));
     }
-    for (node, order) in cluster
-        .drained()
-        .filter(|(node, _)| !cluster.is_held_by_procedure(Key::Drain(node)))
-    {
-        let (what, command) = (format!("{node} is drained"), format!("node undrain {node}"));
+    for (node, order) in cluster.drained() {
+        if cluster.is_held_by_procedure(Key::Drain(node)) {
+            continue;
+        }
+        let what = format!("{node} is drained");
+        let command = format!("node undrain {node}");
         problems.push(problem(Kind::NodeDrained, order, &what, &command).on(node));
     }
     problems

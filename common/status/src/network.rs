@@ -46,7 +46,8 @@ impl Failure<'_> {
             .collect();
         let plural = if ports.len() > 1 { "s" } else { "" };
         let error = self.connections().next().map_or("", |connection| &connection.error);
-        let (from, to, ports) = (self.from, self.to, words::list(&ports));
+        let Self { from, to, .. } = self;
+        let ports = words::list(&ports);
         format!("{from} cannot connect to {to} on TCP port{plural} {ports} ({error})")
     }
 }

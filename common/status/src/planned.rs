@@ -43,12 +43,11 @@ pub(crate) fn review(cluster: &Cluster<'_>, problems: &mut Vec<Problem>) {
             });
         }
         running.push(PlannedWork {
-            absent: Vec::from_iter(
-                progress
-                    .absent
-                    .iter()
-                    .filter_map(|index| Some(cluster.nodes.get(*index)?.name)),
-            ),
+            absent: progress
+                .absent
+                .iter()
+                .filter_map(|index| Some(cluster.nodes.get(*index)?.name))
+                .collect(),
             interrupts: progress.is_down || progress.interrupts,
             isolated: None,
             command: progress.command,
@@ -92,6 +91,7 @@ impl PlannedWork<'_> {
             problem.summary = format!("{node} is cut off by a drill, so its writes wait");
         }
         problem.advice = format!("`holdfast {}` causes this on purpose. Wait.", self.command);
-        (problem.is_planned, problem.needs_action) = (true, false);
+        problem.is_planned = true;
+        problem.needs_action = false;
     }
 }

@@ -138,44 +138,52 @@ impl<'a> Cluster<'a> {
     }
 }
 
+/// Returns a problem for each procedure that is running or unfinished.
 pub(crate) fn problems(cluster: &Cluster<'_>) -> Vec<Problem> {
-    let problem = |(node, progress): (&Node<'_>, Progress)| {
-        let (name, command, position) = (node.name, &progress.command, progress.position());
-        let abort = match (progress.is_committed, progress.is_down) {
-            _ if progress.is_undoing => "",
-            (false, _) => " `holdfast procedure abort` there undoes it.",
-            (true, false) => " `holdfast procedure abort` there gives up the rest.",
-            (true, true) => " It can no longer be undone.",
-        };
-        let unfinished = |why: &str| {
-            let summary = format!("`holdfast {command}` on {name} is unfinished, {position}: {why}");
-            Problem::new(Kind::ProcedureUnfinished, summary)
-        };
-        let problem = match &progress.failure {
-            _ if cluster.is_lost(node) => {
-                unfinished("that node does not answer").advice(format!("It goes on when {name} is back."))
-            }
-            Some(why) => unfinished(why).advice(format!(
-                "Fix the cause. {name} keeps trying, and `holdfast procedure continue` there tries now.{abort}"
-            )),
-            None => Problem::new(
-                Kind::ProcedureRunning,
-                format!("`holdfast {command}` on {name} is {position}"),
-            )
-            .advice(format!(
-                "Wait. `holdfast procedure continue` on {name} follows it.{abort}"
-            )),
-        };
-        // In any other case, the problems of the units show whether the PBX serves.
-        let is_outage = progress.is_down && (cluster.is_stopped_on_purpose() || cluster.has_no_pbx());
-        let severity = if is_outage {
-            Severity::Critical
-        } else {
-            problem.severity
-        };
-        problem.severity(severity).on(name).about(command)
+    cluster
+        .procedures()
+        .map(|(node, progress)| procedure_problem(cluster, node, &progress))
+        .collect()
+}
+
+/// Describes one procedure. The problem is critical while the procedure keeps the PBX down.
+fn procedure_problem(cluster: &Cluster<'_>, node: &Node<'_>, progress: &Progress) -> Problem {
+    let name = node.name;
+    let command = &progress.command;
+    let position = progress.position();
+    let abort = match (progress.is_committed, progress.is_down) {
+        _ if progress.is_undoing => "",
+        (false, _) => " `holdfast procedure abort` there undoes it.",
+        (true, false) => " `holdfast procedure abort` there gives up the rest.",
+        (true, true) => " It can no longer be undone.",
     };
-    cluster.procedures().map(problem).collect()
+    let unfinished = |why: &str| {
+        let summary = format!("`holdfast {command}` on {name} is unfinished, {position}: {why}");
+        Problem::new(Kind::ProcedureUnfinished, summary)
+    };
+    let problem = match &progress.failure {
+        _ if cluster.is_lost(node) => {
+            unfinished("that node does not answer").advice(format!("It goes on when {name} is back."))
+        }
+        Some(why) => unfinished(why).advice(format!(
+            "Fix the cause. {name} keeps trying, and `holdfast procedure continue` there tries now.{abort}"
+        )),
+        None => Problem::new(
+            Kind::ProcedureRunning,
+            format!("`holdfast {command}` on {name} is {position}"),
+        )
+        .advice(format!(
+            "Wait. `holdfast procedure continue` on {name} follows it.{abort}"
+        )),
+    };
+    // Unless the PBX is stopped on purpose or has no units, the problems of its units show whether it serves.
+    let is_outage = progress.is_down && (cluster.is_stopped_on_purpose() || cluster.has_no_pbx());
+    let severity = if is_outage {
+        Severity::Critical
+    } else {
+        problem.severity
+    };
+    problem.severity(severity).on(name).about(command)
 }
 
 pub(crate) fn json(cluster: &Cluster<'_>) -> Value {

@@ -22,7 +22,8 @@ pub(super) fn problems(cluster: &Cluster<'_>, links: &Links<'_>) -> Vec<Problem>
         return problems;
     }
     // A node that serves holds the lease, so it has a quorum whatever its status queries say.
-    if up < 2 && !is_alone && !cluster.active().is_some_and(|active| active.status.writable) {
+    let is_serving = cluster.active().is_some_and(|active| active.status.writable);
+    if up < 2 && !is_alone && !is_serving {
         problems.push(no_quorum(cluster, &down));
         return problems;
     }
@@ -38,7 +39,8 @@ fn setup_waiting(cluster: &Cluster<'_>, down: &[&Node<'_>]) -> Option<Problem> {
     let is_new = |node: &Node<'_>| node.status.sequenced == 0 && node.status.history == 0;
     let is_setup_running = cluster.procedures().any(|(_, progress)| progress.command == "setup");
     (is_setup_running && !down.is_empty() && cluster.nodes.iter().all(is_new)).then(|| {
-        let names = words::list(&Vec::from_iter(down.iter().map(|node| node.name)));
+        let names: Vec<&str> = down.iter().map(|node| node.name).collect();
+        let names = words::list(&names);
         Problem::new(Kind::SetupWaiting, format!("the cluster waits for {names} to join"))
     })
 }
@@ -146,12 +148,11 @@ fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
         .nodes
         .iter()
         .filter(|node| newest.saturating_sub(node.last_heard_unix_ms) <= CLAIM_VALID_MS);
-    let active = Vec::from_iter(
-        current
-            .clone()
-            .filter(|node| node.role == Role::Active)
-            .map(|node| node.name),
-    );
+    let active: Vec<&str> = current
+        .clone()
+        .filter(|node| node.role == Role::Active)
+        .map(|node| node.name)
+        .collect();
     if active.len() > 1 {
         let summary = format!("{} each report that they are active", words::list(&active));
         let advice = match current.clone().any(|node| cluster.has_other_data(node)) {
@@ -162,7 +163,7 @@ fn conflicting_claims(cluster: &Cluster<'_>) -> Vec<Problem> {
         };
         problems.push(Problem::new(Kind::MultipleActive, summary).advice(advice));
     }
-    let holders = Vec::from_iter(current.filter(|node| node.holds_vip()).map(|node| node.name));
+    let holders: Vec<&str> = current.filter(|node| node.holds_vip()).map(|node| node.name).collect();
     if holders.len() > 1 {
         let summary = format!("{} each report that they hold the VIP", words::list(&holders));
         let advice = format!("{ASK_AGAIN} stop vip-agent on the node that is not active.");

@@ -14,13 +14,17 @@ pub struct Ports<'a>(pub IpAddr, pub &'a [Listener]);
 
 /// Reports each port of the PBX that another program has on the standby.
 pub fn taken_ports(standby: Ports<'_>, active: Ports<'_>) -> Vec<Notice> {
+    let Ports(standby_address, standby_listeners) = standby;
+    let Ports(active_address, active_listeners) = active;
     // If the PBX binds to the active node's own address, it would bind to the standby's own address there.
     let address = |listener: &Listener| {
-        listener
-            .address
-            .parse()
-            .ok()
-            .map(|bound: IpAddr| if bound == active.0 { standby.0 } else { bound })
+        listener.address.parse().ok().map(|bound: IpAddr| {
+            if bound == active_address {
+                standby_address
+            } else {
+                bound
+            }
+        })
     };
     // A wildcard address covers all addresses of its family, and the IPv6 wildcard covers IPv4 too.
     let covers =
@@ -33,14 +37,14 @@ pub fn taken_ports(standby: Ports<'_>, active: Ports<'_>) -> Vec<Notice> {
                 .is_some_and(|(one, two)| covers(one, two) || covers(two, one))
     };
     // A port that the PBX shares with another program on the active node can be shared on the standby too.
-    let is_taken = |pbx: &Listener, on: Ports<'_>| on.1.iter().any(|other| collide(pbx, other));
-    let taken = active
-        .1
+    let is_taken = |pbx: &Listener, listeners: &[Listener]| listeners.iter().any(|other| collide(pbx, other));
+    let ports: BTreeSet<String> = active_listeners
         .iter()
-        .filter(|listener| listener.of_pbx && is_taken(listener, standby) && !is_taken(listener, active));
-    let ports = BTreeSet::from_iter(
-        taken.map(|listener| format!("{} port {}", if listener.udp { "UDP" } else { "TCP" }, listener.port)),
-    );
+        .filter(|listener| {
+            listener.of_pbx && is_taken(listener, standby_listeners) && !is_taken(listener, active_listeners)
+        })
+        .map(|listener| format!("{} port {}", if listener.udp { "UDP" } else { "TCP" }, listener.port))
+        .collect();
     let notice = |port: String| Notice {
         subject: port.clone(),
         ..Kind::PortInUse.notice(format!("another program uses {port}, on which the PBX listens"))

@@ -73,10 +73,11 @@ impl Review<'_> {
 
     /// Raises the first matching problem to `severity`. Returns false if there is none.
     fn escalate(&mut self, severity: Severity, matches: impl Fn(&Problem) -> bool) -> bool {
-        let found = self.problems.iter_mut().find(|problem| matches(problem));
-        found
-            .map(|problem| problem.severity = problem.severity.max(severity))
-            .is_some()
+        let Some(problem) = self.problems.iter_mut().find(|problem| matches(problem)) else {
+            return false;
+        };
+        problem.severity = problem.severity.max(severity);
+        true
     }
 
     /// Returns the severity of a fault that stops the service. On a standby, such a fault only reduces redundancy.
@@ -143,7 +144,11 @@ impl Review<'_> {
         // agent does not give up, and only its findings show the fault.
         let is_cut_off = has_found(agent, Finding::VipFailed) || has_found(agent, Finding::GatewayUnreachable);
         let is_vip_useless = !agent.vip_held || is_cut_off || (agent.gives_up && !agent.pbx_failed);
-        if vip.is_empty() || !is_vip_useless || self.has_outage() || self.escalate(Severity::Critical, names_cause) {
+        if vip.is_empty() || !is_vip_useless || self.has_outage() {
+            return;
+        }
+        // A notice that names the cause is better than the general problem below.
+        if self.escalate(Severity::Critical, names_cause) {
             return;
         }
         if !agent.vip_held {
@@ -163,13 +168,7 @@ impl Review<'_> {
         let has_notice = |id: Kind| move |problem: &Problem| problem.id == id && problem.subject == unit.name;
         self.advise_on_upgrade(agent, unit);
         let is_stopped_by_order = self.cluster.is_stopped_on_purpose();
-        if unit.state() == UnitState::Healthy
-            || (is_stopped_by_order
-                && matches!(
-                    unit.state(),
-                    UnitState::Unknown | UnitState::Stopped | UnitState::Stopping
-                ))
-        {
+        if unit.state() == UnitState::Healthy || (is_stopped_by_order && is_down_or_stopping(unit)) {
             return;
         }
         let severity = if unit.non_critical {
@@ -214,7 +213,8 @@ impl Review<'_> {
             UnitState::Unhealthy => Kind::UnitUnhealthy,
             _ => Kind::UnitNotRunning,
         };
-        let (summary, journal) = (self.describe(unit), self.journal("vip-agent"));
+        let summary = self.describe(unit);
+        let journal = self.journal("vip-agent");
         let problem = if self.cluster.in_force(Key::Maintenance).is_some() {
             Problem::new(id, summary)
                 .severity(severity)
@@ -238,14 +238,11 @@ impl Review<'_> {
         let is_unfinished =
             |problem: &&mut Problem| problem.id == Kind::UpgradeUnfinished && problem.subject == unit.name;
         let versions = agent.versions.iter().filter(|version| version.unit == unit.name);
-        let commands = Vec::from_iter(
-            versions.map(|version| format!("`holdfast pbx accept {}` for {}", version.name, version.description)),
-        );
-        if let Some(problem) = self
-            .problems
-            .iter_mut()
-            .find(is_unfinished)
-            .filter(|_| !commands.is_empty())
+        let commands: Vec<String> = versions
+            .map(|version| format!("`holdfast pbx accept {}` for {}", version.name, version.description))
+            .collect();
+        if !commands.is_empty()
+            && let Some(problem) = self.problems.iter_mut().find(is_unfinished)
         {
             problem.advice = format!(
                 "Let a running upgrade finish. Otherwise find out which version the data has, and run {}.",
@@ -295,12 +292,7 @@ impl Review<'_> {
                 format!("{name} holds the VIP but is not active"),
             ));
         }
-        for unit in agent.units.iter().filter(|unit| {
-            !matches!(
-                unit.state(),
-                UnitState::Unknown | UnitState::Stopped | UnitState::Stopping
-            )
-        }) {
+        for unit in agent.units.iter().filter(|unit| !is_down_or_stopping(unit)) {
             let summary = format!("{}, although this node is not active", self.describe(unit));
             self.add(Problem::new(Kind::UnitStray, summary).about(&unit.name));
         }
@@ -319,6 +311,14 @@ impl Review<'_> {
         };
         self.add(Problem::new(Kind::NodeNotReady, summary).advice(advice));
     }
+}
+
+/// Returns true if the unit is stopped or being stopped, or if its state is unknown.
+fn is_down_or_stopping(unit: &UnitStatus) -> bool {
+    matches!(
+        unit.state(),
+        UnitState::Unknown | UnitState::Stopped | UnitState::Stopping
+    )
 }
 
 fn has_found(agent: &AgentReport, finding: Finding) -> bool {

@@ -227,19 +227,17 @@ impl<'a> Cluster<'a> {
 
 impl<'a> Node<'a> {
     fn of(peer: &'a PeerView) -> Self {
-        let empty = || (NodeStatus::default(), "?");
-        let (status, name) = peer
-            .status
-            .as_ref()
-            .map_or_else(empty, |status| (status.clone(), status.name.as_str()));
+        let (status, name) = match &peer.status {
+            Some(status) => (status.clone(), status.name.as_str()),
+            None => (NodeStatus::default(), "?"),
+        };
         let role = if peer.reachable { status.role() } else { Role::Down };
-        let (address, last_heard_unix_ms) = (peer.address.as_str(), peer.last_heard_unix_ms);
         Self {
             name,
-            address,
+            address: &peer.address,
             reachable: peer.reachable,
             removed: peer.removed,
-            last_heard_unix_ms,
+            last_heard_unix_ms: peer.last_heard_unix_ms,
             role,
             status,
         }

@@ -41,7 +41,7 @@ impl Explanation {
     /// Takes the facts of the running cluster. Returns `None` if the leader runs another release, or if no node that
     /// answers has any facts.
     pub fn of(cluster: &Cluster<'_>) -> Option<Self> {
-        let names = Vec::from_iter(cluster.nodes.iter().map(|node| node.name.to_owned()));
+        let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.to_owned()).collect();
         let (mut facts, source) = cluster.placement_with_source()?;
         facts.orders.is_waiting = cluster.waiting().is_some();
         let is_needed_and_unhealthy = |unit: &UnitStatus| !unit.non_critical && unit.state() != UnitState::Healthy;
@@ -117,9 +117,12 @@ impl Explanation {
     /// Returns the output of `holdfast why`: the reason, a table of the nodes, and what happens next.
     pub fn text(&self) -> String {
         let decision = place(&self.facts);
-        let source =
-            (self.known_to.iter()).map(|node| format!("No leader answers, so this is only what {node} knows."));
-        let mut lines = Vec::from_iter(source.chain([self.reason(&decision), String::new()]));
+        let mut lines = Vec::new();
+        if let Some(node) = &self.known_to {
+            lines.push(format!("No leader answers, so this is only what {node} knows."));
+        }
+        lines.push(self.reason(&decision));
+        lines.push(String::new());
         let width = self.names.iter().map(String::len).fold("NODE".len(), usize::max);
         lines.push(format!("  {:width$}  {:6}  {:12}  REASONS", "NODE", "ROLE", "GRADE"));
         for node in Node::ALL {
@@ -291,6 +294,8 @@ impl Explanation {
             _ if self.facts.role == Role::NoLeader => successors.clone(),
             _ => self.name(to).to_owned(),
         };
+        let is_passed_on =
+            |to: Node| matches!(self.facts.role, Role::Vacant { leader, claim: Claim::Elected, .. } if leader != to);
         let action = match (decision.action, &self.waiting) {
             (Action::Wait { to, for_ms }, _)
                 if decision.reason == Reason::Fault(Finding::BelowFloor) && self.facts.calls > Some(0) =>
@@ -311,8 +316,7 @@ impl Explanation {
             (Action::Start { .. }, _) if self.facts.role == Role::NoLeader => {
                 format!("{successors} takes over after an election")
             }
-            (Action::Start { on }, _) if matches!(self.facts.role, Role::Vacant { leader, claim: Claim::Elected, .. } if leader != on) =>
-            {
+            (Action::Start { on }, _) if is_passed_on(on) => {
                 format!("the winner of the election passes the role to {}", self.name(on))
             }
             (Action::Move { to } | Action::Start { on: to }, _) => format!("{} takes over", successor_names(to)),
@@ -352,8 +356,11 @@ impl Explanation {
     /// Returns a sentence about who would take over if the active node were lost. There is none unless a node is active
     /// and keeps the role for now.
     fn describe_successor(&self, decision: &Decision) -> Option<String> {
-        let stays = matches!(decision.action, Action::Stay | Action::Wait { .. });
-        let (holder, after) = (self.name(self.facts.holder().filter(|_| stays)?), self.after_loss()?);
+        if !matches!(decision.action, Action::Stay | Action::Wait { .. }) {
+            return None;
+        }
+        let holder = self.name(self.facts.holder()?);
+        let after = self.after_loss()?;
         let stop = self
             .what_stays_stopped(&after)
             .map(|stop| format!(", and {stop}"))

@@ -85,7 +85,7 @@ impl ServerWatch {
         // Rules 2 and 3. The name decides between two nodes that have taken the same rank. `reference` is `None` if
         // this node is the reference itself, or if there is none yet.
         let highest_peer = peers.iter().map(|(name, peer)| (peer.rank, *name)).max();
-        let reference = highest_peer.filter(|highest| highest.0 > 0 && *highest > (own.rank, node));
+        let reference = highest_peer.filter(|&(rank, name)| rank > 0 && (rank, name) > (own.rank, node));
         let mut open = reference.map_or_else(Vec::new, |(_, name)| differences_from(name));
         open.retain(|difference| {
             let mut nodes = peers.values().chain([&own]);
