@@ -1,6 +1,9 @@
-//! `holdfast check`, on the active node: compares all metadata and data part by part, and repairs on request.
+//! Runs `holdfast check` on the active node. It compares all metadata and data of the replicas, and repairs them on
+//! request.
 //!
-//! A log entry names a part, and each replica hashes its own when it applies that entry.
+//! The state is compared in *parts*: a range of metadata keys, or a range of one file. A log entry names a part, and
+//! each replica hashes its own copy when it applies that entry, so all hashes describe the same log index. A quick
+//! check compares only each replica's *digest*, which summarizes its metadata and checksums.
 
 use super::compare::{self, Answers, Difference};
 use super::order::{Repairable, deliver, order_repairs};
@@ -16,22 +19,24 @@ use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::{BLOCK, Ino, LogIndex, Term};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Metadata keys in one part.
+/// The number of metadata keys in one part.
 const KEYS: u32 = 4096;
-/// Files that are listed at once. There can be millions.
+/// The number of files that are listed at once. A store can have millions.
 const FILES: usize = 4096;
 
+/// What the operator has asked the check to do.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Scope {
-    /// Only the digests are compared.
+    /// True if only the digests are compared.
     pub quick: bool,
     pub repair: bool,
-    /// The check stops after so many ranges of data; 0 means no limit.
+    /// The check stops after this many ranges of data. 0 means no limit.
     pub ranges_max: u64,
 }
 
-/// Whoever has asked for the check.
+/// The client that has asked for the check, and receives its progress and its results.
 pub trait Observer: Sync {
+    /// Returns true if the client no longer waits, which cancels the check.
     fn is_gone(&self) -> bool;
     /// Runs `holdfast_storage::integrity::check::files` on the local store.
     fn list_files(&self, from: Bytes, most: usize) -> impl Future<Output = Result<Listed, IntegrityError>> + Send;
@@ -41,7 +46,7 @@ pub trait Observer: Sync {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// Bytes of files that are done and in all. Both include holes.
+    /// The bytes of the files that have been compared. This and `bytes_total` include holes.
     pub bytes: u64,
     pub bytes_total: u64,
     pub keys: u64,
@@ -50,11 +55,14 @@ pub struct Progress {
 /// One difference and what was done about it.
 pub struct Report {
     pub subject: Subject,
+    /// The sets of nodes that agree with each other.
     pub groups: Vec<Vec<NodeId>>,
+    /// The node that the other two outvote, if there is one.
     pub divergent: Option<NodeId>,
     pub outcome: Outcome,
 }
 
+/// The place in which the replicas differ.
 pub enum Subject {
     Digest,
     Key(Bytes),
@@ -72,9 +80,10 @@ pub enum Subject {
 
 pub enum Outcome {
     NotAttempted,
-    /// The first nodes now have what the second ones have.
+    /// The nodes in the first list were repaired from those in the second.
     Repaired(Vec<NodeId>, Vec<NodeId>),
-    /// Without obstacles, the data changed during the repair or a node did not answer again.
+    /// The repair failed for these reasons. If the list is empty, the data changed during the repair or a node did not
+    /// answer again.
     NotRepaired(Vec<IntegrityError>),
     /// The digests still differ after everything that a check compares was repaired.
     NeedsResync,
@@ -94,6 +103,7 @@ pub struct Summary {
     pub stopped_after: Option<u64>,
 }
 
+/// Runs a whole check. Each difference goes to the observer as soon as it is found.
 pub async fn run(env: &impl Environment, observer: &impl Observer, scope: Scope) -> Result<Summary, IntegrityError> {
     let mut check = Check {
         env,
@@ -116,6 +126,7 @@ pub async fn run(env: &impl Environment, observer: &impl Observer, scope: Scope)
     done.map(|()| check.summary)
 }
 
+/// The state of a running check.
 struct Check<'a, E, O> {
     env: &'a E,
     observer: &'a O,
@@ -140,15 +151,18 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
 
     async fn everything(&mut self) -> Result<(), IntegrityError> {
         self.metadata().await?;
-        // The data takes long, and the stale digests would report a difference all that time.
+        // Recompute the digests before comparing the data. That takes long, and stale digests would report a difference
+        // all that time.
         if self.summary.repaired > 0 {
             self.recompute_digests().await;
         }
         self.data().await
     }
 
+    /// Brings the digests up to date after a check with repair. If they still differ although every difference was
+    /// repaired, reports that a resync is needed. `is_done` is true if the check ended without an error.
     async fn finish_repair(&mut self, is_done: bool) {
-        // The digests may also differ because an earlier repair was interrupted.
+        // Compare the digests even if nothing new was repaired, because an earlier repair may have been interrupted.
         if self.summary.repaired == self.verified && self.digest_difference().await.is_none() {
             return;
         }
@@ -165,7 +179,8 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         compare::digests(&self.poll.digests().await.ok()?)
     }
 
-    /// A store that was changed outside the log has a stale digest. Returns whether all members recomputed theirs.
+    /// Makes all members recompute their digests, and returns true if all did. A store that was changed outside the log
+    /// has a stale digest.
     async fn recompute_digests(&mut self) -> bool {
         self.verified = self.summary.repaired;
         let order = RepairOrder {
@@ -183,6 +198,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         is_done
     }
 
+    /// Compares all metadata keys, part by part. This node's answer decides where each part ends.
     async fn metadata(&mut self) -> Result<(), IntegrityError> {
         let mut from = Bytes::new();
         loop {
@@ -207,7 +223,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         }
     }
 
-    /// Compares the keys of a part that differs. An empty `end` stands for the end of all keys.
+    /// Compares the single keys of a part whose hashes differ. An empty `end` stands for the end of all keys.
     async fn key_by_key(&mut self, mut from: Bytes, end: &Bytes) -> Result<(), IntegrityError> {
         loop {
             let part = keys_from(&from, LISTED);
@@ -229,12 +245,13 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         }
     }
 
-    /// Several ranges are in flight, so that no disk waits for an answer.
+    /// Compares the data of all files. Several ranges are in flight, so that no disk waits for another node's answer.
     async fn data(&mut self) -> Result<(), IntegrityError> {
         let (mut walk, mut unlisted) = (Walk::default(), Some(Bytes::new()));
         let (mut in_flight, mut window) = (VecDeque::new(), Window::default());
         let (mut count, most) = (0, self.scope.ranges_max);
         loop {
+            // Ask for as many further ranges as the window allows.
             let mut ranges = Vec::new();
             while ranges.len() < window.room(in_flight.len())
                 && (most == 0 || count < most)
@@ -249,6 +266,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
                 window.asked(question.index.0);
                 in_flight.push_back((range, question, self.env.now_ms()));
             }
+            // Then wait for the oldest question. If none is in flight, no range is left to compare.
             let Some((range, question, asked_ms)) = in_flight.pop_front() else {
                 self.summary.stopped_after = (most > 0 && count >= most).then_some(count);
                 return Ok(());
@@ -266,6 +284,8 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         }
     }
 
+    /// Returns the next range, and lists more files when needed. `unlisted` is the key at which the listing continues,
+    /// or `None` after the last file.
     async fn next_range(&self, walk: &mut Walk, unlisted: &mut Option<Bytes>) -> Result<Option<Range>, IntegrityError> {
         loop {
             if let Some(range) = walk.next() {
@@ -280,6 +300,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         }
     }
 
+    /// Reports the differences in one range of a file, after repairing them if that is wanted.
     async fn blocks(&mut self, range: &Range, answers: &Answers) -> Result<(), IntegrityError> {
         for error in self.errors(answers) {
             let split = compare::faults(answers, |found| found.sums.clone());
@@ -316,6 +337,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         Ok((obstacles, self.part(part).await?))
     }
 
+    /// Returns the outcome to report for a difference, and counts it if it was repaired.
     fn outcome<P>(&mut self, was: &Difference<P>, is_repaired: bool, obstacles: &[IntegrityError]) -> Outcome {
         if !self.scope.repair {
             return Outcome::NotAttempted;
@@ -331,6 +353,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         }
     }
 
+    /// Asks all replicas about one part, and waits for their answers.
     async fn part(&mut self, part: CheckPart) -> Result<Answers, IntegrityError> {
         let question = self.ask(part).await?;
         self.answers(question).await
@@ -349,13 +372,14 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         Ok(answers)
     }
 
+    /// Returns the errors among the answers, each with the name of its node.
     fn errors(&self, answers: &Answers) -> Vec<IntegrityError> {
         let all = answers.iter();
         all.filter_map(|(node, found)| Some(found.as_ref().err()?.clone().on(self.env.name(*node))))
             .collect()
     }
 
-    /// A replica that cannot read its metadata is a difference of its own.
+    /// Reports the replicas that cannot read this part of their metadata. That counts as a difference.
     async fn report_unreadable_keys(&mut self, from: &Bytes, answers: &Answers) {
         let errors = self.errors(answers);
         if !errors.is_empty() {
@@ -375,6 +399,8 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         self.emit(subject, split, outcome).await;
     }
 
+    /// Counts a difference and passes it to the observer. `split` has the sets of nodes that agree, and the divergent
+    /// node.
     async fn emit(&mut self, subject: Subject, split: (Vec<Vec<NodeId>>, Option<NodeId>), outcome: Outcome) {
         self.summary.differences += 1;
         let (groups, divergent) = split;
@@ -393,7 +419,7 @@ fn keys_from(from: &Bytes, limit: u32) -> CheckPart {
     CheckPart::Meta { from, limit }
 }
 
-/// What must be equal in the answers about a part of the metadata.
+/// Returns the fields that must be equal in all answers about a part of the metadata.
 fn of_keys(found: &Found) -> (u64, Vec<u8>, Bytes) {
     (found.count, found.hash.clone(), found.next.clone())
 }

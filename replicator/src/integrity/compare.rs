@@ -1,4 +1,8 @@
-//! What the replicas' answers show together: where they differ, what is correct there, and who has it.
+//! Compares the replicas' answers to a check. It finds where they differ, what is correct there, and which nodes have
+//! the correct data. All functions are pure.
+//!
+//! A replica answers `DAMAGED` for a corrupt block. Such a block has no vote. [`Distrust`] names the replicas whose
+//! intact data counts for less.
 
 use super::{BlockId, Distrust, IntegrityError};
 use crate::NodeId;
@@ -10,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The answer of each node that gave one.
 pub type Answers = BTreeMap<NodeId, Result<Found, IntegrityError>>;
 
-/// What each node has in one place: a block's checksum or a value's hash, or `None` if it lacks the key.
+/// What each node has in one place (a block or a key): the block's checksum or the value's hash. It is `None` if the
+/// node lacks the key.
 pub type Views = BTreeMap<NodeId, Option<Sum>>;
 
 /// A place in which the replicas are not all equal and intact.
@@ -28,7 +33,7 @@ pub struct Verdict {
 }
 
 impl<P> Difference<P> {
-    /// The nodes whose data is intact, by what they hold.
+    /// Returns the nodes whose data is intact, grouped by what they hold.
     fn holders(&self) -> BTreeMap<Option<Sum>, Vec<NodeId>> {
         let mut holders = BTreeMap::<_, Vec<_>>::new();
         for (node, view) in self.views.iter().filter(|(_, view)| **view != Some(DAMAGED)) {
@@ -37,8 +42,11 @@ impl<P> Difference<P> {
         holders
     }
 
-    /// Data is correct if two trusted replicas have it, or if no intact replica contradicts it and it does not come
-    /// from the divergent replica alone. One trusted and one resynced replica outvote only the known divergent one.
+    /// Decides which data is correct, or returns `None` if that cannot be known. Data is correct in three cases:
+    ///
+    /// - No intact replica contradicts it, and it does not come from the divergent replica alone.
+    /// - Two trusted replicas have it.
+    /// - One trusted and one untrusted replica have it, and only the known divergent replica disagrees.
     pub fn verdict(&self, distrust: Distrust) -> Option<Verdict> {
         let is_divergent = |node: &NodeId| Some(*node) == distrust.divergent;
         let is_trusted = |node: &&NodeId| !is_divergent(node) && Some(**node) != distrust.resynced;
@@ -54,13 +62,13 @@ impl<P> Difference<P> {
         Some(Verdict { correct, holders })
     }
 
-    /// The nodes that do not have the correct data.
+    /// Returns the nodes that do not have the correct data.
     pub fn wrong(&self, verdict: &Verdict) -> Vec<NodeId> {
         let nodes = self.views.keys().copied();
         nodes.filter(|node| !verdict.holders.contains(node)).collect()
     }
 
-    /// The sets of nodes that agree. A node with corrupt data is a set of its own.
+    /// Returns the sets of nodes that agree. A node with corrupt data is a set of its own.
     pub fn groups(&self) -> Vec<Vec<NodeId>> {
         let corrupt = self.corrupt().into_iter().map(|node| vec![node]);
         self.holders().into_values().chain(corrupt).collect()
@@ -71,7 +79,7 @@ impl<P> Difference<P> {
         corrupt.map(|(node, _)| *node).collect()
     }
 
-    /// The one node that the other two outvote.
+    /// Returns the node that the other two outvote, if there is one.
     pub fn divergent(&self, distrust: Distrust) -> Option<NodeId> {
         let verdict = self.verdict(distrust)?;
         match self.wrong(&verdict)[..] {
@@ -81,25 +89,28 @@ impl<P> Difference<P> {
     }
 }
 
-/// The answers that are not errors.
+/// Returns the answers that are not errors.
 pub(super) fn found(answers: &Answers) -> impl Iterator<Item = (NodeId, &Found)> + Clone {
     let all = answers.iter();
     all.filter_map(|(node, found)| Some((*node, found.as_ref().ok()?)))
 }
 
-/// True if all nodes that took part in `was` have answered again, and `again` has no difference in that place.
+/// Returns true if the difference `was` is gone. `answers` are the answers after the repair, and `again` the
+/// differences in them. Every node that took part before must have answered again.
 pub fn is_repaired<P: PartialEq>(was: &Difference<P>, answers: &Answers, again: &[Difference<P>]) -> bool {
     let has_answered = |node: &NodeId| answers.get(node).is_some_and(Result::is_ok);
     was.views.keys().all(has_answered) && again.iter().all(|other| other.place != was.place)
 }
 
+/// Returns true if a replica is corrupt in this place, or two replicas disagree.
 fn differs(views: &Views) -> bool {
     let mut all = views.values();
     let first = all.next();
     views.values().any(|view| *view == Some(DAMAGED)) || all.any(|view| Some(view) != first)
 }
 
-/// The differences in a range that begins at the given block. Past a replica's end of the file there are holes.
+/// Returns the differences in a range that begins at the given block. Blocks beyond a replica's end of the file count
+/// as holes.
 pub fn blocks(answers: &Answers, (ino, first): BlockId) -> Vec<Difference<BlockId>> {
     let all: Vec<&Found> = found(answers).map(|(_, found)| found).collect();
     if all.iter().all(|found| !found.is_damaged()) && all.windows(2).all(|pair| pair[0].sums == pair[1].sums) {
@@ -125,8 +136,8 @@ pub(super) fn runs(differences: &[Difference<BlockId>]) -> Vec<&[Difference<Bloc
     differences.chunk_by(follows).collect()
 }
 
-/// Groups the nodes when some answered with an error. Each of those is a group of its own, and is the divergent node
-/// if the other two agree.
+/// Returns the sets of nodes that agree, and the divergent node, when some nodes answered with an error. `of` selects
+/// what is compared. Each node with an error is a set of its own, and is the divergent node if the other two agree.
 pub(super) fn faults<T: Ord>(answers: &Answers, of: impl Fn(&Found) -> T) -> (Vec<Vec<NodeId>>, Option<NodeId>) {
     let mut groups = BTreeMap::<T, Vec<NodeId>>::new();
     let mut failed = Vec::new();
@@ -142,6 +153,7 @@ pub(super) fn faults<T: Ord>(answers: &Answers, of: impl Fn(&Found) -> T) -> (Ve
     (groups.into_values().chain(alone).collect(), divergent)
 }
 
+/// Returns the difference between the replicas' digests, if there is one.
 pub fn digests(answers: &Answers) -> Option<Difference<()>> {
     let views: Views = found(answers)
         .map(|(node, found)| (node, found.hash.as_slice().try_into().ok()))
@@ -149,8 +161,9 @@ pub fn digests(answers: &Answers) -> Option<Difference<()>> {
     differs(&views).then_some(Difference { place: (), views })
 }
 
-/// The differences among the keys that every replica has listed, and the key at which the next part begins.
+/// Returns the differences among the keys that every replica has listed, and the key at which the next part begins.
 pub fn keys(answers: &Answers) -> (Vec<Difference<Bytes>>, Option<Bytes>) {
+    // Each replica lists a limited number of keys, so the lists can be compared only up to the earliest end.
     let ends = found(answers).map(|(_, found)| found.next.clone());
     let end = ends.filter(|end| !end.is_empty()).min();
     let lists: BTreeMap<NodeId, BTreeMap<&Bytes, Sum>> = found(answers)

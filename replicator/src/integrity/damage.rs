@@ -1,4 +1,7 @@
-//! The record of local corruption since the daemon's start, and the policy for retrying repairs.
+//! Records the corruption that this node has found since the daemon's start, and decides when repairs are retried.
+//!
+//! The daemon repairs in *rounds*. It calls `Damage::begin_round`, repairs the blocks that this returns, and passes the
+//! result to `Damage::note` and `Damage::end_round`.
 
 use super::{BlockId, Distrust, IntegrityError, Repaired};
 use crate::NodeId;
@@ -9,23 +12,26 @@ use std::ops::Bound;
 
 /// The most corrupt blocks that are remembered. There may be more.
 const LEFT_MAX: usize = 10_000;
-/// Failed repairs are retried in every round with a multiple of this number.
+/// Failed repairs are retried once in this many rounds.
 const RETRY_ROUNDS: u64 = 30;
 /// The most blocks that one round retries, so that newly found ones do not wait long.
 const RETRY_BLOCKS: usize = 64;
 
+/// The corrupt blocks of the local replica.
 #[derive(Default)]
 pub struct Damage {
+    /// The number of blocks that were repaired.
     pub repaired: u64,
     pub repaired_unix_ms: u64,
     /// The blocks that are still corrupt, with the reason.
     pub left: BTreeMap<BlockId, IntegrityError>,
     pub left_since_unix_ms: u64,
-    /// The blocks for the next round.
+    /// The blocks whose state is not known yet. The next round examines them.
     undecided: BTreeSet<BlockId>,
     /// The block of `left` that was retried last.
     retried: Option<BlockId>,
     rounds: u64,
+    /// True if the current round also retries blocks of `left`.
     is_retrying: bool,
 }
 
@@ -39,11 +45,13 @@ impl Damage {
         self.undecided.extend(blocks.iter().take(room));
     }
 
-    /// Returns the blocks to repair in this round. `met` are those that failed their checksum since the last one.
+    /// Returns the blocks to repair in this round. `met` are the blocks that have failed their checksum since the
+    /// previous round.
     pub fn begin_round(&mut self, mut met: Vec<BlockId>) -> Vec<BlockId> {
         self.rounds += 1;
         self.is_retrying |= self.rounds.is_multiple_of(RETRY_ROUNDS);
-        // The comparison of a corrupt block meets it again, which must not cause an endless series of attempts.
+        // Skip the blocks that are already known. A failed repair reads its block and so reports it again, which would
+        // otherwise cause an attempt in every round.
         met.retain(|block| !self.left.contains_key(block));
         met.extend(std::mem::take(&mut self.undecided));
         if self.is_retrying {
@@ -54,12 +62,13 @@ impl Damage {
         met
     }
 
-    /// A retry that has repaired something continues in the next round.
+    /// Ends a round. If it has repaired something during a retry, the retry continues in the next round.
     pub fn end_round(&mut self, repaired: &Repaired) {
         self.is_retrying &= repaired.count > 0;
     }
 
-    /// Up to `most` of the blocks that are left, each in its turn.
+    /// Returns up to `most` of the blocks that are still corrupt. It continues after the block that was retried last,
+    /// and wraps around.
     fn next_left(&mut self, most: usize) -> Vec<BlockId> {
         let after = |block: BlockId| (Bound::Excluded(block), Bound::Unbounded);
         let later = self.retried.map(|block| self.left.range(after(block)));
@@ -100,9 +109,12 @@ impl Damage {
     }
 }
 
-/// Decides when the blocks that redo could not verify are compared with the other replicas: while this replica is the
-/// divergent one. A write or an absent node can spoil an attempt, but each failure makes it less likely that the
-/// difference is in these blocks, so the pause doubles.
+/// Decides when the unverified blocks are compared with the other replicas. A block is *unverified* if redo found a
+/// checksum mismatch in it, and could not tell a torn write from corruption.
+///
+/// The blocks are compared only while this replica is the divergent one. A write or an absent node can spoil an
+/// attempt, so it is repeated. Each failure makes it less likely that the difference is in these blocks, so the pause
+/// doubles.
 #[derive(Default)]
 pub struct UnverifiedRetry {
     pause_ms: u64,
@@ -113,11 +125,13 @@ impl UnverifiedRetry {
     const PAUSE_MS_MIN: u64 = 30_000;
     const PAUSE_MS_MAX: u64 = 3_600_000;
 
-    /// A node with a role is left alone, because its kernel and PBX may have cached the data.
+    /// Returns true if node `own` is the divergent replica and a standby. An active node is not repaired, because its
+    /// kernel and PBX may have cached the data.
     pub fn applies(own: NodeId, role: Role, distrust: Distrust) -> bool {
         distrust.divergent == Some(own) && role == Role::None
     }
 
+    /// Returns true if the blocks should be compared now. `applies` is the result of [`Self::applies`].
     pub fn is_due(&mut self, applies: bool, now_ms: u64) -> bool {
         let has_waited = now_ms >= self.not_before_ms;
         if has_waited && !applies {
@@ -126,6 +140,7 @@ impl UnverifiedRetry {
         has_waited && applies
     }
 
+    /// Records an attempt, and doubles the pause before the next one.
     pub fn attempted(&mut self, now_ms: u64) {
         self.pause_ms = (2 * self.pause_ms).clamp(Self::PAUSE_MS_MIN, Self::PAUSE_MS_MAX);
         self.not_before_ms = now_ms + self.pause_ms;

@@ -1,4 +1,5 @@
-//! What check and repair need from the node that runs them. An implementation carries requests and decides nothing.
+//! The interface between check and repair and the node that runs them. The daemon and the simulator implement it. An
+//! implementation only carries requests and decides nothing.
 
 use super::{BlockId, Distrust, IntegrityError, RepairOrder};
 use crate::NodeId;
@@ -16,21 +17,23 @@ use std::sync::Arc;
 
 /// The result of waiting for an answer to a check entry.
 pub enum Heard {
-    /// A replica's finding, or its error as the stream protocol carries it.
+    /// A replica's result, or its error as the text that the replication stream carries.
     Answer(NodeId, Result<Found, String>),
+    /// No answer arrived in time.
     Nothing,
     /// No more answers will come, because this node is no longer active.
     Closed,
 }
 
-/// A change that the apply thread makes between two batches.
+/// A repair that the apply thread makes between two batches.
 pub enum Write {
-    /// Blocks that were never served, so any role may replace them. The index is the one at which the replicas were
-    /// compared; without it, each block is known by the checksum that is stored here.
+    /// Corrupt blocks. They were never served, so even the active node may replace them. The index is the one at which
+    /// the replicas were compared. It is `None` if each block was fetched by the checksum that this node has stored for
+    /// it.
     Corrupt(Option<LogIndex>, Vec<repair::Block>),
     /// Blocks that differ from the other replicas. Only a standby in this term replaces them.
     Divergent(Term, LogIndex, Vec<repair::Block>),
-    /// Keys that differ from the other replicas, under the same condition.
+    /// Keys that differ from the other replicas. Only a standby in this term replaces them.
     Keys(Term, LogIndex, Vec<repair::Key>),
 }
 
@@ -46,6 +49,7 @@ impl Write {
     }
 }
 
+/// One node's state, clock, disk and connections, as check and repair use them.
 pub trait Environment: Sync {
     /// The answers to one check entry.
     type Answers: Send;
@@ -62,11 +66,13 @@ pub trait Environment: Sync {
 
     /// Appends a check entry to the log, which every replica answers when it applies it.
     fn ask(&self, part: CheckPart) -> impl Future<Output = Result<(LogIndex, Self::Answers), IntegrityError>> + Send;
+    /// Waits at most `within_ms` for the next replica's answer to a check entry.
     fn next_answer(&self, answers: &mut Self::Answers, within_ms: u64) -> impl Future<Output = Heard> + Send;
 
-    /// The state of local blocks as the apply thread sees them. Fails with `Halted` or `Stalled`.
+    /// Returns the state of local blocks as the apply thread sees them. Fails with `Halted` or `Stalled`.
     fn inspect(&self, blocks: Vec<BlockId>) -> impl Future<Output = Result<Vec<State>, IntegrityError>> + Send;
-    /// The outcome for each block or key, or `None` if the node has halted or refuses the write.
+    /// Makes a repair. Returns the outcome for each block or key, or `None` if the node has halted or refuses the
+    /// write.
     fn write(&self, write: Write) -> impl Future<Output = Option<Vec<Mended>>> + Send;
     /// Recomputes the local digest from the stored metadata.
     fn verify_digest(&self) -> impl Future<Output = Result<(), IntegrityError>> + Send;
@@ -77,14 +83,14 @@ pub trait Environment: Sync {
     fn fetch_block(&self, peer: NodeId, block: BlockId, sum: Sum) -> impl Future<Output = Option<Bytes>> + Send;
     /// Asks a peer for the metadata value with this hash. The caller verifies the answer.
     fn fetch_value(&self, peer: NodeId, key: Bytes, hash: Sum) -> impl Future<Output = Option<Bytes>> + Send;
-    /// Has the active node, which is a peer, run [`super::examine`].
+    /// Asks the active node, which is a peer, to run [`super::examine`].
     fn examine_on(
         &self,
         active: NodeId,
         blocks: Vec<BlockId>,
         divergent_too: bool,
     ) -> impl Future<Output = Result<(), IntegrityError>> + Send;
-    /// Has a peer run [`super::carry_out`].
+    /// Asks a peer to run [`super::carry_out`].
     fn send_order(
         &self,
         peer: NodeId,

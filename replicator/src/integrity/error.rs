@@ -70,6 +70,7 @@ impl IntegrityError {
         matches!(self, Self::Redoing | Self::Behind)
     }
 
+    /// Adds the name of the node that this error concerns.
     #[must_use]
     pub fn on(self, name: String) -> Self {
         let error = Box::new(self);

@@ -1,5 +1,8 @@
-//! The decisions of check and repair: where replicas differ, which is divergent, which are trusted, what is repaired
-//! from whom, and when a failed repair is tried again.
+//! The decisions of check and repair: where replicas differ, which one is divergent, which are trusted, what is
+//! repaired from which peer, and when a failed repair is tried again.
+//!
+//! A block is *corrupt* if it does not match its own checksum. A replica is *divergent* if it differs from the other
+//! two although its checksums match. A *digest* is one number that summarizes a replica's metadata and checksums.
 //!
 //! Nothing here has a clock, a channel, a socket or a runtime. [`Trust`], [`DigestWatch`] and [`Damage`] are plain
 //! state machines. Procedures with many steps are `async` functions that reach the world only through [`Environment`],

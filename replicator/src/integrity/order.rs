@@ -1,4 +1,5 @@
-//! Repair orders: the active node decides what each replica takes from whom, and that replica carries it out.
+//! Repair orders. The active node decides which blocks and keys each replica must replace, and from which peers. That
+//! replica then fetches the data itself, verifies it and writes it.
 
 use super::compare::{Difference, Verdict};
 use super::{BATCH, BlockId, Environment, IntegrityError, Write};
@@ -11,6 +12,7 @@ use holdfast_storage::integrity::repair::{self, Mended};
 use holdfast_storage::types::{BLOCK, LogIndex, Term};
 use std::collections::BTreeMap;
 
+/// The repairs that the active node asks of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RepairOrder {
     /// The index at which the replicas were compared.
@@ -19,10 +21,11 @@ pub struct RepairOrder {
     pub term: Term,
     pub blocks: Vec<BlockFix>,
     pub keys: Vec<KeyFix>,
-    /// Whether the replica then recomputes its digest.
+    /// True if the replica must recompute its digest afterwards.
     pub verify: bool,
 }
 
+/// The repair of one block: its correct checksum, and the nodes that have the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockFix {
     pub block: BlockId,
@@ -32,6 +35,7 @@ pub struct BlockFix {
     pub holders: Vec<NodeId>,
 }
 
+/// The repair of one metadata key: its correct value's hash, and the nodes that have the value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyFix {
     pub key: Bytes,
@@ -40,7 +44,7 @@ pub struct KeyFix {
     pub holders: Vec<NodeId>,
 }
 
-/// A block or a key.
+/// A place that can be repaired: a block or a key.
 pub(super) trait Repairable: Sync {
     fn add_to(&self, order: &mut RepairOrder, is_corrupt: bool, verdict: &Verdict);
 }
@@ -66,7 +70,8 @@ impl Repairable for Bytes {
     }
 }
 
-/// Orders the repair of these differences and returns each obstacle once. Only another comparison shows the result.
+/// Orders the repair of these differences, and returns the reasons why some were not repaired, without duplicates. Only
+/// another comparison shows whether the rest succeeded.
 pub(super) async fn order_repairs<P: Repairable>(
     env: &impl Environment,
     as_of: LogIndex,
@@ -84,6 +89,8 @@ pub(super) async fn order_repairs<P: Repairable>(
     obstacles
 }
 
+/// Returns the order for each node that has wrong data. A difference that cannot be repaired adds its reason to
+/// `obstacles`.
 fn plan<P: Repairable>(
     env: &impl Environment,
     as_of: LogIndex,
@@ -94,6 +101,7 @@ fn plan<P: Repairable>(
     let mut orders = BTreeMap::<NodeId, RepairOrder>::new();
     for difference in differences {
         let Some(verdict) = difference.verdict(distrust) else {
+            // If there would be a verdict with all replicas trusted, name the untrusted ones as the reason.
             obstacles.push(if difference.verdict(Default::default()).is_none() {
                 IntegrityError::NoAgreement
             } else {
@@ -120,7 +128,7 @@ fn plan<P: Repairable>(
     orders
 }
 
-/// Has a node carry out an order. That node may be this one.
+/// Makes a node carry out an order. That node may be this one.
 pub(super) async fn deliver(
     env: &impl Environment,
     node: NodeId,
@@ -136,6 +144,7 @@ pub(super) async fn deliver(
 /// Repairs the local replica as the active node has ordered. Returns why parts of the order were left undone.
 pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec<IntegrityError>, IntegrityError> {
     let (mut corrupt, mut divergent, mut keys, mut left) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    // Fetch everything first. Whatever no peer supplies is reported and left out.
     let fetched = join_all(order.blocks.iter().map(|fix| fetch_fix(env, fix))).await;
     for (fix, block) in order.blocks.iter().zip(fetched) {
         let (ino, number) = fix.block;
@@ -151,6 +160,8 @@ pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec
             None => left.push(IntegrityError::ValueNotSupplied),
         }
     }
+    // The three kinds are written separately, because any node may replace corrupt blocks, but only a standby may
+    // replace divergent blocks or keys.
     let mut outcomes = Vec::new();
     if !corrupt.is_empty() {
         let written = env.write(Write::Corrupt(Some(order.as_of), corrupt)).await;
@@ -175,12 +186,14 @@ pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec
             "repaired data that was corrupt or differed from the other replicas"
         );
     }
+    // The digest is recomputed last, so that it includes the repairs.
     if order.verify {
         env.verify_digest().await?;
     }
     Ok(left)
 }
 
+/// Marks the disk as failed, because it did not store a repaired block.
 pub(super) fn report_lost_write(env: &impl Environment) {
     env.disk_failed(&StoreError::Disk {
         what: "repairing",
@@ -189,7 +202,7 @@ pub(super) fn report_lost_write(env: &impl Environment) {
     });
 }
 
-/// The block with exactly this checksum, from the first of `peers` that has it.
+/// Fetches the block with exactly this checksum from the first of `peers` that has it. A hole needs no peer.
 pub(super) async fn fetch_block(
     env: &impl Environment,
     peers: &[NodeId],

@@ -1,4 +1,7 @@
 //! Asks all replicas about one part of the state through the log, and decides how long to wait for each.
+//!
+//! A *question* is a check entry in the log. It names a part: a range of keys, a range of a file, or the digest that
+//! summarizes the whole replica. Each replica answers when it applies the entry.
 
 use super::compare::Answers;
 use super::{Environment, Heard, IntegrityError};
@@ -12,10 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica that is silent for this long takes no further part.
 const PATIENCE_MS: u64 = 10_000;
-/// The wait for a disconnected replica is short, because reads of corrupt blocks wait for the others' answers.
+/// The wait for a disconnected replica. It is short, because a read of a corrupt block waits for the result of the
+/// poll.
 const SHORT_PATIENCE_MS: u64 = 1_000;
 const RETRY_MS: u64 = 200;
 
+/// A series of questions. A node that fails to answer one is not awaited for the later ones.
 pub(super) struct Poll<'a, E> {
     env: &'a E,
     /// The nodes that take no further part, with the reason.
@@ -24,7 +29,8 @@ pub(super) struct Poll<'a, E> {
     pub(super) at_index: LogIndex,
     /// The nodes that were disconnected at the beginning.
     absent: BTreeSet<NodeId>,
-    /// Whether a silent node is asked a second time. A read or an alarm cannot wait for that.
+    /// True if a silent node is asked a second time. A waiting read and the periodic comparison of digests cannot wait
+    /// for that.
     is_patient: bool,
 }
 
@@ -45,7 +51,7 @@ fn is_digest(part: &CheckPart) -> bool {
     matches!(part, CheckPart::Meta { limit: 0, .. })
 }
 
-/// An older release answers without a digest, or without a checksum for each block.
+/// Returns true if the answer comes from an older release, which sends no digest and no checksum for each block.
 fn is_of_older_release(part: &CheckPart, found: &Found) -> bool {
     match part {
         CheckPart::Data { .. } => found.count > 0 && found.sums.is_empty(),
@@ -70,7 +76,7 @@ impl<'a, E: Environment> Poll<'a, E> {
         }
     }
 
-    /// A poll for a long comparison.
+    /// Returns a poll for a long comparison, which asks a silent node a second time.
     pub(super) fn patient(env: &'a E) -> Self {
         Self {
             is_patient: true,
@@ -78,8 +84,9 @@ impl<'a, E: Environment> Poll<'a, E> {
         }
     }
 
-    /// Each replica's digest of all that it has applied.
+    /// Returns each replica's digest of all that it has applied.
     pub(super) async fn digests(&mut self) -> Result<Answers, IntegrityError> {
+        // A limit of 0 asks for the digest instead of keys.
         let from = Bytes::from_static(&[0xff]);
         self.part(CheckPart::Meta { from, limit: 0 }).await
     }
@@ -89,8 +96,8 @@ impl<'a, E: Environment> Poll<'a, E> {
         self.answers(question).await
     }
 
-    /// Appends the question to the log, waiting for an expired lease or a full log. Several questions may be in
-    /// flight, and their answers arrive in order.
+    /// Appends the question to the log. If the lease has expired or the log is full, it retries for a while. Several
+    /// questions may be in flight, and their answers arrive in order.
     pub(super) async fn ask(&self, part: CheckPart) -> Result<Question<E::Answers>, IntegrityError> {
         let until_ms = self.env.now_ms() + PATIENCE_MS;
         loop {
@@ -106,8 +113,10 @@ impl<'a, E: Environment> Poll<'a, E> {
         }
     }
 
-    /// Collects the answers. The question is repeated for a node that is replaying its log or lags, and in a patient
-    /// poll once for a silent node, whose answer may have been lost with a connection. This node's answer is required.
+    /// Collects the answers to a question. It fails if this node's own answer is missing.
+    ///
+    /// The question is repeated for a while if a node is replaying its log or lags. A patient poll also repeats it once
+    /// for a silent node, whose answer may have been lost with a connection.
     pub(super) async fn answers(&mut self, mut question: Question<E::Answers>) -> Result<Answers, IntegrityError> {
         let until_ms = self.env.now_ms() + PATIENCE_MS;
         let mut is_last_try = !self.is_patient;
@@ -118,7 +127,7 @@ impl<'a, E: Environment> Poll<'a, E> {
                 .filter_map(|(node, found)| Some((*node, found.as_ref().err()?.clone())))
                 .filter(|(_, error)| error.is_temporary())
                 .collect();
-            // Two digests that differ are an alarm, whatever the third node will answer.
+            // Two digests that differ must be reported whatever the third node will answer, so do not wait for it.
             let is_alarm = is_digest(&question.part) && hashes_differ(&answers);
             let waits_for_unready = !unready.is_empty() && !is_alarm && self.env.now_ms() < until_ms;
             if (silent.is_empty() || is_last_try) && !waits_for_unready {
@@ -175,10 +184,12 @@ impl<'a, E: Environment> Poll<'a, E> {
         Ok((answers, silent))
     }
 
+    /// Returns how long to wait for the `awaited` nodes after the last answer.
     fn patience_ms(&self, part: &CheckPart, awaited: &BTreeSet<NodeId>, answers: &Answers) -> u64 {
         let mut gone = self.absent.clone();
         if is_digest(part) {
-            // An alarm does not wait for the third node, nor for one that has left since the question.
+            // A comparison of digests waits only briefly if two of them already differ, or for a node that has
+            // disconnected since the poll began.
             if hashes_differ(answers) {
                 return SHORT_PATIENCE_MS;
             }

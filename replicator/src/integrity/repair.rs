@@ -13,11 +13,13 @@ use holdfast_storage::store::unverified::Unverified;
 use holdfast_storage::types::BLOCK;
 use std::collections::BTreeMap;
 
+/// How often `watch_unverified` checks whether a comparison is due.
 const UNVERIFIED_EVERY_MS: u64 = 2_000;
 
-/// What became of blocks that were suspected of corruption. Intact blocks do not appear.
+/// The result of an attempt to repair blocks that were suspected of corruption. Intact blocks do not appear in it.
 #[derive(Debug, Default)]
 pub struct Repaired {
+    /// The number of blocks that were repaired.
     pub count: u64,
     /// The blocks that are still corrupt, with the reason.
     pub left: BTreeMap<BlockId, IntegrityError>,
@@ -36,6 +38,7 @@ impl Repaired {
         self.undecided.extend(other.undecided);
     }
 
+    /// Records blocks that were not repaired. If applying has stalled, they were not examined and stay undecided.
     fn fail(&mut self, blocks: &[BlockId], error: &IntegrityError) {
         if *error == IntegrityError::Stalled {
             self.undecided.extend(blocks);
@@ -58,6 +61,7 @@ impl Repaired {
 pub async fn repair(env: &impl Environment, blocks: &[BlockId]) -> Repaired {
     let mut repaired = Repaired::default();
     for batch in blocks.chunks(BATCH) {
+        // Try the stored checksums first, because that needs neither an active node nor a vote.
         let unknown = repair_by_checksum(env, batch, &mut repaired).await;
         if !unknown.is_empty() {
             repair_by_comparison(env, &unknown, &mut repaired).await;
@@ -69,7 +73,8 @@ pub async fn repair(env: &impl Environment, blocks: &[BlockId]) -> Repaired {
     repaired
 }
 
-/// Returns the corrupt blocks whose checksum is lost or which no peer supplied.
+/// Repairs each corrupt block from any peer that has data with its stored checksum. Returns the corrupt blocks whose
+/// checksum is lost or which no peer supplied.
 async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired: &mut Repaired) -> Vec<BlockId> {
     let states = match env.inspect(blocks.to_vec()).await {
         Ok(states) => states,
@@ -96,7 +101,7 @@ async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired
                 requested.push(block);
                 supplied.push(data);
             }
-            // The other replicas may hold something else there, which is then correct.
+            // No peer supplied data with this checksum. The peers may agree on other data, which is then correct.
             None => unknown.push(block),
         }
     }
@@ -113,6 +118,8 @@ async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired
     unknown
 }
 
+/// Asks the active node to compare the blocks on all replicas and to order their repair. It then inspects them again,
+/// because only that shows the result.
 async fn repair_by_comparison(env: &impl Environment, blocks: &[BlockId], repaired: &mut Repaired) {
     let examined = request_examination(env, blocks, false).await;
     let reason = examined.err().unwrap_or(IntegrityError::NoIntactReplica);
@@ -129,7 +136,8 @@ async fn repair_by_comparison(env: &impl Environment, blocks: &[BlockId], repair
     }
 }
 
-/// Has the blocks that redo could not verify compared and repaired whenever this replica is divergent. Never returns.
+/// Requests a comparison and repair of the unverified blocks whenever this replica is divergent (see
+/// [`UnverifiedRetry`]). It never returns.
 pub async fn watch_unverified(env: &impl Environment, unverified: &Unverified) {
     let applies = || UnverifiedRetry::applies(env.id(), env.view().role, env.distrust());
     let mut retry = UnverifiedRetry::default();
@@ -156,7 +164,7 @@ pub async fn watch_unverified(env: &impl Environment, unverified: &Unverified) {
     }
 }
 
-/// Has the active node, which may be this one, run [`examine`].
+/// Asks the active node, which may be this one, to run [`examine`].
 pub async fn request_examination(
     env: &impl Environment,
     blocks: &[BlockId],
@@ -170,8 +178,9 @@ pub async fn request_examination(
     examined.map_err(|error| error.on(env.name(active)))
 }
 
-/// On the active node: compares these blocks on all replicas and orders the repair of those that are corrupt
-/// somewhere. With `divergent_too`, blocks that are intact everywhere but differ are repaired as well.
+/// Compares these blocks on all replicas, and orders the repair of those that are corrupt on some replica. If
+/// `divergent_too` is true, blocks that are intact everywhere but differ are repaired as well. Call it on the active
+/// node.
 pub async fn examine(env: &impl Environment, blocks: &[BlockId], divergent_too: bool) -> Result<(), IntegrityError> {
     let mut poll = Poll::new(env);
     for &(ino, number) in blocks {

@@ -1,7 +1,8 @@
-//! Which replicas do not count as independent evidence when replicas differ.
+//! Records which replicas do not count as independent evidence when replicas differ: one that is known to be divergent,
+//! and one that was resynced and so only repeats its source.
 //!
-//! Every node keeps this in its store and merges it with what its peers report, so it survives restarts and failovers.
-//! Each finding carries the log index at which it was made, and the later one wins.
+//! Every node keeps this record in its store and merges it with what its peers report, so it survives restarts and
+//! failovers. Each finding carries the log index at which it was made, and the later one wins.
 
 use crate::NodeId;
 use crate::node::Shared;
@@ -24,8 +25,8 @@ pub struct Distrust {
     pub resynced: Option<NodeId>,
 }
 
-/// A node, or the absence of one, as it was established at a log index. Of two findings the greater one holds: the
-/// later one, or at the same index the one that names a node.
+/// Names the replica that was found to be divergent or resynced at a log index, or records that there was none. Of two
+/// findings the greater one wins: the later one, or at the same index the one that names a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     pub as_of: LogIndex,
@@ -49,6 +50,7 @@ impl Finding {
     }
 }
 
+/// What this node knows about the trustworthiness of all three replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trust {
     pub divergent: Finding,
@@ -67,42 +69,43 @@ impl Trust {
         }
     }
 
-    /// A resync of `node` ends at `joined`. Every resync counts, because the source may differ from the third replica
-    /// without anybody knowing it yet.
+    /// Records a resync of `node` that ends at the index `joined`. Every resync counts, because the source may differ
+    /// from the third replica without anybody knowing it yet.
     pub fn note_resync(&mut self, node: NodeId, joined: LogIndex) {
+        // The new finding must win over the previous one, even if the resync ends at an earlier index.
         self.resynced = Finding {
             as_of: joined.max(LogIndex(self.resynced.as_of.0.saturating_add(1))),
             node: Some(node),
         };
     }
 
-    /// A comparison at this index has identified the divergent replica, or has shown that there is none.
+    /// Records that a comparison at this index has identified the divergent replica, or has shown that there is none.
     pub fn note_divergent(&mut self, node: Option<NodeId>, at: LogIndex) {
         self.divergent.update(node, at);
     }
 
-    /// The digests of all members agreed at this index.
+    /// Records that the digests of all members agreed at this index, which clears both findings.
     pub fn note_agreement(&mut self, at: LogIndex) {
         self.divergent.update(None, at);
         self.resynced.update(None, at);
         self.agreed = self.agreed.max(at);
     }
 
-    /// True if all replicas were found equal after this index. With the end of the log at the node's start, that
-    /// verifies the blocks that redo could not.
+    /// Returns true if all replicas were found equal after this index. If the index is the end of the log at this
+    /// node's start, the blocks that redo could not verify are thereby verified.
     pub fn has_agreed_after(&self, index: LogIndex) -> bool {
         self.agreed > index
     }
 
-    /// Takes in what a peer with the same file system reports.
+    /// Merges what a peer with the same file system reports.
     pub fn merge(&mut self, peer: &Self) {
         self.divergent = self.divergent.max(peer.divergent);
         self.resynced = self.resynced.max(peer.resynced);
         self.agreed = self.agreed.max(peer.agreed);
     }
 
-    /// Takes in the report of an active node of an older release, which has no indexes. Such a node forgets a resync
-    /// when it restarts, so its silence about one clears nothing.
+    /// Merges the report of an active node of an older release, which has no indexes. Such a node forgets a resync when
+    /// it restarts, so a report without one clears nothing.
     pub fn follow_older_release(&mut self, reported: Distrust, committed: LogIndex) {
         self.divergent.update(reported.divergent, committed);
         if reported.resynced.is_some() {
@@ -133,7 +136,7 @@ impl Trust {
         Ok(trust)
     }
 
-    /// The record is durable on return.
+    /// Writes the findings to the store. They are durable on return.
     pub fn save<D: Disk>(&self, disk: &D, history: u64) -> Result<(), StoreError> {
         let line = |found: Finding| format!("{} {}", found.node.map_or(0, |node| node.0), found.as_of);
         let (divergent, resynced) = (line(self.divergent), line(self.resynced));
@@ -141,8 +144,8 @@ impl Trust {
         state_file::write(disk, FILE, &text)
     }
 
-    /// Brings a running replica's store up to date: saves this unless `saved` is the same, and forgets the unverified
-    /// blocks once the replicas have been found equal.
+    /// Brings a running replica's store up to date. It saves the findings unless they equal `saved`, the ones that were
+    /// saved last. It also forgets the unverified blocks once the replicas have been found equal.
     pub fn persist<D: Disk, M: Meta>(
         &self,
         saved: &mut Self,

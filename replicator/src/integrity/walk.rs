@@ -1,4 +1,4 @@
-//! The ranges of all files in order, without their holes.
+//! Divides all files into the ranges that a check compares, one after the other, and skips their holes.
 
 use holdfast_storage::log::effects::CheckPart;
 use holdfast_storage::types::Ino;
@@ -7,11 +7,14 @@ use std::collections::VecDeque;
 /// The bytes in one range. Each replica's apply thread pauses while it reads them.
 pub(super) const BYTES: u64 = 4 << 20;
 
+/// The position of a check in the data of all files.
 #[derive(Default)]
 pub(super) struct Walk {
+    /// The files that have not been begun, each with its size.
     files: VecDeque<(Ino, u64)>,
     /// The current file and its size.
     file: Option<(Ino, u64)>,
+    /// The offset of the next range in the current file.
     offset: u64,
     /// The bytes of the files that are done, including holes.
     passed: u64,
@@ -42,6 +45,7 @@ impl Walk {
         self.files.extend(files);
     }
 
+    /// Returns the next range, or `None` if all files that were added are done.
     pub(super) fn next(&mut self) -> Option<Range> {
         loop {
             match self.file {
@@ -64,7 +68,8 @@ impl Walk {
         }
     }
 
-    /// No replica has data in that file before `data`.
+    /// Skips a hole: no replica has data in this file before the offset `data`. It does nothing if the walk has left
+    /// the file.
     pub(super) fn skip(&mut self, ino: Ino, data: u64) {
         if self.file.is_some_and(|(at, _)| at == ino) {
             self.offset = self.offset.max(data / BYTES * BYTES);

@@ -1,4 +1,5 @@
-//! The active node's periodic comparison of digests, which raises and clears the alarm about divergence.
+//! The active node's periodic comparison of the replicas' digests, which detects a divergent replica. A *digest* is one
+//! number that summarizes a replica's metadata and checksums.
 
 use super::compare::{self, Difference};
 use super::poll::Poll;
@@ -7,18 +8,21 @@ use crate::NodeId;
 use crate::node::role::Role;
 use holdfast_storage::types::LogIndex;
 
+/// The pause between two comparisons.
 const EVERY_MS: u64 = 3_000;
+/// The pause before the comparison that confirms a first difference.
 const CONFIRM_AFTER_MS: u64 = 2_000;
 
 /// The digests of the replicas at one log index.
 pub struct Comparison {
     at: LogIndex,
     answered: Vec<NodeId>,
-    /// Whether every member has answered.
+    /// True if every member has answered.
     is_complete: bool,
     difference: Option<Difference<()>>,
 }
 
+/// Asks all replicas for their digests through the log.
 pub async fn compare_digests(env: &impl Environment) -> Result<Comparison, IntegrityError> {
     let mut poll = Poll::new(env);
     let answers = poll.digests().await?;
@@ -31,6 +35,7 @@ pub async fn compare_digests(env: &impl Environment) -> Result<Comparison, Integ
     })
 }
 
+/// A difference between the digests that was seen twice in a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Divergence {
     /// The sets of nodes that agree with each other.
@@ -40,12 +45,16 @@ pub struct Divergence {
     pub since_unix_ms: u64,
 }
 
+/// Decides when the digests are compared, and when a divergence begins and ends.
 #[derive(Default)]
 pub struct DigestWatch {
     divergence: Option<Divergence>,
+    /// The index of the last comparison.
     compared: LogIndex,
-    /// A difference was seen once. A corrupt block differs too, until it is repaired a moment later.
+    /// True if a difference was seen once. That is not enough, because a corrupt block differs too until it is repaired
+    /// a moment later.
     is_suspicious: bool,
+    /// True if the last comparison was skipped because the cluster was idle.
     has_skipped: bool,
 }
 
@@ -54,23 +63,25 @@ impl DigestWatch {
         self.divergence.as_ref()
     }
 
-    /// The time until the next call of `is_due`.
+    /// Returns the time until the next call of `is_due`.
     pub fn pause_ms(&self) -> u64 {
         if self.is_suspicious { CONFIRM_AFTER_MS } else { EVERY_MS }
     }
 
-    /// Whether to compare now. An idle cluster is compared every second time, because a scrub can change a digest.
+    /// Returns true if the digests should be compared now. An idle cluster skips every second comparison. It does not
+    /// skip all, because a scrub can change a digest without a log entry.
     pub fn is_due(&mut self, role: Role, committed: LogIndex) -> bool {
         if !matches!(role, Role::Active { .. }) {
             *self = Self::default();
             return false;
         }
-        // The comparison is a log entry itself.
+        // The comparison is a log entry itself, so the cluster is idle if nothing was committed after it.
         let is_idle = committed <= self.compared && self.divergence.is_none() && !self.is_suspicious;
         self.has_skipped = is_idle && !self.has_skipped;
         !self.has_skipped
     }
 
+    /// Processes the result of a comparison, and updates `trust`.
     pub fn observe(&mut self, comparison: &Comparison, trust: &mut Trust, unix_ms: u64) {
         self.compared = comparison.at;
         let was_suspicious = std::mem::take(&mut self.is_suspicious);
@@ -81,12 +92,13 @@ impl DigestWatch {
             self.is_suspicious = true;
             return;
         }
-        // The earlier verdict does not take part in the new one.
+        // Judge this difference without the earlier finding of a divergent replica.
         let divergent = difference.divergent(Distrust {
             divergent: None,
             ..trust.distrust()
         });
-        // Without a verdict, the one that was reached earlier with the third node stands.
+        // If this comparison names no divergent replica, for example because the third node is away, the earlier
+        // finding stays.
         if divergent.is_some() {
             trust.note_divergent(divergent, comparison.at);
         }
@@ -97,7 +109,8 @@ impl DigestWatch {
         });
     }
 
-    /// Agreement ends a divergence only if it includes the divergent node or, if that is unknown, all that differed.
+    /// Handles a comparison in which all answers agree. That ends a divergence only if the divergent node has answered
+    /// or, if that node is unknown, all nodes that differed.
     fn observe_agreement(&mut self, comparison: &Comparison, trust: &mut Trust) {
         let involved = match (trust.divergent.node, &self.divergence) {
             (Some(node), _) => vec![node],

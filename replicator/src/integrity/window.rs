@@ -1,9 +1,13 @@
-//! Decides how many ranges of a check are in flight.
+//! Decides how many ranges of a check are in flight: asked for through the log, and not yet answered.
+//!
+//! The window grows while the answers come quickly, and shrinks when they are late. While clients write, only one range
+//! is in flight.
 
-/// Half of them keep the fastest disk busy while the next ones go through the logs.
+/// The largest window. Half of it keeps the fastest disk busy while the next questions go through the logs.
 const MOST: usize = 32;
 const LEAST: usize = 2;
-/// All that was asked for is read before anything later is applied: a new active node would wait for that.
+/// An answer that takes longer shrinks the window. A replica reads all requested ranges before it applies later
+/// entries, so a long queue would delay a new active node.
 const LATE_MS: u64 = 250;
 
 pub(super) struct Window {
@@ -11,7 +15,8 @@ pub(super) struct Window {
     parts: usize,
     /// The log index of the last question.
     index: u64,
-    /// No other entry came between the last two questions. Other writes must find the apply threads free.
+    /// True if no other entry came between the last two questions. Otherwise clients are writing, and the check must
+    /// leave the apply threads free for them.
     is_alone: bool,
 }
 
@@ -26,19 +31,20 @@ impl Default for Window {
 }
 
 impl Window {
-    /// How many ranges to ask for now. Questions are asked in groups, which share a sync of the logs.
+    /// Returns how many ranges to ask for now. It waits until half of the window is free, so that the questions go out
+    /// in groups that share one sync of the logs.
     pub(super) fn room(&self, in_flight: usize) -> usize {
         let parts = if self.is_alone { self.parts } else { 1 };
         if in_flight > parts / 2 { 0 } else { parts - in_flight }
     }
 
-    /// A question was appended at this log index.
+    /// Records that a question was appended at this log index.
     pub(super) fn asked(&mut self, index: u64) {
         self.is_alone = index == self.index + 1;
         self.index = index;
     }
 
-    /// A question was answered after this time.
+    /// Records that a question was answered after this time.
     pub(super) fn answered(&mut self, took_ms: u64) {
         let parts = if took_ms > LATE_MS {
             self.parts - 1
@@ -54,7 +60,8 @@ mod tests {
     use super::*;
     use std::collections::VecDeque;
 
-    /// The most that were on their way, with a disk that takes so long for a part, and so many other entries before each.
+    /// Returns the most questions that were in flight, if the disk takes `part_ms` for each and `between` other entries
+    /// precede each.
     fn most(part_ms: u64, between: u64) -> usize {
         let (mut window, mut asked_ms, mut most) = (Window::default(), VecDeque::new(), 0);
         for now_ms in (0..1000).map(|part| part * part_ms) {
@@ -71,7 +78,7 @@ mod tests {
     #[test]
     fn a_slow_disk_has_little_before_it() {
         assert_eq!(most(1, 0), MOST);
-        // It grows until the first answer is late, to twice what that took.
+        // The window grows until the first answer is late, and can double in that time.
         for part_ms in [10, 20, 40, 80, 160, 250] {
             let most = most(part_ms, 0);
             assert!(
