@@ -1,5 +1,8 @@
-//! Lists what status must report about stores that disagree. The daemon turns each into a problem, and the simulated operator
-//! acts on them.
+//! Lists what status must report about stores that disagree. The daemon turns each conflict into a problem, and the
+//! simulated operator acts on them.
+//!
+//! After a forced recovery or the restore of a machine, two *sides* may have different data. One side continues.
+//! Acknowledged writes that only the other side has are *stranded*. See docs/adr/0044-one-history.md.
 
 use crate::NodeId;
 use crate::exchange::Local;
@@ -10,11 +13,13 @@ use holdfast_storage::meta::Meta;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Conflict {
-    /// This store has lost against the side of the named node, for good.
+    /// The side of the named node has superseded this store permanently.
     Obsolete(String),
-    /// This node was recovered to serve alone, and it is still open which side goes on.
+    /// This node was recovered to serve alone, and it is not yet decided which side continues.
     Undecided,
+    /// The peer has the same file system, but each of the two has entries that the other lacks.
     Forked(NodeId),
+    /// The peer has another file system.
     Unrelated(NodeId),
     /// The peer has another store than the one that this node knows.
     StoreChanged(NodeId),
@@ -29,7 +34,8 @@ pub enum Conflict {
 }
 
 impl<D: Disk, M: Meta> Local<'_, D, M> {
-    /// `answers` tells whether a peer's status is available. If not, this node reports that peer's stranded writes.
+    /// Returns the conflicts that this node reports. `answers` returns whether a peer's status is available. A peer
+    /// that answers reports its own stranded writes; otherwise this node reports them.
     #[doc(hidden)]
     pub fn conflicts(&self, now_ms: u64, answers: impl Fn(NodeId) -> bool) -> Vec<Conflict> {
         let lineage = &self.shared.lineage;

@@ -17,7 +17,7 @@ use holdfast_storage::types::LogIndex;
 /// The pause between two requests to one peer.
 pub const EVERY_MS: u64 = 1_000;
 
-/// A running node at one moment.
+/// This node's state at one moment, from which it builds its status and judges those of its peers.
 pub struct Local<'a, D: Disk, M: Meta> {
     pub id: NodeId,
     pub shared: &'a Shared<D, M>,
@@ -26,6 +26,7 @@ pub struct Local<'a, D: Disk, M: Meta> {
     pub members: Members,
 }
 
+/// Returns the name of a node, or an empty string for `None` or an unknown node.
 fn name_of(members: &Members, node: Option<NodeId>) -> String {
     let mut nodes = (1..).map(NodeId).zip(&members.nodes);
     let found = nodes.find(|(id, _)| Some(*id) == node);
@@ -85,21 +86,24 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
         }
     }
 
-    /// Updates the relation with the peer that has this status, and returns true if this node may adopt anything from it.
+    /// Updates the relation with the peer that has this status, which says whether their stores conflict
+    /// (`node::relation`). Returns true if this node may adopt anything from the peer.
     pub(crate) fn may_adopt(&self, from: NodeId, status: &NodeStatus) -> bool {
         let (lineage, leader) = (&self.shared.lineage, self.id_of(&status.leader).map_or(0, |id| id.0));
         match &status.summary {
             Some(summary) => lineage.may_adopt(from.0, summary),
             // A node that is being resynced reports nothing about its store.
             None if status.copy.is_some() => !lineage.relation(from.0).is_conflict(),
+            // An older release sends no summary, so the relation is derived from the other fields.
             None => !lineage
                 .hear_report(&Report::of_status(from.0, status, leader))
                 .is_conflict(),
         }
     }
 
-    /// Updates the relation with a peer from its status. If they conflict, removes all that this node would otherwise
-    /// adopt. A driver calls this before it passes the status on.
+    /// Updates the relation with a peer from its status. If their stores conflict, it removes from the status all that
+    /// this node would otherwise adopt: the membership, the configuration and the orders. The daemon and the simulator
+    /// call this before they use a status.
     pub fn screen(&self, from: NodeId, status: &mut NodeStatus) {
         if !self.may_adopt(from, status) {
             status.members = None;
@@ -108,11 +112,12 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
         }
     }
 
-    /// Takes in what a peer's status reports about divergent and resynced replicas.
+    /// Merges into `trust` what a peer's status reports about divergent and resynced replicas.
     pub fn hear_trust(&self, trust: &mut Trust, from: NodeId, status: &NodeStatus) {
         if !self.may_adopt(from, status) {
             return;
         }
+        // The released name of the divergent replica is `odd_one_out`, and that of the resynced one is `unheard`.
         let (divergent, resynced) = (self.id_of(&status.odd_one_out), self.id_of(&status.unheard));
         let finding = |node, as_of| Finding {
             node,
@@ -121,11 +126,13 @@ impl<D: Disk, M: Meta> Local<'_, D, M> {
         let history = self.shared.lineage.history();
         let is_followed = self.view.leader == Some(from.0) && status.role() == Role::Active;
         match status.trust {
+            // Log indexes can be compared only within one history.
             Some(indexes) if history != 0 && status.history == history => trust.merge(&Trust {
                 divergent: finding(divergent, indexes.divergent),
                 resynced: finding(resynced, indexes.resynced),
                 agreed: LogIndex(indexes.agreed),
             }),
+            // An older release sends no indexes, so only its active node is believed.
             None if is_followed => {
                 trust.follow_older_release(Distrust { divergent, resynced }, LogIndex(status.committed));
             }

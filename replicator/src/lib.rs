@@ -58,6 +58,9 @@ pub mod internal {
     }
 
     /// Returns the value of `NodeStatus::kept_state_unix_s`. This may wait for the disk.
+    ///
+    /// It is set until this node's log has reached the end of its last resync. It holds the time at which the state
+    /// from before that resync last changed, or 0 if no such state was kept.
     pub fn kept_state_unix_s(handle: &crate::runtime::handle::Handle, view: &crate::node::view::View) -> Option<u64> {
         let kept = || holdfast_storage::internal::kept_during_redo(handle.store());
         (view.durable < handle.shared().joined.0).then(|| kept().map_or(0, |record| record.changed_unix_s))

@@ -1,11 +1,12 @@
-//! Which changes of the membership an operator may make. A change must not cut off a node that is in use.
+//! Decides whether an operator may move, replace or remove a node. A change must not cut off the active node or break
+//! the quorum.
 
 use super::{Snapshot, is_empty};
 use crate::NodeId;
 use holdfast_proto::control::change_request::Change;
 use holdfast_proto::control::{Member, NodeStatus, Role};
 
-/// Why a change is refused. The names are those that the operator uses.
+/// Why a change is refused. The strings are the names of nodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefusal {
     #[error("no node is named {name:?}; the nodes are {names}")]
@@ -81,14 +82,17 @@ pub enum Hindrance {
     NotFollowing,
 }
 
-/// The leader that a peer follows. A node that is being resynced names its source instead, which may be gone.
+/// Returns the name of the leader that a peer follows. A node that is being resynced reports its source in that field,
+/// which may be gone, so it counts as following nobody.
 fn leader(status: &NodeStatus) -> Option<&str> {
     Some(status.leader.as_str()).filter(|leader| !leader.is_empty() && status.copy.is_none())
 }
 
 impl Snapshot {
-    /// `is_idle` says that [`Self::nobody_leads`] has held for longer than an election takes. A move then cuts nothing
-    /// off, and may be the remedy.
+    /// Checks whether the operator may make this change to the node `name`.
+    ///
+    /// `is_idle` is true if [`Self::nobody_leads`] has held for longer than an election takes. A move then cuts nothing
+    /// off, and may be what restores the cluster.
     pub fn permits(&self, name: &str, change: Change, is_idle: bool) -> Result<(), ChangeRefusal> {
         let Some((node, member)) = self.nodes().find(|(_, member)| member.name == name) else {
             let names: Vec<&str> = self.nodes().map(|(_, member)| member.name.as_str()).collect();
@@ -98,7 +102,8 @@ impl Snapshot {
         if self.is_data_elsewhere {
             return Err(ChangeRefusal::DataElsewhere);
         }
-        // The revision of a silent or empty node does not count, because nobody would adopt it.
+        // A change must build on the newest membership. The revision of a silent or empty node does not count, because
+        // nobody would adopt it.
         let is_newer = |status: &NodeStatus| {
             let revision = status.members.as_ref().map_or(0, |members| members.revision);
             !is_empty(status) && revision > self.members.revision
@@ -106,7 +111,7 @@ impl Snapshot {
         if self.answers().any(|(_, status)| is_newer(status)) {
             return Err(ChangeRefusal::Outdated);
         }
-        // A node that is cut off from here may still lead the third.
+        // The node counts as active also if the third node follows it, because it may be cut off only from this one.
         let is_followed = (self.answers()).any(|(other, status)| other != node && leader(status) == Some(name));
         let is_active = self.active == Some(node) || is_followed;
         let (name, answers) = (name.to_owned(), self.answer(node).is_some());
@@ -116,6 +121,7 @@ impl Snapshot {
             Change::Move if member.removed => Err(ChangeRefusal::MovesRemoved(name)),
             Change::Move if is_idle => Ok(()),
             Change::Move => self.has_quorum_without(node, name),
+            // The remaining changes remove or replace a node, which must have stopped.
             _ if node == self.id => Err(ChangeRefusal::ThisNode(name)),
             _ if is_active || (!answers && self.is_connected(node)) => {
                 Err(ChangeRefusal::StillReplicates { name, is_active })
@@ -134,6 +140,7 @@ impl Snapshot {
         can_know && self.active.is_none() && self.answers().all(|(_, status)| leader(status).is_none())
     }
 
+    /// Checks that both other nodes can form the quorum while `node` is away.
     fn has_quorum_without(&self, node: NodeId, name: String) -> Result<(), ChangeRefusal> {
         let mut others = self.nodes().filter(|(other, _)| *other != node);
         match others.find_map(|(other, member)| Some((member.name.clone(), self.hindrance(other, member)?))) {
@@ -142,6 +149,7 @@ impl Snapshot {
         }
     }
 
+    /// Returns why `node` cannot be part of the quorum now, or `None` if it can.
     fn hindrance(&self, node: NodeId, member: &Member) -> Option<Hindrance> {
         let (role, is_forgetful) = match self.answer(node) {
             _ if member.removed => return Some(Hindrance::Removed),
@@ -162,7 +170,8 @@ impl Snapshot {
         }
     }
 
-    /// The third node must form a quorum with this one, and must learn of the change.
+    /// Checks that a new machine for `node` could be resynced. The third node must form a quorum with this one and must
+    /// learn of the change, and some node must be active.
     fn can_resync_replacement(&self, node: NodeId, name: String) -> Result<(), ChangeRefusal> {
         for (third, member) in self.nodes().filter(|(other, _)| *other != node) {
             let other = member.name.clone();

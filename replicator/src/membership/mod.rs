@@ -1,7 +1,8 @@
-//! The decisions about membership, which is the nodes' addresses and whether a node was removed: which change an
-//! operator may make, which revision it gets, and when a node adopts a peer's membership.
+//! The decisions about *membership*, which is the nodes' addresses and whether a node was removed. They are: which
+//! change an operator may make, which revision the change gets, and when a node adopts a peer's membership.
 //!
-//! Everything here is a function of a [`Snapshot`]. Nothing reads a file, a clock or a socket.
+//! The membership is in each node's configuration file, not in the log (docs/adr/0017-places-and-certificates.md).
+//! Everything here is a function of a [`Snapshot`] of what one node knows. Nothing reads a file, a clock or a socket.
 
 mod change;
 mod revision;
@@ -21,28 +22,31 @@ pub struct Snapshot {
     pub members: Members,
     /// The history of this node's file system, or 0 if its store is empty.
     pub history: u64,
-    /// The log has entries. After a crash, the history may be unknown until they are applied again.
+    /// True if the log has entries. After a crash, the history may be unknown until they are applied again.
     pub has_log: bool,
-    /// The store is empty and another node is known to have the data.
+    /// True if the store is empty and another node is known to have the data.
     pub is_data_elsewhere: bool,
+    /// True after `holdfast recover`, until there is a quorum again.
     pub is_recovering: bool,
-    /// The disk has failed, so this node no longer listens to its peers.
+    /// True if the disk has failed, so that this node no longer listens to its peers.
     pub is_out: bool,
+    /// True while this node does not vote after an unclean shutdown.
     pub is_forgetful: bool,
     pub role: holdfast_proto::control::Role,
     pub active: Option<NodeId>,
     pub peers: BTreeMap<NodeId, Peer>,
 }
 
+/// What a node knows about one peer.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
-    /// Its last status, however old.
+    /// The peer's last status, however old.
     pub status: Option<NodeStatus>,
-    /// The last request for its status failed.
+    /// True if the last request for the peer's status failed.
     pub is_silent: bool,
-    /// The replication stream reaches it, whatever its control port does.
+    /// True if the replication stream reaches the peer, whether or not its control port answers.
     pub is_connected: bool,
-    /// Its data conflicts with this node's. A node that was left out or given up says nothing about this cluster.
+    /// True if the peer's data conflicts with this node's. Such a peer's membership says nothing about this cluster.
     #[doc(hidden)]
     pub is_foreign: bool,
 }
@@ -63,17 +67,18 @@ impl Snapshot {
         (1..).map(NodeId).zip(&self.members.nodes)
     }
 
-    /// The status of a peer that answers.
+    /// Returns the status of a peer, if it has answered the last request.
     fn answer(&self, node: NodeId) -> Option<&NodeStatus> {
         self.peers.get(&node).filter(|peer| !peer.is_silent)?.status.as_ref()
     }
 
-    /// The statuses of all members that answer.
+    /// Returns the statuses of all peers that answer and were not removed.
     fn answers(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> {
         let members = self.nodes().filter(|(_, member)| !member.removed);
         members.filter_map(|(node, _)| Some((node, self.answer(node)?)))
     }
 
+    /// Returns true if this node's store has no data.
     fn is_empty(&self) -> bool {
         self.history == 0 && !self.has_log
     }

@@ -1,4 +1,6 @@
-//! How a membership spreads: each change gets a higher revision, and nodes adopt the highest that they hear.
+//! Decides how a change of the membership spreads. Each change gets a higher revision, and a node adopts the highest
+//! revision that it finds in its peers' status. Nodes with an empty store are the exception: their revision counts for
+//! less.
 
 use super::{Snapshot, is_empty};
 use crate::NodeId;
@@ -25,40 +27,46 @@ pub enum MembershipError {
 /// Why a peer's membership is adopted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Adoption {
-    /// It has a higher revision.
+    /// The peer's membership has a higher revision.
     Later,
     /// This node's store is empty and the peer is in service, so its addresses count whatever their revision.
     Serving,
 }
 
-/// How far a peer is with a change that was made here.
+/// Whether a peer has adopted a change that was made on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spread {
     NotYet,
     Adopted,
-    /// It has another change with the same revision.
+    /// The peer has another change with the same revision.
     Conflict,
 }
 
 impl Snapshot {
-    /// Whether to adopt the membership in a peer's status. An empty store may be what is left of a node that went its
-    /// own way, so it follows those that are in service. A node with data adopts only an empty node's own move, and
-    /// only while the cluster serves without that node.
+    /// Returns why this node should adopt the membership in a peer's status, or `None` if it should not.
+    ///
+    /// Normally the higher revision wins. A node with an empty store, however, may have a configuration that was
+    /// changed apart from the cluster:
+    ///
+    /// - If this node is empty, it adopts the addresses of a peer that is in service, whatever their revision.
+    /// - If only the peer is empty, this node adopts nothing but the peer's own move, and only while the cluster serves
+    ///   without that peer.
     pub fn adoption(&self, from: NodeId, status: &NodeStatus) -> Option<Adoption> {
         let theirs = status.members.as_ref()?;
         let later = (theirs.revision > self.members.revision).then_some(Adoption::Later);
         let serving = || later.or_else(|| self.has_others_elsewhere(theirs).then_some(Adoption::Serving));
         match (self.is_empty(), is_empty(status)) {
             (false, true) => later.filter(|_| self.has_only_moved(from, theirs) && self.serves_without(from)),
-            // The peer may have been recovered by mistake.
+            // `holdfast recover` may have been run on the peer by mistake, so the third node must not contradict it.
             (true, false) if status.recovering => serving().filter(|_| self.is_undisputed(from, status)),
             (true, false) if !status.leader.is_empty() => serving(),
             _ => later,
         }
     }
 
-    /// Returns true if the peer with this status looks for this node at an earlier address. It cannot ask this node for
-    /// its status then, and the third node may have lost its data before it passed the move on.
+    /// Returns true if this node must send its status to the peer unasked, because the peer still has an earlier
+    /// address for it. Such a peer cannot ask this node, and the third node may have lost its data before it passed the
+    /// move on.
     pub fn must_announce_to(&self, status: &NodeStatus) -> bool {
         let at = self.id.0 as usize - 1;
         let is_outdated = |theirs: &Members| {
@@ -67,8 +75,9 @@ impl Snapshot {
         status.members.as_ref().is_some_and(is_outdated)
     }
 
-    /// Returns true if a status that node `from` has sent from this address may count like an answer. The caller is not
-    /// at its configured address and could be a retired machine, so it may change nothing but its own address.
+    /// Returns true if a status that node `from` has sent unasked, from the address `source`, may be treated like an
+    /// answer. The sender is not at its configured address and could be a retired machine, so it may change nothing but
+    /// its own address.
     pub fn accepts_announcement(&self, from: NodeId, source: &str, status: &NodeStatus) -> bool {
         let is_allowed = |theirs: &Members| {
             let mut rows = (1..).map(NodeId).zip(&theirs.nodes);
@@ -86,6 +95,7 @@ impl Snapshot {
         theirs.nodes.len() == self.members.nodes.len() && self.nodes().zip(&theirs.nodes).all(is_allowed)
     }
 
+    /// Returns true if another node than `peer` is active, and no machine is connected as `peer`.
     fn serves_without(&self, peer: NodeId) -> bool {
         self.active.is_some_and(|active| active != peer) && !self.is_connected(peer)
     }
@@ -97,7 +107,8 @@ impl Snapshot {
         others.all(|(_, peer)| peer.is_silent || peer.status.as_ref().is_some_and(agrees))
     }
 
-    /// True if `theirs` differs for another node than this one, which knows its own address best.
+    /// Returns true if `theirs` differs from this node's membership for some other node. This node's own row is
+    /// ignored, because a node knows its own address best.
     fn has_others_elsewhere(&self, theirs: &Members) -> bool {
         let mut rows = self.nodes().zip(&theirs.nodes);
         rows.any(|((node, ours), theirs)| ours != theirs && node != self.id)
@@ -109,8 +120,8 @@ impl Snapshot {
         self.is_empty() && theirs.is_some_and(|theirs| self.has_others_elsewhere(theirs))
     }
 
-    /// A source serves a resync only if the third node has the same membership. Otherwise each of them could count
-    /// another machine as the receiver.
+    /// Checks that this node may be the source of a resync. The third node must have the same membership. Otherwise the
+    /// two could take different machines for the receiver.
     pub fn permits_resync(&self, receiver: NodeId) -> Result<(), MembershipError> {
         let is_third = |node: NodeId, member: &Member| node != self.id && node != receiver && !member.removed;
         let mut nodes = self.nodes();
@@ -124,7 +135,8 @@ impl Snapshot {
         }
     }
 
-    /// A peer that was never heard and is unreachable adopts the membership before it counts for anything.
+    /// Returns true if this peer's membership is no obstacle to a resync. A peer with conflicting data does not count.
+    /// Nor does one that was never heard and is unreachable, because it adopts the membership before it takes part.
     fn agrees(&self, node: NodeId) -> bool {
         let peer = self.peers.get(&node);
         match peer.and_then(|peer| peer.status.as_ref()) {
@@ -134,7 +146,7 @@ impl Snapshot {
         }
     }
 
-    /// The highest valid revision that this node or a peer has.
+    /// Returns the highest valid revision that this node or a peer has.
     pub fn newest_revision(&self) -> u64 {
         let peers = self.peers.values();
         let theirs = peers.filter_map(|peer| Some(peer.status.as_ref()?.members.as_ref()?.revision));
@@ -143,7 +155,8 @@ impl Snapshot {
     }
 }
 
-/// The membership of node `own` after it has adopted a peer's. `ours` is read again just before it is replaced.
+/// Returns the membership of node `own` after it has adopted a peer's. The caller reads `ours` again just before it
+/// replaces the file, so the revisions are compared again here.
 pub fn adopted(ours: &Members, own: NodeId, theirs: &Members, why: Adoption) -> Result<Members, MembershipError> {
     let is_later = theirs.revision > ours.revision;
     if !is_later && why == Adoption::Later {
@@ -158,7 +171,8 @@ pub fn adopted(ours: &Members, own: NodeId, theirs: &Members, why: Adoption) -> 
     }
     let mut members = theirs.clone();
     if !is_later {
-        // A node knows its own address best, and a lower revision would look like a restored old file.
+        // Keep this node's own row, because it knows its address best. Keep its revision too, because a lower one would
+        // look like a restored old file.
         let at = own.0 as usize - 1;
         members.nodes[at].clone_from(&ours.nodes[at]);
         members.revision = ours.revision;
@@ -166,7 +180,8 @@ pub fn adopted(ours: &Members, own: NodeId, theirs: &Members, why: Adoption) -> 
     Ok(members)
 }
 
-/// The membership after an operator's change. An empty address or a port of 0 in `wanted` keeps the current value.
+/// Returns the membership after an operator's change. An empty address or a port of 0 in `wanted` keeps the current
+/// value. `newest` is the result of [`Snapshot::newest_revision`].
 pub fn changed(ours: &Members, wanted: &Member, change: Change, newest: u64) -> Result<Members, MembershipError> {
     let mut members = ours.clone();
     members.revision = ours.revision.max(newest) + 1;
@@ -184,6 +199,7 @@ pub fn changed(ours: &Members, wanted: &Member, change: Change, newest: u64) -> 
     Ok(members)
 }
 
+/// Compares a peer's membership with the one that this node has just written.
 pub fn spread(theirs: Option<&Members>, ours: &Members) -> Spread {
     match theirs {
         Some(theirs) if theirs.revision == ours.revision && theirs.nodes != ours.nodes => Spread::Conflict,

@@ -1,6 +1,7 @@
-//! The decision of `holdfast config apply`.
+//! Decides whether `holdfast config apply` takes effect, and stores that *decision* in the register (see the parent
+//! module). The *coordinator* is the node on which the command runs.
 //!
-//! 1. The coordinator decides if a quorum accepts the configuration and no node refuses it.
+//! 1. The coordinator decides for the new configuration if a quorum accepts it and no node refuses it.
 //! 2. A node changes its file only for a decision that a quorum has stored. So whichever node dies, all nodes install
 //!    the configuration or none does.
 //! 3. A node installs each decision once, so it does not undo later edits of its file.
@@ -9,7 +10,7 @@ use holdfast_proto::control::{Order, Orders};
 
 use super::{Environment, QUORUM, WriteError, exchange, record, reserve};
 
-/// The text may hold secrets, so this type cannot be printed.
+/// A configuration that all nodes must install. It may hold secrets, so this type does not implement `Debug`.
 pub struct Decision {
     /// The transaction in which the nodes have validated the text. It is never 0.
     pub id: u64,
@@ -21,20 +22,23 @@ pub struct Decision {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Vote {
     Accepts,
-    /// It accepts, but its release does not know decisions.
+    /// The node accepts, but its release cannot read decisions from the register.
     AcceptsAsOlderRelease,
     Refuses,
     Absent,
 }
 
+/// What the coordinator does after the votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
+    /// Store the decision in the register, with [`decide`].
     Decide,
     /// Tell each node to commit, as older releases require.
     CommitEach,
     Abort,
 }
 
+/// Counts the votes of all nodes. If a node runs an older release, none may be absent.
 pub fn verdict(votes: &[Vote]) -> Verdict {
     let count = |vote| votes.iter().filter(|other| **other == vote).count();
     match (
@@ -56,6 +60,7 @@ pub fn verdict_alone(votes: &[Vote]) -> Verdict {
     }
 }
 
+/// Stores a decision on a quorum. Its value in the register is the id on the first line, followed by the text.
 pub async fn decide(node: &impl Environment, decision: &Decision) -> Result<(), WriteError> {
     let reserved = reserve(node).await?;
     store(
@@ -68,8 +73,8 @@ pub async fn decide(node: &impl Environment, decision: &Decision) -> Result<(), 
     .await
 }
 
-/// Withdraws the last decision after a [`Verdict::CommitEach`], or a node would install it when it is upgraded. All
-/// nodes take part in such a change, so each does this for its own copy.
+/// Withdraws the last decision after a [`Verdict::CommitEach`]. Otherwise a node of an older release would install that
+/// outdated decision once it is upgraded. All nodes take part in such a change, so each does this for its own copy.
 pub fn supersede(node: &impl Environment) {
     let configuration = node.copy().configuration.map(|last| Order {
         revision: last.revision.saturating_add(1),
@@ -106,6 +111,7 @@ pub fn id(copy: &Orders) -> u64 {
     decision(copy).map_or(0, |decision| decision.id)
 }
 
+/// Returns the key under which this node records the id of the decision that it has installed last.
 fn installed_key(node: &impl Environment) -> String {
     holdfast_status::internal::Key::Configured(&node.own_name()).to_string()
 }
@@ -121,6 +127,8 @@ pub async fn pending(node: &impl Environment) -> Result<Option<Decision>, WriteE
         let Some(decision) = decision(&copy).filter(|decision| Some(decision.id) != installed) else {
             return Ok(None);
         };
+        // The coordinator may have died before a quorum had the decision, so store it on one before it is installed
+        // (rule 2 above). The answers may bring a newer decision, which the next iteration takes.
         store(node, copy.configuration).await?;
         if decision.id == id(&node.copy()) {
             return Ok(Some(decision));

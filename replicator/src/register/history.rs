@@ -1,19 +1,22 @@
-//! Keeps orders within the history in which they were given.
+//! Keeps the register's orders within the history in which they were given. A *history* identifies a file system. A new
+//! one begins at its creation and at a forced recovery (docs/adr/0044-one-history.md).
 //!
-//! 1. Each copy names its history, and so does everything that a node sends. Orders of another history are refused.
-//! 2. The history that begins when the quorum returns keeps the orders of the time alone. From then on it refuses those
-//!    of a lone node, which can only be a restored copy.
+//! 1. Each copy of the register names its history, and so does everything that a node sends. Orders of another history
+//!    are refused.
+//! 2. When the quorum returns after a node has served alone, the orders from that time stay. From then on, orders from
+//!    a node that still serves alone are refused, because it can only be a restored copy of that machine.
 //! 3. A forced recovery keeps the orders of its own node.
-//! 4. A node with an empty store takes the orders of the first history that it hears. It drops them as soon as it
-//!    commits an entry of another, or gets its data.
-//! 5. An obsolete node neither sends nor takes orders.
+//! 4. A node with an empty store takes the orders of the first history that it hears of. It drops them as soon as it
+//!    commits an entry of another history, or gets the data of another.
+//! 5. An obsolete node, whose history was superseded, neither sends nor takes orders.
 //! 6. A node takes orders only from a peer that `Lineage::may_adopt` allows.
 
 use super::Environment;
 use holdfast_proto::control::Orders;
 use holdfast_proto::history::Stage;
 
-/// Brings the copy in line with the store's history, by rules 3 and 4.
+/// Gives the copy the store's history, if it has another. Its orders stay if it had no history or the store was
+/// recovered by force (rule 3). Otherwise they are dropped (rule 4).
 pub fn settle(node: &impl Environment) {
     let Some(lineage) = node.lineage() else { return };
     let (history, known) = (lineage.committed_history(), node.copy().history);
@@ -23,7 +26,7 @@ pub fn settle(node: &impl Environment) {
     }
 }
 
-/// Prepares orders for a peer. Returns `None` by rule 5.
+/// Adds this node's history to orders that it is about to send. Returns `None` if this node is obsolete (rule 5).
 pub(super) fn stamp(node: &impl Environment, orders: Orders) -> Option<Orders> {
     settle(node);
     let Some(lineage) = node.lineage() else {
@@ -43,6 +46,8 @@ pub(super) fn take(node: &impl Environment, theirs: &Orders) -> bool {
     if let Some(lineage) = node.lineage() {
         let own = node.copy().history;
         let is_other = own != 0 && theirs.history != 0 && theirs.history != own;
+        // Rule 6 applies to a sender that describes its store, unless that is this node. For one that does not, such as
+        // an older release, rules 1 and 2 are checked directly.
         let is_refused = match &theirs.summary {
             Some(summary) => summary.store != lineage.store() && !lineage.may_adopt(summary.id, summary),
             None => lineage.is_other(theirs.history) || (theirs.alone && own != 0 && lineage.stage() == Stage::Quorum),
@@ -50,6 +55,7 @@ pub(super) fn take(node: &impl Environment, theirs: &Orders) -> bool {
         if is_other || is_refused || lineage.outlived().is_some() {
             return false;
         }
+        // A copy without a history takes the first one that it hears of (rule 4).
         if own == 0 && theirs.history != 0 {
             node.assign_history(theirs.history, true);
         }
@@ -58,7 +64,8 @@ pub(super) fn take(node: &impl Environment, theirs: &Orders) -> bool {
     true
 }
 
-/// Does to a copy what [`Environment::assign_history`] asks for.
+/// Sets the history of a copy, and drops its orders unless `keeps_orders` is true. Implementations of
+/// [`Environment::assign_history`] call this.
 pub fn assign(copy: &mut Orders, history: u64, keeps_orders: bool) {
     if !keeps_orders {
         *copy = Orders::default();

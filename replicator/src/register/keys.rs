@@ -1,27 +1,29 @@
-//! Retires the key of a machine that was replaced. These functions only read a copy of the register, and return the values
-//! to record in it.
+//! Retires the TLS key of a machine that was replaced. These functions only read a copy of the register, and return the
+//! values to record in it. A TLS key is identified by its fingerprint; `Key` is a key of the register.
 //!
-//! 1. Each node records the key with which a peer last called from its configured address. A renewed certificate therefore
-//!    needs no announcement, whatever its key.
+//! 1. Each node records the TLS key with which a peer last connected from its configured address. A renewed certificate
+//!    therefore needs no announcement, whatever its key.
 //! 2. `holdfast node replace` marks that key as replaced. It still works, because the replacement may be abandoned.
-//! 3. Once the node replicates with another key, each of its replaced keys is retired, for good. So are the keys from
+//! 3. Once the node replicates with another key, each of its replaced keys is retired permanently. So are the keys from
 //!    before its renewals, which a restored copy of the old machine would have.
-//! 4. A node that was ever replaced can announce a new address only with the key of rule 1. That keeps out an old machine
-//!    whose key no node has recorded.
+//! 4. A node that was ever replaced can announce a new address only with the key of rule 1. That keeps out an old
+//!    machine whose key no node has recorded.
 //!
-//! The records are orders of one history, so a replacement that was rehearsed on a recovered copy retires nothing here.
+//! The records belong to one history (`super::history`), so a replacement that was rehearsed on a recovered copy of the
+//! cluster retires nothing in the real one.
 
 use holdfast_proto::control::Orders;
 use holdfast_status::internal::{Key, Pair};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An outside issuer may change a key every day, and the register must stay small.
+/// The most earlier keys that are remembered for a node. An outside issuer may change a key every day, and the register
+/// must stay small.
 const EARLIER_KEYS_MAX: usize = 16;
 
 /// A key of the register and its new value.
 pub type Record = (String, String);
 
-/// Returns the fingerprint of the key with which this node has called last.
+/// Returns the fingerprint of the key with which `node` has connected last.
 pub fn current_key<'a>(copy: &'a Orders, node: &str) -> Option<&'a str> {
     Key::CurrentKey(node).in_force(copy).map(|order| order.value.as_str())
 }
@@ -29,9 +31,9 @@ pub fn current_key<'a>(copy: &'a Orders, node: &str) -> Option<&'a str> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KeyState {
     Valid,
-    /// See rule 2.
+    /// The machine is being replaced, and its key still works (rule 2).
     Replaced,
-    /// See rule 3.
+    /// The machine's successor replicates, and no node accepts this key any more (rule 3).
     Retired,
 }
 
@@ -58,7 +60,8 @@ pub fn last_replacement(copy: &Orders, node: &str) -> Option<u64> {
     Key::Replacement(node).in_force(copy)?.value.parse().ok()
 }
 
-/// Applies rule 2. `revision` is that of the changed membership.
+/// Returns the records that mark a node's current key as replaced (rule 2). `revision` is that of the changed
+/// membership.
 pub fn replace(copy: &Orders, node: &str, revision: u64) -> Vec<Record> {
     let old = current_key(copy, node).map(|key| (Key::ReplacedKey(Pair(node, key)).to_string(), node.to_owned()));
     old.into_iter()
@@ -66,7 +69,8 @@ pub fn replace(copy: &Orders, node: &str, revision: u64) -> Vec<Record> {
         .collect()
 }
 
-/// Applies rules 1 and 3 to a call from the node's configured address.
+/// Returns the records for a connection with `key` from the node's configured address. They make it the current key
+/// (rule 1). If the machine `replicates`, they also retire the node's replaced keys (rule 3).
 pub fn observe(copy: &Orders, node: &str, key: &str, replicates: bool) -> Vec<Record> {
     if Key::RetiredKey(Pair(node, key)).get(copy).is_some() {
         return Vec::new();
@@ -78,6 +82,7 @@ pub fn observe(copy: &Orders, node: &str, key: &str, replicates: bool) -> Vec<Re
     let recorded = Key::EarlierKeys(node).in_force(copy).map_or("", |order| &order.value);
     let used = current_key(copy, node).into_iter().chain(recorded.split_whitespace());
     let earlier = Vec::from_iter(used.filter(|old| *old != key).take(EARLIER_KEYS_MAX));
+    // When a replaced key is retired, so are all keys that the node used before.
     if !due.is_empty() {
         due.extend(earlier.iter().map(|old| (*old).to_owned()));
     }
@@ -90,7 +95,7 @@ pub fn observe(copy: &Orders, node: &str, key: &str, replicates: bool) -> Vec<Re
     records
 }
 
-/// Applies rule 4.
+/// Returns true if a machine with this key may announce a new address for the node (rule 4).
 pub fn may_announce(copy: &Orders, node: &str, key: &str) -> bool {
     last_replacement(copy, node).is_none() || current_key(copy, node) == Some(key)
 }

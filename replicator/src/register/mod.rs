@@ -1,16 +1,20 @@
-//! The register: the state that the nodes share outside the log, because it must work while no node is active.
+//! The register holds the state that the nodes share outside the log, because it must work while no node is active: the
+//! operator's orders, the [`configuration`] on which the cluster has decided, and the [`turns`] of jobs.
 //!
-//! It holds the operator's orders, the [`configuration`] on which the cluster has decided, and the [`turns`] of jobs.
-//! Each node stores a copy. Copies are merged by key, and the higher revision wins. The rules:
+//! It is a map from keys to values. A value is called an *order* (`Order`), whatever it holds, and has a revision. Each
+//! node stores a *copy* of the whole map (`Orders`). Copies are merged by key, and the higher revision wins. The rules
+//! are:
 //!
 //! 1. A write is acknowledged when a quorum has stored it, so a read from a quorum finds it.
-//! 2. A writer first reserves its revision on a quorum. It then outranks every earlier write, even one that failed
-//!    and survives on a single node. No clock takes part.
+//! 2. A writer first reserves its revision on a quorum. It then outranks every earlier write, even one that failed and
+//!    survives on a single node. No clock takes part.
 //! 3. A key that only one node writes at a time needs no reservation. See [`record`].
-//! 4. A node reads the register from a quorum before it starts units.
+//! 4. A node reads the register from a quorum before it starts the units of the PBX.
 //! 5. Each node merges the copy in its peers' status, so a node that was away catches up.
 //! 6. A node that serves alone is its own quorum, as it is for the log.
-//! 7. Orders stay within their [`history`].
+//! 7. Orders stay within their [`history`], which is the identity of the file system.
+//!
+//! See docs/adr/0039-the-register.md.
 
 pub mod configuration;
 pub mod history;
@@ -27,7 +31,8 @@ use holdfast_status::orders;
 use std::sync::Arc;
 
 const QUORUM: usize = 2;
-/// A firewall that blocks only the control port must not keep the PBX down for longer than this.
+/// How long a new active node tries to read the register from a peer. A firewall that blocks only the control port must
+/// not keep the PBX down for longer than this.
 const READ_BEFORE_START_MS: u64 = 3000;
 const RETRY_MS: u64 = 50;
 const OTHER_HISTORY: &str = "it has different data";
@@ -36,17 +41,19 @@ const OTHER_HISTORY: &str = "it has different data";
 pub trait Environment {
     fn own_name(&self) -> String;
     fn peer_names(&self) -> Vec<String>;
-    /// `CLOCK_BOOTTIME`.
+    /// Returns CLOCK_BOOTTIME in milliseconds.
     fn now_ms(&self) -> u64;
     /// The wall time, which is only shown to the operator.
     fn unix_ms(&self) -> u64;
     fn pause(&self, ms: u64) -> impl Future<Output = ()>;
+    /// Returns this node's copy of the register.
     fn copy(&self) -> Orders;
     /// Merges into the copy, which is then written to the disk in the background.
     fn merge(&self, orders: &Orders);
     /// Waits until these orders, or newer ones, are on this node's disk. Returns false if that takes too long.
     fn is_stored(&self, orders: &Orders) -> impl Future<Output = bool>;
-    /// Runs [`accept`] on a peer, within a deadline. The error is a clause about that peer.
+    /// Runs [`accept`] on a peer, within a deadline. The error describes the peer's failure, such as "it is
+    /// unreachable".
     fn send(&self, peer: &str, orders: Orders) -> impl Future<Output = Result<Orders, String>>;
     /// Returns the highest [`stop_in_force`] that a connected peer has sent on the replication stream.
     fn stop_of_peers(&self) -> u64;
@@ -54,11 +61,12 @@ pub trait Environment {
     fn is_alone(&self) -> bool {
         false
     }
-    /// Returns the lineage of this node's store. Without one, orders belong to no history.
+    /// Returns the lineage of this node's store, which knows its history. Without one, orders belong to no history.
     fn lineage(&self) -> Option<Arc<Lineage>> {
         None
     }
-    /// Returns true if the relation with this peer is a conflict. The messages of an older release do not show that.
+    /// Returns true if this peer's store conflicts with this node's. It is needed for a peer of an older release, whose
+    /// messages do not show that.
     #[doc(hidden)]
     fn is_foreign(&self, _peer: &str) -> bool {
         false
@@ -67,7 +75,7 @@ pub trait Environment {
     fn assign_history(&self, _history: u64, _keeps_orders: bool) {}
 }
 
-/// Each text names a node that did not take part, and the reason.
+/// Why the register could not be read or written. Each string names a node that did not take part, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     #[error("there is no quorum ({}). Nothing was changed", .0.join("; "))]
@@ -81,6 +89,7 @@ pub async fn accept(node: &impl Environment, sent: &Orders) -> Result<Orders, St
     if !history::take(node, sent) {
         return Err(OTHER_HISTORY.into());
     }
+    // Answer only when the orders are on disk, because the writer counts this answer toward its quorum.
     if !node.is_stored(sent).await {
         return Err("it cannot write to its store".into());
     }
@@ -109,8 +118,8 @@ async fn send_to(node: &impl Environment, name: &str, sent: &Orders) -> Result<O
         .ok_or_else(|| OTHER_HISTORY.into())
 }
 
-/// Sends `sent` to all nodes and merges their copies, until `wanted` nodes have stored it or all have answered.
-/// Returns the failures, as an error if there was no quorum.
+/// Sends `sent` to all nodes and merges their copies, until `wanted` nodes have stored it or all have answered. Returns
+/// the failures so far: as `Ok` if a quorum has stored it, and as `Err` if not.
 async fn exchange(node: &impl Environment, sent: &Orders, wanted: usize) -> Result<Vec<String>, Vec<String>> {
     let ask = |name: String| async move {
         let theirs = send_to(node, &name, sent)
@@ -146,7 +155,8 @@ fn covers(copy: &Orders, sent: &Orders) -> bool {
             .all(|(key, order)| revision(copy, key) >= order.revision)
 }
 
-/// This also works for the keys of a newer release.
+/// Returns the revision of a key, or 0. It takes the key as text, so that it also works for the keys of a newer
+/// release.
 fn revision(copy: &Orders, key: &str) -> u64 {
     copy.by_key.get(key).map_or(0, |order| order.revision)
 }
@@ -166,9 +176,10 @@ fn highest_revision(copy: &Orders) -> u64 {
 
 /// Reads the register and reserves a revision. Returns an order with that revision, for [`write()`].
 pub async fn reserve(node: &impl Environment) -> Result<Order, WriteError> {
+    // Read first, so that the new revision is higher than every one that a quorum has stored.
     read(node).await?;
     let highest = highest_revision(&node.copy());
-    // A stop without a quorum uses the revision in between.
+    // Skip one revision, which `stop_without_quorum` may use on a node that is cut off.
     let reserved = order(node, highest.saturating_add(2), true, String::new());
     exchange(node, &single(&Key::Reserved.to_string(), reserved.clone()), QUORUM)
         .await
@@ -186,7 +197,8 @@ pub async fn write(node: &impl Environment, changes: &Orders) -> Result<Vec<Stri
 /// Stops the PBX of a node that has no quorum. Only that node obeys it, until the next `holdfast pbx start` or `stop`.
 pub fn stop_without_quorum(node: &impl Environment) -> Orders {
     let copy = node.copy();
-    // It is later than every order that this node knows of, and earlier than the next that a quorum reserves.
+    // This revision is higher than that of every order that this node knows, and lower than the next one that a quorum
+    // reserves.
     let stop = order(
         node,
         highest_revision(&copy).saturating_add(1),
@@ -198,8 +210,8 @@ pub fn stop_without_quorum(node: &impl Environment) -> Orders {
     change
 }
 
-/// Call this at each change of the node's view. An empty store may have been given a history without any message of the
-/// register, and must not go on obeying the orders of another.
+/// Updates the copy after a change of the node's view; call it at each change. An empty store can get its history
+/// through the log, without any message of the register, and must then stop obeying the orders of another history.
 #[doc(hidden)]
 pub fn follow_view(node: &impl Environment, does_peer_lead: bool) {
     history::settle(node);
@@ -208,7 +220,8 @@ pub fn follow_view(node: &impl Environment, does_peer_lead: bool) {
     }
 }
 
-/// Ends a stop without a quorum. Call this when another node leads, or a later failover would find the PBX stopped.
+/// Ends the effect of [`stop_without_quorum`]. Call this when another node leads, or a later failover would find the
+/// PBX stopped.
 pub fn end_local_stop(node: &impl Environment) {
     let name = node.own_name();
     if Key::LocalStop(&name).in_force(&node.copy()).is_some() {
@@ -248,9 +261,11 @@ pub fn stop_in_force(copy: &Orders) -> u64 {
     Key::Stop.in_force(copy).map_or(0, |order| order.revision)
 }
 
-/// Returns when a newly active node may start its units, and whether it has read a quorum.
+/// Waits until a newly active node may start the units of the PBX. Returns true if it has read the register from a
+/// quorum.
 ///
-/// If no peer answers, the node goes by its own copy, unless the replication stream shows that it has missed a stop.
+/// If no peer answers in time, the node follows its own copy. It keeps waiting, however, while the replication stream
+/// shows that it has missed a `holdfast pbx stop`.
 pub async fn read_before_start(node: &impl Environment) -> bool {
     history::settle(node);
     if node.is_alone() {
@@ -272,7 +287,7 @@ pub async fn read_before_start(node: &impl Environment) -> bool {
         }
         false
     };
-    // This node and any one peer are a quorum.
+    // This node and any one peer are a quorum, so the first read that succeeds is enough.
     let reads = node
         .peer_names()
         .into_iter()
@@ -292,7 +307,8 @@ pub fn for_peers(node: &impl Environment) -> Orders {
     history::stamp(node, node.copy()).unwrap_or_default()
 }
 
-/// Puts a copy into a node's status. More users can read that than the configuration, which is therefore left out.
+/// Puts a copy into a node's status. The configuration is left out, because it may hold secrets and more users can read
+/// the status.
 pub fn publish(copy: Orders, status: &mut NodeStatus) {
     status.configuration_id = Some(configuration::id(&copy));
     status.orders = Some(Orders {
@@ -302,7 +318,8 @@ pub fn publish(copy: Orders, status: &mut NodeStatus) {
     });
 }
 
-/// Merges the copy in a peer's status. Returns true if the peer has another configuration, which takes a [`fetch`].
+/// Merges the copy in a peer's status. Returns true if the peer has another configuration, which the caller must then
+/// get with [`fetch`].
 pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
     let take = |theirs: &Orders| {
         // An older release names its history only in the status.
@@ -326,7 +343,7 @@ pub fn hear(node: &impl Environment, status: &NodeStatus) -> bool {
         && status.configuration_id() != configuration::id(&node.copy())
 }
 
-/// Adds the orders to what vip-agent is told. `facts.node` must name this node.
+/// Adds the orders to the facts that are sent to vip-agent. `facts.node` must name this node.
 pub fn with_orders(facts: LeaseFacts, copy: &Orders) -> LeaseFacts {
     with_intent(facts, copy, false)
 }
@@ -359,7 +376,7 @@ pub fn stop_revision(copy: &Orders, node: &str) -> u64 {
     Key::Stop.revision(copy) + Key::LocalStop(node).revision(copy)
 }
 
-/// Adds the orders to what the node decides on.
+/// Adds the orders to the facts from which the node decides where the PBX runs.
 pub fn with_placement_orders(mut facts: AgentFacts, copy: &Orders, node: &str) -> AgentFacts {
     facts.orders = placement_orders(copy, node, facts.orders);
     (facts.drained, facts.stop_order) = (facts.orders.drain.is_some(), stop_in_force(copy));
@@ -377,10 +394,12 @@ fn placement_orders(copy: &Orders, node: &str, others: holdfast_placement::Order
     }
 }
 
-/// Returns the keys and values that an agent's report changes. A standby may record only what concerns itself.
+/// Returns the keys and values that a report of vip-agent changes. The agent of a standby may change only its own
+/// record.
 pub fn records(report: &AgentReport, node: &str, is_active: bool) -> impl Iterator<Item = (String, String)> + use<> {
     let own = Record::Agent(node).to_string();
-    // An older agent carries out orders without recording them, so a record that outlived it would repeat them.
+    // The agent of an older release, which reports no findings, carries out orders without recording them. Clear its
+    // record, or a newer agent would later carry out those orders again.
     let void = report.findings.is_none().then(|| (own.clone(), String::new()));
     let allowed = report
         .records

@@ -1,8 +1,9 @@
-//! Lets a job that all nodes start at about the same time run on only one of them.
+//! Lets a job that all nodes start at about the same time, such as a backup, run on only one of them. The node that
+//! runs it has the *turn*.
 //!
-//! 1. A node writes its claim to a quorum, and goes ahead if that quorum knows no other claim. Quorums overlap, so of
-//!    two nodes at least one sees the other.
-//! 2. It renews the claim while the job runs. A claim that a waiting node sees unchanged for ten seconds expires.
+//! 1. A node writes its claim to the register on a quorum, and goes ahead if that quorum knows no other claim. Quorums
+//!    overlap, so of two nodes at least one sees the other.
+//! 2. The node renews the claim while the job runs. A claim that a waiting node sees unchanged for ten seconds expires.
 //! 3. A node that cannot write to a quorum goes ahead too, because two backups are better than none.
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ fn key(job: &str, node: &str) -> String {
 pub struct Rivals(BTreeMap<String, (u64, u64)>);
 
 impl Rivals {
+    /// Fails with the name of a peer whose claim is in force. It ends the claims that have expired.
     fn check(&mut self, node: &impl Environment, job: &str) -> Result<(), String> {
         let (copy, now_ms) = (node.copy(), node.now_ms());
         for peer in node.peer_names() {
@@ -52,7 +54,8 @@ pub struct Turn<'a, E: Environment> {
 impl<'a, E: Environment> Turn<'a, E> {
     /// Makes one attempt. The error names the node that has the turn, or that claims it at the same time.
     pub async fn claim(node: &'a E, job: &str, rivals: &mut Rivals) -> Result<Self, String> {
-        // A peer may have ended an earlier claim of this node, and the new one must outrank that.
+        // Read the register first. A peer may have ended an earlier claim of this node, and the new claim needs a
+        // higher revision than that.
         let _ = super::read(node).await;
         rivals.check(node, job)?;
         let turn = Self {
@@ -66,9 +69,12 @@ impl<'a, E: Environment> Turn<'a, E> {
                 "no quorum has stored the claim; another node may run the job too"
             );
         }
+        // Check again, because the quorum's answers may have brought a simultaneous claim. Dropping `turn` then
+        // withdraws this one.
         rivals.check(node, job).map(|()| turn)
     }
 
+    /// Renews the claim periodically. It never returns; run it for as long as the job runs.
     pub async fn renew(&self) -> Infallible {
         loop {
             self.node.pause(RENEW_EVERY_MS).await;
