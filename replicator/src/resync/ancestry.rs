@@ -1,4 +1,8 @@
 //! Keeps a resync from overwriting committed entries that its source lacks.
+//!
+//! A store's *ancestry* records which term each committed entry has, as *spans* of consecutive entries. It shows
+//! whether one replica has all entries of another. Two logs have *forked* if they have different entries at one index.
+//! See rule 2 in docs/adr/0044-one-history.md.
 
 use super::ResyncError;
 use crate::node::relation::Relation;
@@ -7,20 +11,26 @@ use crate::raft::fingerprints::Fingerprints;
 use holdfast_proto::copy::Begun;
 use holdfast_storage::store::ancestry::{Ancestry, Containment};
 
-/// The last entry that two logs share by index and term ends a span of one of them, so their hashes are compared there.
+/// Returns the last index of each span. The entries' hashes are compared at these indexes, because the last entry that
+/// two logs share by index and term ends a span in one of them.
 pub(super) fn span_ends(ancestry: &Ancestry) -> Vec<u64> {
     ancestry.0.iter().map(|span| span.last.0).collect()
 }
 
+/// Returns the ancestry that the source has sent.
 pub(super) fn of_source(begun: &Begun) -> Ancestry {
     Ancestry(begun.ancestry.iter().map(decode).collect())
 }
 
-/// Checks that a replica with this history and ancestry loses no committed entry by a resync from that source.
+/// Checks that a replica with this history and ancestry loses no committed entry by a resync from the source that has
+/// answered with `begun`.
 ///
-/// If the ancestry cannot tell, only a leader with a quorum of three voters is trusted, and never after a proven fork. An
-/// older release does not say whether it is such a leader, so `is_trusted` decides then. Such a source is not trusted if its
-/// store has shown an ancestry before: it was restored from a backup, together with that release.
+/// If the ancestries cannot show that, the source must lead a quorum of three voters, and must not be known to have
+/// forked.
+///
+/// A source of an older release does not report whether it leads such a quorum, so `is_trusted` decides. It is refused
+/// all the same if its store has shown an ancestry before (`Relation::Compatible`), because it was then restored from a
+/// backup, together with that release.
 pub(super) fn check(
     history: u64,
     own: &Ancestry,
@@ -47,8 +57,9 @@ pub(super) fn check(
     }
 }
 
-/// Checks the entries of a replica's log, which may be committed without its knowledge. Raft guarantees that a leader has
-/// all committed entries only if no term was used twice.
+/// Checks that the source has not forked from this replica's log, whose entries may be committed without its knowledge.
+/// Raft guarantees that a leader has all committed entries only if no term was used twice, and restored machines can
+/// use a term again.
 pub(super) fn check_log(history: u64, logged: &Fingerprints, begun: &Begun) -> Result<(), ResyncError> {
     let mut spans = begun.ancestry.iter().map(decode);
     let has_forked = spans.any(|span| logged.ancestry.has_other_use_of_term(&span))

@@ -1,4 +1,7 @@
-//! The source's answers during a pass, and the pace at which it reads.
+//! Builds the answers of a resync's source, and decides how fast it reads.
+//!
+//! In one *pass*, the source sends a hash for each *piece* (a range of metadata keys). The receiver asks for the keys
+//! of the pieces that differ, and then for the blocks that it lacks.
 
 use super::{ResyncError, Session};
 use crate::integrity::BlockId;
@@ -16,7 +19,7 @@ use std::time::Duration;
 /// No receiver asks for more ranges at once.
 const RANGES_MAX: usize = 1 << 16;
 
-/// The answer to `Begin`. The transport adds the session's number and the source's name.
+/// Builds the answer to `Begin`. The transport adds the session's number and the source's name.
 pub fn begun<D: Disk, M: Meta>(reader: &Reader<D, M>, session: &Session) -> Result<Begun, StoreError> {
     Ok(Begun {
         keys: reader.count()?,
@@ -31,6 +34,7 @@ pub fn begun<D: Disk, M: Meta>(reader: &Reader<D, M>, session: &Session) -> Resu
     })
 }
 
+/// Builds the answer to a request for keys. If they do not all fit, the answer says where to continue.
 pub fn keys<D: Disk, M: Meta>(reader: &Reader<D, M>, request: &KeysRequest) -> Result<KeysAnswer, StoreError> {
     let (pairs, next) = reader.keys(&request.from, &request.to)?;
     Ok(KeysAnswer {
@@ -40,6 +44,7 @@ pub fn keys<D: Disk, M: Meta>(reader: &Reader<D, M>, request: &KeysRequest) -> R
     })
 }
 
+/// Builds the answer to `End`. `joint` is where the receiver continues in the log; `None` asks for another pass.
 pub fn ended(joint: Option<Joint>) -> Ended {
     let again = Ended {
         again: true,
@@ -57,7 +62,7 @@ pub fn ended(joint: Option<Joint>) -> Ended {
     })
 }
 
-/// The hashes of all pieces of the key space, in order.
+/// Produces the hashes of all pieces of the key space, in order.
 #[derive(Default)]
 pub struct PieceAnswers {
     from: Bytes,
@@ -80,10 +85,11 @@ impl PieceAnswers {
     }
 }
 
-/// The answers to one request for blocks. Corrupt blocks are repaired before they are sent, or two nodes would lack
-/// them. After a failed repair, the rest of the request does not wait for another.
+/// Produces the answers to one request for blocks. Corrupt blocks are repaired before they are sent, or two nodes would
+/// lack them. After a failed repair, the rest of the request does not wait for another.
 pub struct BlockAnswers {
     ranges: VecDeque<Range>,
+    /// True if a repair of the next blocks was just attempted. They are then sent as they are.
     has_just_repaired: bool,
     has_repair_failed: bool,
 }
@@ -108,6 +114,7 @@ impl BlockAnswers {
         })
     }
 
+    /// Reads the next blocks for the session `of`, and returns what the caller must do.
     pub fn step<D: Disk, M: Meta>(&mut self, reader: &Reader<D, M>, of: &Session) -> Result<BlockStep, StoreError> {
         let Some(range) = self.ranges.front_mut() else {
             return Ok(BlockStep::Done);
@@ -130,6 +137,7 @@ impl BlockAnswers {
         }))
     }
 
+    /// Records the result of a `BlockStep::Repair`. The next step reads the same blocks again.
     pub fn repaired<D: Disk, M: Meta>(&mut self, reader: &Reader<D, M>, blocks: &[BlockId], are_intact: bool) {
         (self.has_just_repaired, self.has_repair_failed) = (true, !are_intact);
         if are_intact {
@@ -138,19 +146,21 @@ impl BlockAnswers {
     }
 }
 
-/// While changes arrive, the source leaves two thirds of the time to them.
+/// Slows the source down while clients write. It then rests twice as long as it reads.
 #[derive(Default)]
 pub struct Pace {
+    /// The last index of the log at the previous call.
     sequenced: u64,
     busy_until_ms: u64,
 }
 
 impl Pace {
-    /// A node counts as busy for this long after a change, which is four times the age of a view.
+    /// A node counts as busy for this long after a change. That is four times the age of the `View` in which the change
+    /// is noticed.
     const BUSY_MS: u64 = 250;
     const REST_MAX: Duration = Duration::from_secs(1);
 
-    /// How long to rest after an answer that took `worked` to read.
+    /// Returns how long to rest after an answer that took `worked` to read. `sequenced` is the last index of the log.
     pub fn rest(&mut self, worked: Duration, sequenced: u64, now_ms: u64) -> Option<Duration> {
         if std::mem::replace(&mut self.sequenced, sequenced) != sequenced {
             self.busy_until_ms = now_ms + Self::BUSY_MS;

@@ -1,4 +1,4 @@
-//! Opens the receiver's store before the first pass.
+//! Opens the store of a resync's receiver, before anything is transferred.
 
 use crate::NodeId;
 use crate::integrity::Trust;
@@ -9,7 +9,10 @@ use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{Target, history};
 use holdfast_storage::store::identity::Identity;
 
-/// Begins or continues the resync of the store of the node `own`. See `Target::begin` for `sound` and `told`.
+/// Begins or continues the resync of the store of the node `own`.
+///
+/// `sound` is true if the store's checksums are known to match its files. Otherwise they are recomputed, and `told`
+/// receives the number of files read so far and their total.
 ///
 /// The store keeps its last consistent state while more than `reserve` bytes are free. A divergent store keeps nothing,
 /// because its state is known to be wrong.

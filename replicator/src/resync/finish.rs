@@ -1,4 +1,4 @@
-//! Completes the receiver's store after the last pass.
+//! Completes the store of a resync's receiver, after everything is transferred.
 
 use crate::node::store_ids::StoreIds;
 use holdfast_storage::disk::Disk;
@@ -7,10 +7,11 @@ use holdfast_storage::meta::Meta;
 use holdfast_storage::resync::{Joint, Target};
 use holdfast_storage::store::identity::Identity;
 
-/// Calls `Target::finish`, and first adapts the peers' store ids to the new data.
+/// Completes the store with `Target::finish`, and returns its new identity. `store` is its new id.
 ///
-/// Log indexes order the stores of a peer, but only within one history. A node that takes on a history may have met its
-/// peers in another one, and would otherwise ignore even its source as an outdated store.
+/// Of two stores of one peer, a node normally accepts the one whose resync ended at the higher log index. Those indexes
+/// can be compared only within one history (one file system). If this resync has changed the history, the recorded
+/// indexes are therefore discounted first. Otherwise the node could ignore even its source as an outdated store.
 pub fn finish<D: Disk, M: Meta>(
     target: Target<D, M>,
     store_ids: StoreIds,
@@ -18,7 +19,8 @@ pub fn finish<D: Disk, M: Meta>(
     store: [u8; 16],
     joint: Joint,
 ) -> Result<Identity, StoreError> {
-    // After a failure or a crash here the store is still marked, so the next start repeats this.
+    // This comes first. After a failure or a crash here the store is still marked as being resynced, so the next start
+    // repeats it.
     if target.has_new_history()? && !store_ids.discount_all() {
         return Err(StoreError::Disk {
             what: "writing",

@@ -1,4 +1,7 @@
-//! Decides when a running replica stops to be resynced.
+//! Decides when a running replica shuts down in order to be resynced.
+//!
+//! A leader *offers* a resync by naming the replica in its status. The replica then sends `Begin` to that leader,
+//! checks the answer with [`agrees`], and only then stops.
 
 use super::{ResyncError, Source, ancestry};
 use crate::NodeId;
@@ -18,7 +21,7 @@ pub fn is_offer(status: &NodeStatus, own: NodeId) -> bool {
     (leads || status.recovering) && status.needs_copy.contains(&own.0)
 }
 
-/// Counts the consecutive looks that found an offer. One is not enough, because a leader may be mistaken just after a
+/// Waits until an offer was seen twice in a row. Once is not enough, because a leader may be mistaken just after a
 /// start.
 #[derive(Default)]
 pub struct OfferWatch {
@@ -28,7 +31,8 @@ pub struct OfferWatch {
 impl OfferWatch {
     /// Call this once a second with the peers that offer a resync. Returns those to ask now.
     pub fn look(&mut self, view: &View, lineage: &Lineage, mut offers: Vec<NodeId>) -> Vec<NodeId> {
-        // Only the operator gives up a store that a forced recovery has superseded, and a failed disk takes no resync.
+        // Only the operator may discard a store that a forced recovery has superseded, and a failed disk cannot take a
+        // resync.
         let is_offered = !offers.is_empty() && lineage.outlived().is_none() && !view.out;
         self.looks = if is_offered { self.looks.saturating_add(1) } else { 0 };
         // If this node knows the peer by another store, neither of them can decide whose data is correct.
@@ -38,7 +42,8 @@ impl OfferWatch {
     }
 }
 
-/// `has_begun` says that the receiver has given up its data. The transport adds the node's name and versions.
+/// Builds the request that begins a pass. `given_up` describes the store that the resync replaces, and `has_begun` is
+/// true if the receiver has already given up its data. The transport adds the node's name and versions.
 pub fn begin_request(given_up: &GivenUp, has_begun: bool) -> BeginRequest {
     BeginRequest {
         begun: has_begun,
@@ -61,7 +66,9 @@ pub fn offer_request<D: Disk, M: Meta>(
     })
 }
 
-/// Decides whether the replica `own` stops for the source that has this status and has answered with `begun`.
+/// Decides whether the replica `own` stops for a resync from the source that has the status `offer` and has answered
+/// with `begun`. The source must have the same file system and all entries that this replica has committed, and must
+/// not have forked from its log.
 pub fn agrees<D: Disk, M: Meta>(own: &Source<'_, D, M>, offer: &NodeStatus, begun: &Begun) -> Result<(), ResyncError> {
     let history = history(&own.store.meta).map_err(|error| ResyncError::Reported(chain(&error)))?;
     accepts(history, begun)?;

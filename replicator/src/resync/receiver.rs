@@ -1,4 +1,13 @@
-//! The receiving side of a resync. It finds a source, compares the key space piece by piece, and fetches what differs.
+//! The receiving side of a resync, as a state machine. A driver carries out each [`Action`] and passes back an
+//! [`Event`].
+//!
+//! The receiver asks its peers in turn until one agrees to be the source. It then makes a *pass*:
+//!
+//! 1. The source sends a hash for each *piece*, which is a range of metadata keys.
+//! 2. For a piece that differs, the receiver fetches the keys, and then the blocks that it lacks.
+//! 3. After the last piece, it fetches the hashes of the source's log entries.
+//! 4. It asks the source to end the resync, and learns where it continues in the log.
+//!
 //! After any interruption it begins another pass, which transfers only what still differs.
 
 use super::{Failure, ResyncError, ancestry, begin_request};
@@ -23,11 +32,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 const RETRY_MS: u64 = 1_000;
-/// A full disk is looked at this often. Without room, the pause before the next pass doubles up to the maximum, because
-/// a pass that only looks for removed files costs the source time too.
+/// The interval at which a full disk is checked for free space.
 const ROOM_EVERY_MS: u64 = 30_000;
+/// While the disk stays full, the pause before the next pass doubles up to this limit. Such a pass can only remove
+/// obsolete files, and it costs the source time too.
 const ROOM_PAUSE_MS_MAX: u64 = 600_000;
-/// Removing files needs this share of the reserve for the metadata.
+/// Removing files needs the reserve divided by this number as free space, for the changes to the metadata.
 const RESERVE_SHARE_TO_REMOVE: u64 = 8;
 /// The most blocks in one request, which bounds what is in flight.
 const BLOCKS_AT_ONCE: u64 = 64 << 10;
@@ -71,12 +81,12 @@ pub enum Progress {
         keys: u64,
         inodes: u64,
     },
-    /// So many more keys equal the source's, and the pass continues at this key.
+    /// This many more keys now equal the source's, and the pass continues at the key `to`.
     Compared {
         keys: u64,
         to: Bytes,
     },
-    /// The bytes that have arrived in all.
+    /// The total bytes that have arrived so far.
     Received(u64),
     Interrupted(Vec<Failure>),
 }
@@ -89,10 +99,12 @@ pub struct Receiver<D: Disk> {
     /// The peers that may be the source. The driver keeps this current.
     pub peers: Vec<NodeId>,
     state: State,
+    /// How long to wait before the next pass if the disk is full.
     room_pause_ms: u64,
     progress: Vec<Progress>,
 }
 
+/// What the receiver waits for: nothing, free space, a peer's answer to `Begin`, or the next answer of a pass.
 enum State {
     Idle,
     WaitingForRoom { left_ms: u64 },
@@ -106,13 +118,16 @@ struct Pass {
     history: u64,
     /// The piece that was received last.
     piece: Option<Piece>,
-    /// Where the next request for keys of that piece begins, or the one in flight began.
+    /// The key at which the current or next request for this piece's keys begins. It is `None` if no more keys of the
+    /// piece are needed.
     keys_from: Option<Bytes>,
-    /// Where the request for the entries' hashes began. They follow the last piece.
+    /// The key at which the current request for the log entries' hashes began. It is `None` until the last piece is
+    /// done.
     hashes_from: Option<Bytes>,
+    /// The blocks that have yet to be requested.
     wanted: VecDeque<Wanted>,
     missing: Missing,
-    /// Some blocks were skipped for lack of room, so this pass cannot be the last.
+    /// True if some blocks were skipped for lack of room, so this pass cannot be the last.
     has_skipped: bool,
 }
 
@@ -123,7 +138,8 @@ impl Pass {
         Action::Keys(KeysRequest { session, from, to })
     }
 
-    /// With the source's hashes this node can recognise a fork of the third node's log. An older release sends none.
+    /// Adds an answer with hashes of the source's log entries to `pages`, and returns the next request. With these
+    /// hashes, this node can recognise a fork of the third node's log. An older release sends none.
     fn take_hashes(&mut self, pages: &mut Vec<(Bytes, Bytes)>, answer: KeysAnswer) -> Result<Action, Stop> {
         require(
             answer
@@ -156,12 +172,13 @@ impl From<StoreError> for Stop {
     }
 }
 
+/// Interrupts the pass unless the source's answer is valid.
 fn require(is_valid: bool) -> Result<(), Stop> {
     is_valid.then_some(()).ok_or(Stop::Retry(ResyncError::BadAnswer))
 }
 
 impl<D: Disk> Receiver<D> {
-    /// `disk` is the one of the target that each step is given.
+    /// `disk` must be the disk of the `Target` that is passed to each step.
     pub fn new(id: NodeId, disk: D, reserve: u64) -> Self {
         Self {
             id,
@@ -178,7 +195,8 @@ impl<D: Disk> Receiver<D> {
         std::mem::take(&mut self.progress)
     }
 
-    /// An error is a failure of the local disk, after which the process must end.
+    /// Handles the result of the previous action, and returns the next one. An error is a failure of the local disk,
+    /// after which the process must end.
     pub fn step(&mut self, target: &mut Target<D, impl Meta>, event: Event) -> Result<Action, StoreError> {
         match std::mem::replace(&mut self.state, State::Idle) {
             State::Idle => self.ask_next(target, None, Vec::new()),
@@ -186,7 +204,7 @@ impl<D: Disk> Receiver<D> {
             State::Asking { peer, mut refusals } => match self.begin(target, peer, event) {
                 Ok(begun) => Ok(self.begin_pass(peer, &begun)),
                 Err(Stop::Fatal(error)) => Err(error),
-                // A peer from which nothing may be taken does not keep the other from being asked.
+                // One peer's refusal, or its unsuitable data, must not keep the other from being asked.
                 Err(Stop::Retry(error)) => {
                     refusals.push(Failure { node: peer, error });
                     self.ask_next(target, Some(peer), refusals)
@@ -207,6 +225,8 @@ impl<D: Disk> Receiver<D> {
         }
     }
 
+    /// Asks the peer with the next higher id than `after` to be the source. When all have refused, it reports their
+    /// reasons and waits.
     fn ask_next(
         &mut self,
         target: &Target<D, impl Meta>,
@@ -225,7 +245,7 @@ impl<D: Disk> Receiver<D> {
         Ok(Action::Begin(peer, request))
     }
 
-    /// From here on, data of that source may be on the disk.
+    /// Checks a peer's answer to `Begin`, and accepts the peer as the source. After that, its data may be on this disk.
     fn begin(&self, target: &mut Target<D, impl Meta>, source: NodeId, event: Event) -> Result<Begun, Stop> {
         let begun = match event {
             Event::Begun(begun) if begun.checkpoint < NUMBER_MAX => begun,
@@ -237,7 +257,8 @@ impl<D: Disk> Receiver<D> {
             succeeds: &begun.succeeds,
             checkpoint: LogIndex(begun.checkpoint),
         };
-        // The offer was checked too, but the source may have changed since.
+        // Check that no committed entry is lost before anything is overwritten. The offer was checked too, but the
+        // source may have changed since.
         let (history, ancestry, hashes) = (target.history()?, target.ancestry()?, target.hashes()?);
         let record = stored_relations(&self.disk, &target.given_up().store)?.remove(&source.0);
         ancestry::check(history, &ancestry, &begun, record.unwrap_or_default().relation, true).map_err(Stop::Retry)?;
@@ -268,6 +289,7 @@ impl<D: Disk> Receiver<D> {
         Action::NextPiece(PiecesRequest { session })
     }
 
+    /// Reports why a pass has stopped, and returns the wait before the next attempt.
     fn interrupt(&mut self, source: NodeId, error: ResyncError) -> Action {
         let is_full = matches!(error, ResyncError::DiskFull { .. });
         let node = if is_full { self.id } else { source };
@@ -281,6 +303,7 @@ impl<D: Disk> Receiver<D> {
         Action::Wait(ROOM_EVERY_MS)
     }
 
+    /// Begins the next pass if the disk has room again or the pause is over. Otherwise it keeps waiting.
     fn look_for_room(&mut self, target: &Target<D, impl Meta>, left_ms: u64) -> Result<Action, StoreError> {
         let left_ms = left_ms.saturating_sub(ROOM_EVERY_MS);
         // If the free space is unknown, the next pass reports why.
@@ -293,7 +316,7 @@ impl<D: Disk> Receiver<D> {
         self.ask_next(target, None, Vec::new())
     }
 
-    /// Returns `None` if another pass follows at once.
+    /// Handles one answer of the source, and returns the next action. Returns `None` if another pass follows at once.
     fn continue_pass(
         &mut self,
         target: &mut Target<D, impl Meta>,
@@ -324,7 +347,8 @@ impl<D: Disk> Receiver<D> {
                 // A stream that ended early would leave the rest of the store as it was.
                 require(pass.piece.as_ref().is_some_and(|piece| piece.to.is_empty()))?;
                 if pass.has_skipped {
-                    // What the pass has removed may have made room.
+                    // The skipped blocks need another pass. It follows at once if the files that this pass has removed
+                    // made room.
                     return self.require_room(target, self.reserve).map(|()| None);
                 }
                 target.source_hashes.clear();
@@ -338,7 +362,8 @@ impl<D: Disk> Receiver<D> {
         self.next_request(target, pass).map(Some)
     }
 
-    /// The blocks of the last keys come first, then the piece's remaining keys, then the next piece.
+    /// Returns the next request. The blocks of the keys just received come first, then the piece's remaining keys, then
+    /// the next piece.
     fn next_request(&mut self, target: &mut Target<D, impl Meta>, pass: &mut Pass) -> Result<Action, Stop> {
         let (session, mut blocks, mut ranges) = (pass.session, 0, Vec::new());
         while blocks < BLOCKS_AT_ONCE
@@ -362,6 +387,7 @@ impl<D: Disk> Receiver<D> {
         Ok(Action::NextPiece(PiecesRequest { session }))
     }
 
+    /// Validates keys from the source, stores them, and notes the blocks that must be fetched for them.
     fn take_keys(&self, target: &mut Target<D, impl Meta>, pass: &mut Pass, answer: KeysAnswer) -> Result<(), Stop> {
         let (Some(piece), Some(from)) = (&pass.piece, pass.keys_from.take()) else {
             return require(false);
@@ -374,6 +400,7 @@ impl<D: Disk> Receiver<D> {
         let is_inside = |key: &Bytes| *key >= from && (to.is_empty() || key < to) && is_copied(key);
         require(pairs.windows(2).all(|two| two[0].0 < two[1].0) && pairs.iter().all(|(key, _)| is_inside(key)))?;
         let wanted = target.take(&from, to, pairs)?;
+        // Without room for the blocks, continue with the keys alone. That removes obsolete files, which may make room.
         if wanted.is_empty() || has_room(target, self.reserve)? {
             pass.wanted = wanted.into();
         } else {
@@ -402,9 +429,11 @@ impl<D: Disk> Receiver<D> {
         Ok(())
     }
 
+    /// Validates the source's answer to `End`, and returns the action that completes the store.
     fn end(&self, pass: &Pass, ended: &Ended) -> Result<Action, Stop> {
         require(ended.checkpoint <= ended.joined && ended.joined.max(ended.term) < NUMBER_MAX)?;
-        // This is durable before the store can start, so no crash lets it count as independent of its source.
+        // Record the resync before the store can start. Otherwise, after a crash, this replica could count as evidence
+        // that is independent of its source.
         let mut trust = Trust::load(&self.disk, pass.history, self.id)?;
         trust.note_resync(self.id, LogIndex(ended.joined));
         trust.save(&self.disk, pass.history)?;
@@ -419,6 +448,7 @@ impl<D: Disk> Receiver<D> {
         }))
     }
 
+    /// Interrupts the pass unless more than `kept` bytes are free.
     fn require_room(&self, target: &Target<D, impl Meta>, kept: u64) -> Result<(), Stop> {
         if has_room(target, kept)? {
             return Ok(());
@@ -429,7 +459,7 @@ impl<D: Disk> Receiver<D> {
 }
 
 fn has_room<D: Disk>(target: &Target<D, impl Meta>, kept: u64) -> Result<bool, StoreError> {
-    // The kept state gives way before the resync would have to wait.
+    // If space is short, drop the state that was kept from before the resync, instead of making the resync wait.
     make_room_for_resync(target)?;
     Ok(target.space()?.above(kept) > 0)
 }

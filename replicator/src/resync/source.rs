@@ -1,4 +1,11 @@
-//! The source's decisions: whether it may serve a resync, where a pass begins, and where it ends.
+//! The decisions of a resync's source: whether it may serve the resync, where a pass over its keys begins, and where
+//! the pass ends.
+//!
+//! A pass begins at the source's checkpoint (`Basis`), and the source keeps its log from there. The store keeps
+//! changing while it is read, so the receiver is consistent only after it has applied the log up to the entry at which
+//! the pass ends (`Joint::joined`).
+//!
+//! The source is normally the leader, which has a lease. [`Unleased`] has the rule for a source without one.
 
 use super::ancestry::span_ends;
 use super::{Basis, Kept, ResyncError};
@@ -27,7 +34,8 @@ use std::time::Duration;
 /// The entry that ends a resync must be committed within this time, or the pass is repeated.
 pub const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// What a resync would replace. If the end of the log is not on disk yet it counts as of `term`, the latest possible.
+/// Describes the store that a resync would replace. `last` is the end of its log. If that entry is not on disk yet, it
+/// counts as having `term`, the latest possible.
 pub fn given_up<D: Disk>(store: &str, log: &LogReader<D>, last: LogIndex, term: Term) -> GivenUp {
     GivenUp {
         store: store.to_owned(),
@@ -35,30 +43,33 @@ pub fn given_up<D: Disk>(store: &str, log: &LogReader<D>, last: LogIndex, term: 
     }
 }
 
-/// Whether a node that is not active may replace what a receiver gives up, as any Raft node may send a snapshot.
+/// Returns true if a node that is not active may replace the receiver's store, as any Raft node may send a snapshot.
 ///
-/// `checkpoint` is the last entry of the snapshot, and is committed. If Raft considers the receiver's log no longer
-/// than that, then whatever the receiver has confirmed is either in the snapshot or can never be committed, and its vote
-/// elects nobody whom it could not have elected before. This fails for a new disk, which has forgotten what the old one
-/// confirmed, so the receiver's store must be `known`. An empty source has nothing to give.
+/// `checkpoint` is the last entry of that snapshot, and is committed. The receiver's log must be no more up to date
+/// than that, by Raft's comparison of term and index. Whatever the receiver has confirmed is then either in the
+/// snapshot or can never be committed, and its vote elects nobody whom it could not have elected before.
+///
+/// This argument fails for a new disk, which has forgotten what the old one confirmed, so the receiver's store must be
+/// `known`. An empty source has nothing to give.
 fn is_covered(given_up: &GivenUp, known: bool, checkpoint: (Term, LogIndex)) -> bool {
     known && checkpoint.1 > LogIndex::ZERO && given_up.last <= checkpoint
 }
 
 /// What a node without a lease knows when it is asked for a resync.
 pub struct Unleased {
-    /// Its disk has failed.
+    /// True if this node's disk has failed.
     pub is_out: bool,
-    /// When it last heard the leader that it follows.
+    /// When this node last heard the leader that it follows.
     pub leader_heard_ms: Option<u64>,
-    /// The fingerprint of the store by which it knows the receiver.
+    /// The fingerprint of the store id that this node has recorded for the receiver.
     pub pinned: Option<u64>,
-    /// Its last checkpoint, or `None` if the log does not know that entry's term.
+    /// This node's last checkpoint, or `None` if the log does not know that entry's term.
     pub checkpoint: Option<(Term, LogIndex)>,
 }
 
 impl Unleased {
-    /// True if it serves the resync: no leader would, and the receiver forgets nothing by it.
+    /// Returns true if this node may serve the resync: it follows no leader that could, and the receiver loses nothing
+    /// that it has confirmed.
     pub fn covers(&self, given_up: &GivenUp, now_ms: u64) -> bool {
         let follows = self.leader_heard_ms.is_some_and(|heard_ms| heard_ms + HERE_MS > now_ms);
         let known = self.pinned == Some(store_ids::print(&given_up.store));
@@ -66,15 +77,16 @@ impl Unleased {
     }
 }
 
-/// A running replica at one moment, as far as serving a resync depends on it.
+/// The state of a running replica at one moment, as far as the decisions about a resync depend on it.
 pub struct Source<'a, D: Disk, M: Meta> {
     pub view: &'a View,
     pub gate: &'a Gate,
     pub lineage: &'a Lineage,
+    /// Keeps the log from being trimmed while receivers need it.
     pub kept: &'a Kept,
     pub store: &'a Store<D, M>,
     pub log: &'a LogReader<D>,
-    /// It is the only replica left after a forced recovery, and waits for its first peer.
+    /// True if this is the only replica left after a forced recovery, and it waits for its first peer.
     pub is_recovering: bool,
     /// Entries up to this one may have been applied before the node started.
     pub last_before: LogIndex,
@@ -115,7 +127,7 @@ pub struct Session {
     pub ancestry: Arc<Ancestry>,
     /// The hashes that the receiver compares with its own.
     pub hashes: Arc<[EntryHash]>,
-    /// True if the source led a quorum of three voters then.
+    /// True if the source led a quorum of three voters when the pass began.
     pub has_quorum: bool,
 }
 
@@ -128,6 +140,7 @@ impl View {
 }
 
 impl<D: Disk, M: Meta> Source<'_, D, M> {
+    /// Returns true if this peer cannot catch up from this node's log.
     pub fn needs_resync(&self, node: NodeId) -> bool {
         let view = self.view;
         let is_behind = |peer: &PeerView| peer.up && !peer.other_history && peer.last_index + 1 < view.first;
@@ -136,7 +149,7 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
 
     /// Begins a pass and keeps the log for it. `is_divergent` says that this replica is known to differ from the others.
     pub fn begin(&self, receiver: NodeId, request: &BeginRequest, is_divergent: bool) -> Result<Session, ResyncError> {
-        // Its wrong data would end up on two nodes.
+        // A divergent source would put its wrong data on two nodes.
         if is_divergent {
             return Err(ResyncError::DivergentSource);
         }
@@ -148,11 +161,13 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
             last: (Term(request.log_term), LogIndex(request.log_end)),
         };
         let checkpoint = self.store.checkpointed();
+        // The source must lead, unless its checkpoint covers everything that the receiver gives up.
         if let Err(error) = self.must_lead()
             && !self.covers(receiver, &given_up, checkpoint)
         {
             return Err(error);
         }
+        // A receiver that has already given up its data always gets a resync. Any other gets one only if it needs it.
         if !request.begun && !self.needs_resync(receiver) {
             return Err(ResyncError::NotNeeded);
         }
@@ -160,6 +175,7 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         let compared = span_ends(&committed.ancestry)
             .into_iter()
             .chain(request.span_ends.iter().copied());
+        // Keep the log only now, when the request can no longer be refused for another reason.
         let basis = self.kept.begin(receiver.0, checkpoint, self.log, self.now_ms);
         let basis = basis.ok_or(ResyncError::LogTrimmed)?;
         Ok(Session {
@@ -184,6 +200,7 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         Fingerprints { ancestry, hashes }
     }
 
+    /// Returns the blocks that a crash may have torn and redo has not yet rewritten. There are none once redo is over.
     pub(crate) fn torn(&self, basis: &Basis) -> Since {
         if self.store.applied() >= self.last_before || self.has_lease() {
             return Since::default();
@@ -195,7 +212,8 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         self.gate.may_answer(self.now_ms) || self.now_ms < self.view.idle_lease_until_ms
     }
 
-    /// A recovered replica counts as leading, because nothing changes on it and no other node can lead.
+    /// Fails unless this node leads. A replica that waits after a forced recovery counts as leading, because nothing
+    /// changes on it and no other node can lead.
     fn must_lead(&self) -> Result<(), ResyncError> {
         if self.is_recovering && self.lineage.is_disputed(self.now_ms) {
             Err(ResyncError::DisputedRecovery)
@@ -206,7 +224,7 @@ impl<D: Disk, M: Meta> Source<'_, D, M> {
         }
     }
 
-    /// Whether this node may resync the receiver while no node is active.
+    /// Returns true if this node may resync the receiver while no node is active.
     fn covers(&self, receiver: NodeId, given_up: &GivenUp, checkpoint: LogIndex) -> bool {
         let leader = self.view.leader.and_then(|leader| self.view.peers.get(&leader));
         let unleased = Unleased {
@@ -233,14 +251,16 @@ pub struct Ending {
 #[derive(Clone)]
 enum EndState {
     New,
-    /// A source without a lease waits for a view that is newer than the last read.
+    /// The source has no lease, and waits for a view that is newer than its last read of the store.
     Unleased {
         since_ms: u64,
         refusal: ResyncError,
     },
+    /// The caller must append the entry that ends the pass.
     Marking {
         term: u64,
     },
+    /// That entry is in the log at `index`, and must be committed before `until_ms`.
     Committing {
         term: u64,
         index: LogIndex,
@@ -253,7 +273,7 @@ pub enum EndStep {
     Mark,
     /// Call `Ending::step` again with a newer view.
     Wait,
-    /// The receiver continues there, or needs another pass.
+    /// The pass is over. The receiver continues at this position in the log, or needs another pass if it is `None`.
     Done(Option<Joint>),
 }
 
@@ -263,6 +283,7 @@ impl Ending {
         Self { source, session, state }
     }
 
+    /// Records the index of the entry that `EndStep::Mark` has asked for.
     pub fn marked(&mut self, index: LogIndex, now_ms: u64) {
         if let EndState::Marking { term } = self.state {
             let until_ms = now_ms + COMMITTED_WITHIN.as_millis() as u64;
@@ -273,6 +294,8 @@ impl Ending {
     pub fn step<D: Disk, M: Meta>(&mut self, source: &Source<'_, D, M>) -> Result<EndStep, ResyncError> {
         let Session { receiver, basis, .. } = self.session;
         let (view, now_ms) = (source.view, source.now_ms);
+        // The result includes the source's newest spans up to the end, because the receiver must later accept exactly
+        // those entries.
         let done = |joined, term, leader| {
             let Ancestry(mut spans) = source.ancestry()?;
             spans.extend(source.store.awaited_spans());
@@ -287,6 +310,7 @@ impl Ending {
             })))
         };
         match self.state.clone() {
+            // If the log was not kept during the whole pass, the receiver could not catch up from it.
             EndState::New if !source.kept.has_read(receiver.0, &basis, now_ms) => Ok(EndStep::Done(None)),
             EndState::New => match source.must_lead() {
                 Err(refusal) => {
@@ -294,6 +318,7 @@ impl Ending {
                     self.state = EndState::Unleased { since_ms, refusal };
                     Ok(EndStep::Wait)
                 }
+                // Nothing changes on a replica that waits after a forced recovery, so the pass needs no final entry.
                 Ok(()) if source.is_recovering && !source.has_lease() => {
                     done(source.store.applied().0, view.term, self.source.0)
                 }
@@ -303,7 +328,8 @@ impl Ending {
                 }
             },
             EndState::Unleased { since_ms, .. } if view.at_ms <= since_ms => Ok(EndStep::Wait),
-            // This holds even if the lease is back by now, because the pass has no entry of its own.
+            // The rule for a source without a lease applies even if the lease is back by now, because the pass has no
+            // final entry of its own.
             EndState::Unleased { refusal, .. } => {
                 if !source.covers(receiver, &self.session.given_up, basis.checkpoint) {
                     return Err(refusal);
