@@ -4,7 +4,8 @@
 use super::clock::{boottime, thread_cpu_time};
 use std::time::Duration;
 
-/// The processor time between two rests. Counting elapsed time would use up the rests early on a busy machine.
+/// The processor time between two rests. Elapsed time is not used, because a busy machine would then use up the rests
+/// early.
 const WORK: Duration = Duration::from_micros(500);
 const REST: Duration = Duration::from_millis(3);
 /// The most rests in one batch. They add up to less than the time between two batches.
@@ -14,7 +15,8 @@ const RESTS_MAX: u32 = 260;
 pub(super) struct ApplyPace {
     /// The thread's processor time at which the next rest is due.
     rest_at: Duration,
-    /// Reading that time takes a system call, so it is not read before this CLOCK_BOOTTIME.
+    /// The CLOCK_BOOTTIME before which no rest can be due. Until then the processor time is not read, because that
+    /// takes a system call.
     check_at: Duration,
     rests: u32,
 }
@@ -28,6 +30,7 @@ impl ApplyPace {
         }
     }
 
+    /// Sleeps briefly if this thread has worked for `WORK` since its last rest.
     pub(super) fn rest_if_due(&mut self) {
         if self.rests >= RESTS_MAX || boottime() < self.check_at {
             return;

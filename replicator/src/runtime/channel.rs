@@ -30,11 +30,13 @@ impl<T: Send> Recipient<T> for Many<T> {
     }
 }
 
+/// Returns a channel for a single reply.
 pub(super) fn one<T: Send + 'static>() -> (ReplyTo<T>, oneshot::Receiver<T>) {
     let (sender, receiver) = oneshot::channel();
     (Box::new(One(Some(sender))), receiver)
 }
 
+/// Returns a channel for any number of replies.
 pub(super) fn many<T: Send + 'static>() -> (ReplyTo<T>, mpsc::UnboundedReceiver<T>) {
     let (sender, receiver) = mpsc::unbounded_channel();
     (Box::new(Many(sender)), receiver)

@@ -1,6 +1,9 @@
-//! The consensus thread: it feeds events to the node and carries out the node's actions. It decides nothing itself.
+//! The consensus thread (`hf-loop`). It feeds events to the node and carries out the node's actions, and decides
+//! nothing itself.
 //!
-//! Between two rounds it lends the node to the threads that write (`Handle::submit`).
+//! After each group of events it runs a *round*, in which the node sends its output, admits waiting requests and
+//! answers callers. Between two rounds the node is unlocked, so that a FUSE thread can sequence a write itself
+//! (`Handle::submit`).
 
 use super::clock;
 use super::net::{self, Local, Outgoing};
@@ -28,12 +31,13 @@ pub(super) type RealStopped = Stopped<RealDisk, Rocks>;
 
 type RealNode = Node<RealDisk, Rocks>;
 
-/// The node, until it stops. Only the consensus thread waits for this lock.
+/// Holds the node until it stops. Only the consensus thread waits for this lock; other threads only try it.
 pub(super) type NodeSlot = Mutex<Option<RealNode>>;
 
+/// A message from another thread to the consensus thread.
 pub(crate) enum Control {
     Command(Command),
-    /// Another thread has stepped the node, which needs these actions and a round.
+    /// Another thread has stepped the node. The driver must carry out these actions and run a round.
     Round(Actions),
     Stop,
 }
@@ -61,7 +65,8 @@ struct Driver {
     is_stopping: bool,
 }
 
-/// The thread has a tokio runtime of its own, because a shared one costs more and stalls for longer.
+/// Starts the consensus thread, which also runs the connections to the peers. It has a tokio runtime of its own,
+/// because a shared one costs more and stalls for longer.
 pub(super) fn spawn(
     setup: Setup,
     local: Arc<Local>,
@@ -93,7 +98,7 @@ pub(super) fn spawn(
             now: clock::now(),
             is_stopping: false,
         };
-        // As a task of its own, waking the driver does not poll all the other tasks.
+        // The driver is a task of its own, so that waking it does not poll all the other tasks.
         match tokio::task::spawn_local(driver.run()).await {
             Ok(stopped) => stopped,
             Err(error) => std::panic::resume_unwind(error.into_panic()),
@@ -108,13 +113,16 @@ pub(super) fn spawn(
 impl Driver {
     async fn run(mut self) -> RealStopped {
         let mut ticks = tokio::time::interval(self.setup.tick);
-        // Ticks never come in bursts: a follower would answer a heartbeat and time out within a millisecond.
+        // Do not make up for missed ticks. In a burst of them, a follower would answer a heartbeat and time out within
+        // a millisecond.
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        // Setting a timer can cost a system call, so it is moved only to an earlier time. A round that is early is harmless.
+        // The timer requests a round when a batch is due. Setting it can cost a system call, so it is moved only to an
+        // earlier time. A round that is early is harmless.
         let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut timer_at_ms = None;
         let slot = self.setup.node.clone();
         loop {
+            // Wait without the lock, so that other threads can use the node meanwhile.
             let event = tokio::select! {
                 biased;
                 _ = ticks.tick() => {
@@ -133,6 +141,7 @@ impl Driver {
             let node = locked.as_mut().expect("only this thread removes the node");
             self.now = clock::now();
             self.step(node, event);
+            // Feed all events that are ready before the round, so that one round serves them all.
             self.feed_ready_events(node);
             self.step(node, Some(Event::ROUND));
             if self.is_stopping {
@@ -153,6 +162,7 @@ impl Driver {
         }
     }
 
+    /// Steps the node with the events that are already waiting, up to `EVENTS_PER_ROUND`.
     fn feed_ready_events(&mut self, node: &mut RealNode) {
         for _ in 0..EVENTS_PER_ROUND {
             let event = if let Ok(report) = self.setup.reports.try_recv() {
@@ -164,7 +174,7 @@ impl Driver {
             } else {
                 return;
             };
-            // A request must be judged by a time after its arrival.
+            // Read the clock for each event, so that the lease is checked at a time after the request arrived.
             self.now = clock::now();
             self.step(node, event);
         }
@@ -209,6 +219,8 @@ impl Driver {
                 Action::Probe => drop(workers.probe.try_send(())),
                 Action::ReadKeys(wanted) => drop(workers.keys.send(wanted)),
                 Action::ReadEntries { wanted, peers } => {
+                    // If a peer's queue is already filling up, the entries might only be dropped. Report an empty read
+                    // instead.
                     if peers
                         .iter()
                         .filter_map(|peer| self.links.get(peer))

@@ -38,15 +38,17 @@ pub struct Rotten {
 /// The most reads that may wait for a repair.
 const ROTTEN_MAX: usize = 256;
 
+/// Sends commands to the node and reads its shared state. It can be cloned and used from any thread.
 #[derive(Clone)]
 pub struct Handle {
     control: mpsc::UnboundedSender<Control>,
     node: Arc<NodeSlot>,
-    /// The role whose requests use this handle. A thread delayed by a slow disk may outlive its mount, and its requests
-    /// must not run in a later role.
+    /// The role epoch of the mount that uses this handle. A thread delayed by a slow disk may outlive its mount, and
+    /// its requests must not run in a later epoch.
     epoch: RoleEpoch,
     pub(crate) shared: Arc<RealShared>,
     pub(crate) view: Watch,
+    /// The queue of the task that repairs blocks for waiting reads. `mend_reads` sets it.
     repairer: Arc<OnceLock<mpsc::Sender<Rotten>>>,
 }
 
@@ -67,7 +69,7 @@ impl Handle {
         }
     }
 
-    /// Returns a handle for the mount of this role.
+    /// Returns a handle for the mount of this role epoch.
     #[must_use]
     pub fn of(&self, epoch: RoleEpoch) -> Self {
         Self { epoch, ..self.clone() }
@@ -97,6 +99,7 @@ impl Handle {
             && let Some(node) = locked.as_mut()
         {
             let write = node.write_directly(clock::now(), request, self.epoch);
+            // Release the node before replying. The reply wakes the program, which often takes this thread's processor.
             drop(locked);
             if write.needs_round {
                 // This fails only if the node has stopped, which has handed its entries to the log.
@@ -107,6 +110,7 @@ impl Handle {
             }
             return;
         }
+        // Any other request, and a write that finds the node busy, goes to the consensus thread.
         let sent = self
             .control
             .send(Control::Command(Command::Submit(request, self.epoch)));
@@ -219,7 +223,7 @@ impl Handle {
         &self.shared.gate
     }
 
-    /// Returns a watch on the node's latest snapshot, which changes at every tick.
+    /// Returns a watch on the node's latest view, which changes at every tick.
     pub fn view(&self) -> Watch {
         self.view.clone()
     }
@@ -239,7 +243,7 @@ impl Handle {
         self.send(Command::MountEnded { term });
     }
 
-    /// Reports that nothing uses the lost role of this term any more.
+    /// Reports that the mount is aborted and the PBX is gone, after this node lost the active role in this term.
     pub fn fenced(&self, term: u64) {
         self.send(Command::Fenced { term });
     }
@@ -255,6 +259,7 @@ impl Handle {
         self.send(Command::WriteBehind(is_on));
     }
 
+    /// Passes on what vip-agent has reported, and the operator's orders.
     pub fn agent(&self, facts: AgentFacts) {
         self.send(Command::Agent(facts));
     }
@@ -278,7 +283,8 @@ impl Handle {
         self.send(Command::PeerExited(peer, ended));
     }
 
-    /// Isolates this active node until another one is elected, and returns the longest duration in milliseconds.
+    /// Starts a failover drill, which isolates this active node until another one is elected. Returns the longest time
+    /// that this can take, in milliseconds.
     pub async fn drill(&self, dry_run: bool) -> Result<u64, DrillError> {
         let (done, outcome) = channel::one();
         self.send(Command::Drill { dry_run, done });
@@ -315,7 +321,8 @@ impl Handle {
         index.await.unwrap_or(Err(CheckError::Stopping))
     }
 
-    /// Returns `None` if the work was dropped, because applying has stopped.
+    /// Runs work on the apply thread between two batches, and returns its result. Returns `None` if the work was
+    /// dropped, because applying has stopped.
     async fn repair<T: Send + 'static>(&self, work: impl FnOnce(ReplyTo<T>) -> RepairWork) -> Option<T> {
         let (done, outcome) = channel::one();
         let (work, ordered_in) = (work(done), None);

@@ -6,12 +6,12 @@ use std::path::Path;
 
 pub const NAME: &str = "member";
 
-/// The file names the cluster, so one that is left from another cluster means nothing.
+/// Returns the file's contents. They name the cluster, so a file that is left from another cluster means nothing.
 pub fn contents(cluster_id: &str) -> String {
     format!("{cluster_id}\n")
 }
 
-/// A file that exists and cannot be read counts as a record.
+/// Returns true if this cluster has had a file system. A file that is empty or cannot be read counts as such a record.
 pub(crate) fn is_recorded(directory: &Path, cluster_id: &str) -> bool {
     match std::fs::read_to_string(directory.join(NAME)) {
         Ok(text) => text.trim().is_empty() || text.trim() == cluster_id,

@@ -43,6 +43,7 @@ pub(crate) fn open(options: &Options) -> Result<Opened<RealDisk, Rocks>, Replica
     let identity = match Identity::read(&disk)? {
         Some(identity) => identity,
         None => {
+            // Without an identity there is no store. Rule out every sign of a mistake before anything is created.
             refuse_remains(&disk, &options.store)?;
             refuse_foreign_files(&options.store)?;
             volume::refuse_unmounted(&options.store, &options.beside)?;
@@ -65,6 +66,7 @@ pub(crate) fn open(options: &Options) -> Result<Opened<RealDisk, Rocks>, Replica
             identity
         }
     };
+    // Check whose store this is before its metadata and its log are opened.
     identity.must_be(&options.cluster_id, &options.node)?;
     volume::remember(&options.store, &options.beside);
     let meta = options.store.join("meta");

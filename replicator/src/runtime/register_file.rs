@@ -1,4 +1,5 @@
-//! The file `orders.json` in the store's directory, which holds this node's copy of the register.
+//! The file `orders.json` in the store's directory. It holds this node's copy of the register, the state that the nodes
+//! share outside the log (`crate::register`).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +20,8 @@ struct Stored {
     orders: BTreeMap<String, StoredOrder>,
     #[serde(skip_serializing_if = "Option::is_none")]
     configuration: Option<StoredOrder>,
-    /// Older releases write neither of these. The checksum leaves the history out, so that they can verify it.
+    /// Older releases write neither this field nor the checksum. The checksum leaves the history out, so that a release
+    /// without this field can verify it.
     #[serde(default)]
     history: u64,
     checksum: Option<String>,
@@ -45,11 +47,11 @@ impl Stored {
     }
 }
 
-/// A store without the file has an empty copy.
+/// Reads the copy and verifies its checksum. A store without the file has an empty copy.
 pub fn read(store: &Path) -> io::Result<Orders> {
     let stored: Stored = match fs::read(store.join(NAME)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Orders::default()),
-        // The parser's own message may quote the configuration.
+        // Report only the line, because the parser's own message may quote the configuration, which may hold secrets.
         bytes => serde_json::from_slice(&bytes?)
             .map_err(|error| io::Error::other(format!("{NAME} is corrupt in line {}", error.line())))?,
     };
@@ -72,7 +74,8 @@ pub fn read(store: &Path) -> io::Result<Orders> {
     })
 }
 
-/// Returns the retired keys in the stored copy. If that cannot be read, the peers' copies bring them back.
+/// Returns the replaced and retired TLS keys in the stored copy. If the file cannot be read it returns none, and the
+/// peers' copies restore them later.
 #[doc(hidden)]
 pub fn retired_keys(store: &Path) -> keys::FormerKeys {
     read(store).map(|copy| keys::former_keys(&copy)).unwrap_or_default()

@@ -1,6 +1,8 @@
-//! Keeps the code and the stacks that hold the lease in memory, where another program's leak would evict them.
+//! Locks the program's code, and the stacks of the threads that keep the lease, in memory. Otherwise another program's
+//! memory leak could evict them.
 //!
-//! The heap is not locked, because the allocator could then return nothing to the system. The service keeps it out of swap.
+//! The heap is not locked, because the allocator could then return nothing to the system. The service's settings keep
+//! it out of swap.
 
 use rustix::mm::{MlockFlags, mlock, mlock_with};
 use std::mem::MaybeUninit;
@@ -25,7 +27,8 @@ fn readable_file(line: &str) -> Option<(usize, usize)> {
     address(start).zip(address(end)).filter(|_| is_wanted)
 }
 
-/// Keeps as much of the calling thread's stack in memory as it uses. Where that is not allowed, `lock_code` fails too.
+/// Locks the calling thread's stack in memory, page by page as it is used. A failure is ignored, because `lock_code`
+/// then fails too and reports it.
 pub fn lock_stack() {
     let (mut attributes, mut start, mut length) = (MaybeUninit::uninit(), ptr::null_mut(), 0);
     // SAFETY: the attributes are used only after they are initialised, and the range is this thread's own stack.

@@ -25,18 +25,18 @@ pub use crate::resync::{Basis, COMMITTED_WITHIN, Kept, Unleased, end_mark, given
 pub use holdfast_storage::resync::GivenUp;
 
 impl Handle {
-    /// After `Replica::stop`: true if the store's checksums certainly match its files, because redo has repeated
-    /// whatever a crash interrupted and nothing has failed since.
+    /// Returns true if the store's checksums certainly match its files, because redo has repeated whatever a crash
+    /// interrupted and nothing has failed since. Call it after `Replica::stop`.
     pub fn is_sound(&self) -> bool {
         self.shared.is_intact_after_stop(&self.view.latest())
     }
 
-    /// True if all that may have been applied before this start was applied again.
+    /// Returns true if redo is over: every entry that may have been applied before this start was applied again.
     pub fn is_redone(&self) -> bool {
         self.shared.is_redone()
     }
 
-    /// What this node would give up for a resync.
+    /// Describes the store that a resync of this node would replace.
     pub fn given_up(&self) -> GivenUp {
         self.shared.given_up(&self.view.latest())
     }
@@ -55,12 +55,13 @@ impl Handle {
         self.source(view).needs_resync(NodeId(node))
     }
 
-    /// The receiver has sent another request, so the log is kept for it a while longer.
+    /// Keeps the log a while longer for a receiver. Call it at each of that receiver's requests.
     pub fn go_on_copy(&self, node: u64, basis: &Basis) {
         self.shared.kept.go_on(node, basis, boottime_ms());
     }
 
-    /// Drives [`Ending`] on this node, whose id is `own`.
+    /// Ends a pass of a resync on this node, the source, whose id is `own` (see [`Ending`]). Returns where the receiver
+    /// continues in the log, or `None` if it needs another pass.
     pub async fn end_resync(&self, own: NodeId, session: Session) -> Result<Option<Joint>, ResyncError> {
         let (mut ending, mut watch) = (Ending::new(own, session), self.view.clone());
         loop {
@@ -82,7 +83,7 @@ impl Handle {
     }
 }
 
-/// The released forms of the calls above.
+/// The names and signatures that earlier releases have for these calls.
 #[doc(hidden)]
 impl Handle {
     pub fn torn(&self, basis: &Basis) -> Since {
@@ -132,11 +133,15 @@ impl Receiver {
             return Ok(false);
         }
         let disk = own_store::open_disk(options)?;
-        // If a forced recovery was interrupted, the ordinary start says what to do.
+        // After an interrupted forced recovery, leave the store to the ordinary start, which tells the operator what to
+        // do.
         Ok(is_copying(&disk)? && !is_recovery_begun(&disk)?)
     }
 
-    /// `sound` is `Handle::is_sound` of the replica that ran on the store. For `told`, see `Target::begin`.
+    /// Locks and opens the store, and marks it as being resynced.
+    ///
+    /// `sound` is `Handle::is_sound` of the replica that ran on the store. If the checksums must be recomputed, `told`
+    /// receives the number of files read so far and their total.
     pub fn open(options: &Options, sound: bool, told: &mut dyn FnMut(u64, u64)) -> Result<Self, ReplicaError> {
         let lock = own_store::lock(options)?;
         let disk = own_store::open_disk(options)?;

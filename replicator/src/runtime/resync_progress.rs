@@ -1,4 +1,7 @@
-//! The progress of a resync, for status.
+//! Tracks the progress of a resync on its receiver, and describes it for status.
+//!
+//! A resync may first *prepare* by recomputing the checksums of the local files. It then makes one or more *passes*,
+//! each of which compares all metadata keys with the source's, piece by piece, and fetches what differs.
 
 use super::clock::{boottime_ms, unix_ms};
 use holdfast_proto::control::{CopyProgress, Notice};
@@ -11,11 +14,12 @@ use holdfast_storage::internal::{KeptRecord, kept_by};
 use holdfast_storage::meta::{Meta, key};
 use holdfast_storage::resync::Target;
 
-/// Nothing came for so long: status says so.
+/// After this long without progress, status reports that the resync has stalled.
 const STALLED_MS: u64 = 5_000;
-/// So many passes: what is changed is too much for the log.
+/// From this number of passes on, status advises that the data changes too fast for the size of the log.
 const MANY_PASSES: u32 = 4;
-/// The rest is reckoned from the pace of so long, twice at most: what is here already is passed in no time.
+/// The remaining time is estimated from the recent pace, over a period of between once and twice this length. The pace
+/// since the start would mislead, because data that this node already has is passed very quickly.
 const PACE_MS: u64 = 15_000;
 
 /// What this node could offer if the other two were lost during the resync.
@@ -31,34 +35,39 @@ pub(crate) enum Fallback {
     Nothing,
 }
 
+/// How far the resync has come.
 #[derive(Clone, Default)]
 pub struct Progress {
     pub source: String,
+    /// The number of keys that this pass has compared.
     pub keys: u64,
+    /// The source's estimate of the number of its keys.
     pub keys_total: u64,
     /// The position in the key space, between 0 and `ALL`. It is unknown until the first piece has arrived.
     position: Option<u64>,
     /// All inode numbers are below this. It is 0 if the source's release does not report it.
     inodes: u64,
-    /// Of the pass, from 0 to 1.
+    /// The share of this pass that is done, from 0 to 1.
     passed: f64,
+    /// The bytes that have arrived.
     pub bytes: u64,
-    /// Passes so far, this one included: each later one compares what was changed during the one before.
+    /// The number of passes so far, including this one. Each later pass fetches what was changed during the one before.
     pub passes: u32,
-    /// Checksums are being made anew first: so many of so many files have been read.
+    /// While the checksums are being recomputed: the number of files read so far, and their total.
     pub preparing: Option<(u64, u64)>,
-    /// Why it doesn't go on; tried again.
+    /// Why the resync is blocked, if it is. It is retried automatically.
     pub trouble: Option<String>,
-    /// This node's mount point couldn't be taken.
+    /// True if this node could not mount on its mount point.
     pub unmounted: bool,
     fallback: Fallback,
+    /// The CLOCK_BOOTTIME of the last progress.
     moved_ms: u64,
     began_unix_ms: u64,
-    /// How far it was at two moments (CLOCK_BOOTTIME), the earlier one first.
+    /// The progress at two recent moments, the earlier one first. The pace is measured from the earlier one.
     marks: [(u64, u64); 2],
 }
 
-/// One writer, several readers.
+/// The progress, shared between the task that runs the resync and those that report status.
 pub struct Shown(Mutex<Progress>);
 
 impl Default for Shown {
@@ -83,7 +92,7 @@ impl Shown {
         self.inner().clone()
     }
 
-    /// Something has come.
+    /// Records progress, which also shows that the resync is no longer blocked.
     pub fn update(&self, change: impl FnOnce(&mut Progress)) {
         let mut inner = self.inner();
         change(&mut inner);
@@ -91,7 +100,8 @@ impl Shown {
         inner.moved(boottime_ms());
     }
 
-    /// A pass begins: the source has agreed, which doesn't say yet that anything comes.
+    /// Records that a source has agreed to a pass. That does not show that data will arrive, so a blocked resync stays
+    /// blocked and the pass is not counted.
     pub fn begins(&self, source: &str, keys: u64, inodes: u64) {
         let mut inner = self.inner();
         let now_ms = boottime_ms();
@@ -110,7 +120,7 @@ impl Shown {
         self.inner().unmounted = true;
     }
 
-    /// It doesn't go on, for this reason.
+    /// Records why the resync is blocked.
     pub fn trouble(&self, why: String) {
         self.inner().trouble = Some(why);
     }
@@ -136,6 +146,7 @@ const DATA: u64 = 900_000;
 fn position(key: &[u8], inodes: u64) -> u64 {
     let Some(prefix) = key.first() else { return ALL };
     let kinds = key::KINDS.len() as u64 - 1;
+    // The first kind of key holds the checksums, and gets the share `DATA`. The other kinds share the rest equally.
     let at = key::KINDS.partition_point(|kind| kind < prefix) as u64;
     let (begin, len) = match at {
         0 => (0, DATA),
@@ -146,13 +157,15 @@ fn position(key: &[u8], inodes: u64) -> u64 {
 }
 
 impl Progress {
-    /// So many keys more are as the source has them; it goes on at `to`.
+    /// Records that `keys` more keys equal the source's, and that the pass continues at the key `to`. An empty `to`
+    /// ends the pass.
     pub fn has(&mut self, keys: u64, to: &[u8]) {
         let position = position(to, self.inodes);
         let of_the_rest = match self.position.replace(position) {
             _ if to.is_empty() => 1.0,
             Some(before) if position > before => (position - before) as f64 / (ALL.max(position) - before) as f64,
-            // Within one long file its keys alone tell. So they do at the beginning: the files with lower numbers are gone.
+            // The position does not advance within one long file, so estimate from the number of keys. Do the same for
+            // the first piece, whose position may be high only because the files with lower inode numbers were deleted.
             _ => match self.keys_total.saturating_sub(self.keys) {
                 left if left > keys => keys as f64 / left as f64,
                 _ => 0.0,
@@ -162,24 +175,27 @@ impl Progress {
         self.keys = self.keys.saturating_add(keys);
     }
 
+    /// Returns the share of this pass that is done, from 0 to 1.
     fn share(&self) -> f64 {
         let (done, all) = self.compared();
         done as f64 / all.max(1) as f64
     }
 
+    /// Returns how much of this pass is done, and its total, in the same unit.
     fn compared(&self) -> (u64, u64) {
         match self.inodes {
-            // The number of keys is the source's guess.
+            // Without the number of inodes, count keys. Their total is only an estimate, and may be too low.
             0 => (self.keys, self.keys_total.max(self.keys)),
             _ => ((self.passed * ALL as f64).round() as u64, ALL),
         }
     }
 
-    /// How much of how much is done of what it is at: files that are read first, then the comparison.
+    /// Returns how much of the current phase is done, and its total. The phase is the preparation or the pass.
     fn done(&self) -> (u64, u64) {
         self.preparing.unwrap_or_else(|| self.compared())
     }
 
+    /// Records the time of some progress, and starts a new period for the pace when one is due.
     fn moved(&mut self, now_ms: u64) {
         self.moved_ms = now_ms;
         if now_ms >= self.marks[1].0 + PACE_MS {
@@ -187,7 +203,8 @@ impl Progress {
         }
     }
 
-    /// About how long this pass, or the reading before it, goes on; 0: not known yet.
+    /// Estimates the remaining time of the current phase. Returns 0 if less than 1 % is done or there was no recent
+    /// progress.
     fn left_ms(&self, now_ms: u64) -> u64 {
         let (done, all) = self.done();
         let (since_ms, before) = self.marks[0];
@@ -198,6 +215,7 @@ impl Progress {
         (took as f64 * (all - done) as f64 / came as f64) as u64
     }
 
+    /// Returns the remaining time as the end of a sentence, or an empty string if it is unknown.
     fn left(&self, now_ms: u64) -> String {
         match self.left_ms(now_ms) {
             0 => String::new(),
@@ -205,9 +223,10 @@ impl Progress {
         }
     }
 
+    /// Returns the progress as the control protocol reports it.
     pub fn message(&self) -> CopyProgress {
         CopyProgress {
-            // One that gives nothing any more is none.
+            // A blocked resync has no source.
             source: if self.trouble.is_some() {
                 String::new()
             } else {
@@ -221,6 +240,7 @@ impl Progress {
         }
     }
 
+    /// Describes the resync for the operator.
     pub fn notice(&self) -> Notice {
         let now_ms = boottime_ms();
         let still_ms = now_ms.saturating_sub(self.moved_ms);
@@ -363,7 +383,7 @@ mod tests {
         }
     }
 
-    /// A copy that goes on where it was broken off passes what it has at once.
+    /// A resync that continues after an interruption passes the data that it already has at once.
     #[test]
     fn the_rest_is_reckoned_from_the_last_pace() {
         let mut progress = Progress {

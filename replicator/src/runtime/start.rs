@@ -49,7 +49,9 @@ pub struct Options {
     pub heartbeat_ticks: u32,
     pub election_ticks: u32,
     pub lease: Duration,
+    /// How long a node whose lease has expired keeps the PBX running.
     pub grace: Duration,
+    /// How long it then keeps the PBX frozen before it gives up the role.
     pub hold: Duration,
     pub forgetful_wait: Duration,
     pub vip_wait: Duration,
@@ -142,11 +144,14 @@ pub struct Replica {
 }
 
 impl Replica {
+    /// Opens the store, and starts the node, its workers and its connections.
     pub fn start(options: &Options) -> Result<Self, ReplicaError> {
-        // Opening the store removes its clean-stop mark, so whatever can fail without it comes first.
+        // Opening the store removes its clean-stop mark, and a failure after that would look like a crash at the next
+        // start. The steps that can fail without an open store therefore come first.
         let tls = Tls::load(&options.ca, &options.cert, &options.key)?;
         let store_lock = own_store::lock(options)?;
         let listener = bind(options.own().1)?;
+        // This only checks that the file is readable. `Node::start` reads it again.
         election_timeout::recorded_ms(&own_store::open_disk(options)?)?;
         let opened = own_store::open(options)?;
         tracing::info!(
@@ -172,6 +177,7 @@ impl Replica {
         )?;
         let shared = node.shared().clone();
 
+        // Load the retired keys before any connection is made, so that a replaced machine is refused from the start.
         tls.retired.set(register_file::retired_keys(&options.store));
         let members = options.peers().filter(|(id, ..)| !options.removed.contains(id));
         let places = members.map(|(id, _, address)| (*id, *address)).collect();
@@ -182,6 +188,7 @@ impl Replica {
         }));
         let local = Arc::new(options.local(&shared, joined, Reachable(reachable)));
 
+        // The consensus thread starts last, because it needs the workers' queues.
         let (to_node, reports) = mpsc::unbounded_channel();
         let (threads, workers) = Threads::start(log, apply, checkpoint, &reader, &to_node)?;
         let ticks = Arc::new(AtomicU64::new(0));
@@ -220,7 +227,7 @@ impl Replica {
     /// this node may still lack entries that it had confirmed.
     pub fn stop(self) -> Result<(), ReplicaError> {
         self.handle.stop();
-        // The ticks end now, and syncing what is left may take its time.
+        // Stop the watchdog before waiting. The ticks end now, and syncing what is left may take long.
         drop(self.watchdog);
         let panicked = |_| ReplicaError::Thread("hf-loop", std::io::Error::other("it panicked"));
         let outcome = match self.driver.join().map_err(panicked)? {
@@ -228,6 +235,7 @@ impl Replica {
             Stopped::DiskFailed => Err(ReplicaError::DiskFailed),
             Stopped::Draining(shutdown) => self.threads.join().and_then(|()| shutdown.finish(boottime_ms())),
         };
+        // Unlock the store last, so that no other process opens it during the final writes.
         drop(self.store_lock);
         outcome
     }

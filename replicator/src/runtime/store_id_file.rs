@@ -41,9 +41,11 @@ impl StoreIds {
     }
 }
 
+/// Passes each revision of the file's text to the thread that writes it.
 struct FileSaver {
     revisions: Option<Sender<(u64, String)>>,
     thread: Option<JoinHandle<()>>,
+    /// The last revision that is on disk.
     saved: Arc<AtomicU64>,
 }
 
@@ -83,6 +85,8 @@ fn write_revisions(file: &Path, revisions: &Receiver<(u64, String)>, saved: &Ato
             None => revisions.recv().map_err(RecvTimeoutError::from),
         };
         let is_last = matches!(next, Err(RecvTimeoutError::Disconnected));
+        // Each revision is the whole file, so only the newest one is written: the last in the queue, or else the one
+        // just received, or else the one whose write has failed.
         let Some((revision, text)) = revisions.try_iter().last().or(next.ok()).or(unwritten.take()) else {
             return;
         };

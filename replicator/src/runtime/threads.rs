@@ -18,10 +18,12 @@ const POLL_EVERY: Duration = Duration::from_millis(POLL_EVERY_MS);
 /// The older part of the log is read at this priority, because this node's own catch-up comes first.
 const OLDER_LOG_NICE: i32 = 10;
 
-/// Sending fails only when the node has stopped. The workers finish their queues all the same.
+/// The workers' channel to the node. Sending fails only when the node has stopped, and the workers still finish their
+/// queues.
 type Reports = tokio::sync::mpsc::UnboundedSender<Report>;
 
-/// Dropping this ends the threads once they have done their work, except the log's, which waits for `LogWork::End`.
+/// The queues through which the node's driver sends work. Dropping them ends each thread once its work is done, except
+/// the log thread, which waits for `LogWork::End`.
 pub(super) struct WorkQueues {
     pub(super) log: Sender<LogWork>,
     pub(super) apply: Sender<ApplyWork>,
@@ -32,7 +34,8 @@ pub(super) struct WorkQueues {
 }
 
 pub(super) struct Threads {
-    /// These end first. The log thread may need checkpoints until then.
+    /// All threads but the checkpoint thread. They end first, because the log thread may need checkpoints until it
+    /// ends.
     others: Vec<JoinHandle<()>>,
     checkpoint: JoinHandle<()>,
 }
@@ -76,7 +79,7 @@ impl Threads {
             spawn_reader("hf-probe", reader, probe_requests, reports, probe)?,
         ];
         let older = reader.clone();
-        // This thread ends on its own, at the latest with the log's writer.
+        // This thread is not joined. It ends when it has read the older log, or when the log's writer is dropped.
         spawn("hf-older", move || {
             older.read_last_changed();
             let _ = rustix::process::nice(OLDER_LOG_NICE);
@@ -104,6 +107,7 @@ impl Threads {
     }
 }
 
+/// Starts a thread that calls `read` for each item of `work` and reports the result.
 fn spawn_reader<T>(
     name: &'static str,
     reader: &Reader<RealDisk, Rocks>,
@@ -127,6 +131,7 @@ fn read_entries(reader: &Reader<RealDisk, Rocks>, wanted: Wanted) -> Report {
     reader.read_entries(wanted)
 }
 
+/// Writes batches while there are any, and otherwise waits for work. A full log asks for a checkpoint.
 fn run_log(
     mut worker: LogWorker<RealDisk, Rocks>,
     queue: &Receiver<LogWork>,
@@ -144,10 +149,12 @@ fn run_log(
             let Ok(work) = queue.recv() else { return };
             worker.push(work);
         }
+        // Take everything that has arrived meanwhile, so that the next batch shares one sync.
         queue.try_iter().for_each(|work| worker.push(work));
     }
 }
 
+/// Applies entries while there are any, and otherwise waits for work. On a full disk it tries again periodically.
 fn run_apply(mut worker: ApplyWorker<RealDisk, Rocks>, queue: &Receiver<ApplyWork>, reports: &Reports) {
     loop {
         queue.try_iter().for_each(|work| worker.push(work));
@@ -165,6 +172,7 @@ fn run_apply(mut worker: ApplyWorker<RealDisk, Rocks>, queue: &Receiver<ApplyWor
     }
 }
 
+/// Publishes a checkpoint whenever one is due or requested, and then lets the log thread trim the log.
 fn run_checkpoints(
     mut worker: CheckpointWorker<RealDisk, Rocks>,
     requests: &Receiver<()>,
@@ -181,7 +189,8 @@ fn run_checkpoints(
         match worker.run(due, boottime_ms()) {
             Ok(done) => {
                 if !done.has_advanced {
-                    // `Threads::join` cuts this short.
+                    // Pause, or a full log would keep this thread and the log thread spinning. `Threads::join` cuts the
+                    // pause short.
                     std::thread::park_timeout(POLL_EVERY);
                 }
                 drop(log.send(LogWork::Trim(done.trim_to)));

@@ -9,6 +9,7 @@ use std::path::Path;
 /// The marker file that names a store on a separate volume. It is next to the configuration, outside that volume.
 const MARK: &str = "store-volume";
 
+/// Returns true if the store is on another volume than `beside`, the directory of the configuration.
 fn is_apart(store: &Path, beside: &Path) -> io::Result<bool> {
     Ok(store.metadata()?.dev() != beside.metadata()?.dev())
 }
@@ -28,6 +29,7 @@ pub(crate) fn remember(store: &Path, beside: &Path) {
     }
 }
 
+/// Returns true if the marker file names this store.
 fn is_noted(store: &Path, mark: &Path) -> bool {
     std::fs::read_to_string(mark).is_ok_and(|text| Path::new(text.trim_end()) == store)
 }

@@ -4,7 +4,8 @@ use crate::node::view::View;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// This never lends the channel's guard: a reader that held one while it asked again would block the node for ever.
+/// A receiver of the node's views. It returns clones and never the channel's lock guard, because a reader that held the
+/// guard while it read again could block the node for ever.
 #[derive(Clone)]
 pub struct Watch(watch::Receiver<Arc<View>>);
 

@@ -17,6 +17,7 @@ const ATTEMPT_EVERY: Duration = Duration::from_millis(50);
 /// All attempts but the first are given up after this time, so that only a few reach the peer when the network returns.
 const ATTEMPT_LONGEST: Duration = Duration::from_millis(200);
 
+/// Makes one attempt to connect from the address `bind`.
 pub(super) async fn once(bind: IpAddr, peer: SocketAddr) -> io::Result<TcpStream> {
     let socket = if peer.is_ipv4() {
         TcpSocket::new_v4()
@@ -28,7 +29,8 @@ pub(super) async fn once(bind: IpAddr, peer: SocketAddr) -> io::Result<TcpStream
     socket.connect(peer).await
 }
 
-/// Tries until the peer's kernel accepts or refuses. The caller sets the time limit.
+/// Starts overlapping attempts to connect, until the peer's kernel accepts or refuses one. The caller sets the time
+/// limit.
 pub(super) async fn eagerly(bind: IpAddr, peer: SocketAddr) -> io::Result<TcpStream> {
     let attempts = async {
         let mut open = FuturesUnordered::new();
@@ -42,12 +44,14 @@ pub(super) async fn eagerly(bind: IpAddr, peer: SocketAddr) -> io::Result<TcpStr
                 Some(ended) = open.next() => match ended {
                     Ok(Err(error)) if is_outage(&error) => {}
                     Ok(connected) => return connected,
+                    // This attempt has timed out.
                     Err(_) => {}
                 },
                 _ = next.tick() => open.push(timeout(std::mem::replace(&mut longest, ATTEMPT_LONGEST), once(bind, peer))),
             }
         }
     };
+    // Meanwhile, keep the kernel asking for the peer's MAC address. This never completes.
     let resolve = async {
         loop {
             sleep(ATTEMPT_EVERY).await;
@@ -67,7 +71,8 @@ fn is_outage(error: &io::Error) -> bool {
     )
 }
 
-/// Returns for how long the peer has acknowledged nothing, beyond two round trips, or `None` if no data waits for it.
+/// Returns the time since the peer's last TCP acknowledgement, less two round trips. Returns `None` if no sent data
+/// waits for one.
 pub(super) fn unacknowledged_for(socket: BorrowedFd<'_>) -> Option<Duration> {
     let mut queued: libc::c_int = 0;
     let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;

@@ -1,4 +1,5 @@
-//! Reading and writing frames: u32 header length, u32 payload length, header, payload.
+//! Reads and writes the frames of the replication stream. A frame consists of the header's length and the payload's
+//! length (each a little-endian u32), a protobuf header and the payload.
 
 use crate::raft::wire::{MAX_HEADER, MAX_PAYLOAD, frame_head};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -14,6 +15,7 @@ pub(super) fn invalid(why: impl std::fmt::Display) -> io::Error {
 /// Buffers frames so that they are written with one call and one flush.
 #[derive(Default)]
 pub(super) struct Batch {
+    /// The frame heads and the small pieces of payload that have not been written yet.
     small: BytesMut,
     /// The bytes written since this task last yielded.
     written: usize,
@@ -28,6 +30,7 @@ const GATHER_MAX: usize = 256 << 10;
 const TURN: usize = 256 << 10;
 
 impl Batch {
+    /// Adds a frame. It may be written in part or not at all until `flush` is called.
     pub(super) async fn put(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),
@@ -40,6 +43,7 @@ impl Batch {
             if piece.len() < GATHER_BELOW {
                 self.small.extend_from_slice(piece);
             } else {
+                // The buffered bytes precede this piece in the stream, so they are written first.
                 self.write(stream).await?;
                 self.write_in_turns(stream, piece).await?;
             }
@@ -60,6 +64,7 @@ impl Batch {
         Ok(())
     }
 
+    /// Writes the bytes, and yields to the other tasks after every `TURN` bytes.
     async fn write_in_turns(&mut self, stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
         for part in bytes.chunks(TURN) {
             stream.write_all(part).await?;

@@ -1,4 +1,9 @@
-//! The handshake, which identifies the peer and checks that it belongs to this cluster.
+//! The handshake, which follows TLS on each connection. It identifies the peer, and checks that it belongs to this
+//! cluster and has the same file system.
+//!
+//! The connecting node sends a `Hello`. The accepting node answers with its own `Hello`, or with `Refused` and a
+//! reason. Both messages describe the sender's *history* (its file system), so that two sides with different data can
+//! decide which one must *stand down*, even if they do not connect. `node::lineage` makes those decisions.
 
 use super::frames::{self, Batch, invalid};
 use super::retired::retirement;
@@ -79,6 +84,7 @@ pub fn agreed(own: Speaker<'_>, theirs: Speaker<'_>) -> Result<u32, String> {
     ))
 }
 
+/// Returns the protocol version that this node and the sender of `hello` use, or why they have none in common.
 fn both<'a>(local: &'a Local, hello: &'a Hello) -> Result<u32, String> {
     let own = Speaker {
         node: &local.node,
@@ -202,18 +208,21 @@ pub(super) async fn accept(
         elsewhere(local, &theirs, caller.address),
     );
     let is_removed = local.peers.iter().any(|peer| peer.id == theirs.id) && local.reach.address(theirs.id).is_none();
+    // Decide whether the caller is a former member. A key that is only marked as replaced still works at the configured
+    // address.
     let replaced = match caller.key {
         KeyState::Valid => is_removed,
         KeyState::Replaced => is_removed || elsewhere.is_some(),
         KeyState::Retired => true,
     };
-    // A node that serves alone may have moved since its recovery. It has compared the service of both sides before it
-    // tells this one to stand down.
+    // A node that serves alone tells this one to stand down only after it has compared when both sides have served. It
+    // is heard even from another address, because it may have moved since its recovery.
     let has_judged = theirs.summary.is_some() && introduction(&theirs).standing.stage() == Stage::Alone;
     if fault.is_none() && !replaced && has_judged {
         local.lineage.hear(&theirs.node, &theirs.succeeds);
     }
-    // This side may be a rehearsal, whose replacements mean nothing to the caller.
+    // Compare the two sides even if this node has replaced the caller. This side may be a recovered copy on which the
+    // replacement was only rehearsed. The comparison must precede `answer`, which reports its result.
     if fault.is_none() {
         local.lineage.judge_caller(&theirs.node, &introduction(&theirs));
     }
@@ -224,6 +233,7 @@ pub(super) async fn accept(
     {
         local.lineage.hear_former_member(theirs.id, summary);
     }
+    // The history is checked last and only if nothing else refuses the caller, because that check can stop this node.
     let why = fault
         .or_else(|| (caller.key == KeyState::Retired).then(|| retirement(caller.name)))
         .or(elsewhere)
@@ -247,14 +257,15 @@ pub(super) async fn accept(
     Ok(theirs)
 }
 
-/// Runs the connecting side.
+/// Runs the connecting side. `expected` is the name of the peer that was dialled.
 pub(super) async fn open(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     local: &Local,
     expected: &str,
 ) -> io::Result<Hello> {
     send(stream, &hello(local, local.lineage.introduction())).await?;
-    // TLS has already verified the peer's certificate.
+    // A refusal describes the peer's history too, and may tell this node to stand down. It can be believed, because TLS
+    // has already verified the peer's certificate.
     let theirs = hello_of(stream, |refused| {
         let theirs = Introduction {
             history: refused.history,

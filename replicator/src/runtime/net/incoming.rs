@@ -37,6 +37,7 @@ const TOLD_EVERY_MS: u64 = 3_600_000;
 const TOLD_MAX: usize = 64;
 
 impl Told {
+    /// Returns true if this refusal should be logged now, and records that it was.
     fn is_new(&mut self, from: IpAddr, why: &str, now_ms: u64) -> bool {
         let refusal = (from, why.to_owned());
         if self.0.get(&refusal).is_some_and(|at_ms| now_ms < at_ms + TOLD_EVERY_MS) {
@@ -92,6 +93,8 @@ pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Ca
     }
 }
 
+/// Runs TLS and the handshake, and then passes the peer's messages to the loop until the connection ends or the peer's
+/// address changes.
 async fn serve(
     stream: TcpStream,
     acceptor: TlsAcceptor,
@@ -114,11 +117,13 @@ async fn serve(
         io::Result::Ok((stream, hello))
     };
     let (stream, hello) = tokio::time::timeout(greeting::LONGEST, greet).await??;
+    // The permit limits only handshakes, not established connections.
     drop(permit);
     let from = hello.id;
     if to_loop.send((NodeId(from), super::handshake(hello))).await.is_err() {
         return Ok(());
     }
+    // The peer is reachable, so the outgoing connection to it need not wait for its next attempt.
     if let Some(called) = callers.get(&from) {
         called.notify_one();
     }
@@ -146,8 +151,8 @@ async fn read_all(mut stream: impl AsyncRead + Unpin, from: u64, lineage: &Linea
             Err(error) => return Err(error),
         };
         let message = wire::decode(frame, payload).map_err(frames::invalid)?;
-        // A node learns its history only when it applies its log, which may be after the handshake. The next
-        // handshake decides which side goes on.
+        // Close the connection if the peer turns out to have another file system. A node learns its history only when
+        // it applies its log, which may be after the handshake. The next handshake decides which side continues.
         let is_other = matches!(&message, PeerMessage::State(state) if lineage.is_other(state.history));
         if to_loop.send((NodeId(from), PeerEvent::Message(message))).await.is_err() || is_other {
             return Ok(());

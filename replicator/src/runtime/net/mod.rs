@@ -61,12 +61,14 @@ pub struct Local {
     pub(crate) reach: Reachable,
 }
 
+/// A peer's name and Raft id.
 #[derive(Clone, Debug)]
 pub struct Remote {
     pub name: String,
     pub id: u64,
 }
 
+/// The channel through which the connections send events to the loop that runs the node.
 pub(crate) type ToLoop = tokio::sync::mpsc::Sender<(NodeId, PeerEvent)>;
 
 fn handshake(hello: Hello) -> PeerEvent {

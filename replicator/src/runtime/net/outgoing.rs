@@ -38,8 +38,8 @@ const RETRY_MAX: Duration = Duration::from_millis(500);
 const SILENT_MAX: Duration = Duration::from_secs(3);
 /// A connection has stalled if sent data stays unacknowledged for this long. It is checked at the same interval.
 const STALLED_MS: u64 = 200;
-/// For this long after a connection has broken, the link looks eagerly for the return of the network.
-/// That outlasts the restart of a switch, through which the PBX is held.
+/// For this long after a connection has broken, the link reconnects with `dial::eagerly`, which notices the return of
+/// the network at once. That outlasts the restart of a switch, during which the PBX is frozen.
 const EAGER_MS: u64 = 600_000;
 /// The idle time before a keepalive probe, and the interval between probes.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
@@ -49,11 +49,13 @@ const QUEUE_MESSAGES: usize = 8192;
 /// The bytes that are encrypted before a write to the socket. Large writes wake the peer less often.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// The loop's end of the connection.
+/// The end of the link that the node's loop uses to queue messages.
 pub(crate) struct Outgoing {
     queue: mpsc::Sender<PeerMessage>,
     urgent: mpsc::Sender<PeerMessage>,
+    /// The total size of the messages in `queue`.
     bytes: Rc<Cell<usize>>,
+    /// True while there is a connection.
     up: Rc<Cell<bool>>,
     /// Signals that the peer has connected to this node, so it is reachable again.
     pub(crate) called: Rc<Notify>,
@@ -146,7 +148,7 @@ struct Dialer {
 }
 
 impl Dialer {
-    /// Returns false if the loop has ended.
+    /// Sends an event to the loop. Returns false if the loop has ended.
     async fn tell(&self, event: PeerEvent) -> bool {
         self.to_loop.send((NodeId(self.remote.id), event)).await.is_ok()
     }
@@ -161,6 +163,7 @@ impl Dialer {
         self.greet(stream?).await
     }
 
+    /// Runs TLS and the handshake on a new connection, and reports the handshake to the loop.
     async fn greet(&self, stream: TcpStream) -> io::Result<Stream> {
         tune(&stream)?;
         let name = ServerName::try_from(self.remote.name.clone()).map_err(super::frames::invalid)?;
@@ -179,21 +182,23 @@ impl Dialer {
         let is_stalled = || dial::unacknowledged_for(old) >= Some(Duration::from_millis(STALLED_MS));
         let mut looks = 0;
         loop {
-            // Both links look at the same moments, which saves wake-ups.
+            // The checks are aligned to the clock, so the links to both peers share their wake-ups.
             let next_look = Duration::from_millis(STALLED_MS - boottime_ms() % STALLED_MS);
             let is_called = tokio::time::timeout(next_look, self.called.notified()).await.is_ok();
             looks = if is_stalled() { looks + 1 } else { 0 };
-            // At one look, data may have been sent just now after a pause. A peer that reconnects confirms the outage.
+            // One check is not enough, because the data may have been sent just now, after an idle time. It is enough
+            // if the peer has just reconnected, which confirms an outage.
             if looks < if is_called { 1 } else { 2 } {
                 continue;
             }
+            // Dial until the peer answers, unless the old connection recovers first.
             let began_ms = boottime_ms();
             let dialed = tokio::select! {
                 dialed = dial::eagerly(self.local.bind, destination) => dialed,
                 () = until(|| !is_stalled()) => continue,
             };
-            // A new connection that stalls although the peer answers at once is no outage. The path may drop large
-            // packets, and replacing the connection again and again would hide that.
+            // If a recently opened connection stalls although the peer answers at once, there is no outage. The path
+            // may drop large packets, and replacing the connection again and again would hide that.
             let was_outage = boottime_ms() >= began_ms + RETRY_FIRST.as_millis() as u64;
             let is_new = began_ms < opened_ms + SILENT_MAX.as_millis() as u64;
             if let Ok(stream) = dialed
@@ -210,12 +215,14 @@ impl Dialer {
     }
 }
 
+/// Waits until the condition holds, by polling it.
 async fn until(is_so: impl Fn() -> bool) {
     while !is_so() {
         tokio::time::sleep(RETRY_FIRST).await;
     }
 }
 
+/// The task that keeps a connection to one peer and writes the queued messages to it.
 struct Link {
     dialer: Rc<Dialer>,
     reach: Reachable,
@@ -229,6 +236,7 @@ struct Link {
 }
 
 impl Link {
+    /// Connects, sends until the connection breaks, reports why, and starts again. It returns when the loop has ended.
     async fn run(mut self) {
         let (dialer, peer) = (self.dialer.clone(), self.dialer.remote.id);
         let (mut pause, mut eager_until_ms) = (RETRY_FIRST, 0);
@@ -255,6 +263,7 @@ impl Link {
                     format!("no answer within {} s", greeting::LONGEST.as_secs())
                 }
             };
+            // Drop everything that was queued for the broken connection.
             while self.urgent_messages.try_recv().is_ok() {}
             self.discard_entries();
             if !dialer.tell(PeerEvent::Disconnected { why }).await {
@@ -268,7 +277,8 @@ impl Link {
         }
     }
 
-    /// The peer would refuse the queued entries, because those before them were lost with the connection.
+    /// Drops the queued messages that are not urgent. The peer would refuse their entries, because the ones before them
+    /// were lost with the connection.
     fn discard_entries(&mut self) {
         while self.messages.try_recv().is_ok() {}
         self.batch = Batch::default();
@@ -279,6 +289,7 @@ impl Link {
     async fn serve_and_replace(&mut self, mut stream: Stream, destination: Option<SocketAddr>) -> io::Result<()> {
         let dialer = self.dialer.clone();
         while dialer.tell(PeerEvent::Connected).await {
+            // `serve` takes the stream, so keep a second descriptor through which its socket can be watched.
             let old = stream.get_ref().0.as_fd().try_clone_to_owned()?;
             let address = stream.get_ref().0.peer_addr()?;
             stream = tokio::select! {
@@ -287,7 +298,8 @@ impl Link {
                 ended = self.serve(stream, destination) => return ended,
                 new = dialer.replacement(old.as_fd(), address) => new,
             };
-            // The kernel must not deliver the stale messages later.
+            // Reset the old connection instead of closing it, so that the kernel does not deliver its stale messages
+            // later.
             socket2::SockRef::from(&old).set_linger(Some(Duration::ZERO))?;
             self.discard_entries();
         }
@@ -326,6 +338,7 @@ impl Link {
         }
     }
 
+    /// Takes the next queued message, an urgent one first.
     fn next(&mut self) -> Option<PeerMessage> {
         self.urgent_messages
             .try_recv()
@@ -333,8 +346,8 @@ impl Link {
             .ok()
     }
 
-    /// Returns true for entries of a past term. The peer would refuse them if it knows the later term, and otherwise
-    /// they count as lost.
+    /// Returns true if the message has entries of a past term, which need not be sent. The peer would refuse them if it
+    /// knows the later term, and otherwise they count as lost. Other messages update the highest term.
     fn is_stale(&mut self, message: &PeerMessage) -> bool {
         let PeerMessage::Raft(raft) = message else { return false };
         let message = &raft.message;
@@ -349,8 +362,8 @@ impl Link {
         }
     }
 
-    /// Writes all queued messages, then flushes once. Towards a remote node it flushes each, so that no buffer fills ahead of
-    /// a heartbeat.
+    /// Writes `first` and all queued messages, then flushes once. If the link has a rate limit, it flushes after each
+    /// message and splits large ones, so that no buffer fills ahead of a heartbeat.
     async fn write(&mut self, stream: &mut (impl AsyncWrite + Unpin), first: PeerMessage) -> io::Result<()> {
         let (mut next, is_remote) = (Some(first), self.reach.is_limited(self.dialer.remote.id));
         while let Some(message) = next {

@@ -1,4 +1,5 @@
-//! Limits the rate of a TCP connection. The kernel spaces the packets evenly, so that no burst delays a trunk's audio.
+//! Limits the rate of a TCP connection. The kernel spaces the packets evenly, so that no burst delays the audio of
+//! calls that share the line.
 
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -7,6 +8,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 const UNSENT_MAX: u32 = 512 << 10;
 const UNSENT_MAX_WHILE_LIMITED: u32 = 32 << 10;
 
+/// The limit on what this node sends to the peer at one address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RateLimit {
     pub peer: IpAddr,
@@ -14,12 +16,13 @@ pub struct RateLimit {
 }
 
 impl RateLimit {
+    /// Returns the rate in bytes a second, if the limit applies to this address.
     pub fn towards(self, peer: IpAddr) -> Option<u32> {
         (self.peer == peer.to_canonical()).then_some(self.bytes_per_s)
     }
 }
 
-/// Sets the limit, or lifts it.
+/// Sets a socket's rate limit, or lifts it with `None`. It also limits the unsent bytes that the kernel buffers.
 pub fn set_rate(socket: BorrowedFd<'_>, bytes_per_s: Option<u32>) -> std::io::Result<()> {
     for (level, option, value) in [
         (

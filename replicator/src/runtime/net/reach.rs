@@ -8,6 +8,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use tokio::sync::watch;
 
+/// The current settings for connections to the peers.
 #[derive(Clone, Debug)]
 pub struct Reach {
     /// Each peer's listening address, by node number. A missing peer was removed, and no connection to or from it is
@@ -50,6 +51,7 @@ impl Reachable {
         self.until(is_elsewhere).await;
     }
 
+    /// Returns true if the rate limit applies to this peer.
     pub(super) fn is_limited(&self, peer: u64) -> bool {
         let reach = self.0.borrow();
         reach
@@ -69,6 +71,7 @@ impl Reachable {
         }
     }
 
+    /// Waits until the settings meet the condition. It never completes once the sender is gone.
     async fn until(&mut self, is_so: impl FnMut(&Arc<Reach>) -> bool) {
         if self.0.wait_for(is_so).await.is_err() {
             std::future::pending::<()>().await;

@@ -47,7 +47,8 @@ impl RetiredKeys {
 
 /// Verifies a server as the cluster's verifier does, and also refuses a retired key.
 ///
-/// A client with a retired key is refused only after TLS, so that it learns the reason and whether it must stand down.
+/// A client with a retired key is not refused here but in the handshake after TLS, so that it learns the reason and
+/// whether it must stop serving.
 #[derive(Debug)]
 pub(super) struct ServerVerifier(pub(super) Arc<Verifier>, pub(super) RetiredKeys);
 

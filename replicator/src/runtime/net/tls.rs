@@ -15,7 +15,8 @@ use std::sync::Arc;
 pub struct Tls {
     pub server: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
-    /// The client refuses these keys. Whoever accepts a connection must check them.
+    /// The keys of replaced machines. `client` refuses them. `server` does not, so the code that accepts a connection
+    /// must check them.
     #[doc(hidden)]
     pub retired: RetiredKeys,
 }
