@@ -143,13 +143,15 @@ impl Helpers {
             units: previous.map_or_else(|| config.units.clone(), |previous| previous.units),
             ..Config::clone(config)
         };
-        let (cluster, pbx_is_up) = (Arc::new(ClusterView::default()), watch::Sender::new(false));
+        let cluster = Arc::new(ClusterView::default());
+        let pbx_is_up = watch::Sender::new(false);
         let builder = UnitBuilder::new(&adopted, cluster.clone());
         let units = Units::new(builder.current(), Handle::current(), event_sender.clone());
         let (mut surveyor, inventory) = Surveyor::new(config);
         surveyor.follow(builder.current());
         let reporter = Reporter::new(config, builder.current(), inventory);
-        let ((reload_requests, requests), (results, reloads)) = (watch::channel(0), mpsc::channel(1));
+        let (reload_requests, requests) = watch::channel(0);
+        let (results, reloads) = mpsc::channel(1);
         let mut reloader = Reloader {
             config: config.clone(),
             builder,
@@ -243,7 +245,9 @@ impl Agent {
             .as_ref()
             .is_some_and(|vip| vip.probe && vip.commands.acquire.is_empty());
         core.name_vips(&vip_addresses(config), may_wait);
-        config.vip.iter().for_each(|vip| core.describe_vip(vip));
+        if let Some(vip) = &config.vip {
+            core.describe_vip(vip);
+        }
         let (reports, report_receiver) = watch::channel(helpers.reporter.report(&core, None, now));
         let follower = Follower {
             socket: config.socket.clone(),
@@ -358,7 +362,9 @@ impl Agent {
             }
             for event in self.perform(position, duty).await {
                 let urgent = self.decide(event);
-                urgent.into_iter().rev().for_each(|duty| duties.push_front(duty));
+                for duty in urgent.into_iter().rev() {
+                    duties.push_front(duty);
+                }
             }
         }
     }
@@ -367,10 +373,10 @@ impl Agent {
     fn decide(&mut self, event: Event) -> Vec<(usize, Duty)> {
         let first = self.core.step(clock::now(), event).into_iter().map(|duty| (0, duty));
         self.cluster.set_mandate(self.core.mandate());
-        if let Some((vips, lease_end)) = self.vips.as_ref().zip(self.core.gate_closes_at()) {
-            vips.close_gate_at(lease_end);
-        }
         if let Some(vips) = &self.vips {
+            if let Some(lease_end) = self.core.gate_closes_at() {
+                vips.close_gate_at(lease_end);
+            }
             vips.drop_refusals_until(self.core.drops_refusals_until());
         }
         first.chain(self.core.take_additional_duties()).collect()
@@ -507,11 +513,8 @@ impl Agent {
             *last = report;
             changed
         });
-        if self
-            .notify
-            .watchdog_every
-            .is_some_and(|every| now.boot.since(self.last_keepalive_at) >= every)
-        {
+        let since_keepalive = now.boot.since(self.last_keepalive_at);
+        if self.notify.watchdog_every.is_some_and(|every| since_keepalive >= every) {
             self.last_keepalive_at = now.boot;
             self.notify.alive();
         }

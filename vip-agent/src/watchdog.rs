@@ -55,7 +55,8 @@ impl Shared {
 impl Watchdog {
     pub(crate) fn new(settings: &Settings) -> Self {
         let shared = Arc::new(Shared::default());
-        let ((end, stop_requests), (exit_guard, thread_exited)) = (channel(), channel());
+        let (end, stop_requests) = channel();
+        let (exit_guard, thread_exited) = channel();
         let feeder = Feeder {
             settings: settings.clone(),
             shared: shared.clone(),
@@ -116,7 +117,9 @@ impl Feeder {
             match self.stop_requests.recv_timeout(FEED_EVERY) {
                 Err(RecvTimeoutError::Timeout) => {}
                 Ok(()) => {
-                    let _ = self.device.map(|mut device| device.write_all(MAGIC_CLOSE));
+                    if let Some(mut device) = self.device {
+                        let _ = device.write_all(MAGIC_CLOSE);
+                    }
                     return;
                 }
                 Err(RecvTimeoutError::Disconnected) => return,

@@ -93,7 +93,8 @@ impl ExitReporter {
             term = notice.term,
             "the daemon has exited while this node was active; the VIP is released, and the peers are told to take over"
         );
-        let (config, runtime) = (self.config.clone(), self.runtime.clone());
+        let config = self.config.clone();
+        let runtime = self.runtime.clone();
         self.runtime.spawn_blocking(move || {
             // Addresses and certificates change while the agent runs. A file that is being edited may be unreadable.
             let config = holdfast_config::load_without_keys(&config.file).map_or(config, Arc::new);

@@ -26,7 +26,10 @@ pub(crate) struct Reporter {
 }
 
 /// A unit, or one of its services.
-type Part = (String, Option<String>);
+struct Part {
+    unit: String,
+    service: Option<String>,
+}
 
 impl Reporter {
     pub(crate) fn new(config: &Config, units: &UnitSet, inventory: watch::Receiver<Inventory>) -> Self {
@@ -55,7 +58,10 @@ impl Reporter {
     /// Notes that a reload has been applied or refused.
     pub(crate) fn reloaded(&mut self, revision: u64, result: Result<&UnitSet, String>) {
         match result {
-            Ok(units) => (self.units, self.sip_probes) = (units_config(units), sip_probes(units)),
+            Ok(units) => {
+                self.units = units_config(units);
+                self.sip_probes = sip_probes(units);
+            }
             Err(why) => self.units.reload_error = why,
         }
         self.units.config_revision = revision;
@@ -117,7 +123,9 @@ impl Reporter {
     fn unit_status(&self, unit: UnitReport) -> UnitStatus {
         let name = unit.name.clone();
         let has_probe = |service: Option<&String>| {
-            (self.sip_probes.iter()).any(|part| part.0 == name && part.1.as_ref() == service)
+            self.sip_probes
+                .iter()
+                .any(|part| part.unit == name && part.service.as_ref() == service)
         };
         let mut status = unit_status(unit);
         status.has_sip_probe = has_probe(None);
@@ -158,7 +166,10 @@ fn sip_probes(units: &UnitSet) -> Vec<Part> {
             .probes()
             .enumerate()
             .filter(|(_, probe)| matches!(probe, Health::Sip(_)));
-        parts.extend(sip.map(|(position, _)| (unit.name.clone(), unit.probe_services.get(&position).cloned())));
+        parts.extend(sip.map(|(position, _)| Part {
+            unit: unit.name.clone(),
+            service: unit.probe_services.get(&position).cloned(),
+        }));
     }
     parts
 }

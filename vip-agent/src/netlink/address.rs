@@ -65,7 +65,8 @@ impl Netlink {
     /// Removes every instance of the VIP but this agent's own. One that somebody added without a lifetime would stay
     /// when this node hangs, and one on a former interface would answer there.
     pub(crate) async fn drop_duplicates(&mut self) -> Result<()> {
-        let (vip, index) = (self.vip, self.attachment().await?.interface.index);
+        let vip = self.vip;
+        let index = self.attachment().await?.interface.index;
         // An interface has an IPv6 address only once, whatever the prefix.
         let is_own = |message: &AddressMessage| {
             message.header.index == index && (vip.is_ipv6() || message.header.prefix_len == host_prefix(vip))
@@ -76,7 +77,10 @@ impl Netlink {
             .into_iter()
             .filter(|message| address_of(message) == Some(vip));
         let (own, duplicates): (Vec<_>, Vec<_>) = instances.partition(is_own);
-        for message in duplicates.into_iter().filter(|_| !own.is_empty()) {
+        if own.is_empty() {
+            return Ok(());
+        }
+        for message in duplicates {
             info!(
                 interface = message.header.index,
                 "removing a second instance of the VIP"

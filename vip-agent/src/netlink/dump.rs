@@ -23,7 +23,8 @@ pub(crate) fn command(protocol: i32, kind: u16, body: &[u8]) -> io::Result<()> {
 fn request(protocol: i32, kind: u16, flag: i32, body: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
     let mut socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::RAW, Some(protocol.into()))?;
     socket.set_read_timeout(Some(ANSWER_WITHIN))?;
-    let (length, flags) = ((HEADER_BYTES + body.len()) as u32, (libc::NLM_F_REQUEST | flag) as u16);
+    let length = (HEADER_BYTES + body.len()) as u32;
+    let flags = (libc::NLM_F_REQUEST | flag) as u16;
     socket.send(
         &[
             &length.to_ne_bytes()[..],

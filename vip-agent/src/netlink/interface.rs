@@ -106,7 +106,7 @@ impl Netlink {
             Some(_) => Vec::new(),
             None => self.addresses().await?,
         };
-        let all = Vec::from_iter(links.iter().map(|link| Link::of(link, &addresses)));
+        let all: Vec<_> = links.iter().map(|link| Link::of(link, &addresses)).collect();
         let chosen = choose(&all, self.wanted_interface.as_deref(), |address| {
             self.is_neighbour(address)
         });
@@ -129,7 +129,7 @@ impl Netlink {
 }
 
 pub(super) fn attachment_of(links: &[LinkMessage], index: u32) -> Option<Attachment> {
-    let all = Vec::from_iter(links.iter().map(|link| Link::of(link, &[])));
+    let all: Vec<_> = links.iter().map(|link| Link::of(link, &[])).collect();
     attachment(links, carrier_of(&all, index)?)
 }
 

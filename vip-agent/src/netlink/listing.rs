@@ -107,11 +107,14 @@ pub(crate) fn static_gateway_routes() -> io::Result<Vec<GatewayRoute>> {
 impl Listing {
     /// Lists the routes of one address family. This blocks.
     fn read(family: u8, vip: IpAddr, interfaces: &[u32]) -> io::Result<Self> {
-        let (mut listing, mut request, mut failure) = (Self::default(), [0; HEADER_BYTES], None);
+        let mut listing = Self::default();
+        let mut request = [0; HEADER_BYTES];
+        let mut failure = None;
         request[0] = family;
         // The kernel lists the routes to one destination together, and the best one first. `omitted` holds the best
         // route that was left out, in case a later route to that destination is kept.
-        let (mut last_key, mut omitted) = (None, Vec::new());
+        let mut last_key = None;
+        let mut omitted = Vec::new();
         dump(libc::NETLINK_ROUTE, libc::RTM_GETROUTE, &request, |message| {
             let Some(route) = Summary::of(message) else { return };
             let key = (route.table, route.destination, route.prefix);
@@ -147,8 +150,9 @@ impl Listing {
             true
         } else if route.is_unicast && route.interface.is_none_or(|index| interfaces.contains(&index)) {
             *on_interfaces += 1;
-            self.truncated
-                .extend((*on_interfaces > COPIED_MAX).then_some(route.table));
+            if *on_interfaces > COPIED_MAX {
+                self.truncated.insert(route.table);
+            }
             *on_interfaces <= COPIED_MAX
         } else {
             *others += 1;
@@ -160,7 +164,9 @@ impl Listing {
 impl Netlink {
     /// Lists the routes of the VIP's address family. Those that may leave by one of `interfaces` have the higher limit.
     pub(super) async fn routes(&self, interfaces: &[u32]) -> Result<Listing> {
-        let (family, vip, interfaces) = (self.family().into(), self.vip, interfaces.to_vec());
+        let family = self.family().into();
+        let vip = self.vip;
+        let interfaces = interfaces.to_vec();
         let listed = tokio::task::spawn_blocking(move || Listing::read(family, vip, &interfaces)).await;
         listed
             .unwrap_or_else(|error| Err(error.into()))

@@ -14,7 +14,8 @@ impl Netlink {
     /// Returns why the VIP cannot exchange traffic with its own network, or `None` if it can. The VIP must be on this
     /// node.
     pub(crate) async fn route_problem(&mut self) -> Result<Option<String>> {
-        let (vip, link) = (self.vip, self.attachment().await?);
+        let vip = self.vip;
+        let link = self.attachment().await?;
         if !link.manages_routes {
             return Ok(None);
         }

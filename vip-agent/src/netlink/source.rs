@@ -66,7 +66,8 @@ type Tables = BTreeMap<u32, Vec<u32>>;
 impl Netlink {
     /// Brings the copies up to date. The VIP must be on this node, because the kernel takes no other source.
     pub async fn set_source(&mut self) -> Result<()> {
-        let (link, tables) = (self.attachment().await?, self.tables().await?);
+        let link = self.attachment().await?;
+        let tables = self.tables().await?;
         let Listing { routes, truncated, .. } = self.protect_routes(link.interface.index).await?;
         self.has_default_route = routes.iter().any(|route| {
             table(route) == MAIN
@@ -93,7 +94,7 @@ impl Netlink {
                 }
             }
         }
-        let mut missing = Vec::from_iter(missing.into_values().flatten());
+        let mut missing: Vec<_> = missing.into_values().flatten().collect();
         // The kernel refuses a gateway to which it has no route yet.
         missing.sort_by_key(has_gateway);
         self.table_error = truncated
@@ -102,9 +103,11 @@ impl Netlink {
             .map(|table| format!("table {table}: over {COPIED_MAX} routes leave by its interface"));
         // A failure in the main table is an error. One in another table is only reported.
         for copy in missing {
-            match (table(&copy), self.put_in_front(self.with_realm(copy)).await) {
-                (MAIN, added) | (_, added @ Ok(())) => added?,
-                (table, Err(error)) => self.table_error = Some(format!("table {table}: {}", error.sentence())),
+            let table = table(&copy);
+            match self.put_in_front(self.with_realm(copy)).await {
+                Ok(()) => {}
+                Err(error) if table == MAIN => return Err(error),
+                Err(error) => self.table_error = Some(format!("table {table}: {}", error.sentence())),
             }
         }
         Ok(())
@@ -167,11 +170,13 @@ impl Netlink {
 
     /// Returns the copies that should exist, and notes the peers that they need.
     fn plan(&mut self, routes: &[RouteMessage], tables: &Tables, link: &Attachment) -> Vec<RouteMessage> {
-        let (network, mut seen) = (self.network_route(routes, link), BTreeSet::new());
+        let network = self.network_route(routes, link);
+        let mut seen = BTreeSet::new();
         let own = routes.iter().filter(|route| {
             !is_ours(route) && !route.header.flags.contains(RouteFlags::Dead) && route.header.source_prefix_length == 0
         });
-        let (mut copies, mut peers) = (self.link_local_copies(own.clone(), tables, link), BTreeSet::new());
+        let mut copies = self.link_local_copies(own.clone(), tables, link);
+        let mut peers = BTreeSet::new();
         // Only the first route with each key gets a copy, because that is the best one (rule 1).
         for route in network.iter().chain(own).filter(|route| seen.insert(key(route))) {
             let Some((mut copy, suppressed)) = self.copy(route, link).zip(tables.get(&table(route))) else {
@@ -182,7 +187,8 @@ impl Netlink {
                 next_hops.extend(selector(route).1.and_then(ip_of));
             }
             let chosen = self.source_towards(next_hops.first().copied(), link);
-            let (is_source, names_source) = (chosen == self.vip, source(&copy).is_some());
+            let is_source = chosen == self.vip;
+            let names_source = source(&copy).is_some();
             if !names_source {
                 copy.header.scope = self.scope(chosen).into();
             }
@@ -204,15 +210,18 @@ impl Netlink {
         tables: &Tables,
         link: &Attachment,
     ) -> Vec<RouteMessage> {
-        let (network, length) = (IpAddr::from(LINK_LOCAL), LINK_LOCAL_PREFIX);
-        let mut covering = Vec::from_iter(own.filter(|route| {
-            let (table, prefix, destination, _) = key(route);
-            let is_suppressed = |suppressed: &Vec<u32>| suppressed.contains(&prefix.into());
-            self.vip.is_ipv4()
-                && prefix <= length
-                && destination.is_none_or(|destination| same_network(destination, network, prefix))
-                && tables.get(&table).is_some_and(|suppressed| !is_suppressed(suppressed))
-        }));
+        let network = IpAddr::from(LINK_LOCAL);
+        let length = LINK_LOCAL_PREFIX;
+        let mut covering: Vec<_> = own
+            .filter(|route| {
+                let (table, prefix, destination, _) = key(route);
+                let is_suppressed = |suppressed: &Vec<u32>| suppressed.contains(&prefix.into());
+                self.vip.is_ipv4()
+                    && prefix <= length
+                    && destination.is_none_or(|destination| same_network(destination, network, prefix))
+                    && tables.get(&table).is_some_and(|suppressed| !is_suppressed(suppressed))
+            })
+            .collect();
         covering.sort_by_key(|route| (table(route), Reverse(route.header.destination_prefix_length)));
         covering.dedup_by_key(|route| table(route));
         let narrowed = |mut copy: RouteMessage| {
@@ -229,13 +238,11 @@ impl Netlink {
 
     /// Returns the route's copy by rule 3, before it is halved. Returns `None` if the route must have no copy.
     fn copy(&self, route: &RouteMessage, link: &Attachment) -> Option<RouteMessage> {
-        if route.header.kind != RouteType::Unicast
-            || !leaves_by(route, link.interface.index)
-            || is_link_local(route)
-            || is_tunnelled(route)
-            || table(route) == IPSEC_TABLE
-            || (table(route) != MAIN && source(route).is_some_and(|address| !self.is_in_network_of_a_vip(address)))
-        {
+        let uses_vip_interface = route.header.kind == RouteType::Unicast && leaves_by(route, link.interface.index);
+        let belongs_to_tunnel = is_tunnelled(route) || table(route) == IPSEC_TABLE;
+        let has_foreign_source =
+            table(route) != MAIN && source(route).is_some_and(|address| !self.is_in_network_of_a_vip(address));
+        if !uses_vip_interface || is_link_local(route) || belongs_to_tunnel || has_foreign_source {
             return None;
         }
         let mut copy = RouteMessage::default();
@@ -397,7 +404,9 @@ impl Netlink {
         };
         let mut tables = Tables::from([(MAIN, Vec::new())]);
         for rule in rules {
-            let (mut table, mut suppressed, mut applies) = (rule.header.table.into(), None, rule.header.src_len == 0);
+            let mut table = rule.header.table.into();
+            let mut suppressed = None;
+            let mut applies = rule.header.src_len == 0;
             for attribute in rule.attributes {
                 match attribute {
                     RuleAttribute::Table(number) => table = number,

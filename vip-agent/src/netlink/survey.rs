@@ -26,7 +26,8 @@ pub(crate) struct Survey {
 
 /// Reads the main routing table and the interfaces. `vips` has one connection for each VIP, and at least one.
 pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
-    let (links, addresses) = (vips[0].links().await?, vips[0].addresses().await?);
+    let links = vips[0].links().await?;
+    let addresses = vips[0].addresses().await?;
     let mut survey = Survey::default();
     for vip in vips {
         survey.routes.vips.push((vip.vip, vip.prefix));
@@ -37,7 +38,8 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
         }
     }
     // List the routes once for each address family, and keep the best route to each destination.
-    let (mut families, mut destinations) = (BTreeSet::new(), BTreeSet::new());
+    let mut families = BTreeSet::new();
+    let mut destinations = BTreeSet::new();
     for vip in vips.iter().filter(|vip| families.insert(vip.vip.is_ipv4())) {
         let mut messages = vip.routes(&survey.vip_interfaces).await?.routes;
         messages.retain(|route| table(route) == MAIN && !is_ours(route) && !is_link_local(route));
@@ -57,9 +59,9 @@ pub(crate) async fn survey(vips: &[Netlink]) -> Result<Survey> {
         let source = on_interface.find_map(|message| {
             address_of(message).filter(|own| same_network(*own, gateway.address, message.header.prefix_len))
         });
-        survey
-            .gateways
-            .extend(attachment_of(&links, gateway.interface).map(|attachment| (*gateway, (attachment, source))));
+        if let Some(attachment) = attachment_of(&links, gateway.interface) {
+            survey.gateways.insert(*gateway, (attachment, source));
+        }
     }
     let others = links
         .iter()

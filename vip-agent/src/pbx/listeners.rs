@@ -27,7 +27,8 @@ type Sockets = BTreeMap<u64, Listener>;
 pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Vec<Listener>)) {
     let mut known = Sockets::new();
     while let Ok(mut found) = spawn_blocking(read_sockets).await {
-        let (mut processes, mut listeners) = (Vec::new(), Vec::new());
+        let mut processes = Vec::new();
+        let mut listeners = Vec::new();
         // The owner of a known socket is remembered, so the processes are examined only if there is a new one.
         let has_new = found.keys().any(|inode| !known.contains_key(inode));
         for runner in &critical {
@@ -98,8 +99,11 @@ fn read_sockets() -> Sockets {
 
 /// Parses a row of `/proc/net/udp`, if it is an unconnected socket.
 fn parse_udp(line: &str) -> Option<(u64, SocketAddr)> {
-    let fields = Vec::from_iter(line.split_whitespace());
-    fields.get(3).filter(|state| **state == "07")?;
+    const UNCONNECTED: &str = "07";
+    let fields: Vec<_> = line.split_whitespace().collect();
+    if fields.get(3) != Some(&UNCONNECTED) {
+        return None;
+    }
     let (address, port) = fields[1].split_once(':')?;
     let word = |at: usize| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
     let address = match address.len() {

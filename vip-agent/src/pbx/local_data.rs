@@ -29,14 +29,15 @@ pub(crate) async fn watch(critical: Vec<(Unit, Arc<Runner>)>, cluster: Arc<Clust
             let scan = move || {
                 let host = mounts::own().unwrap_or_default();
                 let processes = processes.iter().map(|id| Process::with_id(id.as_raw_nonzero()));
-                BTreeSet::from_iter(processes.flat_map(|process| process.written_local_files(&host)))
+                processes
+                    .flat_map(|process| process.written_local_files(&host))
+                    .collect::<BTreeSet<_>>()
             };
             let mut lasting = std::mem::replace(seen, spawn_blocking(scan).await.unwrap_or_default());
             lasting.retain(|file| seen.contains(file) && !unit.accepts_local(file));
             if !lasting.is_empty() {
-                let names = words::list(&Vec::from_iter(
-                    examples(&lasting).iter().take(NAMED_MAX).map(escape::path),
-                ));
+                let names: Vec<_> = examples(&lasting).iter().take(NAMED_MAX).map(escape::path).collect();
+                let names = words::list(&names);
                 let place = if runner.compose().is_some() {
                     " inside its containers"
                 } else {

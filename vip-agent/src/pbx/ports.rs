@@ -42,7 +42,9 @@ pub(crate) async fn watch(critical: Vec<Arc<Runner>>, report: impl Fn(Option<Tcp
             ports = examine(&critical, sockets.clone()).await.filter(|_| are_healthy());
             examined = Some((sockets, Instant::now()));
         }
-        examined.take_if(|_| ports.is_none());
+        if ports.is_none() {
+            examined = None;
+        }
         report(ports);
     }
 }
@@ -95,7 +97,9 @@ fn first_ephemeral(range: &str) -> u16 {
 fn parse_listener(row: &str) -> Option<(u64, u16)> {
     const LISTEN: &str = "0A";
     let fields: Vec<&str> = row.split_whitespace().collect();
-    fields.get(3).filter(|state| **state == LISTEN)?;
+    if fields.get(3) != Some(&LISTEN) {
+        return None;
+    }
     let (_, port) = fields[1].split_once(':')?;
     Some((fields.get(9)?.parse().ok()?, u16::from_str_radix(port, 16).ok()?))
 }

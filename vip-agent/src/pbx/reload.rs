@@ -67,7 +67,8 @@ impl Reloader {
                 return;
             };
             let revision = *self.requests.borrow_and_update();
-            let (config, in_use) = (self.config.clone(), self.builder.current().configs());
+            let config = self.config.clone();
+            let in_use = self.builder.current().configs();
             let read = spawn_blocking(move || read_units(&config, &in_use)).await;
             let units = read.unwrap_or_else(|error| Err(error.to_string()));
             let units = units.map(|units| self.apply(units));

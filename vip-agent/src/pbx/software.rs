@@ -121,30 +121,33 @@ impl Surveyor {
             runner: member.runner.clone(),
             binds: units.binds.clone(),
             mount: self.mount.clone(),
-            paths: Vec::from_iter(
-                member
-                    .config
-                    .compared()
-                    .into_iter()
-                    .map(|(key, path)| (key, path, None)),
-            ),
+            paths: member
+                .config
+                .compared()
+                .into_iter()
+                .map(|(key, path)| TrackedPath {
+                    key,
+                    path,
+                    digest: None,
+                })
+                .collect(),
         });
         let needs = Needs {
             units: units.members.iter().map(|member| member.config.clone()).collect(),
             vip: self.vip.clone(),
             mount: self.mount.clone(),
         };
-        let critical = Vec::from_iter(
-            units
-                .members
-                .iter()
-                .filter(|member| member.config.critical)
-                .map(|member| (member.config.clone(), member.runner.clone())),
-        );
+        let critical: Vec<_> = units
+            .members
+            .iter()
+            .filter(|member| member.config.critical)
+            .map(|member| (member.config.clone(), member.runner.clone()))
+            .collect();
         self.server
             .require(needs.units.iter().flat_map(|unit| unit.requires.clone()));
         self.tasks.iter().for_each(JoinHandle::abort);
-        let (binds, cluster) = (units.binds.clone(), units.cluster.clone());
+        let binds = units.binds.clone();
+        let cluster = units.cluster.clone();
         self.inventory
             .send_modify(|inventory| inventory.unbound = binds.unbound());
         self.tasks = vec![
@@ -175,7 +178,8 @@ impl Surveyor {
             .iter()
             .filter(|member| !member.config.check_command.is_empty())
         {
-            let (runner, report) = (member.runner.clone(), self.reporter(Check::Command(member.id)));
+            let runner = member.runner.clone();
+            let report = self.reporter(Check::Command(member.id));
             self.tasks
                 .push(tokio::spawn(async move { runner.watch_check_command(report).await }));
         }
@@ -211,20 +215,20 @@ impl Surveyor {
 /// Keeps the systemd drop-ins of the units' services up to date, and reports a failure as a fault.
 async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report: impl Fn(Vec<Fault>)) {
     loop {
-        let (drop_ins, binds) = (drop_ins.clone(), binds.clone());
+        let drop_ins = drop_ins.clone();
+        let binds = binds.clone();
         let keep = move || {
             let mut drop_ins = drop_ins.lock().unwrap_or_else(PoisonError::into_inner);
             let guards_certbot = certbot::is_replicated(&binds);
             drop_ins.keep(binds.mount(), &binds.conditions(), guards_certbot).err()
         };
-        report(Vec::from_iter(spawn_blocking(keep).await.unwrap_or_default().map(
-            |error| {
-                misconfigured(
-                    format!("the PBX's services are not enabled behind their conditions: {error:#}"),
-                    "Make /etc/systemd/system writable, and run `systemctl daemon-reload`.",
-                )
-            },
-        )));
+        match spawn_blocking(keep).await.unwrap_or_default() {
+            Some(error) => report(vec![misconfigured(
+                format!("the PBX's services are not enabled behind their conditions: {error:#}"),
+                "Make /etc/systemd/system writable, and run `systemctl daemon-reload`.",
+            )]),
+            None => report(Vec::new()),
+        }
         tokio::time::sleep(HOST_EVERY).await;
     }
 }
@@ -233,7 +237,8 @@ async fn keep_drop_ins(drop_ins: Arc<Mutex<DropIns>>, binds: Arc<Binds>, report:
 async fn watch_host(binds: Arc<Binds>, cluster: Arc<ClusterView>, sender: watch::Sender<Inventory>) {
     let mut changes = cluster.mandates();
     while !sender.is_closed() {
-        let (problems, is_updating) = (binds.reconcile().await, packages::is_updating().await);
+        let problems = binds.reconcile().await;
+        let is_updating = packages::is_updating().await;
         sender.send_modify(|inventory| {
             let faults = problems.into_iter().map(|(unit, fault)| fault.about(&unit));
             let update = is_updating.then(|| Finding::Updating.into());
@@ -297,7 +302,7 @@ async fn take_inventory(
 
 /// Returns a short hash of the stamp and of all digests, or an empty text while a digest is unknown.
 fn fingerprint(stamp: &str, software: &[Software]) -> String {
-    let digests = Vec::from_iter(software.iter().map(|item| item.digest.as_str()));
+    let digests: Vec<_> = software.iter().map(|item| item.digest.as_str()).collect();
     if digests.contains(&"") {
         return String::new();
     }
@@ -326,13 +331,21 @@ struct Survey {
     binds: Arc<Binds>,
     mount: PathBuf,
     /// The paths that must be equal on all nodes.
-    paths: Vec<(String, PathBuf, Option<Digest>)>,
+    paths: Vec<TrackedPath>,
+}
+
+struct TrackedPath {
+    /// The name under which the nodes compare the path.
+    key: String,
+    path: PathBuf,
+    /// The result of the last round, or `None` if that could not read the path.
+    digest: Option<Digest>,
 }
 
 impl Survey {
     /// Returns the compared paths that the last round could read.
     fn compared_paths(&self) -> impl Iterator<Item = (String, ComparedPath)> {
-        self.paths.iter().filter_map(|(_, path, digest)| {
+        self.paths.iter().filter_map(|TrackedPath { path, digest, .. }| {
             let digest = digest.as_ref()?;
             let compared = ComparedPath {
                 contents: format!("{:.8}", digest.contents.to_hex()),
@@ -348,7 +361,8 @@ impl Survey {
         let mut found = runner.survey_version().await;
         if let Some(compose) = runner.compose() {
             let of_compose = compose.survey().await;
-            (found.software, found.images) = (of_compose.software, of_compose.images);
+            found.software = of_compose.software;
+            found.images = of_compose.images;
             found.problems.extend(of_compose.problems);
             found.versions.extend(of_compose.versions);
             found.open_files = of_compose.open_files;
@@ -356,8 +370,15 @@ impl Survey {
         if let Some(limit) = runner.open_files().await {
             found.open_files.insert(self.unit.name.clone(), Some(limit));
         }
-        for (key, path, known) in &mut self.paths {
-            let (root, mount, earlier) = (path.clone(), self.mount.clone(), known.take());
+        for TrackedPath {
+            key,
+            path,
+            digest: known,
+        } in &mut self.paths
+        {
+            let root = path.clone();
+            let mount = self.mount.clone();
+            let earlier = known.take();
             // `Digest::of` refuses a path below `mount`, so this makes it refuse a replicated path too.
             let mount = if self.binds.contains(path) { path.clone() } else { mount };
             let replicated = [self.binds.replicated(), vec![self.mount.clone()]].concat();
@@ -538,7 +559,8 @@ mod tests {
             fs::set_permissions(root.path().join("key"), permissions).unwrap();
             digest(root.path(), None)
         };
-        let (public, private) = (set_mode(0o644), set_mode(0o600));
+        let public = set_mode(0o644);
+        let private = set_mode(0o600);
         assert_eq!(public.contents, private.contents);
         assert_ne!(public.readers, private.readers);
     }

@@ -67,26 +67,27 @@ struct Scanner {
 impl Scanner {
     /// Takes in the server's current mount table. `points` are the mount points of this node's mount and binds.
     fn follow(&mut self, host: Vec<Mount>, points: &[PathBuf]) {
-        let own = Vec::from_iter(
-            host.iter()
-                .filter(|mount| mount.is_holdfast() && points.contains(&mount.point))
-                .cloned(),
-        );
+        let own: Vec<_> = host
+            .iter()
+            .filter(|mount| mount.is_holdfast() && points.contains(&mount.point))
+            .cloned()
+            .collect();
         self.rounds = if own == self.own {
             (self.rounds + 1) % ALL_EVERY_ROUNDS
         } else {
             0
         };
         self.devices.extend(own.iter().map(|mount| (mount.major, mount.minor)));
-        self.covered = Vec::from_iter(
-            own.iter()
-                .filter_map(|mount| Some((covered_by(mount, &host)?, mount.point.clone()))),
-        );
+        self.covered = own
+            .iter()
+            .filter_map(|mount| Some((covered_by(mount, &host)?, mount.point.clone())))
+            .collect();
         let inner = host
             .iter()
             .filter(|mount| own.iter().any(|bind| bind.id == mount.parent));
         self.kept = inner.map(|mount| (mount.device(), mount.root.clone())).collect();
-        (self.host, self.own) = (host, own);
+        self.host = host;
+        self.own = own;
     }
 
     /// Returns the processes that were found in this round and in the one before, each with what it uses.
@@ -188,13 +189,13 @@ fn describe(process: &Process) -> String {
 pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: impl Fn(Vec<Fault>)) {
     let mut scanner = Scanner::default();
     loop {
-        let (binds, is_serving) = (binds.clone(), cluster.mandate().is_writable);
+        let binds = binds.clone();
+        let is_serving = cluster.mandate().is_writable;
         let scan = move || {
             let points = binds.replicated().into_iter().chain([binds.mount().to_owned()]);
-            scanner.follow(
-                mounts::own().unwrap_or_default(),
-                &Vec::from_iter(points.map(|point| resolve_parent(&point))),
-            );
+            let host = mounts::own().unwrap_or_default();
+            let points: Vec<_> = points.map(|point| resolve_parent(&point)).collect();
+            scanner.follow(host, &points);
             if !is_serving {
                 scanner.own.clear();
                 return (Vec::new(), scanner);
@@ -207,9 +208,11 @@ pub(crate) async fn watch(binds: Arc<Binds>, cluster: Arc<ClusterView>, report: 
             users.splice(NAMED_MAX.., [format!("and {more} more")]);
         }
         let what = format!("programs miss the replicated data: {}", users.join("; "));
-        report(Vec::from_iter(
-            (!users.is_empty()).then(|| Fault::alarm(Kind::StaleDirectoryInUse, what)),
-        ));
+        if users.is_empty() {
+            report(Vec::new());
+        } else {
+            report(vec![Fault::alarm(Kind::StaleDirectoryInUse, what)]);
+        }
         tokio::time::sleep(EVERY).await;
     }
 }
@@ -230,7 +233,8 @@ mod tests {
 
     #[test]
     fn only_a_visible_mount_that_a_process_was_given_is_a_use() {
-        let (root, bind) = ("1 0 8:1 / /", "2 1 0:50 /pbx /pbx");
+        let root = "1 0 8:1 / /";
+        let bind = "2 1 0:50 /pbx /pbx";
         let mut scanner = Scanner::default();
         scanner.follow(table(&[root, bind, "3 2 8:1 /pbx/doc /pbx/doc"]), &["/pbx".into()]);
         let is_local = |path: &str| scanner.local_use(&(8 << 20 | 1, path.into())).is_some();

@@ -20,7 +20,8 @@ pub(crate) struct Connection {
 
 /// Groups the connections by their VIP and port. Each client takes the bytes of its address, and two for its port.
 pub(crate) fn encode(connections: &BTreeSet<Connection>) -> ConnectionList {
-    let (mut endpoints, mut current) = (Vec::<Endpoint>::new(), None);
+    let mut endpoints = Vec::<Endpoint>::new();
+    let mut current = None;
     for Connection {
         vip,
         has_listener,

@@ -48,7 +48,8 @@ pub(crate) struct Scan {
 
 /// Lists the connections between these VIPs and other hosts.
 pub(crate) fn scan(vips: &[IpAddr]) -> Scan {
-    let (mut connections, mut is_full) = (BTreeSet::new(), false);
+    let mut connections = BTreeSet::new();
+    let mut is_full = false;
     // A connection whose client is a VIP too is left out, because both of its ends are on this machine.
     let mut add = |found: Option<Connection>| match found {
         Some(found) if vips.contains(&found.vip.ip()) && !vips.contains(&found.client.ip()) => {
@@ -115,11 +116,9 @@ pub(crate) fn tcp_listeners() -> io::Result<Vec<(u64, SocketAddr)>> {
     const INODE_AT: usize = 68;
     let mut found = Vec::new();
     dump_sockets(libc::IPPROTO_TCP, LISTEN, |message| {
-        found.extend(
-            bytes_at(message, INODE_AT)
-                .zip(socket_of(message))
-                .map(|(inode, socket)| (u32::from_ne_bytes(inode).into(), socket.vip)),
-        );
+        if let Some((inode, socket)) = bytes_at(message, INODE_AT).zip(socket_of(message)) {
+            found.push((u32::from_ne_bytes(inode).into(), socket.vip));
+        }
     })?;
     Ok(found)
 }
@@ -161,7 +160,9 @@ pub(crate) fn destroy(vips: &[IpAddr], is_wanted: impl Fn() -> bool) -> io::Resu
 /// Calls `each` for every TCP socket in one of these states. `Connection::vip` is the socket's own address.
 fn sockets(states: u32, mut each: impl FnMut(Connection)) -> io::Result<()> {
     dump_sockets(libc::IPPROTO_TCP, states, |message| {
-        socket_of(message).into_iter().for_each(&mut each);
+        if let Some(socket) = socket_of(message) {
+            each(socket);
+        }
     })
 }
 

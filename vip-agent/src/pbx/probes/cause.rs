@@ -37,7 +37,8 @@ fn full_conntrack_table() -> Option<u64> {
         let text = std::fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}"));
         text.ok()?.trim().parse::<u64>().ok()
     };
-    let (count, limit) = (read("count")?, read("max")?);
+    let count = read("count")?;
+    let limit = read("max")?;
     (limit > 0 && count >= limit - limit / 50).then_some(limit)
 }
 

@@ -158,7 +158,9 @@ impl Request {
         static SEQUENCE: AtomicU64 = AtomicU64::new(0);
         let sequence = SEQUENCE.fetch_add(1, Ordering::Relaxed);
         let id = format!("{:x}-{:x}-{sequence:x}", clock::now().unix.0, std::process::id());
-        let (method, server, transport) = (method(target), authority(target), transport(target));
+        let method = method(target);
+        let server = authority(target);
+        let transport = transport(target);
         let text = format!(
             "{method} sip:{server} SIP/2.0\r\n\
              Via: SIP/2.0/{transport} {local};branch=z9hG4bK{id};rport\r\n\

@@ -67,13 +67,13 @@ impl Server {
         // Only the active node sees the replicated directories.
         let mut required = self.required.clone();
         required.retain(|path| !binds.contains(path));
-        let read_settings = move || {
+        let find_required = move || {
             required
                 .iter()
                 .map(|path| (path.display().to_string(), path.exists()))
                 .collect()
         };
-        if let Ok(has_path) = spawn_blocking(read_settings).await {
+        if let Ok(has_path) = spawn_blocking(find_required).await {
             self.last.has_path = has_path;
         }
         let mut inherited = None;
@@ -81,9 +81,9 @@ impl Server {
             inherited = Systemd::new(CONTAINERD).open_files().await;
         }
         for (name, limit) in open_files {
-            self.last
-                .open_files
-                .extend(limit.or(inherited).map(|limit| (name, limit)));
+            if let Some(limit) = limit.or(inherited) {
+                self.last.open_files.insert(name, limit);
+            }
         }
         self.last.runs_certbot = certbot::is_replicated(binds) && certbot::has_timer().await;
         self.last.clone()

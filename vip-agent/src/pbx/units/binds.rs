@@ -89,7 +89,9 @@ impl Binds {
     /// Returns the binds of the chosen units that are not mounted, each with its unit's name.
     fn missing(&self, is_chosen: impl Fn(&Unit) -> bool) -> Vec<(String, PathBuf)> {
         let mut all = self.binds_of(is_chosen);
-        if let Some(Ok(mounts)) = all.first().map(|_| Mounts::read()) {
+        if !all.is_empty()
+            && let Ok(mounts) = Mounts::read()
+        {
             all.retain(|(_, path)| !mounts.is_bound(path, &self.mount));
         }
         all
@@ -97,11 +99,8 @@ impl Binds {
 
     /// Returns the paths of all binds that are not mounted.
     pub(crate) fn unbound(&self) -> Vec<String> {
-        Vec::from_iter(
-            self.missing(|_| true)
-                .iter()
-                .map(|(_, path)| path.display().to_string()),
-        )
+        let missing = self.missing(|_| true);
+        missing.iter().map(|(_, path)| path.display().to_string()).collect()
     }
 
     /// Makes sure that a unit would start on the replicated data. It may use the directories of any critical unit.
@@ -109,7 +108,8 @@ impl Binds {
         if lock(&self.units).iter().all(|unit| unit.binds.is_empty()) {
             return Ok(());
         }
-        let (this, name) = (self.clone(), unit.to_owned());
+        let this = self.clone();
+        let name = unit.to_owned();
         off_runtime(move || {
             let failures = this.bind_missing(|unit| unit.critical || unit.name == name);
             failures
@@ -186,12 +186,14 @@ impl Binds {
 
     /// Mounts each directory of `keep_local` over its replicated copy. A failure leaves that copy, and stops no PBX.
     fn keep_local(&self) -> io::Result<()> {
-        let kept = Vec::from_iter(lock(&self.units).iter().flat_map(|unit| unit.keep_local.clone()));
-        for (_, bind) in if kept.is_empty() {
-            Vec::new()
-        } else {
-            self.binds_of(|_| true)
-        } {
+        let kept: Vec<_> = lock(&self.units)
+            .iter()
+            .flat_map(|unit| unit.keep_local.clone())
+            .collect();
+        if kept.is_empty() {
+            return Ok(());
+        }
+        for (_, bind) in self.binds_of(|_| true) {
             for inner in kept.iter().filter_map(|path| path.strip_prefix(&bind).ok()) {
                 let point = resolve_parent(&bind).join(inner);
                 if !lock(&self.absent).contains(&point)
@@ -212,10 +214,8 @@ impl Binds {
     /// The bind hides that directory. It is reached through a temporary second mount of the bind's parent, which has
     /// none of the mounts inside it.
     fn bind_local(&self, bind: &Path, inner: &Path) -> io::Result<()> {
-        let (view, bound) = (
-            RootedPath::entry(&self.marker.with_file_name("local"))?,
-            RootedPath::entry(bind)?,
-        );
+        let view = RootedPath::entry(&self.marker.with_file_name("local"))?;
+        let bound = RootedPath::entry(bind)?;
         view.create_directory()?;
         mount_bind(
             descriptor_path(&RootedPath::open_root(&bind.with_file_name(""))?.open_directory()?),

@@ -25,7 +25,8 @@ impl CallCounter {
             self.latest = tokio::task::unconstrained(task).now_or_never().and_then(Result::ok);
         }
         if self.running.is_none() && self.began.is_none_or(|began| now.since(began) >= COUNT_EVERY) {
-            (self.running, self.began) = (Some(runtime.spawn(sum(units))), Some(now));
+            self.running = Some(runtime.spawn(sum(units)));
+            self.began = Some(now);
         }
         match &self.latest {
             Some(Ok(count)) => Calls {

@@ -145,7 +145,9 @@ impl Drop for Cgroup {
     fn drop(&mut self) {
         if let Some(directory) = &self.directory {
             let _ = fs::remove_dir(directory);
-            let _ = directory.parent().map(fs::remove_dir);
+            if let Some(parent) = directory.parent() {
+                let _ = fs::remove_dir(parent);
+            }
         }
     }
 }

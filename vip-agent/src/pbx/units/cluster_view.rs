@@ -57,7 +57,9 @@ impl ClusterView {
             .changed
             .retain(|key, value| has_role && facts.records.get(key).map_or("", String::as_str) != value);
         state.confirmed.clone_from(&facts.records);
-        state.merged = HashMap::from_iter(facts.records.clone().into_iter().chain(state.changed.clone())).into();
+        let mut merged = facts.records.clone();
+        merged.extend(state.changed.clone());
+        state.merged = merged.into();
     }
 
     /// Call this after each step of the core, before its duties are carried out.
@@ -99,7 +101,8 @@ impl ClusterView {
     /// Returns when this node became active, if this agent has seen that. Every file that was changed since then has a
     /// later time, even if the clock has been set back.
     pub(super) fn role_began(&self) -> Option<UnixMs> {
-        let (began, now) = (self.mandate().role_began?, clock::now());
+        let began = self.mandate().role_began?;
+        let now = clock::now();
         Some(UnixMs(
             began.unix.0.min(now.unix.0.saturating_sub(now.boot.0 - began.boot.0)),
         ))

@@ -49,7 +49,9 @@ impl Environment {
         let line = |(name, value): &(String, String)| {
             format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""))
         };
-        file.parent().map(std::fs::create_dir_all).transpose()?;
+        if let Some(directory) = file.parent() {
+            std::fs::create_dir_all(directory)?;
+        }
         std::fs::write(file, self.variables.iter().map(line).collect::<String>())
     }
 

@@ -189,7 +189,8 @@ impl Units {
             .slots
             .get_mut(&unit)
             .expect("the core knows only units that were added here");
-        let (runner, events) = (slot.runner.clone(), self.events.clone());
+        let runner = slot.runner.clone();
+        let events = self.events.clone();
         let task = self.runtime.spawn(async move {
             let outcome = runner.perform(verb).await;
             // Sending fails only when the agent is exiting.
@@ -206,7 +207,11 @@ impl Units {
                 slot.side_jobs.push(task);
             }
             // A new job takes the place of the one before it.
-            _ => slot.job.replace(task).iter().for_each(JoinHandle::abort),
+            _ => {
+                if let Some(previous) = slot.job.replace(task) {
+                    previous.abort();
+                }
+            }
         }
     }
 }

@@ -29,7 +29,9 @@ pub(super) struct Output {
 
 impl Drop for Output {
     fn drop(&mut self) {
-        self.reader.iter().for_each(JoinHandle::abort);
+        if let Some(reader) = &self.reader {
+            reader.abort();
+        }
     }
 }
 

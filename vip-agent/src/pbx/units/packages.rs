@@ -80,12 +80,17 @@ pub(super) async fn systemctl_commands() -> Vec<Systemctl> {
 /// If some commands name the unit, one of them must be an operator's. Otherwise any command may reach the unit through
 /// an alias or a dependency, so all of them must be an operator's.
 pub(super) fn is_operator_stopping(unit: &str, commands: &[Systemctl]) -> bool {
-    let stops = || commands.iter().filter(|command| command.has_any(&["stop", "--now"]));
-    let naming = stops()
-        .filter(|command| command.names(unit))
-        .map(|command| !command.is_of_package)
-        .max();
-    naming.or(stops().map(|command| !command.is_of_package).min()) == Some(true)
+    let stops: Vec<_> = commands
+        .iter()
+        .filter(|command| command.has_any(&["stop", "--now"]))
+        .collect();
+    if stops.iter().any(|command| command.names(unit)) {
+        stops
+            .iter()
+            .any(|command| command.names(unit) && !command.is_of_package)
+    } else {
+        !stops.is_empty() && stops.iter().all(|command| !command.is_of_package)
+    }
 }
 
 #[cfg(test)]

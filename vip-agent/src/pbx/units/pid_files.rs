@@ -40,7 +40,8 @@ pub(super) fn renamed() -> u64 {
 /// node became active. This blocks.
 pub(super) fn set_aside_stale(mount: &Path, role_began: UnixMs) -> bool {
     let _turn = SEARCH.lock();
-    let (mut directories, mut has_renamed) = (Vec::from_iter(RootedPath::open_root(mount)), false);
+    let mut directories = Vec::from_iter(RootedPath::open_root(mount));
+    let mut has_renamed = false;
     for _ in 0..DEPTH_MAX {
         for directory in std::mem::take(&mut directories).iter().take(DIRECTORIES_PER_LEVEL_MAX) {
             let entries = directory.entries().into_iter().flatten();
@@ -49,10 +50,8 @@ pub(super) fn set_aside_stale(mount: &Path, role_began: UnixMs) -> bool {
                 if kind.is_dir() {
                     directories.push(path);
                 } else if is_stale(&path, role_began) {
-                    let (outcome, path) = (
-                        path.rename(&path.with_suffix(".stale"), RenameFlags::empty()),
-                        path.path(),
-                    );
+                    let outcome = path.rename(&path.with_suffix(".stale"), RenameFlags::empty());
+                    let path = path.path();
                     match outcome {
                         Ok(()) => {
                             warn!(
@@ -96,7 +95,8 @@ mod tests {
 
     #[test]
     fn only_an_old_pid_file_that_names_a_live_process_is_renamed() {
-        let (mount, before) = (tempfile::tempdir().unwrap(), crate::clock::now().unix);
+        let mount = tempfile::tempdir().unwrap();
+        let before = crate::clock::now().unix;
         let (data, live) = (
             mount.path().join("postgresql/data"),
             format!("{}\n/data\n", std::process::id()),

@@ -33,7 +33,7 @@ struct Process {
 impl Process {
     fn read(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let fields = Vec::from_iter(stat.rsplit_once(") ")?.1.split(' '));
+        let fields: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').collect();
         Some(Self {
             pid,
             parent: fields.get(1)?.parse().ok()?,
@@ -88,7 +88,7 @@ fn replacements(
                 .and_then(|own| missing.get(&own))
                 .is_some_and(|started| process.started > *started)
     };
-    let mut chosen = Vec::from_iter(others.extract_if(.., replaces).map(|process| process.pid));
+    let mut chosen: Vec<_> = others.extract_if(.., replaces).map(|process| process.pid).collect();
     while let Some(position) = others.iter().position(|process| chosen.contains(&process.parent)) {
         chosen.push(others.swap_remove(position).pid);
     }
@@ -137,7 +137,8 @@ impl Reclaimer {
     /// Moves the processes that replace a missing main process into the cgroup.
     #[expect(clippy::disallowed_methods, reason = "it is in the cgroup file system")]
     pub(super) fn reclaim(&self, cgroup: &Path) {
-        let (present, mut missing) = (main_processes(cgroup), self.known.clone());
+        let present = main_processes(cgroup);
+        let mut missing = self.known.clone();
         missing.retain(|signature, _| !present.contains_key(signature));
         if missing.is_empty() {
             return;
@@ -150,7 +151,7 @@ impl Reclaimer {
                 .flatten()
                 .flatten()
                 .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-            let mut others = Vec::from_iter(pids.filter_map(Process::read));
+            let mut others: Vec<_> = pids.filter_map(Process::read).collect();
             let of_units = members(cgroup.parent().unwrap_or(cgroup));
             others.retain(|process| !of_units.contains(&process.pid) || moved.contains(&process.pid));
             for pid in replacements(&missing, others, Process::signature) {
@@ -180,9 +181,11 @@ mod tests {
         fn exactly_the_later_twins_and_their_descendants_are_chosen(
             rows in prop::collection::vec((0..20usize, 0..10u64, any::<bool>()), 1..20),
         ) {
-            let (mut all, mut expected) = (Vec::new(), BTreeSet::new());
+            let mut all = Vec::new();
+            let mut expected = BTreeSet::new();
             for (position, (parent, started, is_twin)) in rows.iter().enumerate() {
-                let (pid, parent) = (position as i32 + 1, (parent % (position + 1)) as i32);
+                let pid = position as i32 + 1;
+                let parent = (parent % (position + 1)) as i32;
                 all.insert(0, Process { pid, parent, started: *started });
                 if (*is_twin && *started > 5) || expected.contains(&parent) {
                     expected.insert(pid);

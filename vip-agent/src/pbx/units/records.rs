@@ -42,9 +42,14 @@ impl Records {
     /// Returns the changes that end an unfinished upgrade. They also remove the stops that the upgrade's script has
     /// left.
     pub(super) fn end_of_upgrade(&self, unit: &str) -> HashMap<String, String> {
-        let is_of_unit = |path: &str| path.split('/').next() == Some(unit);
-        let ends = |key: &&String| matches!(Record::parse(key), Some(Record::Stopped(path) | Record::Upgrade(path)) if is_of_unit(path));
-        let keys = self.0.keys().filter(ends).filter(|_| self.is_upgrading(unit));
+        if !self.is_upgrading(unit) {
+            return HashMap::new();
+        }
+        let belongs_to_upgrade = |key: &&String| match Record::parse(key) {
+            Some(Record::Stopped(path) | Record::Upgrade(path)) => path.split('/').next() == Some(unit),
+            _ => false,
+        };
+        let keys = self.0.keys().filter(belongs_to_upgrade);
         keys.map(|key| (key.clone(), String::new())).collect()
     }
 }

@@ -19,7 +19,9 @@ pub(super) struct Sandbox {
 impl Sandbox {
     /// Runs a command in the unit's cgroup until it exits. Once it has started, cancelling the caller does not kill it.
     pub(super) async fn run_inside(self: &Arc<Self>, words: &[String], environment: &Environment) -> Result<()> {
-        let (mut command, sandbox, text) = (environment.command(words)?, self.clone(), program_of(words));
+        let mut command = environment.command(words)?;
+        let sandbox = self.clone();
+        let text = program_of(words);
         let child = spawn::off_runtime(move || {
             sandbox.output.attach(&mut command)?;
             sandbox.cgroup.attach(&mut command)?;
@@ -40,7 +42,9 @@ impl Sandbox {
         environment: &Environment,
         within: Duration,
     ) -> Result<()> {
-        let (mut command, sandbox, text) = (environment.command(words)?, self.clone(), program_of(words));
+        let mut command = environment.command(words)?;
+        let sandbox = self.clone();
+        let text = program_of(words);
         let child = spawn::off_runtime(move || {
             sandbox.output.attach(&mut command)?;
             spawn::child(&mut command, &text)

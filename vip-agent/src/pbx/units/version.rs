@@ -43,7 +43,7 @@ struct Reading {
 impl Reading {
     /// Parses `VERSION`, which may be followed by `data=VERSION`.
     fn parse(output: &str) -> Option<Self> {
-        let shorten = |word: &str| String::from_iter(word.chars().take(64));
+        let shorten = |word: &str| word.chars().take(64).collect::<String>();
         let mut words = output.split_whitespace();
         Some(Self {
             installed: shorten(words.next()?),
@@ -53,7 +53,9 @@ impl Reading {
 
     /// Forgets the data's version, because it may have changed since it was read.
     fn outdated(mut self) -> Self {
-        self.data.iter_mut().for_each(String::clear);
+        if let Some(data) = &mut self.data {
+            data.clear();
+        }
         self
     }
 }
@@ -114,7 +116,8 @@ impl Version {
         let environment = environment
             .clone()
             .with("HOLDFAST_DATA_VERSION", self.recorded(&unit.name));
-        let (outcome, mut last) = (installed(unit, &environment).await, lock(&self.last_read));
+        let outcome = installed(unit, &environment).await;
+        let mut last = lock(&self.last_read);
         match outcome {
             Err(Error::CommandSlow { .. }) if last.is_some() => Ok(last.clone().map(Reading::outdated)),
             outcome => outcome.inspect(|version| last.clone_from(version)),
@@ -148,7 +151,8 @@ impl Version {
 
     /// Applies the rules to a reading, and updates the records. Only the active node changes anything.
     fn apply_rules(&self, unit: &str, Reading { installed, data }: &Reading, phase: Phase) -> Option<Change> {
-        let (mut matched, recorded) = (lock(&self.matched), self.recorded(unit));
+        let mut matched = lock(&self.matched);
+        let recorded = self.recorded(unit);
         if !self.cluster.mandate().is_active {
             matched.clear();
             return None;
@@ -205,7 +209,8 @@ impl Version {
         if data.is_some() {
             return self.require_recorded(&unit.name, &installed);
         }
-        let (recorded, is_upgrading) = (self.recorded(&unit.name), self.is_upgrade_unfinished(&unit.name));
+        let recorded = self.recorded(&unit.name);
+        let is_upgrading = self.is_upgrade_unfinished(&unit.name);
         match decide(
             &recorded,
             &installed,
@@ -229,7 +234,8 @@ impl Version {
         environment: &Environment,
         runs: impl Future<Output = Result<bool>>,
     ) -> Surveyed {
-        let (mut found, name) = (Surveyed::default(), &unit.name);
+        let mut found = Surveyed::default();
+        let name = &unit.name;
         let reading = match self.read(unit, environment).await {
             Ok(Some(reading)) => reading,
             Ok(None) => return found,
@@ -245,12 +251,11 @@ impl Version {
         if let Ok(runs) = runs.await {
             self.apply_rules(name, &reading, if runs { Phase::Running } else { Phase::Down });
         }
-        let (installed, can_accept) = (reading.installed, reading.data.is_none());
+        let installed = reading.installed;
+        let can_accept = reading.data.is_none();
         let recorded = self.recorded(name);
-        let (differs, is_upgrading) = (
-            !recorded.is_empty() && recorded != installed,
-            self.cluster.records().is_upgrading(name),
-        );
+        let differs = !recorded.is_empty() && recorded != installed;
+        let is_upgrading = self.cluster.records().is_upgrading(name);
         let choice = |version: &str, description: &str| {
             let mut records = self.cluster.records().end_of_upgrade(name);
             records.insert(Record::Version(name).to_string(), version.to_owned());
@@ -263,9 +268,9 @@ impl Version {
                 ..DataVersion::default()
             }
         };
-        found
-            .versions
-            .extend((is_upgrading && !recorded.is_empty()).then(|| choice(&recorded, "data that was not converted")));
+        if is_upgrading && !recorded.is_empty() {
+            found.versions.push(choice(&recorded, "data that was not converted"));
+        }
         if differs {
             let own = choice(&installed, "the software that is installed");
             let advice = if own.is_downgrade {
@@ -281,10 +286,14 @@ impl Version {
                 )
             };
             let what = format!("unit {name} has version {installed} on this node, but its data has {recorded}");
-            found
-                .problems
-                .extend((!is_upgrading).then(|| Fault::alarm(Kind::VersionDiffers, what).advise(advice)));
-            found.versions.extend(can_accept.then_some(own));
+            if !is_upgrading {
+                found
+                    .problems
+                    .push(Fault::alarm(Kind::VersionDiffers, what).advise(advice));
+            }
+            if can_accept {
+                found.versions.push(own);
+            }
         }
         found.has_other_version = differs && unit.critical;
         found

@@ -47,7 +47,9 @@ pub(super) struct Driver {
     host: Arc<dyn Host>,
     messages: mpsc::UnboundedReceiver<Message>,
     published: watch::Sender<Published>,
-    events: (mpsc::UnboundedSender<Event>, mpsc::UnboundedReceiver<Event>),
+    event_sender: mpsc::UnboundedSender<Event>,
+    /// The events from Docker that the owner has yet to get.
+    events: mpsc::UnboundedReceiver<Event>,
     /// The calls that are under way.
     calls: FuturesUnordered<Abortable<Answering>>,
     /// The handle that cancels each of those calls, by the call's number.
@@ -70,6 +72,7 @@ impl Driver {
         host: Arc<dyn Host>,
     ) -> (Compose, Self) {
         let (sender, messages) = mpsc::unbounded_channel();
+        let (event_sender, events) = mpsc::unbounded_channel();
         let this = Self {
             owner: Owner::new(host.inherited()),
             settings: Arc::new(Settings {
@@ -89,7 +92,8 @@ impl Driver {
             host: host.clone(),
             messages,
             published: watch::Sender::default(),
-            events: mpsc::unbounded_channel(),
+            event_sender,
+            events,
             calls: FuturesUnordered::new(),
             cancels: BTreeMap::new(),
             commands: 0,
@@ -111,12 +115,13 @@ impl Driver {
 
     /// Runs until the handle is dropped.
     pub(super) async fn run(mut self) {
-        let (mut mandates, mut input) = (self.cluster.mandates(), Input::Tick);
+        let mut mandates = self.cluster.mandates();
+        let mut input = Input::Tick;
         loop {
             let timer = OptionFuture::from(self.feed(input).map(|at| self.host.sleep_until(at)));
             input = tokio::select! {
                 biased;
-                Some(event) = self.events.1.recv() => Input::Event(event),
+                Some(event) = self.events.recv() => Input::Event(event),
                 message = self.messages.recv() => match message {
                     Some(message) => self.handle_message(message),
                     None => return,
@@ -130,7 +135,7 @@ impl Driver {
             };
             // An answer may be the end of the stream of events, so the owner gets the queued events first.
             while matches!(input, Input::Answer(..))
-                && let Ok(event) = self.events.1.try_recv()
+                && let Ok(event) = self.events.try_recv()
             {
                 self.feed(Input::Event(event));
             }
@@ -168,9 +173,11 @@ impl Driver {
     /// Steps the owner with this input, and with each answer that is available at once. Returns the time at which the
     /// next step is due.
     fn feed(&mut self, input: Input) -> Option<BootMs> {
-        let (mut inputs, mut wake) = (VecDeque::from([input]), None);
+        let mut inputs = VecDeque::from([input]);
+        let mut wake = None;
         while let Some(input) = inputs.pop_front() {
-            let (mandate, settings) = (self.cluster.mandate(), self.settings.clone());
+            let mandate = self.cluster.mandate();
+            let settings = self.settings.clone();
             let mut step = Step {
                 now: self.host.now(),
                 mandate: &mandate,
@@ -213,7 +220,7 @@ impl Driver {
             }
             Effect::Call(number, call) => {
                 let answering = match call {
-                    Call::Docker(request) => self.engine.clone().request(request, self.events.0.clone()).boxed(),
+                    Call::Docker(request) => self.engine.clone().request(request, self.event_sender.clone()).boxed(),
                     call => self.host.clone().call(call, self.settings.clone()),
                 };
                 let (answering, cancel) = abortable(answering.map(move |answer| (number, answer)).boxed());

@@ -72,7 +72,8 @@ impl Engine {
             }
             .sentence()
         };
-        let (socket, doing) = (self.socket.as_ref().ok_or_else(host)?, request.doing());
+        let socket = self.socket.as_ref().ok_or_else(host)?;
+        let doing = request.doing();
         // A connection would make systemd start Docker again.
         if let Some(service) = &self.service
             && service.is_stopped_on_purpose().await

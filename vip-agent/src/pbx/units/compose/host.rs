@@ -144,7 +144,9 @@ impl Host for Server {
 /// Resolves a site's own links, and stops where they lead to the replicated data, which a standby cannot read.
 fn follow_links(path: &str, settings: &Settings) -> String {
     const LINKS_MAX: usize = 40;
-    let (mut done, mut rest, mut links) = (PathBuf::new(), PathBuf::from(path), 0);
+    let mut done = PathBuf::new();
+    let mut rest = PathBuf::from(path);
+    let mut links = 0;
     while let Some(first) = rest.iter().next().map(PathBuf::from) {
         rest = rest.iter().skip(1).collect();
         let next = done.join(&first);
@@ -154,7 +156,8 @@ fn follow_links(path: &str, settings: &Settings) -> String {
             && !settings.is_replicated(&next)
             && let Ok(target) = next.read_link()
         {
-            (rest, links) = (target.join(rest), links + 1);
+            rest = target.join(rest);
+            links += 1;
         } else {
             done = next;
         }
@@ -165,9 +168,8 @@ fn follow_links(path: &str, settings: &Settings) -> String {
 impl Server {
     /// Must be called inside a runtime.
     pub(super) fn new(unit: &str, config: &Compose, environment: Environment, run: &Path) -> Self {
-        let (environment, file) = (environment.with("PWD", config.directory().display()), |kind| {
-            run.join(format!("{unit}.{kind}"))
-        });
+        let environment = environment.with("PWD", config.directory().display());
+        let file = |kind| run.join(format!("{unit}.{kind}"));
         Self {
             environment: match preflight::docker_socket(config) {
                 Some(socket) => environment.with("DOCKER_HOST", format!("unix://{}", socket.display())),
@@ -231,7 +233,8 @@ impl Server {
 
     /// Returns the command line that runs Compose with the unit's files and these arguments.
     async fn command(&self, config: &Compose, project: Option<&str>, arguments: &[&str]) -> Result<Vec<String>> {
-        let (config, known) = (config.clone(), *self.program.get());
+        let config = config.clone();
+        let known = *self.program.get();
         let (program, files) = off_runtime(move || {
             let program = known.map_or_else(|| docker::Compose::find().map(|compose| compose.words), Ok);
             Ok((
@@ -243,10 +246,8 @@ impl Server {
         })
         .await?;
         self.program.set(Some(program));
-        let (mut words, files) = (
-            program.to_vec(),
-            Vec::from_iter(files.iter().map(|file| file.to_string_lossy())),
-        );
+        let mut words = program.to_vec();
+        let files: Vec<_> = files.iter().map(|file| file.to_string_lossy()).collect();
         words.extend(files.iter().flat_map(|file| ["--file", file]));
         words.extend(project.into_iter().flat_map(|name| ["--project-name", name]));
         Ok(words.iter().chain(arguments).map(|word| (*word).to_owned()).collect())
@@ -257,8 +258,11 @@ impl Server {
 /// it.
 fn read_files(config: &Compose) -> Files {
     let paths = [config.files(), vec![config.file.with_file_name(".env")]].concat();
-    let contents = Vec::from_iter(paths.iter().map(|file| fs::read(file).unwrap_or_default()));
-    let hashes = Vec::from_iter(contents.iter().flat_map(|bytes| *blake3::hash(bytes).as_bytes()));
+    let contents: Vec<_> = paths.iter().map(|file| fs::read(file).unwrap_or_default()).collect();
+    let hashes: Vec<_> = contents
+        .iter()
+        .flat_map(|bytes| *blake3::hash(bytes).as_bytes())
+        .collect();
     let edited = |file: &PathBuf| file.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok();
     Files {
         digest: blake3::hash(&hashes).to_hex()[..16].to_owned(),

@@ -143,9 +143,9 @@ impl Compose {
         if !services.is_empty()
             && let Ok(Reply::Interventions(mut found)) = self.ask(Command::Interventions).await
         {
-            services
-                .iter_mut()
-                .for_each(|service| service.intervention = found.remove(&service.name));
+            for service in services {
+                service.intervention = found.remove(&service.name);
+            }
         }
     }
 

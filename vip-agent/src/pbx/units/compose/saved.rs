@@ -21,10 +21,8 @@ impl<T: Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync + 'static
         let (value, mut changes) = watch::channel(stored);
         tokio::spawn(async move {
             while changes.changed().await.is_ok() {
-                let (path, text) = (
-                    file.clone(),
-                    serde_json::json!(*changes.borrow_and_update()).to_string(),
-                );
+                let path = file.clone();
+                let text = serde_json::json!(*changes.borrow_and_update()).to_string();
                 if let Ok(Err(error)) = tokio::task::spawn_blocking(move || handoff::replace(&path, &text)).await {
                     warn!(%error, "cannot write {} for the next agent", file.display());
                 }

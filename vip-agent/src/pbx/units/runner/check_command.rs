@@ -22,14 +22,16 @@ const REPORTED_CHARS: usize = 1000;
 
 impl Runner {
     pub(crate) async fn watch_check_command(&self, report: impl Fn(Vec<Fault>)) {
-        let (mut ticks_left, mut has_failed) = (0, false);
+        let mut ticks_left = 0;
+        let mut has_failed = false;
         loop {
             tokio::time::sleep(TICK).await;
             if !self.unit.cluster.mandate().has_role {
                 report(Vec::new());
             }
             if !self.is_healthy.load(Ordering::Relaxed) {
-                (ticks_left, has_failed) = (0, false);
+                ticks_left = 0;
+                has_failed = false;
             } else if ticks_left > 0 {
                 ticks_left -= 1;
             } else {
@@ -40,31 +42,31 @@ impl Runner {
                 )
                 .await;
                 ticks_left = TICKS_WHILE_BAD;
-                match (std::mem::replace(&mut has_failed, output.is_err()), output) {
-                    (_, Ok(output)) if output.trim().is_empty() => {
+                let had_failed = std::mem::replace(&mut has_failed, output.is_err());
+                match output {
+                    Ok(output) if output.trim().is_empty() => {
                         ticks_left = TICKS_WHILE_GOOD;
                         report(Vec::new());
                     }
-                    (_, Ok(output)) => report(vec![self.check_alarm(&output)]),
-                    (true, Err(error)) => report(vec![
+                    Ok(output) => report(vec![self.check_alarm(&output)]),
+                    Err(error) if had_failed => report(vec![
                         self.check_alarm(&format!("its `check_command` fails: {}", error.sentence())),
                     ]),
                     // A first failure is not reported, because the unit may have been stopped meanwhile.
-                    (false, Err(_)) => {}
+                    Err(_) => {}
                 }
             }
         }
     }
 
     fn check_alarm(&self, output: &str) -> Fault {
-        let text = String::from_iter(
-            output
-                .trim()
-                .trim_end_matches('.')
-                .replace('\n', " ")
-                .chars()
-                .take(REPORTED_CHARS),
-        );
+        let text: String = output
+            .trim()
+            .trim_end_matches('.')
+            .replace('\n', " ")
+            .chars()
+            .take(REPORTED_CHARS)
+            .collect();
         Fault::alarm(
             Kind::UnitCheckFailed,
             format!("unit {}: {}", self.unit.name, escape::printable(&text)),

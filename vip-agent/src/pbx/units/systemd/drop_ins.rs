@@ -85,7 +85,7 @@ impl DropIns {
         }
         // The first line tells this node's drop-ins from those of another agent on the same machine.
         let heading = format!("# Written by Holdfast. The service may only start on the data in {mount:?}.\n");
-        let services = Vec::from_iter(wanted.iter().map(|conditions| conditions.service.clone()));
+        let services: Vec<_> = wanted.iter().map(|conditions| conditions.service.clone()).collect();
         if !wanted.is_empty() {
             self.write(&Path::new(SYSTEMD).join(format!("{HELPER}.service")), &helper()?)?;
         }
@@ -181,7 +181,8 @@ impl DropIns {
 
     /// Enables the services that lack their link. The next call of `keep` reloads systemd, once for all services.
     fn enable(&mut self, services: &[String]) -> Result<()> {
-        let (now, mut failure) = (clock::now().boot, None);
+        let now = clock::now().boot;
+        let mut failure = None;
         self.asked.retain(|_, (at, _)| now.since(*at) < ASK_EVERY);
         for service in services.iter().filter(|service| !link(service).is_symlink()) {
             let (_, why) = self.asked.entry(service.clone()).or_insert_with(|| {
@@ -248,7 +249,7 @@ fn text(conditions: &Conditions, delays: &str) -> String {
             path.to_string_lossy().replace('%', "%%").replace('\n', " ")
         )
     };
-    let conditions = String::from_iter([&permit].into_iter().chain(paths).map(line));
+    let conditions: String = [&permit].into_iter().chain(paths).map(line).collect();
     // `ExecCondition=` checks the permit again. In newer versions of systemd, `Restart=` ignores conditions, and a
     // site's drop-in can also reset them all by accident.
     format!(

@@ -17,7 +17,7 @@ pub(super) async fn kill_asterisk(service: &str, environment: &Environment) -> R
     if service != SERVICE {
         return Ok(());
     }
-    let words = Vec::from_iter(KILL.split(' ').map(String::from));
+    let words: Vec<_> = KILL.split(' ').map(String::from).collect();
     match probes::output_of(&words, environment, KILL_WITHIN).await {
         Err(Error::CommandFailed {
             code: Some(NOTHING_MATCHED),

@@ -107,7 +107,15 @@ pub(super) struct Requests<'a> {
     systemd: &'a Systemd,
     changes: tokio::sync::watch::Receiver<()>,
     /// What the service's history showed at the last change.
-    seen: (u64, Option<u32>),
+    seen: StartsAndStop,
+}
+
+#[derive(Clone, Copy, Default)]
+struct StartsAndStop {
+    /// How often the service has begun to start.
+    starts: u64,
+    /// The job that has stopped the service, if it is stopped.
+    stopped_by: Option<u32>,
 }
 
 impl Requests<'_> {
@@ -117,22 +125,25 @@ impl Requests<'_> {
             // This cannot fail, because the sender is static.
             let _ = self.changes.changed().await;
             let path = lock(&self.systemd.known_path).clone();
-            let now =
-                signals::with_history(&path, |history| (history.starts, history.stopped_by())).unwrap_or_default();
-            let (starts, stop) = std::mem::replace(&mut self.seen, now);
-            if now.1.is_none() && now.0 > starts {
+            let now = signals::with_history(&path, |history| StartsAndStop {
+                starts: history.starts,
+                stopped_by: history.stopped_by(),
+            })
+            .unwrap_or_default();
+            let before = std::mem::replace(&mut self.seen, now);
+            if now.stopped_by.is_none() && now.starts > before.starts {
                 return Intervention::Restart;
             }
             // Somebody else's job has found the service down and has left it so.
             if let Some(job) = signals::with_history(&path, |history| history.idle_job.take()).flatten()
-                && now.1 == stop
+                && now.stopped_by == before.stopped_by
                 && !OWN_JOBS.lock().await.contains(&job)
                 && !is_shutting_down().await
             {
                 return Intervention::StopWhileDown(job.into());
             }
-            if now.1.is_some()
-                && now.1 != stop
+            if now.stopped_by.is_some()
+                && now.stopped_by != before.stopped_by
                 && let Some(stop @ Intervention::Stop(_)) = self.systemd.intervention().await
             {
                 return stop;
@@ -241,7 +252,8 @@ impl Systemd {
     /// Asks systemd for a job of this kind. It notes the job as this agent's own, together with the jobs that it causes
     /// for other units.
     async fn request(&self, kind: &str) -> Result<()> {
-        let (mut own, path) = (OWN_JOBS.lock().await, self.watch().await?);
+        let mut own = OWN_JOBS.lock().await;
+        let path = self.watch().await?;
         // systemd merges this stop with one that somebody else has requested. That job must not count as this agent's.
         let joined = signals::with_history(&path, |history| history.job())
             .flatten()
@@ -254,7 +266,7 @@ impl Systemd {
         own.extend(
             affected
                 .iter()
-                .map(|job| job.0)
+                .map(|(id, ..)| *id)
                 .chain([id])
                 .filter(|id| Some(*id) != joined),
         );
@@ -284,7 +296,8 @@ impl Systemd {
     /// Returns the stop or start that somebody else has requested. The signals are processed first, so the result is at
     /// least as new as any earlier answer of systemd.
     pub(super) async fn intervention(&self) -> Option<Intervention> {
-        let (path, listener) = (self.watch().await.ok()?, BUS.lock().await.clone()?.1);
+        let path = self.watch().await.ok()?;
+        let (_, listener) = BUS.lock().await.clone()?;
         let own = OWN_JOBS.lock().await;
         listener.catch_up().await;
         let found = signals::with_history(&path, |history| history.report(|job| own.contains(&job)))??;
@@ -316,7 +329,8 @@ impl Systemd {
 
     /// Calls `work` with the unit's history, after all signals that have arrived have been processed.
     async fn with_history<T>(&self, work: impl FnOnce(&mut History) -> T) -> Option<T> {
-        let (path, listener) = (self.watch().await.ok()?, BUS.lock().await.clone()?.1);
+        let path = self.watch().await.ok()?;
+        let (_, listener) = BUS.lock().await.clone()?;
         listener.catch_up().await;
         signals::with_history(&path, work)
     }
@@ -325,7 +339,7 @@ impl Systemd {
         Requests {
             systemd: self,
             changes: signals::CHANGES.subscribe(),
-            seen: (0, None),
+            seen: StartsAndStop::default(),
         }
     }
 

@@ -58,7 +58,8 @@ impl Systemd {
         if reading.is_up() {
             return None;
         }
-        let (names, mut commands) = (self.list("Names").await, packages::systemctl_commands().await);
+        let names = self.list("Names").await;
+        let mut commands = packages::systemctl_commands().await;
         commands.retain(|command| command.has_any(&VERBS) && names.iter().any(|name| command.names(name)));
         let has_crashed = self.with_history(|history| history.is_recovering()).await == Some(true);
         let evidence = Evidence {

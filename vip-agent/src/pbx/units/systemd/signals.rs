@@ -65,7 +65,11 @@ impl Listener {
             loop {
                 tokio::select! {
                     biased;
-                    Some(Ok(signal)) = signals.next() => drop(handle_signal(&signal).await.map(|()| CHANGES.send_replace(()))),
+                    Some(Ok(signal)) = signals.next() => {
+                        if handle_signal(&signal).await.is_some() {
+                            CHANGES.send_replace(());
+                        }
+                    }
                     next = waiting.recv() => match next {
                         Some(waiter) => drop(waiter.send(())),
                         None => return,
@@ -95,7 +99,8 @@ impl Listener {
 
 /// Applies one signal to its unit's history. Returns `None` if it concerns no watched unit.
 async fn handle_signal(signal: &Message) -> Option<()> {
-    let (header, body) = (signal.header(), signal.body());
+    let header = signal.header();
+    let body = signal.body();
     // Only broadcasts count, because the bus applies the match rule about the sender only to those.
     match header.member().filter(|_| header.destination().is_none())?.as_str() {
         "PropertiesChanged" => {
@@ -157,13 +162,13 @@ fn take<T: TryFrom<OwnedVariant>>(properties: &mut HashMap<String, OwnedVariant>
 
 /// Returns the path of a unit's object, as systemd derives it from the unit's name.
 fn path_of(unit: &str) -> String {
-    let escape =
-        |(position, byte): (usize, u8)| match byte.is_ascii_alphabetic() || (position > 0 && byte.is_ascii_digit()) {
-            true => char::from(byte).to_string(),
-            false => format!("_{byte:02x}"),
-        };
-    format!(
-        "{MANAGER}/unit/{}",
-        String::from_iter(unit.bytes().enumerate().map(escape))
-    )
+    let mut path = format!("{MANAGER}/unit/");
+    for (position, byte) in unit.bytes().enumerate() {
+        if byte.is_ascii_alphabetic() || (position > 0 && byte.is_ascii_digit()) {
+            path.push(char::from(byte));
+        } else {
+            path += &format!("_{byte:02x}");
+        }
+    }
+    path
 }

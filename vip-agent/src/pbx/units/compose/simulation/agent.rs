@@ -75,18 +75,17 @@ impl Agent {
                 intervention,
             }));
         });
-        let (mut driver, mut is_stalled) = (Box::pin(driver.run()), this.is_stalled.subscribe());
+        let mut driver = Box::pin(driver.run());
+        let mut is_stalled = this.is_stalled.subscribe();
         this.tasks.spawn(async move {
             while is_stalled.wait_for(|is_stalled| !is_stalled).await.is_ok() {
                 tokio::select! { biased; _ = is_stalled.changed() => {}, () = &mut driver => return }
             }
         });
-        let (compose, surveyed, docker, mut changes) = (
-            this.compose.clone(),
-            this.surveyed.clone(),
-            machine.docker.clone(),
-            this.cluster.version_changes(),
-        );
+        let compose = this.compose.clone();
+        let surveyed = this.surveyed.clone();
+        let docker = machine.docker.clone();
+        let mut changes = this.cluster.version_changes();
         this.tasks.spawn(async move {
             loop {
                 *lock(&surveyed) = compose.survey().await;
@@ -104,7 +103,9 @@ impl Agent {
         self.cluster.set_mandate(self.core.mandate());
         for duty in duties {
             let Duty::Unit { unit, job, verb } = duty else { continue };
-            let (compose, machine, events) = (self.compose.clone(), self.machine.clone(), self.events.0.clone());
+            let compose = self.compose.clone();
+            let machine = self.machine.clone();
+            let events = self.events.0.clone();
             let task = self.tasks.spawn(async move {
                 let outcome = perform(&compose, &machine, verb).await;
                 drop(events.send(Event::Unit { unit, job, outcome }));
@@ -138,7 +139,8 @@ impl Agent {
 
     /// Returns true if `holdfast status` would show that this node could take over.
     pub(super) fn could_take_over(&self) -> bool {
-        let (surveyed, faults) = (lock(&self.surveyed), self.core.faults(self.machine.now()));
+        let surveyed = lock(&self.surveyed);
+        let faults = self.core.faults(self.machine.now());
         faults
             .iter()
             .chain(&surveyed.problems)

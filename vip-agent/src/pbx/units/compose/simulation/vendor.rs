@@ -144,7 +144,8 @@ impl Vendor {
     }
 
     async fn convert(&self) -> Result<(), Refusal> {
-        let (docker, name) = (&self.machine.docker, INIT_SERVICES[1]);
+        let docker = &self.machine.docker;
+        let name = INIT_SERVICES[1];
         docker.containerd_ready().await?;
         docker
             .state()

@@ -63,7 +63,8 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(seed: u64) -> Self {
-        let (clock, sockets) = (watch::Sender::new(1_000_000), tempfile::tempdir().unwrap());
+        let clock = watch::Sender::new(1_000_000);
+        let sockets = tempfile::tempdir().unwrap();
         let nodes = [0, 1].map(|number| {
             let machine = Arc::new(Machine {
                 docker: Docker::new(clock.subscribe(), seed * 2 + number),
@@ -124,7 +125,8 @@ impl World {
 
     /// Gives the active node this role. Its containers must be fenced after `fenced_in_ms`.
     pub(super) fn set_role(&mut self, role: Role, fenced_in_ms: Option<u64>) {
-        let (now, node) = (self.now(), &mut self.nodes[self.active]);
+        let now = self.now();
+        let node = &mut self.nodes[self.active];
         println!("{now} n{}: {role:?}", self.active);
         node.term = if node.role == Role::Standby { now } else { node.term };
         (node.role, node.deadline) = (role, fenced_in_ms.map(|ms| (now + ms, Vec::new())));
@@ -169,7 +171,8 @@ impl World {
 
     /// Returns true if the active node runs every service, and with the data's version.
     pub(super) fn serves(&self) -> bool {
-        let (mut state, data) = (self.nodes[self.active].machine.docker.state(), lock(&self.data));
+        let mut state = self.nodes[self.active].machine.docker.state();
+        let data = lock(&self.data);
         SERVICES.iter().all(|name| {
             state.container(name).is_ok_and(|container| {
                 container.has_processes
@@ -205,7 +208,8 @@ impl World {
 
     /// Lets everything happen that takes no time.
     async fn settle(&mut self) {
-        let (mut idle, mut seen) = (0, 0);
+        let mut idle = 0;
+        let mut seen = 0;
         while idle < IDLE_TURNS {
             tokio::task::yield_now().await;
             self.nodes
@@ -223,7 +227,8 @@ impl World {
 
     /// Plays one node's daemon for one tick: it sends the agent its facts, and takes in the agent's report.
     fn run_daemon(&mut self, number: usize) {
-        let (now, node) = (self.now(), &mut self.nodes[number]);
+        let now = self.now();
+        let node = &mut self.nodes[number];
         node.machine.docker.tick();
         let (Some(agent), is_active) = (&mut node.agent, node.role == Role::Active) else {
             return;
@@ -303,10 +308,13 @@ impl World {
 
     /// Asserts rules 1 and 2 of the parent module for one node.
     fn check_rules(&mut self, number: usize) {
-        let (now, machine) = (self.now(), self.nodes[number].machine.clone());
+        let now = self.now();
+        let machine = self.nodes[number].machine.clone();
         let mut state = machine.docker.state();
         for (asked_ms, started) in state.requested_starts.drain(..) {
-            let (name, software, data) = (&started.name, &*started.image.version, &lock(&self.data).version);
+            let name = &started.name;
+            let software = &*started.image.version;
+            let data = &lock(&self.data).version;
             println!("{now} n{number}: starts {name} {software}");
             assert!(
                 ["db", data].contains(&software),
