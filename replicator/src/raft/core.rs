@@ -42,7 +42,7 @@ pub use standby::Unfit;
 use crate::raft::fingerprints::Fingerprints;
 use crate::raft::lease::{Lease, Timing};
 use crate::raft::memory_log::{MemoryLog, OldEntries, Wanted};
-use crate::raft::unclean_start::{Forgetful, Permission};
+use crate::raft::unclean_start::{Forgetful, Permission, Position};
 use crate::raft::wire::PeerMessage;
 use bytes::Bytes;
 use holdfast_placement::Findings;
@@ -148,6 +148,14 @@ struct Held {
     messages: Vec<Message>,
 }
 
+/// The part of a leader's heartbeat that the response must echo.
+#[derive(Clone, Copy, Debug, Default)]
+struct Heartbeat {
+    term: u64,
+    /// The send time, by the leader's clock.
+    sent_at_ms: u64,
+}
+
 /// What this node knows about one of its peers.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
@@ -157,10 +165,10 @@ pub struct Peer {
     pub heard_ms: u64,
     /// True if this node's own connection to the peer is up, so that both directions work.
     reached: bool,
-    /// The term and send time of the last heartbeat accepted from the peer.
-    heartbeat: (u64, u64),
+    /// The last heartbeat that was accepted from the peer.
+    heartbeat: Heartbeat,
     /// The term and the index up to which the peer has received this node's entries.
-    received: (u64, u64),
+    received: Position,
     delivery: delivery::Delivery,
     /// The peer needs no entry up to this index, as it last reported. This outlasts the connection.
     stored: u64,
@@ -177,6 +185,17 @@ pub struct Peer {
     /// How many entries the peer had confirmed as durable but lacked after a restart, and the BOOTTIME at which that
     /// was detected.
     pub forgot: Option<(u64, u64)>,
+}
+
+impl Peer {
+    /// Returns the index up to which the peer has received this node's entries of `term`, or zero.
+    fn received_in(&self, term: u64) -> u64 {
+        if self.received.term == term {
+            self.received.index
+        } else {
+            0
+        }
+    }
 }
 
 /// The consensus state of one node. `O` reads the log entries that are only on disk.
@@ -202,7 +221,7 @@ pub struct Core<O: OldEntries> {
     /// True if the leader needs no early `Received` message for the entries it sent. It is answered after the sync.
     synced_only: bool,
     /// A term, and the index up to which appends have shown this log to match that term's leader.
-    matches_leader: (u64, u64),
+    matches_leader: Position,
     /// The last index up to which the appends since the previous `Ready` were found to fit this log.
     compared_until: u64,
     /// Identifies the entries of this log, so that a fork from a peer's log is detected.
@@ -233,8 +252,10 @@ pub struct Core<O: OldEntries> {
     timeout_drawn_for: (u64, StateRole, u64),
     /// The randomized election timeout, in ticks.
     election_timeout_ticks: usize,
-    /// The last state message, and when it was sent. Setting the time to zero makes the next message due.
-    state_sent: (stream::NodeState, u64),
+    /// The last state message that was sent.
+    sent_state: stream::NodeState,
+    /// When `sent_state` was sent. Setting this to zero makes the next state message due.
+    state_sent_ms: u64,
     /// The index of the first entry of the term that this node leads.
     own_term_first_index: Option<u64>,
     /// The commit index at the last tick.
@@ -367,7 +388,7 @@ impl<O: OldEntries> Core<O> {
             campaign_permission: Permission::All,
             held: VecDeque::new(),
             synced_only: false,
-            matches_leader: (0, 0),
+            matches_leader: Position::default(),
             compared_until: 0,
             fingerprints: Fingerprints::default(),
             section: sections::Section::Empty,
@@ -386,7 +407,8 @@ impl<O: OldEntries> Core<O> {
             fast_ppm: 0,
             timeout_drawn_for: (u64::MAX, StateRole::Follower, 0),
             election_timeout_ticks: election_ticks,
-            state_sent: (stream::NodeState::default(), 0),
+            sent_state: stream::NodeState::default(),
+            state_sent_ms: 0,
             own_term_first_index: None,
             committed_at_last_tick: 0,
             committed_at_ms: 0,
@@ -439,7 +461,8 @@ impl<O: OldEntries> Core<O> {
         self.ticks += 1;
         self.vip_gate.tick(self.ticks, now_ms);
         if self.committed() > self.committed_at_last_tick {
-            (self.committed_at_last_tick, self.committed_at_ms) = (self.committed(), now_ms);
+            self.committed_at_last_tick = self.committed();
+            self.committed_at_ms = now_ms;
         }
 
         // Update the timers first, because `may_campaign` below depends on them.
@@ -501,31 +524,13 @@ impl<O: OldEntries> Core<O> {
             PeerMessage::Received(received) if received.index > self.last() => {}
             PeerMessage::Received(received) => {
                 if let Some(peer) = self.peers.get_mut(&from) {
-                    peer.received = peer.received.max((received.term, received.index));
+                    peer.received = peer.received.max(Position {
+                        term: received.term,
+                        index: received.index,
+                    });
                 }
             }
-            PeerMessage::State(state) => {
-                if let Some(peer) = self.peers.get_mut(&from) {
-                    let is_first_state = peer.state.is_none_or(|known| known.boot != state.boot);
-                    peer.state = Some(state);
-                    peer.stored = state.stored.max(state.applied);
-                    peer.heard_ms = now_ms;
-                    if state.leader == from {
-                        // A leader's log ends with an entry of its own term.
-                        let (term, boot) = (state.last_term, state.boot);
-                        peer.led = peer.led.max(Some(Leadership { term, boot }));
-                    }
-                    // The peer may have lost entries while it was away, so its earlier confirmations are checked.
-                    if is_first_state {
-                        self.verify_progress(from, &state);
-                        self.on_peer_returned();
-                    }
-                    self.skip_unavailable_entries(from, state.last_index);
-                    if state.priority == Some(0) {
-                        self.node.raft.max_msg_size = self.config.sizes.message_max.min(REMOTE_MESSAGE_MAX);
-                    }
-                }
-            }
+            PeerMessage::State(state) => self.on_peer_state(from, &state),
             PeerMessage::Handover(handover) => {
                 if let Some(peer) = self.peers.get_mut(&from) {
                     peer.handover = Some(handover);
@@ -539,6 +544,33 @@ impl<O: OldEntries> Core<O> {
         self.step_down_if_reverted(from);
     }
 
+    /// Records a peer's state message, and corrects what raft-rs assumes about that peer's log.
+    fn on_peer_state(&mut self, from: u64, state: &stream::NodeState) {
+        let Some(peer) = self.peers.get_mut(&from) else { return };
+        // This is the first state of a connection, or of a new start of the peer.
+        let is_first_state = peer.state.is_none_or(|known| known.boot != state.boot);
+        peer.state = Some(*state);
+        peer.stored = state.stored.max(state.applied);
+        peer.heard_ms = self.now_ms;
+        if state.leader == from {
+            // A leader's log ends with an entry of its own term.
+            peer.led = peer.led.max(Some(Leadership {
+                term: state.last_term,
+                boot: state.boot,
+            }));
+        }
+
+        // The peer may have lost entries while it was away, so its earlier confirmations are checked.
+        if is_first_state {
+            self.verify_progress(from, state);
+            self.on_peer_returned();
+        }
+        self.skip_unavailable_entries(from, state.last_index);
+        if state.priority == Some(0) {
+            self.node.raft.max_msg_size = self.config.sizes.message_max.min(REMOTE_MESSAGE_MAX);
+        }
+    }
+
     /// Sets whether followers are told of each commit at once. That is needed while a caller waits for them to apply.
     pub fn tell_commits(&mut self, at_once: bool) {
         self.node.skip_bcast_commit(!at_once);
@@ -547,7 +579,8 @@ impl<O: OldEntries> Core<O> {
     /// Records a peer's timers and the index at which its last resync ended, as reported in the handshake.
     pub fn greeted(&mut self, peer: u64, timing: Timing, joined: u64) {
         if let Some(known) = self.peers.get_mut(&peer) {
-            (known.timing, known.joined) = (timing, joined);
+            known.timing = timing;
+            known.joined = joined;
         }
         // The peer's answers on its previous connection may be lost.
         self.on_new_connection();
@@ -558,7 +591,7 @@ impl<O: OldEntries> Core<O> {
         if let Some(known) = self.peers.get_mut(&peer) {
             known.reached = true;
             // Send the state at once. The peer has forgotten it, and needs it to decide whether this node may campaign.
-            self.state_sent.1 = 0;
+            self.state_sent_ms = 0;
         }
         self.on_new_connection();
     }
@@ -619,7 +652,8 @@ impl<O: OldEntries> Core<O> {
         // end once this node has durably caught up with its leader.
         if let Some(unclean_start) = &mut self.unclean_start {
             // Only entries known to be the leader's count, because the end of this log may be from a term that lost.
-            let (term, durable) = (self.node.raft.term, self.node.raft.raft_log.persisted);
+            let term = self.node.raft.term;
+            let durable = self.node.raft.raft_log.persisted;
             unclean_start.holds(term, durable.min(self.node.raft.raft_log.committed));
             for message in released
                 .iter()
@@ -647,17 +681,16 @@ impl<O: OldEntries> Core<O> {
         if index.0 > self.node.raft.raft_log.applied() {
             self.node.advance_apply_to(index.0);
         }
-        let (durable, replicated) = (self.durable(), self.replicated_to_near_peers());
+        let durable = self.durable();
+        let replicated = self.replicated_to_near_peers();
         self.node.mut_store().release(index.0.min(durable), replicated);
     }
 
     /// Frees unapplied entries when applying is stalled. The apply worker then reads them from the log.
     pub(super) fn release_unapplied(&mut self) {
         if self.node.store().bytes_after(self.applied) > UNAPPLIED_MAX {
-            let (handed_out, replicated) = (
-                self.node.store().handed_out.min(self.durable()),
-                self.replicated_to_near_peers(),
-            );
+            let handed_out = self.node.store().handed_out.min(self.durable());
+            let replicated = self.replicated_to_near_peers();
             self.node.mut_store().release(handed_out, replicated);
         }
     }

@@ -201,7 +201,8 @@ impl ByteCounts {
     const SHORT: usize = 1 << 10;
 
     fn of(entry: &Entry) -> Self {
-        let (log, data) = (size(entry), &entry.data);
+        let log = size(entry);
+        let data = &entry.data;
         let is_short = !data.is_empty() && data.len() <= Self::SHORT;
         let written = if is_short { effects::written(data) } else { 0 };
         Self {

@@ -32,21 +32,25 @@ pub(super) struct Throttle {
     /// The bytes that were allowed, and the bytes that were read, since the last reset.
     granted: u64,
     read: u64,
-    /// The time of the last refill, and the bytes that had been appended to the log by then.
-    filled: (u64, u64),
+    /// The time of the last refill.
+    refilled_ms: u64,
+    /// The bytes that had been appended to the log at the last refill.
+    appended_at_refill: u64,
 }
 
 impl Throttle {
     /// Refills the bucket, and returns the size and the delay of the next read. `appended` is the total size of the
     /// entries that were appended to the log.
     fn next(&mut self, now_ms: u64, appended: u64) -> Portion {
-        if now_ms > self.filled.0 + RESET_AFTER_MS {
+        if now_ms > self.refilled_ms + RESET_AFTER_MS {
             *self = Self {
-                filled: (now_ms, appended),
+                refilled_ms: now_ms,
+                appended_at_refill: appended,
                 ..Self::default()
             };
         }
-        let (then_ms, appended_then) = std::mem::replace(&mut self.filled, (now_ms, appended));
+        let then_ms = std::mem::replace(&mut self.refilled_ms, now_ms);
+        let appended_then = std::mem::replace(&mut self.appended_at_refill, appended);
         let rate = if self.read < BURST_BYTES {
             BURST_BYTES_PER_MS
         } else {
@@ -91,7 +95,7 @@ impl<O: OldEntries> Core<O> {
             self.throttle = Throttle::default();
             // Send the state at once, because the peer reports itself as a standby until it learns how far behind it
             // is.
-            self.state_sent.1 = 0;
+            self.state_sent_ms = 0;
         }
     }
 

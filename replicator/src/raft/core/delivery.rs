@@ -21,7 +21,9 @@ impl Delivery {
     /// Records that the peer has the entries up to `confirmed`, while the leader's log ends at `last`.
     fn observe(&mut self, now_ms: u64, term: u64, confirmed: u64, last: u64) {
         if term != self.term || confirmed > self.confirmed {
-            (self.term, self.confirmed, self.progress_ms) = (term, confirmed, now_ms);
+            self.term = term;
+            self.confirmed = confirmed;
+            self.progress_ms = now_ms;
         } else if self.confirmed >= last {
             self.progress_ms = now_ms;
         }
@@ -45,10 +47,11 @@ impl<O: OldEntries> Core<O> {
     /// Updates each peer's progress from its Raft responses, its `Received` messages and its state. The leader calls
     /// this at every tick.
     pub(super) fn observe_delivery(&mut self) {
-        let (term, last) = (self.term(), self.last());
+        let term = self.term();
+        let last = self.last();
         for (id, peer) in &mut self.peers {
             let matched = self.node.raft.prs().get(*id).map_or(0, |progress| progress.matched);
-            let received = if peer.received.0 == term { peer.received.1 } else { 0 };
+            let received = peer.received_in(term);
             let reported = peer.state.filter(|state| state.last_term == term);
             let confirmed = matched.max(received).max(reported.map_or(0, |state| state.last_index));
             peer.delivery.observe(self.now_ms, term, confirmed, last);

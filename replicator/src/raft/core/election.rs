@@ -79,7 +79,8 @@ impl<O: OldEntries> Core<O> {
         if self.now_ms >= held_from_ms + self.hold_ms || self.has_leader_exited() {
             return false;
         }
-        let (own, mut may_hold) = (self.position(), false);
+        let own = self.position();
+        let mut may_hold = false;
         for (id, peer) in &self.peers {
             match heard(peer, self.now_ms) {
                 // A leader that has just been cut off still seems present.
@@ -146,7 +147,7 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns true if both peers are present with working disks, and one of them would serve.
     pub(crate) fn could_peers_continue(&self) -> bool {
-        let states = Vec::from_iter(self.present_peers().filter_map(|peer| peer.state));
+        let states: Vec<_> = self.present_peers().filter_map(|peer| peer.state).collect();
         states.len() == self.peers.len()
             && states.iter().all(|state| !state.disk_stalled)
             && states

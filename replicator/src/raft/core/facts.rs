@@ -86,7 +86,7 @@ impl<O: OldEntries> Core<O> {
         let term = self.term();
         let matched = self.node.raft.prs().get(id).map_or(0, |progress| progress.matched);
         let reported = self.peers.get(&id).map_or(0, |peer| {
-            let received = if peer.received.0 == term { peer.received.1 } else { 0 };
+            let received = peer.received_in(term);
             received.max(peer.state.map_or(0, |state| state.last_index))
         });
         self.node.store().bytes_after(matched.max(reported))
@@ -129,11 +129,11 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns the indexes up to which a peer has received this leader's entries, and has synced them.
     pub fn confirmed_by(&self, id: u64) -> (u64, u64) {
-        let peer = self.peers.get(&id).filter(|peer| peer.received.0 == self.term());
+        let received = self.peers.get(&id).map_or(0, |peer| peer.received_in(self.term()));
         let progress = self.node.raft.prs().get(id).filter(|_| self.is_leader());
         let synced = progress.map_or(0, |progress| progress.matched);
         // A peer that was asked to answer only after its sync sends no `Received` message.
-        (peer.map_or(0, |peer| peer.received.1).max(synced), synced)
+        (received.max(synced), synced)
     }
 
     /// Returns the end of a peer's log as it last reported it, if the peer is present.
@@ -192,7 +192,8 @@ impl<O: OldEntries> Core<O> {
         let peer_timings = || self.peers.values().map(|peer| peer.timing);
         let after_ms = peer_timings().map(|timing| timing.after_lease_ms).max().unwrap_or(0);
         let lease_ms = peer_timings().map(|timing| timing.lease_ms).max().unwrap_or(0);
-        let (after_ms, lease_ms) = (after_ms.max(after_lease_ms), lease_ms.max(self.config.lease_ms));
+        let after_ms = after_ms.max(after_lease_ms);
+        let lease_ms = lease_ms.max(self.config.lease_ms);
         // A VIP behind a gate does not outlast its lease (see `vip_gate`).
         let after_ms = if self.earlier_vips_are_gated() { 0 } else { after_ms };
         let given = self.given_by().map(|(_, handover)| handover);
@@ -245,22 +246,23 @@ impl<O: OldEntries> Core<O> {
     /// this log has only later terms.
     pub(super) fn out_of_reach(&self) -> Vec<u64> {
         let first = self.first();
-        let before = self.node.raft.raft_log.term(first.saturating_sub(1)).unwrap_or(0);
-        let behind = |id: u64, peer: &Peer| {
+        // This is zero if the term is unknown.
+        let term_before_first = self.node.raft.raft_log.term(first.saturating_sub(1)).unwrap_or(0);
+        let cannot_catch_up = |id: u64, state: &NodeState| {
             let progress = self.node.raft.prs().get(id);
             let (matched, next) = progress.map_or((0, 0), |progress| (progress.matched, progress.next_idx));
-            let is_other = |term| before > 0 && term != before;
-            let ends_before =
-                |last, term| last < first.saturating_sub(1) || term < before || (last < first && is_other(term));
-            let cannot_catch_up = |state: &NodeState| {
-                let is_gone = matched.saturating_add(1) < first && ends_before(state.last_index, state.last_term);
-                is_gone || next <= self.unreadable_at
-            };
-            self.is_leader() && peer.state.as_ref().is_some_and(cannot_catch_up)
+            let ends_with_other_term = term_before_first > 0 && state.last_term != term_before_first;
+            let ends_before_log = state.last_index < first.saturating_sub(1)
+                || state.last_term < term_before_first
+                || (state.last_index < first && ends_with_other_term);
+            let is_next_trimmed = matched.saturating_add(1) < first && ends_before_log;
+            is_next_trimmed || next <= self.unreadable_at
         };
         self.peers
             .iter()
-            .filter(|(id, peer)| behind(**id, peer))
+            .filter(|(id, peer)| {
+                self.is_leader() && peer.state.as_ref().is_some_and(|state| cannot_catch_up(**id, state))
+            })
             .map(|(id, _)| *id)
             .collect()
     }

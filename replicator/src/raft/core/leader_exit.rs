@@ -74,7 +74,7 @@ impl<O: OldEntries> Core<O> {
             return false;
         }
         // Both sides compare what they have told each other, so that they come to the same result.
-        let is_eligible = self.state_sent.0.eligible;
+        let is_eligible = self.sent_state.eligible;
         let state = self.peers.get(&request.from).and_then(|peer| peer.state);
         let position = Position {
             term: request.log_term,

@@ -107,7 +107,8 @@ impl<O: OldEntries> Core<O> {
 
         // raft-rs reads the entries from the in-memory log from here on, although they are not durable yet.
         self.node.mut_store().append(&entries);
-        (self.stepped_bytes, self.compared_until) = (0, 0);
+        self.stepped_bytes = 0;
+        self.compared_until = 0;
         self.held.push_back(Held {
             number,
             needs_sync,
@@ -193,8 +194,12 @@ impl<O: OldEntries> Core<O> {
         let sent_at_ms = match message.msg_type {
             MessageType::MsgHeartbeat => self.now_ms,
             MessageType::MsgHeartbeatResponse => {
-                let (term, sent_at) = self.peers.get(&to).map(|peer| peer.heartbeat).unwrap_or_default();
-                if term == message.term { sent_at } else { 0 }
+                let heartbeat = self.peers.get(&to).map(|peer| peer.heartbeat).unwrap_or_default();
+                if heartbeat.term == message.term {
+                    heartbeat.sent_at_ms
+                } else {
+                    0
+                }
             }
             _ => 0,
         };
@@ -253,17 +258,7 @@ impl<O: OldEntries> Core<O> {
             has_forked: false,
             third: None,
         };
-        let (sent, at) = &self.state_sent;
-        // A change that affects elections is sent at once, and so is a change between full and not full. Everything
-        // else waits for the next periodic state message.
-        let urgent_fields = |state: &stream::NodeState| {
-            let fitness = (state.findings, state.eligible, state.second_best, state.store_free > 0);
-            (state.forgetful, state.leader, state.suspended, state.stage, fitness)
-        };
-        let log = self.node.store();
-        let urgent = urgent_fields(sent) != urgent_fields(&state)
-            || log.bytes_after(sent.stored) >= log.bytes_after(state.stored) + STATE_EVERY_BYTES;
-        if urgent || self.now_ms >= at + STATE_EVERY_MS {
+        if self.is_state_due(&state) {
             for (id, peer) in &self.peers {
                 let behind = peer
                     .state
@@ -278,7 +273,22 @@ impl<O: OldEntries> Core<O> {
                     }),
                 ));
             }
-            self.state_sent = (state, self.now_ms);
+            self.sent_state = state;
+            self.state_sent_ms = self.now_ms;
         }
+    }
+
+    /// Returns true if this state must be sent now. A change that affects elections is sent at once, and so is a change
+    /// between full and not full. Everything else waits for `STATE_EVERY_BYTES` or `STATE_EVERY_MS`.
+    fn is_state_due(&self, state: &stream::NodeState) -> bool {
+        let urgent_fields = |state: &stream::NodeState| {
+            let fitness = (state.findings, state.eligible, state.second_best, state.store_free > 0);
+            (state.forgetful, state.leader, state.suspended, state.stage, fitness)
+        };
+        let sent = &self.sent_state;
+        let log = self.node.store();
+        urgent_fields(sent) != urgent_fields(state)
+            || log.bytes_after(sent.stored) >= log.bytes_after(state.stored) + STATE_EVERY_BYTES
+            || self.now_ms >= self.state_sent_ms + STATE_EVERY_MS
     }
 }

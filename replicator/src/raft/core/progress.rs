@@ -6,6 +6,7 @@
 
 use super::Core;
 use crate::raft::memory_log::OldEntries;
+use crate::raft::unclean_start::Position;
 use holdfast_proto::stream::NodeState;
 use raft::INVALID_ID;
 use raft::eraftpb::Message;
@@ -29,10 +30,10 @@ impl<O: OldEntries> Core<O> {
         // If this log has the peer's last entry with the same term, the peer's whole log is a prefix of this one.
         let is_prefix = self.term_at(last) == Some(state.last_term);
         let proven = if is_prefix { last } else { 0 };
-        let matched = self.confirmed_by(id).1;
+        let (_, matched) = self.confirmed_by(id);
         let has_forgotten = last < matched || Some(state.last_term) < self.term_at(matched);
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        peer.received.1 = peer.received.1.min(proven);
+        peer.received.index = peer.received.index.min(proven);
         peer.delivery.confirmed = peer.delivery.confirmed.min(proven);
         if matched > proven
             && let Some(progress) = self.node.raft.mut_prs().get_mut(id)
@@ -53,7 +54,10 @@ impl<O: OldEntries> Core<O> {
     pub(super) fn note_match(&mut self, append: &Message) {
         if self.node.raft.raft_log.match_term(append.index, append.log_term) && append.term >= self.term() {
             let end = append.index + append.entries.len() as u64;
-            self.matches_leader = self.matches_leader.max((append.term, end));
+            self.matches_leader = self.matches_leader.max(Position {
+                term: append.term,
+                index: end,
+            });
             self.compared_until = self.compared_until.max(end);
         }
     }
@@ -61,7 +65,7 @@ impl<O: OldEntries> Core<O> {
     /// Limits a heartbeat's commit index to the entries that are known to be its sender's. A heartbeat names no entry's
     /// term, so it would otherwise commit whatever a reverted log has at that index.
     pub(super) fn limit_commit(&self, heartbeat: &mut Message) {
-        let (term, index) = self.matches_leader;
+        let Position { term, index } = self.matches_leader;
         if self.position().term != heartbeat.term {
             heartbeat.commit = heartbeat.commit.min(if term == heartbeat.term { index } else { 0 });
         }
@@ -73,7 +77,8 @@ impl<O: OldEntries> Core<O> {
         if !self.is_leader() {
             return;
         }
-        let (mut first, own_last) = (self.first(), self.last());
+        let mut first = self.first();
+        let own_last = self.last();
         // Unreadable entries are skipped only if the peer's log is a prefix of this one.
         let peer_last_term = self.peers.get(&peer).and_then(|peer| Some(peer.state?.last_term));
         if peer_last_term.is_some() && self.node.raft.raft_log.term(last).ok() == peer_last_term {

@@ -48,7 +48,8 @@ impl<O: OldEntries> Core<O> {
     /// The fingerprints normally show that, but an older release sends none. A current leader has every committed
     /// entry, so an append that gives one of them another term is proof too.
     pub(crate) fn proves_fork(&self, raft: &RaftMessage) -> bool {
-        let (log, message) = (&self.node.raft.raft_log, &raft.message);
+        let log = &self.node.raft.raft_log;
+        let message = &raft.message;
         let previous = std::iter::once((message.index, message.log_term));
         let entries = previous.chain(message.entries.iter().map(|entry| (entry.index, entry.term)));
         let differs = |(index, term): (u64, u64)| term != 0 && self.term_at(index).is_some_and(|own| own != term);
@@ -64,13 +65,15 @@ impl<O: OldEntries> Core<O> {
         if message.log_term == 0 && message.index > 0 {
             return false;
         }
-        let mut before = (message.log_term, message.index);
+        let mut previous_term = message.log_term;
+        let mut previous_index = message.index;
         message.entries.iter().all(|entry| {
             // No entry has term 0. Beyond the end of the log, raft-rs would take such an entry for one that it has.
-            let follows = entry.term >= before.0.max(1)
+            let follows = entry.term >= previous_term.max(1)
                 && entry.term <= message.term
-                && Some(entry.index) == before.1.checked_add(1);
-            before = (entry.term, entry.index);
+                && Some(entry.index) == previous_index.checked_add(1);
+            previous_term = entry.term;
+            previous_index = entry.index;
             // Compacted entries cannot be compared. raft-rs does not treat them as conflicts either.
             let agrees =
                 entry.index > log.committed || log.term(entry.index).is_ok_and(|term| term == 0 || term == entry.term);

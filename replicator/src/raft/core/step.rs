@@ -1,8 +1,8 @@
 //! Passes a peer's Raft messages to raft-rs. It first drops those that Holdfast's rules forbid, and afterwards updates
 //! the promise, the lease and the election timeout. The header of `raft::core` explains "promise" and "silent".
 
-use super::Core;
 use super::sections::Section;
+use super::{Core, Heartbeat};
 use crate::raft::memory_log::OldEntries;
 use crate::raft::wire::RaftMessage;
 use raft::eraftpb::MessageType;
@@ -18,7 +18,9 @@ impl<O: OldEntries> Core<O> {
             vip_gated,
             ..
         } = raft;
-        let (from, term, kind) = (message.from, message.term, message.msg_type);
+        let from = message.from;
+        let term = message.term;
+        let kind = message.msg_type;
 
         // Filter the message first, because raft-rs acts on it at once. To the sender, a dropped message is a lost one.
         match kind {
@@ -78,7 +80,7 @@ impl<O: OldEntries> Core<O> {
                 if kind == MessageType::MsgHeartbeat
                     && let Some(peer) = self.peers.get_mut(&from)
                 {
-                    peer.heartbeat = (term, sent_at_ms);
+                    peer.heartbeat = Heartbeat { term, sent_at_ms };
                 }
             }
             MessageType::MsgHeartbeatResponse if self.is_leader() => {
@@ -91,24 +93,19 @@ impl<O: OldEntries> Core<O> {
 
     /// Updates the state that depends on the Raft role and the term. Call it after anything that may have changed them.
     pub(super) fn after_step(&mut self) {
-        let (term, role, leader) = (self.term(), self.role(), self.node.raft.leader_id);
+        let term = self.term();
+        let role = self.role();
+        let leader = self.node.raft.leader_id;
         if self.timeout_drawn_for != (term, role, leader) {
             let (was_term, was_role, _) = self.timeout_drawn_for;
             self.timeout_drawn_for = (term, role, leader);
-            self.election_timeout_ticks = self.config.election_ticks as usize
-                + (self.next_random() as usize) % (timeout_spread_ticks(self.config.election_ticks as usize) + 1);
-            // This node has just won an election.
-            if role == StateRole::Leader && (was_role != StateRole::Leader || was_term != term) {
-                self.lease.begin(term);
-                self.led_term = term;
-                self.elected_ms = self.now_ms;
-                // The lease starts with the first heartbeat, which raft-rs would send only one interval later.
-                self.node.ping();
-                self.own_term_first_index = Some(self.last());
-                self.section = Section::Empty;
-                self.role_ended_at_index = 0;
-                // The election followed the rules for an unclean shutdown, so this log is now authoritative.
-                self.unclean_start = None;
+            let shortest_ticks = self.config.election_ticks as usize;
+            let extra_ticks = (self.next_random() as usize) % (timeout_spread_ticks(shortest_ticks) + 1);
+            self.election_timeout_ticks = shortest_ticks + extra_ticks;
+
+            let has_just_won = role == StateRole::Leader && (was_role != StateRole::Leader || was_term != term);
+            if has_just_won {
+                self.begin_leadership(term);
             }
             // A pre-vote decides nothing, so a possible loss of entries is recorded only when the node asks for real
             // votes.
@@ -135,6 +132,21 @@ impl<O: OldEntries> Core<O> {
         }
     }
 
+    /// Sets up the state of a leader that has just won the election for `term`.
+    fn begin_leadership(&mut self, term: u64) {
+        self.lease.begin(term);
+        self.led_term = term;
+        self.elected_ms = self.now_ms;
+        // The lease starts with the first heartbeat, which raft-rs would send only one interval later.
+        self.node.ping();
+        // raft-rs has just appended the empty entry with which each term begins.
+        self.own_term_first_index = Some(self.last());
+        self.section = Section::Empty;
+        self.role_ended_at_index = 0;
+        // The election followed the rules for an unclean shutdown, so this log is now authoritative.
+        self.unclean_start = None;
+    }
+
     /// Prevents votes and campaigns for one election timeout, corrected for clock slew.
     pub(super) fn keep_silent(&mut self) {
         let ticks = u64::from(self.config.election_ticks);
@@ -144,10 +156,11 @@ impl<O: OldEntries> Core<O> {
 
     /// Steps down after a transfer has timed out. The lease is gone, so this node must be elected again like any other.
     pub(super) fn give_up_failed_transfer(&mut self) {
-        if self
+        let timeout_ticks = u64::from(self.config.election_ticks);
+        let has_timed_out = self
             .transfer
-            .is_some_and(|transfer| self.ticks > transfer.since_tick + u64::from(self.config.election_ticks))
-        {
+            .is_some_and(|transfer| self.ticks > transfer.since_tick + timeout_ticks);
+        if has_timed_out {
             self.transfer = None;
             let term = self.term();
             self.node.raft.become_follower(term, INVALID_ID);

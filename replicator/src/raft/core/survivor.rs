@@ -44,7 +44,8 @@ impl<O: OldEntries> Core<O> {
             self.quorum = Quorum::Joining { survivor };
         } else if is_marked {
             // No other node has anything that this one has acknowledged and lost.
-            (self.quorum, self.unclean_start) = (Quorum::Alone, None);
+            self.quorum = Quorum::Alone;
+            self.unclean_start = None;
             self.change_peers(ConfChangeType::AddLearnerNode);
         } else {
             self.require_quorum(vip_wait_ticks);
@@ -104,7 +105,7 @@ impl<O: OldEntries> Core<O> {
     /// Returns true if a peer has synced the end of its resync and keeps up, so that requiring it delays nothing.
     pub(crate) fn has_second_replica(&self) -> bool {
         self.peers.iter().any(|(id, peer)| {
-            let synced = self.confirmed_by(*id).1;
+            let (_, synced) = self.confirmed_by(*id);
             let is_healthy = peer.state.is_some_and(|state| state.healthy_replica);
             synced >= peer.joined.max(1) && is_healthy && self.could_vote(*id, self.now_ms)
         })
@@ -139,10 +140,8 @@ impl<O: OldEntries> Core<O> {
             // A single voter wins at once, and raft-rs requires the log of a new leader to be durable.
             Quorum::Alone => !self.has_rival && self.held.is_empty() && self.durable() == self.last(),
             Quorum::Joining { survivor } => {
-                let (own, state) = (
-                    self.position(),
-                    self.peer(survivor).and_then(|peer| heard(peer, self.now_ms)),
-                );
+                let own = self.position();
+                let state = self.peer(survivor).and_then(|peer| heard(peer, self.now_ms));
                 state.is_some_and(|state| !state.alone && (own.term, own.index) >= (state.last_term, state.last_index))
             }
         }
@@ -166,7 +165,8 @@ impl<O: OldEntries> Core<O> {
     /// Renews the lease while this node is the only voter, as if it had answered its own heartbeat.
     pub(super) fn renew_own_lease(&mut self) {
         if self.is_alone() {
-            let (id, now_ms) = (self.config.id, self.now_ms);
+            let id = self.config.id;
+            let now_ms = self.now_ms;
             self.lease.answered(self.term(), id, now_ms, 0, now_ms);
             self.on_vip_gated_flag(id, MessageType::MsgHeartbeatResponse, now_ms, false);
         }

@@ -19,8 +19,10 @@ pub(super) struct VipGate {
     after_lease_ms: u64,
     /// The heartbeats that this node sends after this time ask for an ungated lease.
     ungated_since_ms: Option<u64>,
-    /// The part of this node's lease that follows from heartbeats that asked for an ungated lease, and its term.
-    ungated_lease: (u64, Lease),
+    /// The part of this node's lease that follows from heartbeats that asked for an ungated lease.
+    ungated_lease: Lease,
+    /// The term of `ungated_lease`.
+    ungated_lease_term: u64,
     /// An ungated lease in which this node took part may last until this tick.
     ungated_until_tick: u64,
     /// The last time at which an ungated lease in which this node took part may have been valid.
@@ -36,7 +38,8 @@ impl VipGate {
         Self {
             after_lease_ms: 0,
             ungated_since_ms: None,
-            ungated_lease: (0, Lease::new(0)),
+            ungated_lease: Lease::new(0),
+            ungated_lease_term: 0,
             ungated_until_tick: silent_until_tick,
             ungated_ms: (silent_until_tick > 0).then_some(now_ms),
             gated_vote_term: 0,
@@ -64,7 +67,7 @@ impl<O: OldEntries> Core<O> {
 
     /// Returns the end of the part of the lease under which an agent without a gate may hold the VIP.
     pub fn ungated_lease_until_ms(&self) -> u64 {
-        self.lease_until_ms().min(self.vip_gate.ungated_lease.1.until_ms())
+        self.lease_until_ms().min(self.vip_gate.ungated_lease.until_ms())
     }
 
     /// Returns true if no lease in which this node took part can have left an ungated VIP.
@@ -103,8 +106,9 @@ impl<O: OldEntries> Core<O> {
             // As the leader, this node has an answer to a heartbeat that asked for an ungated lease.
             MessageType::MsgHeartbeatResponse if was_ungated && self.is_leader() => {
                 let promise_ms = self.peers.get(&from).map_or(0, |peer| peer.timing.lease_ms);
-                let (lease_term, lease) = &mut self.vip_gate.ungated_lease;
-                if std::mem::replace(lease_term, term) != term {
+                let lease = &mut self.vip_gate.ungated_lease;
+                if self.vip_gate.ungated_lease_term != term {
+                    self.vip_gate.ungated_lease_term = term;
                     *lease = Lease::new(self.config.lease_ms);
                     lease.begin(term);
                 }
