@@ -82,7 +82,8 @@ impl Additional {
             self.duties.extend(duties.into_iter().map(|duty| (position, duty)));
             notices.about(&member.name, |notices| member.address.update_alarms(now, notices));
             if member.address.ready() || member.address.is_in_use() {
-                (member.missing_since, member.has_failed) = (None, false);
+                member.missing_since = None;
+                member.has_failed = false;
             } else if want == Want::Hold {
                 let since = *member.missing_since.get_or_insert(now.boot);
                 member.has_failed = now.boot.since(since) >= READY_WITHIN;

@@ -258,7 +258,8 @@ impl Address {
     }
 
     pub(super) fn set_claim(&mut self, is_new: bool, is_ceded: bool) {
-        (self.is_new, self.is_ceded) = (is_new, is_ceded);
+        self.is_new = is_new;
+        self.is_ceded = is_ceded;
     }
 
     /// Returns true while another host keeps a new address from being added. No other node could do better.
@@ -321,10 +322,12 @@ impl Address {
 
     /// Returns what is wrong with the VIP on the active node.
     pub(super) fn fault(&self) -> Option<Finding> {
-        match self.reachability.finding() {
-            _ if self.lacks_carrier() => Some(Finding::LinkDown),
-            finding => finding.or(self.is_unreachable().then_some(Finding::VipFailed)),
+        if self.lacks_carrier() {
+            return Some(Finding::LinkDown);
         }
+        self.reachability
+            .finding()
+            .or(self.is_unreachable().then_some(Finding::VipFailed))
     }
 
     pub(super) fn lacks_carrier(&self) -> bool {
@@ -404,7 +407,8 @@ impl Address {
             }
             AddressEvent::ReadUnknown { what } => self.unanswered_query = Some((now.boot, what)),
             AddressEvent::SourceUnknown { what } => {
-                (self.source, self.unanswered_query) = (Source::Unanswered, Some((now.boot, what)));
+                self.source = Source::Unanswered;
+                self.unanswered_query = Some((now.boot, what));
                 self.reachability.hear_routes_unknown();
             }
             // The routes are checked on another thread, so the VIP may have been removed meanwhile.
@@ -425,7 +429,8 @@ impl Address {
                 has_default_route,
             } => self.reachability.hear_routes(now.boot, problem, has_default_route),
             AddressEvent::Changed { routing } => {
-                (self.read_at, self.are_routes_stale) = (None, true);
+                self.read_at = None;
+                self.are_routes_stale = true;
                 if routing {
                     self.reachability.hear_routes_changed();
                 }
@@ -486,7 +491,9 @@ impl Address {
         }
         let Some(mac) = other else {
             // Without a link, no probe was sent. A new VIP must not take that silence as proof that it is free.
-            self.unanswered_probes += u32::from(!self.is_new || self.reachability.has_link());
+            if !self.is_new || self.reachability.has_link() {
+                self.unanswered_probes += 1;
+            }
             if self.unanswered_probes == PROBES_BEFORE_ADD {
                 notices.clear((Kind::VipConflict, ""));
                 self.conflict = Conflict::default();
@@ -544,7 +551,10 @@ impl Address {
             Want::Hold | Want::Soon => {}
             // `wanted_since` stays, so that a lease that is short for a moment does not restart the wait for another
             // holder.
-            Want::Keep | Want::Lapse => (self.unanswered_probes, self.asked_at) = (0, None),
+            Want::Keep | Want::Lapse => {
+                self.unanswered_probes = 0;
+                self.asked_at = None;
+            }
             Want::Drop => self.stop_probing_before_add(),
         }
 
@@ -590,8 +600,9 @@ impl Address {
         if self.awaits_probe && now.since(since) < CONTESTED_MAX / 3 {
             return false;
         }
-        (self.unanswered_probes >= PROBES_BEFORE_ADD && !self.is_ceded)
-            || (!self.is_new && now.since(since) >= CONTESTED_MAX)
+        let is_free = self.unanswered_probes >= PROBES_BEFORE_ADD && !self.is_ceded;
+        let has_waited_long_enough = !self.is_new && now.since(since) >= CONTESTED_MAX;
+        is_free || has_waited_long_enough
     }
 
     /// Sends the next of the probes that precede an add, if it is due.
@@ -627,7 +638,10 @@ impl Address {
     }
 
     fn stop_probing_before_add(&mut self) {
-        (self.unanswered_probes, self.asked_at, self.wanted_since, self.owner) = (0, None, None, None);
+        self.unanswered_probes = 0;
+        self.asked_at = None;
+        self.wanted_since = None;
+        self.owner = None;
     }
 
     fn renew(&mut self, now: BootMs, duties: &mut Vec<Duty>) {
@@ -653,7 +667,8 @@ impl Address {
     }
 
     fn restart_announcements(&mut self, now: BootMs) {
-        (self.announcements_left, self.announce_at) = (ANNOUNCEMENTS, now);
+        self.announcements_left = ANNOUNCEMENTS;
+        self.announce_at = now;
     }
 
     /// Announces the VIP if that is due, or if the VIP must be defended against another host's claim.

@@ -21,9 +21,14 @@ use crate::lease::Facts;
 /// The record of rule 4 consists of this prefix and the first VIP.
 const CEDED: &str = "ceded ";
 
+struct Vip {
+    address: IpAddr,
+    /// This agent has added the VIP.
+    is_added: bool,
+}
+
 pub(super) struct Claims {
-    /// Each VIP, and whether this agent has added it.
-    vips: Vec<(IpAddr, bool)>,
+    vips: Vec<Vip>,
     /// A new VIP may wait for another host. This is false if the network may answer for absent hosts.
     may_wait: bool,
     /// The first VIP is routed, so ARP cannot find another holder of it.
@@ -39,7 +44,13 @@ pub(super) struct Claims {
 impl Claims {
     pub(super) fn new(vips: &[IpAddr], may_wait: bool) -> Self {
         Self {
-            vips: vips.iter().map(|vip| (*vip, false)).collect(),
+            vips: vips
+                .iter()
+                .map(|&address| Vip {
+                    address,
+                    is_added: false,
+                })
+                .collect(),
             may_wait,
             is_routed: false,
             is_served_elsewhere: false,
@@ -49,7 +60,7 @@ impl Claims {
     }
 
     pub(super) fn hear_added(&mut self, position: usize) {
-        self.vips[position].1 = true;
+        self.vips[position].is_added = true;
     }
 
     pub(super) fn hear_served_elsewhere(&mut self) {
@@ -69,12 +80,13 @@ impl Claims {
 
     /// Returns true while rule 4 can apply.
     pub(super) fn yields_to_other_pbx(&self) -> bool {
-        self.may_wait && !self.is_served_elsewhere && !self.is_overridden && !self.vips.iter().take(1).any(|it| it.1)
+        let is_first_vip_added = self.vips.first().is_some_and(|vip| vip.is_added);
+        self.may_wait && !self.is_served_elsewhere && !self.is_overridden && !is_first_vip_added
     }
 
     /// Returns the record of rule 4 while that rule applies.
     pub(super) fn ceded_record(&self, facts: &Facts) -> Option<String> {
-        let (vip, _) = self.vips.first().filter(|_| self.yields_to_other_pbx())?;
+        let vip = self.vips.first().filter(|_| self.yields_to_other_pbx())?.address;
         let text = format!("{CEDED}{vip}");
         (self.has_other_pbx || facts.records.get(&Record::Vips.to_string()) == Some(&text)).then_some(text)
     }
@@ -88,8 +100,8 @@ impl Claims {
             Some(text) => serde_json::from_str(text).ok(),
             None => (facts.began_empty && !self.is_served_elsewhere).then(Vec::new),
         };
-        let is_new = |(vip, is_added): &(IpAddr, bool)| {
-            self.may_wait && !is_added && known.as_ref().is_some_and(|it| !it.contains(vip))
+        let is_new = |vip: &Vip| {
+            self.may_wait && !vip.is_added && known.as_ref().is_some_and(|known| !known.contains(&vip.address))
         };
         self.vips.iter().map(is_new).collect()
     }
@@ -97,7 +109,8 @@ impl Claims {
     /// Returns the record's key and value if this node should write it.
     pub(super) fn changed_record(&self, facts: &Facts) -> Option<(String, String)> {
         let known = self.vips.iter().zip(self.are_new(facts)).filter(|(_, is_new)| !is_new);
-        let text = serde_json::json!(Vec::from_iter(known.map(|((vip, _), _)| vip))).to_string();
+        let known: Vec<IpAddr> = known.map(|(vip, _)| vip.address).collect();
+        let text = serde_json::json!(known).to_string();
         let text = self.ceded_record(facts).unwrap_or(text);
         let is_due =
             facts.writable && !facts.orders.unconfirmed && facts.records.get(&Record::Vips.to_string()) != Some(&text);

@@ -87,7 +87,9 @@ impl Commands {
         };
         // Switch to the other command first, so that no attempt of the previous one can start below.
         if wanted != self.command {
-            (self.command, self.progress, self.failures) = (wanted, Progress::DueAt(now), 0);
+            self.command = wanted;
+            self.progress = Progress::DueAt(now);
+            self.failures = 0;
             notices.clear((Kind::VipAcquireFailed, ""));
             notices.clear((Kind::VipReleaseFailed, ""));
             self.reacquire.reset(notices);
@@ -103,7 +105,8 @@ impl Commands {
         // Do not start `acquire` when the lease is about to end, because it could take the VIP from the next holder.
         let may_start = self.command == VipCommand::Release || want != Want::Lapse;
         if may_start && matches!(self.progress, Progress::DueAt(at) if now >= at) {
-            (self.progress, self.job) = (Progress::Running, self.job + 1);
+            self.progress = Progress::Running;
+            self.job += 1;
             duties.push(Duty::VipCommand {
                 job: self.job,
                 command: self.command,
@@ -134,11 +137,13 @@ impl Commands {
         let Some(error) = error else {
             notices.clear((id, ""));
             self.failure.take_if(|_| self.command == VipCommand::Acquire);
-            (self.progress, self.failures) = (Progress::Over, 0);
+            self.progress = Progress::Over;
+            self.failures = 0;
             return;
         };
         self.failures = self.failures.saturating_add(1);
-        let (name, attempt) = (self.command.name(), self.failures.min(self.attempts));
+        let name = self.command.name();
+        let attempt = self.failures.min(self.attempts);
         let what = format!(
             "the VIP's {name} command failed in attempt {attempt} of {}: {error}",
             self.attempts

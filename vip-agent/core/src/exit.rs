@@ -21,11 +21,11 @@ impl Core {
     /// Returns whether the units would be started again after a stop that begins at `now`. Procedures that change the
     /// data keep `holdfast pbx stop` in force, so they count as `StaysDown`.
     pub(super) fn after_stop(&self, now: BootMs, standing: Standing) -> AfterStop {
-        match self
-            .exit_since
-            .filter(|_| self.is_shutting_down && standing != Standing::Handover)
-        {
-            _ if self.orders.current().stopped => AfterStop::StaysDown,
+        if self.orders.current().stopped {
+            return AfterStop::StaysDown;
+        }
+        let exits_without_successor = self.is_shutting_down && standing != Standing::Handover;
+        match self.exit_since.filter(|_| exits_without_successor) {
             Some(since) if now.since(since) < SUCCESSOR_KNOWN_WITHIN => AfterStop::Undecided,
             Some(_) => AfterStop::StaysDown,
             None => AfterStop::Starts,

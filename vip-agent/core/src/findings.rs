@@ -16,7 +16,7 @@ impl Core {
             (self.is_shutting_down).then(|| Fault::found(Finding::AgentStopping, "vip-agent is being stopped"));
         let no_interface = self.address.as_ref().and_then(Address::trouble);
         let no_interface = no_interface.map(|why| Fault::found(Finding::NoInterface, why));
-        let mut faults = Vec::from_iter(stopping.into_iter().chain(no_interface));
+        let mut faults: Vec<Fault> = stopping.into_iter().chain(no_interface).collect();
         if self.is_standby(now) {
             faults.extend(self.vip_faults_as_standby());
         }
@@ -46,7 +46,7 @@ impl Core {
         let first = self
             .address
             .as_ref()
-            .and_then(|it| Some((it.fault()?, it.is_unreachable())));
+            .and_then(|address| Some((address.fault()?, address.is_unreachable())));
         let reach = self.reach.fault().map(|finding| (finding, self.reach.gives_up()));
         let commands = self.commands.has_given_up().then_some((Finding::VipFailed, true));
         let additional = self.additional.faults().map(|finding| (finding, true));

@@ -42,7 +42,7 @@ impl Stop {
     fn is_ended_by_its_node(&self, unit: &str, facts: &Facts) -> bool {
         let record = facts.records.get(&Record::Agent(&self.node).to_string());
         let record = record.and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
-        record.is_some_and(|it| it["ended_stops"][unit] == self.unix_ms)
+        record.is_some_and(|record| record["ended_stops"][unit] == self.unix_ms)
     }
 }
 
@@ -99,7 +99,9 @@ impl Interventions {
         let ended = before.into_iter().filter(|(part, _)| !self.recorded.contains_key(part));
         // End a stop only if it is the one that was recorded. A later stop of the same part may be on its way into the
         // register.
-        let ended = Vec::from_iter(ended.filter(|(part, stop)| self.stops.get(part) == Some(stop)));
+        let ended: Vec<_> = ended
+            .filter(|(part, stop)| self.stops.get(part) == Some(stop))
+            .collect();
         self.end(|part, stop| ended.iter().any(|(other, _)| other == part) || stop.is_ended_by_its_node(unit, facts))
     }
 
@@ -111,7 +113,7 @@ impl Interventions {
 
     /// Returns the keys and values that the register lacks. An empty value ends a stop.
     pub(super) fn changed_records(&self, unit: &str) -> Vec<(String, String)> {
-        let parts = BTreeSet::from_iter(self.stops.keys().chain(self.recorded.keys()));
+        let parts: BTreeSet<&String> = self.stops.keys().chain(self.recorded.keys()).collect();
         let shared = |part: &String| self.stops.get(part).filter(|stop| !stop.is_local);
         let changed = parts
             .into_iter()
@@ -129,7 +131,8 @@ impl Interventions {
         match seen {
             Some(Intervention::Stop(number)) => {
                 if self.numbers.insert(part.to_owned(), number) != Some(number) && counts {
-                    let (node, unix_ms) = (self.node.clone(), now.unix.0);
+                    let node = self.node.clone();
+                    let unix_ms = now.unix.0;
                     let is_local = !self.has_quorum && !self.recorded.contains_key(part);
                     self.stops.insert(
                         part.to_owned(),
@@ -285,7 +288,8 @@ impl Interventions {
 }
 
 fn name_parts<'a>(unit: &str, parts: impl Iterator<Item = &'a String>) -> String {
-    match Vec::from_iter(parts.filter(|part| *part != WHOLE)).as_slice() {
+    let services: Vec<&String> = parts.filter(|part| *part != WHOLE).collect();
+    match services.as_slice() {
         [] => format!("unit {unit}"),
         [service] => format!("the service {unit}/{service}"),
         services => format!("the services {} of unit {unit}", words::list(services)),

@@ -220,7 +220,7 @@ impl From<&Config> for Policy {
     fn from(config: &Config) -> Self {
         let additional = config.vip.iter().flat_map(|vip| &vip.additional);
         let commands = config.vip.as_ref().map(|vip| &vip.commands);
-        let commands = commands.filter(|it| !it.acquire.is_empty() || !it.release.is_empty());
+        let commands = commands.filter(|commands| !commands.acquire.is_empty() || !commands.release.is_empty());
         Self {
             additional_vips: additional.map(ToString::to_string).collect(),
             vip_command_attempts: commands.map_or(0, |commands| commands.attempts),
@@ -374,10 +374,10 @@ impl Core {
         }
         self.additional.decide(now, want, &mut self.notices);
 
-        // The `acquire` and `release` commands and the gate follow the VIPs.
+        // The `acquire` and `release` commands follow the same `want` as the VIPs, and the gate follows the lease.
         let is_held = self.vip_held();
         self.commands.reacquire.evidence = reacquire::Evidence {
-            has_quorum: self.facts.as_ref().is_some_and(|it| !it.is_alone),
+            has_quorum: self.facts.as_ref().is_some_and(|facts| !facts.is_alone),
             probes_fail: self.reach.fails_from_outside(),
             is_source_lifted: self.address.as_ref().is_some_and(Address::is_source_lifted),
         };
@@ -653,10 +653,13 @@ impl Core {
         if facts.role == Role::Standby && facts.stable_elsewhere {
             self.pbx.hear_stable_elsewhere();
         }
-        if let Some(last) = self.facts.as_ref().filter(|_| facts.mount_is_scanned) {
+        if facts.mount_is_scanned
+            && let Some(last) = &self.facts
+        {
             self.pbx.hear_progress(now.boot, facts.heard.since(last.heard));
         }
-        if facts.role == Role::Active && !facts.is_full && self.facts.as_ref().is_some_and(|it| it.is_full) {
+        let was_full = self.facts.as_ref().is_some_and(|last| last.is_full);
+        if facts.role == Role::Active && was_full && !facts.is_full {
             self.pbx.hear_free_space(now);
         }
 
@@ -666,7 +669,7 @@ impl Core {
         if is_cleared || facts.role == Role::Active {
             self.earlier_vip_failures.clear();
         }
-        if let Some(address) = self.address.as_mut().filter(|_| is_cleared) {
+        if is_cleared && let Some(address) = &mut self.address {
             address.forget_failures();
             self.additional.forget_failures();
             self.commands.forget_failures();

@@ -68,7 +68,9 @@ impl RoleHistory {
         let is_new = last.map_or(facts.role == Role::Promoting, |last| !has_role(last));
         self.began = if is_new { Some(now) } else { self.began }.filter(|_| has_role(facts));
         let state = |facts: &Facts| (has_role(facts), facts.orders.stopped);
-        self.epoch += u64::from(last.map(state) != Some(state(facts)));
+        if last.map(state) != Some(state(facts)) {
+            self.epoch += 1;
+        }
     }
 }
 
@@ -76,18 +78,20 @@ impl Core {
     /// Returns the mandate as of the last step.
     #[doc(hidden)]
     pub fn mandate(&self) -> Mandate {
-        let (facts, orders) = (self.facts.as_ref(), self.orders.current());
-        let role = facts.map(|it| it.role);
+        let facts = self.facts.as_ref();
+        let orders = self.orders.current();
+        let role = facts.map(|facts| facts.role);
         let is_active = matches!(role, Some(Role::Promoting | Role::Active | Role::Handover));
         Mandate {
-            node: facts.map(|it| it.node.clone()).unwrap_or_default(),
+            node: facts.map(|facts| facts.node.clone()).unwrap_or_default(),
             goal: self.pbx.goal(),
             starts: self.starts,
             has_role: facts.is_some_and(has_role),
             is_active,
             is_confirmed: is_active && !orders.unconfirmed,
             is_standby: role == Some(Role::Standby),
-            is_writable: facts.is_some_and(|it| it.writable) && matches!(role, Some(Role::Promoting | Role::Active)),
+            is_writable: facts.is_some_and(|facts| facts.writable)
+                && matches!(role, Some(Role::Promoting | Role::Active)),
             is_fenced: self.is_fenced(self.last_step),
             is_in_maintenance: orders.maintenance,
             stops: self.pbx.stops().collect(),

@@ -68,14 +68,15 @@ impl OrderTracker {
         let is_cleared = new.clear_revision > old.clear_revision;
         let is_restarted = new.restart_revision > old.restart_revision;
         let is_stopped_or_started = new.stop_revision > old.stop_revision;
+        let has_maintenance_ended = old.maintenance && !new.maintenance;
         if is_cleared {
             notices.clear_all();
             pbx.clear_probes();
         }
-        if is_cleared || is_restarted || is_stopped_or_started || (old.maintenance && !new.maintenance) {
+        if is_cleared || is_restarted || is_stopped_or_started || has_maintenance_ended {
             pbx.forget_failures(now);
         }
-        if is_restarted || is_stopped_or_started || (old.maintenance && !new.maintenance) {
+        if is_restarted || is_stopped_or_started || has_maintenance_ended {
             pbx.end_local_stops();
         }
         if is_restarted || is_stopped_or_started {
@@ -87,16 +88,19 @@ impl OrderTracker {
 
     /// Marks the orders as completed whose units have stopped.
     pub(super) fn settle(&mut self, pbx: &Pbx) {
-        let (completed, current) = (&mut self.completed, self.current);
+        let completed = &mut self.completed;
+        let current = self.current;
         self.stop_due &= !pbx.all_stopped();
-        (completed.clear, completed.maintenance) = (current.clear_revision, current.maintenance);
+        completed.clear = current.clear_revision;
+        completed.maintenance = current.maintenance;
         for (path, revision) in &self.parts {
             if completed.parts.get(path) != Some(revision) && !pbx.is_restarting(path) {
                 completed.parts.insert(path.clone(), *revision);
             }
         }
         if !self.stop_due {
-            (completed.stop, completed.restart) = (current.stop_revision, current.restart_revision);
+            completed.stop = current.stop_revision;
+            completed.restart = current.restart_revision;
         }
     }
 

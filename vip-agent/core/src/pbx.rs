@@ -329,9 +329,9 @@ impl Pbx {
     pub(super) fn faults(&self, now: BootMs, standing: Standing) -> Vec<Fault> {
         if !matches!(standing, Standing::Idle | Standing::Waiting) {
             let failed = self.failed_unit(now);
-            return Vec::from_iter(
-                failed.map(|(unit, why)| Fault::found(Finding::PbxFailed, format!("unit {unit} has failed: {why}"))),
-            );
+            let fault =
+                failed.map(|(unit, why)| Fault::found(Finding::PbxFailed, format!("unit {unit} has failed: {why}")));
+            return fault.into_iter().collect();
         }
         let failure = self.failure.iter().map(|Failure { unit, why, .. }| {
             format!(
@@ -471,13 +471,14 @@ impl Pbx {
                 // A unit that restores its calls is killed without waiting for non-critical units. At a shutdown,
                 // systemd would otherwise hang up the calls before a slow web server has stopped.
                 let is_urgent = self.units[index].policy.restores_calls && self.limits.after_stop == AfterStop::Starts;
-                let is_its_turn = others.all(|(unit, after)| {
-                    unit.state == State::Stopped || !after.contains(&index) || (is_urgent && !unit.policy.critical)
+                let is_its_turn = others.all(|(other, its_dependencies)| {
+                    let needs_this_unit = other.state != State::Stopped && its_dependencies.contains(&index);
+                    !needs_this_unit || (is_urgent && !other.policy.critical)
                 });
                 self.units[index].stop(is_its_turn && self.retiring.is_empty(), self.limits.after_stop, step);
                 // If calls are down and only non-critical units keep the PBX from starting again, cut their stop short.
-                let any = |state| self.critical().any(|unit| unit.state == state);
-                if !self.limits.stopped && any(State::Stopped) && !any(State::Stopping) {
+                let is_any_critical = |state| self.critical().any(|unit| unit.state == state);
+                if !self.limits.stopped && is_any_critical(State::Stopped) && !is_any_critical(State::Stopping) {
                     self.units[index].cut_stop_short(step);
                 }
             }

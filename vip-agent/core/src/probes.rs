@@ -109,7 +109,8 @@ impl Probes {
         for ((policy, history), error) in policies.iter().zip(&mut self.histories).zip(&check.probes) {
             let is_edited = history.node == self.node && history.fingerprint != policy.fingerprint;
             if is_edited || error.is_none() {
-                (history.has_passed, history.failed_on) = (error.is_none(), BTreeSet::new());
+                history.has_passed = error.is_none();
+                history.failed_on = BTreeSet::new();
             }
             history.node.clone_from(&self.node);
             history.fingerprint.clone_from(&policy.fingerprint);

@@ -72,7 +72,8 @@ pub(super) struct Reacquire {
 
 impl Reacquire {
     pub(super) fn configure(&mut self, commands: &VipCommands) {
-        (self.has_acquire, self.has_check) = (!commands.acquire.is_empty(), !commands.check.is_empty());
+        self.has_acquire = !commands.acquire.is_empty();
+        self.has_check = !commands.check.is_empty();
         self.command_timeout = commands.timeout;
     }
 
@@ -95,7 +96,8 @@ impl Reacquire {
         if is_lost {
             self.lost_at = Some(now);
         } else if self.lost_at.take_if(|at| now.since(*at) >= RESET_PAUSE_AFTER).is_some() {
-            (self.repeats, self.repeat_at) = (0, None);
+            self.repeats = 0;
+            self.repeat_at = None;
             notices.clear((Kind::VipAcquireFailed, ""));
         }
         if is_lost && self.evidence.has_quorum && self.repeat_at.is_none_or(|at| now >= at) {
@@ -139,15 +141,16 @@ impl Reacquire {
     /// Applies rule 6. Returns true while the node must not send from the VIP.
     pub(super) fn lifts_source(&self, now: BootMs) -> bool {
         self.watch
-            .is_some_and(|it| it.is_silent == Some(true) && now.since(it.since) < self.watch_lasts())
+            .is_some_and(|watch| watch.is_silent == Some(true) && now.since(watch.since) < self.watch_lasts())
     }
 
     pub(super) fn hear(&mut self, now: Now, error: Option<String>, notices: &mut Notices) {
         match self.running.take() {
             Some(VipCommand::Check) => {
-                (self.has_check_failed, self.check_at) = (error.is_some(), Some(now.boot.plus(CHECK_EVERY)));
+                self.has_check_failed = error.is_some();
+                self.check_at = Some(now.boot.plus(CHECK_EVERY));
                 let what = error
-                    .map(|it| format!("the VIP may lead to another machine, because its check command failed: {it}"));
+                    .map(|why| format!("the VIP may lead to another machine, because its check command failed: {why}"));
                 notices.set_alarm(now, (Kind::VipElsewhere, ""), what);
             }
             Some(_) => {
@@ -155,10 +158,13 @@ impl Reacquire {
                 let pause = FIRST_PAUSE
                     .saturating_mul(2u32.saturating_pow(self.repeats))
                     .min(LONGEST_PAUSE);
-                (self.repeats, self.repeat_at) = (self.repeats.saturating_add(1), Some(now.boot.plus(pause)));
-                (self.has_check_failed, self.check_at, self.lost_at) = (false, None, Some(now.boot));
-                let what = error.map(|it| {
-                    format!("the VIP seems to have gone elsewhere, and repeating its acquire command failed: {it}")
+                self.repeats = self.repeats.saturating_add(1);
+                self.repeat_at = Some(now.boot.plus(pause));
+                self.has_check_failed = false;
+                self.check_at = None;
+                self.lost_at = Some(now.boot);
+                let what = error.map(|why| {
+                    format!("the VIP seems to have gone elsewhere, and repeating its acquire command failed: {why}")
                 });
                 notices.set_alarm(now, (Kind::VipAcquireFailed, ""), what);
             }

@@ -44,7 +44,7 @@ impl Core {
         }
         let record = self.stored_record.clone();
         self.orders
-            .resume(record.as_ref().map(|it| it.completed.clone()), facts);
+            .resume(record.as_ref().map(|record| record.completed.clone()), facts);
         let record = record.unwrap_or_default();
         self.pbx.recall_failure(record.failed_unit);
         self.ended_stops = record.ended_stops;

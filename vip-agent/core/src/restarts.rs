@@ -32,7 +32,8 @@ impl Restarts {
     }
 
     pub(super) fn set_limit(&mut self, limit: u32, window: Duration) {
-        (self.limit, self.window) = (limit as usize, window);
+        self.limit = limit as usize;
+        self.window = window;
     }
 
     /// Returns true if fewer than the allowed number of restarts fall within the window that ends at `now`.

@@ -103,7 +103,8 @@ impl Service {
     }
 
     fn observe(&mut self, policy: &UnitPolicy, seen: ServiceSeen, probe_error: Option<&str>, now: BootMs) {
-        (self.seen, self.probe_error) = (seen, probe_error.map(str::to_owned));
+        self.seen = seen;
+        self.probe_error = probe_error.map(str::to_owned);
         self.is_start_due &= self.seen.fault.is_some();
         match self.up_since {
             Some(_) if !self.runs() => {
@@ -113,7 +114,9 @@ impl Service {
             _ if self.trouble().is_none() => {
                 self.up_since.get_or_insert(now);
                 self.start_limit = StartLimit::default();
-                (self.failures, self.retry_at, self.is_restart_unconfirmed) = (0, None, false);
+                self.failures = 0;
+                self.retry_at = None;
+                self.is_restart_unconfirmed = false;
             }
             Some(since) if now.since(since.max(self.judged_from)) >= policy.health_grace => self.failures += 1,
             _ => {}
@@ -122,20 +125,26 @@ impl Service {
 
     /// Treats the service as just started, with its whole start timeout.
     fn allow_start_time(&mut self, now: BootMs) {
-        (self.up_since, self.judged_from, self.failures) = (None, now, 0);
+        self.up_since = None;
+        self.judged_from = now;
+        self.failures = 0;
         self.start_limit.begin();
     }
 
     /// Discards what is known about the service, because it is about to be started.
     fn expect_start(&mut self, now: BootMs) {
         self.allow_start_time(now);
-        (self.seen.fault, self.seen.is_starting) = (None, true);
-        (self.retry_at, self.job, self.is_restart_ordered) = (None, None, false);
+        self.seen.fault = None;
+        self.seen.is_starting = true;
+        self.retry_at = None;
+        self.job = None;
+        self.is_restart_ordered = false;
     }
 
     /// Applies rule 1, and returns why the service needs a restart.
     fn fault(&self, policy: &UnitPolicy, now: BootMs) -> Option<String> {
-        let (why, timeout) = (self.trouble()?, self.start_limit.timeout(policy.start_timeout));
+        let why = self.trouble()?;
+        let timeout = self.start_limit.timeout(policy.start_timeout);
         if self.seen.fault.is_some() || self.failures >= policy.health_failures {
             return Some(why.to_owned());
         }
@@ -145,7 +154,8 @@ impl Service {
 
     /// Applies rules 3 and 4, and returns the restart that is due.
     fn supervise(&mut self, policy: &UnitPolicy, probes: &mut Probes, step: &mut Step<'_>) -> Option<Action> {
-        let (now, id) = (step.now.boot, self.seen.id);
+        let now = step.now.boot;
+        let id = self.seen.id;
         // A service that has been healthy for long enough is no longer failed, and later gets its budget back.
         if let Some(since) = self.up_since.filter(|_| self.trouble().is_none()) {
             self.exhausted.take_if(|_| now.since(since) >= policy.health_grace);
@@ -211,7 +221,8 @@ impl Service {
     fn reset_budget(&mut self) {
         self.is_start_due = self.seen.fault.is_some();
         self.restarts.reset();
-        (self.exhausted, self.retry_at) = (None, None);
+        self.exhausted = None;
+        self.retry_at = None;
     }
 
     fn path(&self, policy: &UnitPolicy) -> String {
@@ -243,10 +254,8 @@ impl Services {
             // A slow Docker health check counts as a failure only if a probe of the unit fails too.
             let hung = (seen.is_slow && probes.counted_failure().is_some())
                 .then_some("its container's health check does not end");
-            let (service, probe_error) = (
-                self.by_id.entry(seen.id).or_insert_with(|| Service::new(policy, now)),
-                probes.failure(Some(seen.id)).or(hung),
-            );
+            let service = self.by_id.entry(seen.id).or_insert_with(|| Service::new(policy, now));
+            let probe_error = probes.failure(Some(seen.id)).or(hung);
             service.restarts.set_limit(policy.restarts, policy.restart_window);
             if service.job.is_none() && check >= service.checks_from {
                 let was_failing = service.failures > 0;
@@ -281,15 +290,19 @@ impl Services {
         step: &mut Step<'_>,
     ) -> Vec<Action> {
         // Evaluate all dependencies first, because a restart below changes the state of its service.
-        let surroundings = Vec::from_iter(self.by_id.values().map(|service| {
-            let may_be_the_cause = |other: &Service| other.probe_error.is_some() && other.exhausted.is_none();
-            (
-                self.dependencies(service).any(|other| !other.runs()),
-                self.dependencies(service).any(may_be_the_cause),
-            )
-        }));
+        let dependency_states: Vec<(bool, bool)> = self
+            .by_id
+            .values()
+            .map(|service| {
+                let may_be_the_cause = |other: &Service| other.probe_error.is_some() && other.exhausted.is_none();
+                (
+                    self.dependencies(service).any(|other| !other.runs()),
+                    self.dependencies(service).any(may_be_the_cause),
+                )
+            })
+            .collect();
         let mut actions = Vec::new();
-        for (service, (is_dependency_down, is_dependency_suspect)) in self.by_id.values_mut().zip(surroundings) {
+        for (service, (is_dependency_down, is_dependency_suspect)) in self.by_id.values_mut().zip(dependency_states) {
             if is_dependency_down || service.is_excused {
                 service.allow_start_time(step.now.boot);
             } else if !service.runs() || (may_blame_probes && !is_dependency_suspect) {
@@ -308,11 +321,11 @@ impl Services {
 
     /// Starts a service whose stop has ended, during maintenance too.
     pub(super) fn order_start(&mut self, name: &str) {
-        if self
+        let is_down = self
             .by_id
             .values()
-            .any(|it| it.seen.name == name && it.seen.fault.is_some())
-        {
+            .any(|service| service.seen.name == name && service.seen.fault.is_some());
+        if is_down {
             self.order_restart(name);
         }
     }
@@ -328,11 +341,15 @@ impl Services {
         let is_all_stopped = self.is_critical_left_alone() && !self.by_id.values().any(Service::runs);
         let is_excused = |service: &Service| {
             (is_all_stopped && service.exhausted.is_some())
-                || self.dependencies(service).chain([service]).any(|it| it.is_left_alone)
+                || self
+                    .dependencies(service)
+                    .chain([service])
+                    .any(|other| other.is_left_alone)
         };
-        let excused = Vec::from_iter(self.by_id.values().map(is_excused));
+        let excused: Vec<bool> = self.by_id.values().map(is_excused).collect();
         for (service, is_excused) in self.by_id.values_mut().zip(excused) {
-            if std::mem::replace(&mut service.is_excused, is_excused) || is_excused {
+            let was_excused = std::mem::replace(&mut service.is_excused, is_excused);
+            if was_excused || is_excused {
                 service.is_start_due = service.seen.fault.is_some();
                 service.allow_start_time(now);
             }
@@ -340,12 +357,16 @@ impl Services {
     }
 
     pub(super) fn is_critical_left_alone(&self) -> bool {
-        self.by_id.values().any(|it| it.is_left_alone && it.seen.critical)
+        self.by_id
+            .values()
+            .any(|service| service.is_left_alone && service.seen.critical)
     }
 
     /// Returns true if no service is down for any other reason than an intervention.
     pub(super) fn are_down_on_purpose(&self) -> bool {
-        self.by_id.values().all(|it| it.is_excused || it.seen.fault.is_none())
+        self.by_id
+            .values()
+            .all(|service| service.is_excused || service.seen.fault.is_none())
     }
 
     pub(super) fn is_restarting(&self) -> bool {
@@ -356,7 +377,11 @@ impl Services {
 
     /// Returns the restarts that were ordered, with each service after those that it depends on.
     pub(super) fn take_ordered(&mut self, now: BootMs) -> Vec<Action> {
-        let mut ordered = Vec::from_iter(self.by_id.values_mut().filter(|service| service.is_restart_ordered));
+        let mut ordered: Vec<&mut Service> = self
+            .by_id
+            .values_mut()
+            .filter(|service| service.is_restart_ordered)
+            .collect();
         ordered.sort_by_key(|service| service.seen.depends_on.len());
         let restart = |service: &mut Service| service.restart(Verb::RestartServiceGracefully(service.seen.id), now);
         ordered.into_iter().map(restart).collect()
@@ -370,7 +395,8 @@ impl Services {
     /// Notes the end of a job, if it was the restart of a service. `next_job` is the id that the next job will get.
     pub(super) fn restarted(&mut self, job: u64, next_job: u64) {
         for service in self.by_id.values_mut().filter(|service| service.job == Some(job)) {
-            (service.job, service.checks_from) = (None, next_job);
+            service.job = None;
+            service.checks_from = next_job;
         }
     }
 
@@ -382,7 +408,8 @@ impl Services {
     /// Gives each service a new grace period.
     pub(super) fn restart_grace(&mut self, now: BootMs) {
         for service in self.by_id.values_mut() {
-            (service.judged_from, service.failures) = (now, 0);
+            service.judged_from = now;
+            service.failures = 0;
         }
     }
 
@@ -410,7 +437,7 @@ impl Services {
     }
 
     pub(super) fn hear_progress(&mut self, now: BootMs, lasted: std::time::Duration) {
-        for service in self.by_id.values_mut().filter(|it| it.up_since.is_none()) {
+        for service in self.by_id.values_mut().filter(|service| service.up_since.is_none()) {
             service.start_limit.hear_progress(&mut service.judged_from, now, lasted);
         }
     }
@@ -418,11 +445,11 @@ impl Services {
     pub(super) fn has_slow_start(&self, now: BootMs) -> bool {
         self.by_id
             .values()
-            .any(|it| it.has_live_start() && it.start_limit.is_slow(it.judged_from, now))
+            .any(|service| service.has_live_start() && service.start_limit.is_slow(service.judged_from, now))
     }
 
     pub(super) fn wait_for_dns(&mut self, policy: &UnitPolicy, now: BootMs) {
-        for service in self.by_id.values_mut().filter(|it| it.has_live_start()) {
+        for service in self.by_id.values_mut().filter(|service| service.has_live_start()) {
             service
                 .start_limit
                 .wait_for_dns(&mut service.judged_from, now, policy.start_timeout);
@@ -473,7 +500,7 @@ impl Services {
             let has_failed = self
                 .dependencies(service)
                 .chain([service])
-                .any(|it| it.exhausted.is_some());
+                .any(|other| other.exhausted.is_some());
             service.trouble().filter(|_| service.up_since.is_none() && !has_failed)
         })
     }

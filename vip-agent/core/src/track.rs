@@ -201,11 +201,16 @@ impl UnitTracker {
         self.probes.forget();
         // An earlier probe may have failed for a reason that is gone, such as a suspended file system.
         let episode = &mut self.episode;
-        (episode.pending_check, episode.check_requested_at) = (None, None);
+        episode.pending_check = None;
+        episode.check_requested_at = None;
         match goal {
-            Goal::Run | Goal::Leave | Goal::Hold => (episode.seen, episode.failures) = (None, 0),
+            Goal::Run | Goal::Leave | Goal::Hold => {
+                episode.seen = None;
+                episode.failures = 0;
+            }
             Goal::Stop | Goal::Kill => {
-                (self.exhausted, self.start_limit) = (None, StartLimit::default());
+                self.exhausted = None;
+                self.start_limit = StartLimit::default();
                 // A unit that somebody has stopped during maintenance stays stopped after a restore. A node that has
                 // lost the role starts all units when it takes over again.
                 self.start_due |= goal == Goal::Kill || self.state != State::Stopped;
@@ -226,12 +231,10 @@ impl UnitTracker {
         self.probes.forget();
         self.policy = policy;
         let episode = &mut self.episode;
-        (
-            episode.pending_check,
-            episode.check_requested_at,
-            episode.seen,
-            episode.failures,
-        ) = (None, None, None, 0);
+        episode.pending_check = None;
+        episode.check_requested_at = None;
+        episode.seen = None;
+        episode.failures = 0;
         if self.state == State::Starting {
             self.judged_from = now.boot;
         }
@@ -283,7 +286,8 @@ impl UnitTracker {
             }
             None => {
                 self.reset_budget();
-                (self.is_restart_ordered, self.start_due) = (true, true);
+                self.is_restart_ordered = true;
+                self.start_due = true;
             }
         }
         self.interventions.overrule(service);
@@ -348,7 +352,8 @@ impl UnitTracker {
     pub(super) fn continue_stop(&mut self, step: &mut Step<'_>) {
         let now = step.now.boot;
         let is_due = self.episode.again_at.is_some_and(|at| now >= at);
-        let (name, timeout) = (&self.policy.name, self.policy.stop_timeout);
+        let name = &self.policy.name;
+        let timeout = self.policy.stop_timeout;
         match self.state {
             State::Stopping if now.since(self.since.boot) >= timeout => {
                 let what = format!("unit {name} did not stop within {timeout:?} and was killed");
@@ -452,11 +457,11 @@ impl UnitTracker {
             self.services
                 .observe(&self.policy, job, check.services, &self.probes, now);
         }
-        match self
+        let problem = self
             .services
             .awaited()
-            .or_else(|| self.probes.failure(None).map(str::to_owned))
-        {
+            .or_else(|| self.probes.failure(None).map(str::to_owned));
+        match problem {
             Some(why) if check.seen == Seen::Healthy => Seen::Unhealthy(why),
             _ => check.seen,
         }
@@ -485,11 +490,9 @@ impl UnitTracker {
             _ => {}
         }
         // A check that was requested while the job ran is out of date.
-        (
-            self.episode.pending_check,
-            self.episode.check_requested_at,
-            self.episode.seen,
-        ) = (None, None, None);
+        self.episode.pending_check = None;
+        self.episode.check_requested_at = None;
+        self.episode.seen = None;
     }
 
     /// Moves the unit to the state that a check has found.
@@ -619,7 +622,8 @@ impl UnitTracker {
 
     /// Returns why this unit makes its node, as a standby, unfit to take over.
     pub(super) fn blocks_promotion(&self, now: BootMs) -> Option<Fault> {
-        let (name, is_stopped) = (&self.policy.name, self.state == State::Stopped);
+        let name = &self.policy.name;
+        let is_stopped = self.state == State::Stopped;
         let finding = if is_stopped {
             Finding::EngineDown
         } else {
@@ -687,7 +691,8 @@ impl UnitTracker {
 
 /// Appends a duty for the unit with a new job id.
 fn issue_job(unit: usize, next_job: &mut u64, verb: Verb, step: &mut Step<'_>) -> Job {
-    let id = std::mem::replace(next_job, *next_job + 1);
+    let id = *next_job;
+    *next_job += 1;
     step.duties.push(Duty::Unit { unit, job: id, verb });
     Job {
         id,

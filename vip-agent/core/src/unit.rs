@@ -70,10 +70,14 @@ impl From<&Unit> for UnitPolicy {
             manual_stop_limit: unit.manual_stop_limit,
             health_overload: unit.health_overload,
             restores_calls: unit.restores_calls,
-            probes: Vec::from_iter(unit.probes().enumerate().map(|(position, probe)| ProbePolicy {
-                service: unit.probe_services.get(&position).cloned(),
-                fingerprint: blake3::hash(format!("{probe:?}").as_bytes()).to_hex()[..8].to_owned(),
-            })),
+            probes: unit
+                .probes()
+                .enumerate()
+                .map(|(position, probe)| ProbePolicy {
+                    service: unit.probe_services.get(&position).cloned(),
+                    fingerprint: blake3::hash(format!("{probe:?}").as_bytes()).to_hex()[..8].to_owned(),
+                })
+                .collect(),
         }
     }
 }

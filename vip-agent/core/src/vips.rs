@@ -77,11 +77,16 @@ impl Core {
                 if let Some(address) = &mut self.address {
                     address.awaits_probe = claims.is_routed && claims.yields_to_other_pbx() && address.is_absent();
                 }
-                if claims.yields_to_other_pbx() && self.address.as_ref().is_some_and(|it| it.is_contested(facts.heard))
+                if claims.yields_to_other_pbx()
+                    && self
+                        .address
+                        .as_ref()
+                        .is_some_and(|address| address.is_contested(facts.heard))
                 {
                     self.reach.look_for_other_pbx();
                 }
-                let (are_new, is_ceded) = (claims.are_new(facts), claims.ceded_record(facts).is_some());
+                let are_new = claims.are_new(facts);
+                let is_ceded = claims.ceded_record(facts).is_some();
                 self.addresses_mut()
                     .zip(are_new)
                     .for_each(|(address, is_new)| address.set_claim(is_new, is_ceded));
@@ -100,7 +105,7 @@ impl Core {
         let has_successor = self
             .facts
             .as_ref()
-            .is_some_and(|it| !it.active.is_empty() && it.active != it.node);
+            .is_some_and(|facts| !facts.active.is_empty() && facts.active != facts.node);
         has_successor && self.standing(now) == Standing::Idle && self.address_gone()
     }
 
@@ -175,7 +180,7 @@ impl Core {
     fn is_off_network(&self) -> bool {
         self.address
             .as_ref()
-            .is_some_and(|it| it.trouble().is_some() && !it.held())
+            .is_some_and(|address| address.trouble().is_some() && !address.held())
     }
 
     pub(super) fn update_reach(&mut self, now: Now, standing: Standing) {

@@ -61,7 +61,11 @@ impl Arrivals {
         for socket in &self.0 {
             let mut socket = socket.get_ref();
             // The buffer holds only a few packets. The limit ends the loop during a flood.
-            let _ = (0..64).find(|_| socket.read(&mut [0]).is_err());
+            for _ in 0..64 {
+                if socket.read(&mut [0]).is_err() {
+                    break;
+                }
+            }
         }
     }
 }

@@ -39,8 +39,12 @@ impl CommandRunner {
             VipCommand::Check => self.commands.check.clone(),
         };
         let environment = self.environment.clone().with("HOLDFAST_VIP_ACTION", command.name());
-        let (earlier, events, within) = (self.running.take(), self.events.clone(), self.commands.timeout);
-        earlier.iter().for_each(JoinHandle::abort);
+        let earlier = self.running.take();
+        let events = self.events.clone();
+        let within = self.commands.timeout;
+        if let Some(earlier) = &earlier {
+            earlier.abort();
+        }
         self.running = Some(self.runtime.spawn(async move {
             if let Some(earlier) = earlier {
                 // Wait until the aborted task has ended. Its processes have been killed by then.

@@ -104,7 +104,8 @@ fn join(socket: &Socket, index: u32, [a, b, c, d, e, f]: Mac) -> io::Result<()> 
         mr_alen: 6,
         mr_address: [a, b, c, d, e, f, 0, 0],
     };
-    let (value, length) = ((&raw const request).cast(), size_of_val(&request) as libc::socklen_t);
+    let value = (&raw const request).cast();
+    let length = size_of_val(&request) as libc::socklen_t;
     // SAFETY: the option takes a packet_mreq of this length, which outlives the call.
     let done = unsafe {
         libc::setsockopt(

@@ -62,7 +62,8 @@ impl Neighbours {
 
     /// Reads what has arrived, without waiting. Frames from `own_macs` do not count.
     pub(crate) fn listen(&self, own_macs: &[Mac]) -> Heard {
-        let (mut heard, mut buffer) = (Heard::default(), [0; 128]);
+        let mut heard = Heard::default();
+        let mut buffer = [0; 128];
         for _ in 0..FRAMES_MAX {
             match (&self.socket).read(&mut buffer) {
                 Ok(length) => heard.add(self.address, &buffer[..length], self.own_mac, own_macs),

@@ -37,7 +37,8 @@ impl RouteKeeper {
         report: impl Fn(AddressEvent) + Send + 'static,
     ) -> Result<Self> {
         let _context = runtime.enter();
-        let (mut netlink, (sender, requests)) = (Netlink::open(vip)?, watch::channel(Request::default()));
+        let mut netlink = Netlink::open(vip)?;
+        let (sender, requests) = watch::channel(Request::default());
         netlink.peers = renewer.peers.clone();
         runtime.spawn(serve_requests(netlink, requests, report));
         Ok(Self(sender))
@@ -65,7 +66,8 @@ impl RouteKeeper {
 async fn serve_requests(mut netlink: Netlink, mut requests: watch::Receiver<Request>, report: impl Fn(AddressEvent)) {
     while requests.changed().await.is_ok() {
         let request = requests.borrow_and_update().clone();
-        (netlink.attachment, netlink.siblings) = (request.attachment, request.siblings);
+        netlink.attachment = request.attachment;
+        netlink.siblings = request.siblings;
         let done = match request.duty {
             Some(Duty::SetSource) => set_source_and_check(&mut netlink).await,
             _ => netlink.clear_source().await.map(|()| vec![AddressEvent::SourceCleared]),

@@ -76,7 +76,8 @@ impl VipDriver {
 
     /// Discards what is cached, because the kernel has reported a change of its interfaces, addresses or routes.
     pub(crate) fn changed(&mut self) {
-        (self.cached_interface, self.is_confirmed) = (None, false);
+        self.cached_interface = None;
+        self.is_confirmed = false;
     }
 
     /// Lists the node's interfaces, for the gate.
@@ -193,7 +194,10 @@ impl VipDriver {
         // The socket for the probes belongs to one interface and MAC address, so reopen it when those change.
         self.neighbours
             .take_if(|open| !attachment.is_some_and(|attachment| open.is_on(attachment)));
-        if let (None, Some(attachment)) = (&self.neighbours, attachment.filter(|_| self.may_probe)) {
+        if self.may_probe
+            && self.neighbours.is_none()
+            && let Some(attachment) = attachment
+        {
             let opened = Neighbours::open(self.netlink.address(), attachment);
             self.neighbours = self.warn_once(opened);
         }
@@ -205,13 +209,14 @@ impl VipDriver {
         let identity = self
             .netlink
             .known_attachment()
-            .map(|it| (it.interface.index, it.interface.mac));
+            .map(|attachment| (attachment.interface.index, attachment.interface.mac));
         let before = std::mem::replace(&mut self.identity, identity);
         let has_moved = before.is_some() && before != identity;
-        [read]
-            .into_iter()
-            .chain(has_moved.then_some(AddressEvent::Moved))
-            .collect()
+        let mut events = vec![read];
+        if has_moved {
+            events.push(AddressEvent::Moved);
+        }
+        events
     }
 
     /// Returns the name of the VIP's interface, or why there is none.
@@ -223,7 +228,10 @@ impl VipDriver {
             return Ok(name.clone());
         }
         match (self.netlink.refresh_attachment().await, self.netlink.known_attachment()) {
-            (Ok(name), _) => Ok(self.cached_interface.insert((name, now)).0.clone()),
+            (Ok(name), _) => {
+                self.cached_interface = Some((name.clone(), now));
+                Ok(name)
+            }
             // An error of a busy kernel does not mean that the interface is gone.
             (Err(error), Some(attachment)) if !error.is_missing_interface() => Ok(attachment.interface.name.clone()),
             (Err(error), _) => Err(error.sentence()),
@@ -237,12 +245,10 @@ impl VipDriver {
         // Collect the answers to the previous probe before sending the next, because this thread must not wait for one.
         let mut events = self.listen();
         let other = self.claimant.take().filter(|_| !anew).map(mac_text);
-        if let Some(sent) = self
-            .neighbours
-            .as_ref()
-            .filter(|_| self.has_link())
-            .map(Neighbours::probe)
+        if self.has_link()
+            && let Some(neighbours) = &self.neighbours
         {
+            let sent = neighbours.probe();
             self.warn_once(sent);
         }
         events.push(AddressEvent::Asked { other });

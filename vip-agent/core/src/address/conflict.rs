@@ -53,7 +53,8 @@ impl Conflict {
         let is_due = self.needs_defence && now >= self.defend_at;
         if is_due {
             self.interval = (self.interval * 2).clamp(DEFEND_INTERVAL_FIRST, DEFEND_INTERVAL_MAX);
-            (self.needs_defence, self.defend_at) = (false, now.plus(self.interval));
+            self.needs_defence = false;
+            self.defend_at = now.plus(self.interval);
         }
         is_due
     }

@@ -98,7 +98,8 @@ impl Reachability {
     /// Notes the VIP's interface and its link. Returns true if the link has come up.
     pub(super) fn hear_interface(&mut self, interface: Result<String, String>, has_link: bool) -> bool {
         self.interface = Some(interface);
-        !std::mem::replace(&mut self.has_link, has_link) && has_link
+        let had_link = std::mem::replace(&mut self.has_link, has_link);
+        has_link && !had_link
     }
 
     pub(super) fn hear_routes(&mut self, now: BootMs, problem: Option<String>, has_default_route: bool) {
@@ -136,7 +137,8 @@ impl Reachability {
     /// Forgets past faults and accepts the network as it is now, for `holdfast clear`.
     pub(super) fn forget(&mut self) {
         self.routing.take_if(|(fault, _)| *fault == Failure::DefaultRouteLost);
-        (self.former_fault, self.had_default_route) = (None, false);
+        self.former_fault = None;
+        self.had_default_route = false;
         self.witness.forget();
     }
 
@@ -151,7 +153,8 @@ impl Reachability {
     pub(super) fn release(&mut self) {
         if self.held_since.take().is_some() {
             self.former_fault = self.fault.clone();
-            (self.routing, self.had_default_route) = (None, false);
+            self.routing = None;
+            self.had_default_route = false;
         }
     }
 

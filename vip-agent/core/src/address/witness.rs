@@ -46,23 +46,28 @@ impl Witness {
 
     pub(super) fn hear_answer(&mut self) {
         self.hear_probe();
-        (self.ever_answered, self.probes_since_answer) = (true, 0);
+        self.ever_answered = true;
+        self.probes_since_answer = 0;
         self.answers_in_a_row = self.answers_in_a_row.saturating_add(1);
     }
 
     pub(super) fn hear_probe(&mut self) {
-        (self.ever_received_frame, self.probes_since_frame) = (true, 0);
+        self.ever_received_frame = true;
+        self.probes_since_frame = 0;
     }
 
     /// Discards the counts, which mean nothing while this node has the VIP or no link.
     pub(super) fn suspend(&mut self) {
-        (self.probes_since_answer, self.probes_since_frame, self.answers_in_a_row) = (0, 0, 0);
+        self.probes_since_answer = 0;
+        self.probes_since_frame = 0;
+        self.answers_in_a_row = 0;
     }
 
     /// Forgets which frames used to arrive, so that the network is accepted as it is.
     pub(super) fn forget(&mut self) {
         self.suspend();
-        (self.ever_answered, self.ever_received_frame) = (false, false);
+        self.ever_answered = false;
+        self.ever_received_frame = false;
     }
 
     /// Returns true if frames used to arrive, and have stopped.

@@ -57,8 +57,11 @@ impl Audience {
             self.requests = Some((self.requests_began(now).unwrap_or(now), now));
         }
         if is_answer {
-            self.served.extend((self.served.len() < HOSTS_MAX).then_some(host));
-            (self.answered_at, self.unanswered_since) = (Some(now), None);
+            if self.served.len() < HOSTS_MAX {
+                self.served.insert(host);
+            }
+            self.answered_at = Some(now);
+            self.unanswered_since = None;
         } else if (self.served.is_empty() || self.served.contains(&host))
             && self.answered_at.is_some_and(|at| now.since(at) >= ANSWER_WITHIN)
         {

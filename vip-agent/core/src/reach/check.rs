@@ -122,7 +122,8 @@ impl Check {
         if self.job.is_some() || self.began.is_some_and(|began| round(began, every) == round(now, every)) {
             return None;
         }
-        (self.job, self.began) = (Some(id), Some(now));
+        self.job = Some(id);
+        self.began = Some(now);
         Some(Job {
             id,
             subject: self.subject.clone(),
@@ -136,7 +137,8 @@ impl Check {
         if matches!(self.subject, Subject::LocalProbe(_)) {
             self.hear(now, job, None);
         } else if self.job.take_if(|id| *id == job).is_some() {
-            (self.streak, self.refusal) = (0, Some(why.to_owned()));
+            self.streak = 0;
+            self.refusal = Some(why.to_owned());
         }
     }
 
@@ -146,9 +148,12 @@ impl Check {
         }
         self.refusal = None;
         if self.streak == 0 || self.error.is_some() != error.is_some() {
-            (self.streak, self.since) = (0, self.began.unwrap_or(now));
+            self.streak = 0;
+            self.since = self.began.unwrap_or(now);
         }
-        (self.streak, self.error, self.ended) = (self.streak.saturating_add(1), error.cloned(), now);
+        self.streak = self.streak.saturating_add(1);
+        self.error = error.cloned();
+        self.ended = now;
     }
 }
 

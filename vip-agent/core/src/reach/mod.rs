@@ -168,20 +168,23 @@ impl Reach {
             Input::Probes(probes) => self.probes = probes,
             Input::Routes(routes) => self.routes = Some(routes),
             Input::ContainerSource(error) => self.container_source_error = error,
-            Input::Result { job, error } => self.checks.iter_mut().for_each(|it| it.hear(now, job, error.as_ref())),
-            Input::Refused { job, why } => self.checks.iter_mut().for_each(|it| it.hear_refusal(now, job, &why)),
+            Input::Result { job, error } => self
+                .checks
+                .iter_mut()
+                .for_each(|check| check.hear(now, job, error.as_ref())),
+            Input::Refused { job, why } => self
+                .checks
+                .iter_mut()
+                .for_each(|check| check.hear_refusal(now, job, &why)),
             Input::Traffic { probe, host, is_answer } => {
                 self.audiences
                     .entry(probe)
-                    .and_modify(|it| it.hear(now, host, is_answer));
+                    .and_modify(|audience| audience.hear(now, host, is_answer));
             }
             Input::Peers(peers) => {
                 for peer in &peers {
-                    if self
-                        .rounds
-                        .get(&peer.node)
-                        .is_none_or(|(round, _)| *round != peer.round)
-                    {
+                    let known = self.rounds.get(&peer.node);
+                    if known.is_none_or(|(round, _)| *round != peer.round) {
                         self.rounds.insert(peer.node.clone(), (peer.round, now));
                     }
                 }
@@ -192,10 +195,13 @@ impl Reach {
 
     /// Requests a test of whether a PBX on another host answers at the VIP. It prefers a SIP probe.
     pub(super) fn look_for_other_pbx(&mut self) {
-        let probe = self.probes.iter().min_by_key(|it| !matches!(it.to_vip, Health::Sip(_)));
+        let probe = self
+            .probes
+            .iter()
+            .min_by_key(|probe| !matches!(probe.to_vip, Health::Sip(_)));
         self.jobs.push(Job {
             id: 0,
-            subject: Subject::OtherPbx(probe.map(|it| it.to_vip.clone())),
+            subject: Subject::OtherPbx(probe.map(|probe| probe.to_vip.clone())),
             within: check::TIMEOUT,
         });
     }
@@ -206,7 +212,9 @@ impl Reach {
         self.passed_on_active.clear();
         self.has_path.clear();
         self.differences.values_mut().for_each(|since| *since = None);
-        (self.gave_up_for, self.forgiven_at, self.judged_period) = (None, None, None);
+        self.gave_up_for = None;
+        self.forgiven_at = None;
+        self.judged_period = None;
     }
 
     /// Returns the finding of the active node if a standby would serve the phones better.
@@ -245,10 +253,13 @@ impl Reach {
         }
 
         // Drop the stale reports before anything uses them as evidence.
-        self.peers
-            .retain(|peer| now.boot.since(self.rounds[&peer.node].1) <= FRESH_FOR);
+        self.peers.retain(|peer| {
+            let (_, arrived_at) = self.rounds[&peer.node];
+            now.boot.since(arrived_at) <= FRESH_FOR
+        });
         if self.is_active() {
-            (self.gave_up_for, self.last_active) = (None, None);
+            self.gave_up_for = None;
+            self.last_active = None;
         } else if let Some(active) = self.active_peer() {
             self.last_active = Some(active.clone());
         }
@@ -269,7 +280,7 @@ impl Reach {
     pub(super) fn is_dns_silent_everywhere(&self, now: BootMs) -> bool {
         self.checks
             .iter()
-            .any(|it| it.subject == Subject::NameServers && it.state(now) == State::Failing)
+            .any(|check| check.subject == Subject::NameServers && check.state(now) == State::Failing)
             && !self.peers.iter().any(|peer| passes(state(peer, DNS)))
     }
 
@@ -291,8 +302,12 @@ impl Reach {
     /// Lists the name and the subject of each check that this node should run. A check whose failure can explain the
     /// failure of others comes before them.
     fn subjects(&self) -> Vec<(String, Subject)> {
-        let asks_dns = self.situation.has_slow_start || self.active_peer().is_some_and(|it| find(it, DNS).is_some());
-        let mut all = Vec::from_iter(asks_dns.then(|| (DNS.to_owned(), Subject::NameServers)));
+        let asks_dns =
+            self.situation.has_slow_start || self.active_peer().is_some_and(|peer| find(peer, DNS).is_some());
+        let mut all = Vec::new();
+        if asks_dns {
+            all.push((DNS.to_owned(), Subject::NameServers));
+        }
         let Some(routes) = self
             .routes
             .as_ref()
@@ -309,19 +324,18 @@ impl Reach {
                 ));
             }
         }
-        all.extend(
-            self.may_need_bgp
-                .then(|| ("a BGP router".to_owned(), Subject::BgpSession)),
-        );
+        if self.may_need_bgp {
+            all.push(("a BGP router".to_owned(), Subject::BgpSession));
+        }
         all.extend(
             self.targets
                 .iter()
-                .map(|(name, it)| (name.clone(), Subject::Target(it.clone()))),
+                .map(|(name, target)| (name.clone(), Subject::Target(target.clone()))),
         );
         all.extend(
             self.probes
                 .iter()
-                .filter_map(|it| Some((it.name.clone(), self.subject_of(it, routes)?))),
+                .filter_map(|probe| Some((probe.name.clone(), self.subject_of(probe, routes)?))),
         );
         all
     }
@@ -337,7 +351,7 @@ impl Reach {
             return self.situation.pbx_is_up.then(|| Subject::LocalProbe(local.clone()));
         }
         let active = self.active_peer().filter(|_| routes.can_probe(probe.vip))?;
-        let local = find(active, &probe.name).filter(|it| passes(it.state()))?;
+        let local = find(active, &probe.name).filter(|check| passes(check.state()))?;
         Some(Subject::OutsideProbe {
             probe: probe.to_vip.clone(),
             term: active.term,
@@ -350,10 +364,12 @@ impl Reach {
     fn plan(&mut self, now: BootMs) {
         let mut known = std::mem::take(&mut self.checks);
         for (name, subject) in self.subjects() {
-            if self.checks.iter().any(|it| it.name == name) {
+            if self.checks.iter().any(|check| check.name == name) {
                 continue;
             }
-            let at = known.iter().position(|it| it.name == name && it.subject == subject);
+            let at = known
+                .iter()
+                .position(|check| check.name == name && check.subject == subject);
             let mut check = at.map_or_else(|| Check::new(name, subject), |at| known.swap_remove(at));
             self.last_job += 1;
             self.jobs.extend(check.begin_if_due(now, self.last_job));
@@ -371,7 +387,7 @@ impl Reach {
             let witnesses = self.witnesses(&probe.name, local.run);
             let is_inherited = witnesses
                 .iter()
-                .any(|peer| find(peer, &probe.name).is_some_and(|it| it.serves_others));
+                .any(|peer| find(peer, &probe.name).is_some_and(|check| check.serves_others));
             let new = if is_inherited {
                 Audience::inherited(now)
             } else {
@@ -408,14 +424,15 @@ impl Reach {
             },
         };
         self.report.checks = self.checks.iter().map(report_of).collect();
-        (self.report.round, self.report.active) = (round(now, EVERY), self.is_active());
+        self.report.round = round(now, EVERY);
+        self.report.active = self.is_active();
         self.report.term = match self.situation.position {
             Position::Active { term } => term,
             _ => self.active_peer().map_or(0, |peer| peer.term),
         };
         let is_no_witness = |UnitProbe { name, vip, .. }: &&UnitProbe| {
-            let is_witness = |it: &Routes| {
-                it.is_connected_to(*vip) || (it.can_probe(*vip) && self.has_path.get(name) != Some(&false))
+            let is_witness = |routes: &Routes| {
+                routes.is_connected_to(*vip) || (routes.can_probe(*vip) && self.has_path.get(name) != Some(&false))
             };
             !self.routes.as_ref().is_none_or(is_witness)
         };
@@ -423,7 +440,7 @@ impl Reach {
             .probes
             .iter()
             .filter(is_no_witness)
-            .map(|it| it.name.clone())
+            .map(|probe| probe.name.clone())
             .collect();
         // A route through a dead gateway is nothing that the other nodes should have.
         let works = |route: &&Route| route.gateways.is_empty() || passes(state(&self.report, &route.gateway_name()));
@@ -436,12 +453,12 @@ impl Reach {
         for check in self
             .checks
             .iter()
-            .filter(|it| matches!(it.subject, Subject::OutsideProbe { .. }))
+            .filter(|check| matches!(check.subject, Subject::OutsideProbe { .. }))
         {
             if passes(check.state(now)) {
                 self.has_path.insert(check.name.clone(), true);
             } else if check.state(now) == State::Failing
-                && self.standbys().any(|it| state(it, &check.name) == State::Steady)
+                && self.standbys().any(|peer| state(peer, &check.name) == State::Steady)
             {
                 self.has_path.entry(check.name.clone()).or_insert(false);
             }
@@ -455,7 +472,7 @@ impl Reach {
                 self.served_in.remove(name);
             } else if let Some(active) = self
                 .active_peer()
-                .filter(|it| find(it, name).is_some_and(|it| it.serves_others))
+                .filter(|peer| find(peer, name).is_some_and(|check| check.serves_others))
             {
                 self.served_in.insert(name.clone(), active.term);
             }

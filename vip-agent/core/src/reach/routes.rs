@@ -29,7 +29,10 @@ pub struct Route {
 
 impl Route {
     fn via(&self) -> Vec<String> {
-        self.gateways.iter().map(|it| it.address.to_string()).collect()
+        self.gateways
+            .iter()
+            .map(|gateway| gateway.address.to_string())
+            .collect()
     }
 
     /// Returns the name of the check of this route's gateways. That of a default gateway has no address in it, so that
@@ -63,28 +66,34 @@ impl Routes {
     pub(super) fn for_phones(&self) -> impl Iterator<Item = &Route> {
         self.table
             .iter()
-            .filter(|it| it.is_for_phones && it.delivers)
+            .filter(|route| route.is_for_phones && route.delivers)
             .take(ROUTES_MAX)
     }
 
     /// Returns the most specific route that covers the whole network, unless it discards its packets.
     fn look_up(&self, network: IpAddr, prefix: u32) -> Option<&Route> {
-        let covers = |it: &&Route| u32::from(it.prefix) <= prefix && same_network(it.network, it.prefix, network);
+        let covers =
+            |route: &&Route| u32::from(route.prefix) <= prefix && same_network(route.network, route.prefix, network);
         self.table
             .iter()
             .filter(covers)
-            .min_by_key(|it| Reverse(it.prefix))
-            .filter(|it| it.delivers)
+            .min_by_key(|route| Reverse(route.prefix))
+            .filter(|route| route.delivers)
     }
 
     pub(super) fn is_connected_to(&self, host: IpAddr) -> bool {
-        self.look_up(host, u32::MAX).is_some_and(|it| it.gateways.is_empty())
+        self.look_up(host, u32::MAX)
+            .is_some_and(|route| route.gateways.is_empty())
     }
 
     /// Returns true if a probe of the VIP from this node is meaningful. For a VIP that is not routed, a probe through a
     /// router would test only that router.
     pub(super) fn can_probe(&self, vip: IpAddr) -> bool {
-        self.is_connected_to(vip) || self.vips.iter().any(|it| it.0 == vip && is_routed(vip, it.1))
+        self.is_connected_to(vip)
+            || self
+                .vips
+                .iter()
+                .any(|(address, prefix)| *address == vip && is_routed(vip, *prefix))
     }
 
     /// Returns true if another node's route is a default route, and this node has none of its family.
@@ -106,7 +115,8 @@ impl Routes {
             && (self.vips.iter())
                 .any(|(vip, prefix)| same_network(*vip, *prefix, next_hop) && !self.is_connected_to(*vip));
         // With a routed VIP, the other node may be in another network with other gateways. Any route is then enough.
-        let is_elsewhere = !self.is_connected_to(next_hop) && self.vips.iter().any(|it| is_routed(it.0, it.1));
+        let is_elsewhere =
+            !self.is_connected_to(next_hop) && self.vips.iter().any(|(vip, prefix)| is_routed(*vip, *prefix));
         if own.as_ref().is_some_and(|own| is_elsewhere || own == gateways) || comes_with_vip {
             return None;
         }

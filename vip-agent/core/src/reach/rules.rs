@@ -78,16 +78,21 @@ impl Verdict {
     /// Raises this verdict's alarms, and clears those that only the `earlier` verdict had.
     pub(super) fn raise(&self, earlier: &Self, now: Now, notices: &mut Notices) {
         for old in &earlier.alarms {
-            if !self
+            let is_still_raised = self
                 .alarms
                 .iter()
-                .any(|new| new.kind == old.kind && new.subject == old.subject)
-            {
+                .any(|new| new.kind == old.kind && new.subject == old.subject);
+            if !is_still_raised {
                 notices.clear((old.kind, &old.subject));
             }
         }
-        for it in &self.alarms {
-            notices.raise(now, (it.kind, &it.subject), it.what.clone(), it.kind.needs_action());
+        for alarm in &self.alarms {
+            notices.raise(
+                now,
+                (alarm.kind, &alarm.subject),
+                alarm.what.clone(),
+                alarm.kind.needs_action(),
+            );
         }
     }
 }
@@ -100,7 +105,11 @@ impl Reach {
             return verdict;
         }
         self.judge_past(now, &mut verdict);
-        if let Some((name, why)) = self.checks.iter().find_map(|it| Some((&it.name, it.refusal.as_ref()?))) {
+        if let Some((name, why)) = self
+            .checks
+            .iter()
+            .find_map(|check| Some((&check.name, check.refusal.as_ref()?)))
+        {
             verdict.add(
                 Kind::KernelQueryFailed,
                 "reach",
@@ -117,12 +126,13 @@ impl Reach {
                 None => self.judge_target(now, check, &mut verdict),
             };
             if is_better_elsewhere && self.is_active() {
-                let (name, finding) = (check.name.clone(), self.finding_for(check));
-                if verdict
+                let name = check.name.clone();
+                let finding = self.finding_for(check);
+                let is_worst = verdict
                     .give_up_for
                     .as_ref()
-                    .is_none_or(|known| known.finding.grade() < finding.grade())
-                {
+                    .is_none_or(|known| known.finding.grade() < finding.grade());
+                if is_worst {
                     verdict.give_up_for = Some(Cause { name, finding });
                 }
             }
@@ -168,14 +178,17 @@ impl Reach {
 
     /// Returns the standbys that test this run of a probe's local passes.
     pub(super) fn witnesses(&self, name: &str, run: u64) -> Vec<&ReachReport> {
-        let is_current =
-            |peer: &&ReachReport| peer.term == self.report.term && find(peer, name).is_some_and(|it| it.run == run);
+        let is_current = |peer: &&ReachReport| {
+            peer.term == self.report.term && find(peer, name).is_some_and(|check| check.run == run)
+        };
         self.standbys().filter(is_current).collect()
     }
 
     /// Returns how many standbys are not away for this probe, in the sense of rule 2.
     fn possible_witnesses(&self, name: &String) -> usize {
-        self.standbys().filter(|it| !it.no_witness_of.contains(name)).count()
+        self.standbys()
+            .filter(|peer| !peer.no_witness_of.contains(name))
+            .count()
     }
 
     /// Returns true while a standby could confirm that a critical probe passes from outside, and none has.
@@ -200,17 +213,17 @@ impl Reach {
         self.passed_on_standby.contains(name)
             || self
                 .standbys()
-                .any(|peer| find(peer, name).is_some_and(|it| it.has_passed_on_standby))
+                .any(|peer| find(peer, name).is_some_and(|check| check.has_passed_on_standby))
     }
 
     pub(super) fn serves_others(&self, now: BootMs, name: &str) -> bool {
-        self.audiences.get(name).is_some_and(|it| it.is_served(now))
+        self.audiences.get(name).is_some_and(|audience| audience.is_served(now))
     }
 
     /// Applies rules 1 and 2. Returns true if the PBX should fail over.
     fn judge_probe(&self, now: BootMs, probe: &UnitProbe, verdict: &mut Verdict) -> bool {
         let name = &probe.name;
-        let Some(local) = find(&self.report, name).filter(|it| it.state() == State::Steady) else {
+        let Some(local) = find(&self.report, name).filter(|check| check.state() == State::Steady) else {
             return false;
         };
 
@@ -218,7 +231,7 @@ impl Reach {
         if witnesses.is_empty() || witnesses.iter().any(|peer| state(peer, name) != State::Failing) {
             return false;
         }
-        verdict.fails_from_outside |= witnesses.iter().any(|it| !it.no_witness_of.contains(name));
+        verdict.fails_from_outside |= witnesses.iter().any(|peer| !peer.no_witness_of.contains(name));
         let from = names(&witnesses);
         if !self.has_passed_outside(name) {
             let what =
@@ -236,10 +249,13 @@ impl Reach {
         }
         let what = format!("{name} answers on this node, but no longer answers {from}");
         verdict.add(Kind::VipServiceBlocked, name, what);
-        let counted = witnesses.iter().filter(|it| !it.no_witness_of.contains(name)).count();
+        let counted = witnesses
+            .iter()
+            .filter(|peer| !peer.no_witness_of.contains(name))
+            .count();
         let has_stand_in = counted == 1
             && self.possible_witnesses(name) == 1
-            && self.audiences.get(name).is_some_and(|it| it.was_asked(now));
+            && self.audiences.get(name).is_some_and(|audience| audience.was_asked(now));
         probe.is_critical && !self.situation.may_reacquire && (counted == 2 || (has_stand_in && self.calls == Some(0)))
     }
 
@@ -249,25 +265,26 @@ impl Reach {
         let fails = check.state(now) == State::Failing && now.since(check.since) >= COMPARE_AFTER;
         // The active node is failing this check, and the daemon must not choose a standby that passes it only now and
         // then.
-        let is_needed = !self.is_active() && self.active_peer().is_some_and(|it| state(it, name) == State::Failing);
+        let is_needed = !self.is_active()
+            && self
+                .active_peer()
+                .is_some_and(|peer| state(peer, name) == State::Failing);
         if !fails && (!is_needed || check.state(now) == State::Steady) {
             return false;
         }
         // A failover should wait for a standby that is just recovering, or a second one would follow.
         let defers = is_needed && check.error.is_some();
         let is_better = |theirs| theirs == State::Steady || (defers && theirs == State::Passing);
-        let better = Vec::from_iter(self.peers.iter().filter(|peer| is_better(state(peer, name))));
-        let (on_active, on_standby) = (
-            self.passed_on_active.contains(name),
-            self.passed_on_standby.contains(name),
-        );
+        let better: Vec<&ReachReport> = self.peers.iter().filter(|peer| is_better(state(peer, name))).collect();
+        let on_active = self.passed_on_active.contains(name);
+        let on_standby = self.passed_on_standby.contains(name);
         // Apply rule 6. A failed ping is also left out if the gateway's own check already reports it as dead.
         let counts = match check.subject {
             _ if better.is_empty() && !self.is_active() => false,
             Subject::GatewayPing(gateway) => {
-                let is_dead = |it: &Check| {
-                    it.state(now) != State::Steady
-                        && matches!(&it.subject, Subject::Gateway(all) if all.contains(&gateway))
+                let is_dead = |other: &Check| {
+                    other.state(now) != State::Steady
+                        && matches!(&other.subject, Subject::Gateway(all) if all.contains(&gateway))
                 };
                 let has_passed = if self.is_active() { on_active } else { on_standby };
                 has_passed && !better.is_empty() && !self.checks.iter().any(is_dead)
@@ -308,7 +325,8 @@ impl Reach {
             verdict.add(Kind::VipServiceBlocked, name, what).finding = Some(Finding::FailedBefore);
         } else {
             let check = self.checks.iter().find(|check| check.name == *name);
-            if check.is_some_and(|it| it.state(now) == State::Failing && now.since(it.since) >= COMPARE_AFTER) {
+            if check.is_some_and(|check| check.state(now) == State::Failing && now.since(check.since) >= COMPARE_AFTER)
+            {
                 self.passed_on_standby.insert(cause.name);
                 return;
             }
@@ -328,10 +346,10 @@ impl Reach {
     /// may be removing that route.
     fn judge_routes(&mut self, now: BootMs, verdict: &mut Verdict) {
         let mut known = std::mem::take(&mut self.differences);
-        let references = if self.is_active() {
-            Vec::from_iter(self.standbys())
+        let references: Vec<&ReachReport> = if self.is_active() {
+            self.standbys().collect()
         } else {
-            Vec::from_iter(&self.last_active)
+            self.last_active.iter().collect()
         };
         let (Some(routes), Some(reference)) = (&self.routes, references.first()) else {
             self.differences = known;
@@ -341,7 +359,7 @@ impl Reach {
         for route in reference
             .routes
             .iter()
-            .filter(|route| references.iter().all(|it| it.routes.contains(route)))
+            .filter(|route| references.iter().all(|peer| peer.routes.contains(route)))
         {
             let network = format!("{}/{}", route.network, route.prefix);
             let Some(what) = routes.difference(&reference.node, route) else {
@@ -366,5 +384,6 @@ impl Reach {
 }
 
 fn names(nodes: &[&ReachReport]) -> String {
-    Vec::from_iter(nodes.iter().map(|it| it.node.as_str())).join(" and ")
+    let names: Vec<&str> = nodes.iter().map(|report| report.node.as_str()).collect();
+    names.join(" and ")
 }

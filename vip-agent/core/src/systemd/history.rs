@@ -126,7 +126,9 @@ impl History {
     pub fn adopt(&mut self, state: &str, detail: &str, job: Option<u32>) {
         if self.state.is_none() {
             self.hear_state(state, detail);
-            job.into_iter().for_each(|id| self.hear_job(id, Asker::Anybody));
+            if let Some(id) = job {
+                self.hear_job(id, Asker::Anybody);
+            }
         }
     }
 
@@ -269,7 +271,8 @@ impl History {
             self.unconfirmed_end = None;
         }
         self.confirm_end();
-        let (is_done, is_recovery) = (result == "done", std::mem::take(&mut self.is_recovering));
+        let is_done = result == "done";
+        let is_recovery = std::mem::take(&mut self.is_recovering);
         let outcome = match (self.state, job.asker) {
             (Some(State::Down), _) if job.is_skipped => return,
             (Some(State::Down), Asker::Operator) if is_done => Intervention::Stop(id.into()),

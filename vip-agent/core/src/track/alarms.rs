@@ -31,12 +31,8 @@ impl UnitTracker {
         step.notices.set_alarm(step.now, (Kind::UnitProbeSuspect, name), what);
 
         let key = (Kind::UnitFailed, name.as_str());
-        match self
-            .exhausted
-            .clone()
-            .or_else(|| self.services.exhausted())
-            .filter(|_| is_supervised)
-        {
+        let exhausted = self.exhausted.clone().or_else(|| self.services.exhausted());
+        match exhausted.filter(|_| is_supervised) {
             Some(why) if self.policy.critical => {
                 let advice = "The PBX fails over if a standby is ready. Until then the unit is retried here with a growing delay. \
                               Repair the cause, then run `holdfast clear`.";
@@ -51,10 +47,8 @@ impl UnitTracker {
             None => step.notices.clear(key),
         }
         let key = (Kind::UnitStateUnknown, name.as_str());
-        match self
-            .unclear_for(step.now.boot, UNCLEAR_REPORTED_AFTER)
-            .filter(|_| is_supervised)
-        {
+        let unclear = self.unclear_for(step.now.boot, UNCLEAR_REPORTED_AFTER);
+        match unclear.filter(|_| is_supervised) {
             Some(why) => {
                 let advice =
                     "Repair what reports its state, such as Docker. After a minute a critical unit counts as failed.";

@@ -85,6 +85,7 @@ impl UnitTracker {
             _ => return,
         };
         self.freezer = outcome.map_or_else(Freezer::Failed, |()| next);
-        (self.judged_from, self.unclear) = (now.boot, None);
+        self.judged_from = now.boot;
+        self.unclear = None;
     }
 }

@@ -37,7 +37,8 @@ impl UnitTracker {
             self.interventions
                 .observe(part, Some(intervention), true, self.goal != Goal::Kill, now);
             // A check that is under way may have seen the earlier state.
-            (self.episode.pending_check, self.episode.check_requested_at) = (None, None);
+            self.episode.pending_check = None;
+            self.episode.check_requested_at = None;
         }
     }
 
@@ -104,7 +105,9 @@ impl UnitTracker {
         } else if self.is_down_on_purpose() {
             // The unit gets its whole start timeout once the intervention has ended.
             self.enter(now, State::Starting, "");
-            (self.episode.seen, self.episode.start_error, self.unclear) = (None, None, None);
+            self.episode.seen = None;
+            self.episode.start_error = None;
+            self.unclear = None;
         } else {
             return false;
         }

@@ -30,10 +30,11 @@ impl UnitTracker {
             // The unit's calls show that it has come up, as when a new agent adopts it.
             let seen = self.episode.seen.take();
             self.enter(now, State::Healthy, self.detail.clone());
-            (self.episode.seen, self.exhausted) = (seen, None);
+            self.episode.seen = seen;
+            self.exhausted = None;
         }
         let now = now.boot;
-        self.episode.is_busy = is_explained && self.probes.counted_causes().any(|it| *it == ProbeCause::Busy);
+        self.episode.is_busy = is_explained && self.probes.counted_causes().any(|cause| *cause == ProbeCause::Busy);
         let is_spared = if is_explained {
             self.episode.overloaded_since = None;
             self.episode.refusing_since = None;
@@ -45,7 +46,8 @@ impl UnitTracker {
             limit.is_some_and(|limit| now.since(*self.episode.overloaded_since.get_or_insert(now)) < limit)
         };
         if is_spared {
-            (self.judged_from, self.episode.failures) = (now, 0);
+            self.judged_from = now;
+            self.episode.failures = 0;
             self.services.restart_grace(now);
         }
     }

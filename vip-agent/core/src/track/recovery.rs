@@ -64,7 +64,7 @@ impl UnitTracker {
             }
             // Only `Verb::Check` reports the individual services.
             State::Stopped if self.interventions.concerns_any() => {
-                self.request_check(Verb::Check, POLL_LEFT_ALONE, step)
+                self.request_check(Verb::Check, POLL_LEFT_ALONE, step);
             }
             State::Stopped if context.maintenance || self.interventions.is_upgrading() => {
                 self.request_check(Verb::Look, POLL_STOPPED_ACTIVE, step);
@@ -86,10 +86,12 @@ impl UnitTracker {
     /// Supervises a unit that is starting, healthy or failed: repairs it if that is allowed, and keeps checking it.
     fn supervise(&mut self, context: Context, step: &mut Step<'_>) {
         let now = step.now.boot;
-        let (is_upgrading, is_down_on_purpose) = (self.interventions.is_upgrading(), self.is_down_on_purpose());
+        let is_upgrading = self.interventions.is_upgrading();
+        let is_down_on_purpose = self.is_down_on_purpose();
         if is_down_on_purpose {
             // Any probe may fail for that reason, so only the crash of another service counts.
-            (self.judged_from, self.episode.failures) = (now, 0);
+            self.judged_from = now;
+            self.episode.failures = 0;
             self.services.restart_grace(now);
         }
 
@@ -132,10 +134,10 @@ impl UnitTracker {
         match self.state {
             State::Starting if is_down_on_purpose => self.request_check(Verb::Check, POLL_LEFT_ALONE, step),
             State::Starting if !context.maintenance || self.job.is_some() => {
-                self.request_check(Verb::Check, POLL, step)
+                self.request_check(Verb::Check, POLL, step);
             }
             State::Starting | State::Healthy | State::Failed => {
-                self.request_check(Verb::Check, self.policy.health_every, step)
+                self.request_check(Verb::Check, self.policy.health_every, step);
             }
             _ => {}
         }
@@ -159,7 +161,8 @@ impl UnitTracker {
             self.carry_out(actions, step);
             if self.services.awaited().is_some() {
                 // The unit's own probes may be testing that service, which has its own timeout.
-                (self.judged_from, self.episode.failures) = (now, 0);
+                self.judged_from = now;
+                self.episode.failures = 0;
             }
         }
         if self.episode.has_lacked_space {
@@ -227,19 +230,22 @@ impl UnitTracker {
     /// Takes the smallest action against a fault that is still allowed: `revive`, a restart, or failing the unit.
     fn recover(&mut self, why: &str, step: &mut Step<'_>) {
         let remedy = self.remedy();
-        let (now, name) = (step.now.boot, &self.policy.name);
+        let now = step.now.boot;
+        let name = &self.policy.name;
         if self.episode.is_restart_counted && (self.has_ended() || self.episode.start_error.is_some()) {
             // Nothing else has restarted the unit after its crash, which has already been charged to the budget.
             self.begin_restart(why, step);
         } else if remedy == Remedy::Nothing {
             // The failing probe is probably wrong.
-            (self.judged_from, self.episode.failures) = (now, 0);
+            self.judged_from = now;
+            self.episode.failures = 0;
         } else if remedy == Remedy::Restart && self.can_revive(now) {
             let what = format!("unit {name} was unhealthy, and its `revive` command was run: {why}");
             step.inform((Kind::UnitRestarted, name), what)
                 .advise("If that does not help, the whole unit is restarted.");
             self.revivals.record(now);
-            (self.episode.failures, self.episode.start_error) = (0, None);
+            self.episode.failures = 0;
+            self.episode.start_error = None;
             if self.state == State::Starting {
                 self.judged_from = now;
             }
@@ -299,7 +305,8 @@ impl UnitTracker {
             Seen::Healthy | Seen::Unhealthy(_) if self.episode.fails_until.is_some() || self.is_being_aborted() => {}
             Seen::Healthy => {
                 self.enter(now, State::Healthy, "");
-                (self.episode.failures, self.exhausted) = (0, None);
+                self.episode.failures = 0;
+                self.exhausted = None;
                 self.episode.last_error = None;
                 self.start_limit = StartLimit::default();
                 self.was_retried_for_space = false;
@@ -416,7 +423,8 @@ impl UnitTracker {
     pub(crate) fn forget_failures(&mut self, now: Now) {
         self.reset_budget();
         self.services.restart_grace(now.boot);
-        (self.judged_from, self.episode.failures) = (now.boot, 0);
+        self.judged_from = now.boot;
+        self.episode.failures = 0;
         if self.state == State::Failed {
             self.episode.again_at = None;
         }

@@ -64,7 +64,8 @@ pub(crate) fn end_when_succeeded(vips: Vec<IpAddr>) -> watch::Sender<bool> {
     let (sender, mut is_succeeded) = watch::channel(false);
     tokio::spawn(async move {
         while is_succeeded.changed().await.is_ok() {
-            let (vips, is_still_so) = (vips.clone(), is_succeeded.clone());
+            let vips = vips.clone();
+            let is_still_so = is_succeeded.clone();
             if *is_succeeded.borrow_and_update()
                 && let Ok(Err(error)) = spawn_blocking(move || scan::destroy(&vips, || *is_still_so.borrow())).await
             {
@@ -77,7 +78,8 @@ pub(crate) fn end_when_succeeded(vips: Vec<IpAddr>) -> watch::Sender<bool> {
 
 /// Resets the previous holder's connections to each VIP that this node gains, and stops when it has no VIP left.
 async fn reset_inherited(client: Client, mut held: watch::Receiver<Vec<IpAddr>>, pbx_is_up: watch::Receiver<bool>) {
-    let (mut before, mut rounds) = (Vec::new(), JoinSet::new());
+    let mut before = Vec::new();
+    let mut rounds = JoinSet::new();
     while held.changed().await.is_ok() {
         let now = held.borrow_and_update().clone();
         while rounds.try_join_next().is_some() {}
@@ -99,7 +101,7 @@ async fn inherit(mut client: Client, vip: IpAddr) -> Vec<list::Connection> {
             Ok(Ok(list)) => {
                 return list::decode(list.get_ref())
                     .into_iter()
-                    .filter(|it| it.vip.ip() == vip)
+                    .filter(|connection| connection.vip.ip() == vip)
                     .collect();
             }
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => return Vec::new(),
@@ -111,17 +113,22 @@ async fn inherit(mut client: Client, vip: IpAddr) -> Vec<list::Connection> {
 /// Resets each inherited connection once its client could connect again. A phone reconnects once when it is reset, and
 /// if that is refused, it waits for up to five minutes.
 async fn reset_when_ready(client: Client, vip: IpAddr, pbx_is_up: watch::Receiver<bool>) {
-    let (mut waiting, mut resets, began) = (inherit(client, vip).await, JoinSet::new(), clock::now().boot);
+    let mut waiting = inherit(client, vip).await;
+    let mut resets = JoinSet::new();
+    let began = clock::now().boot;
     while !waiting.is_empty() {
         let listeners = spawn_blocking(scan::Listeners::list).await.ok().and_then(Result::ok);
-        let (is_up, is_late) = (*pbx_is_up.borrow(), clock::now().boot.since(began) >= LISTENS_WITHIN);
-        let is_ready = |it: &list::Connection| {
+        let is_up = *pbx_is_up.borrow();
+        let is_late = clock::now().boot.since(began) >= LISTENS_WITHIN;
+        let is_ready = |connection: &list::Connection| {
             listeners
                 .as_ref()
-                .filter(|_| it.has_listener)
-                .map_or(is_up, |all| all.accept(it.vip))
+                .filter(|_| connection.has_listener)
+                .map_or(is_up, |all| all.accept(connection.vip))
         };
-        let ready = Vec::from_iter(waiting.extract_if(.., |it| is_late || is_ready(it)));
+        let ready: Vec<_> = waiting
+            .extract_if(.., |connection| is_late || is_ready(connection))
+            .collect();
         if !ready.is_empty() {
             resets.spawn(reset(vip, ready));
         }
@@ -166,7 +173,8 @@ async fn publish_own(mut client: Client, mut held: watch::Receiver<Vec<IpAddr>>)
 async fn keep_publishing(client: &mut Client, vips: &[IpAddr]) {
     let arrivals =
         Arrivals::of_syns(vips).inspect_err(|error| warn!(%error, "cannot notice new TCP connections at once"));
-    let (mut logged, mut is_follow_up_due) = (None, false);
+    let mut logged = None;
+    let mut is_follow_up_due = false;
     loop {
         // Discard the earlier SYNs before the scan, so that one that arrives during it causes another scan.
         arrivals.iter().for_each(Arrivals::forget);

@@ -29,7 +29,10 @@ const SEND_BUFFER_BYTES: libc::c_int = 32 << 20;
 pub(super) async fn tickle(vip: IpAddr, connections: &[Connection]) -> io::Result<()> {
     let socket = open(vip)?;
     for burst in connections.chunks(BURST / NUMBERS.len()) {
-        for (connection, numbers) in burst.iter().flat_map(|it| NUMBERS.map(|numbers| (it, numbers))) {
+        for (connection, numbers) in burst
+            .iter()
+            .flat_map(|connection| NUMBERS.map(|numbers| (connection, numbers)))
+        {
             // A client without a route must not keep the others waiting. The next round tries it again.
             let _ = socket.send_to(
                 &segment(connection, numbers),
@@ -48,7 +51,8 @@ fn open(vip: IpAddr) -> io::Result<Socket> {
     socket.attach_filter(&[SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0)])?;
     socket.bind(&from.into())?;
     let bytes = SEND_BUFFER_BYTES;
-    let (value, length) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+    let value = (&raw const bytes).cast();
+    let length = size_of_val(&bytes) as libc::socklen_t;
     // SAFETY: the option takes an int, which outlives the call. If it is refused, the default size applies.
     unsafe {
         libc::setsockopt(

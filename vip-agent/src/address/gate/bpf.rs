@@ -251,7 +251,8 @@ impl Program {
 
         // Look up the only entry with map_fd, key and value. Every release keeps the end of the lease in its first
         // eight bytes.
-        let (key, mut value) = (0_u32, vec![0_u64; info.read(12) as usize / 8 + 1]);
+        let key = 0_u32;
+        let mut value = vec![0_u64; info.read(12) as usize / 8 + 1];
         let fields = Fields::new().fd(0, &map).pointer(8, &raw const key);
         // SAFETY: the key and the value are at least as large as the map's.
         unsafe { fields.pointer(16, value.as_mut_ptr()).run(MAP_LOOKUP_ELEM) }?;

@@ -45,7 +45,8 @@ impl Gate {
         let load = |direction| {
             Program::load(&assemble(direction, addresses, map.fd())).map_err(failed("loading its BPF program"))
         };
-        let (ingress, egress) = (load(Direction::Ingress)?, load(Direction::Egress)?);
+        let ingress = load(Direction::Ingress)?;
+        let egress = load(Direction::Egress)?;
         let gate = Self { map, ingress, egress };
 
         // A new map holds zeros, so mark every VIP as having no interface before the programs first run.
@@ -66,19 +67,24 @@ impl Gate {
 
     /// Checks that the gate closes by the agent's clock. The two clocks differ in a time namespace with an offset.
     fn check_clock(&self, address: IpAddr) -> Result<()> {
-        let drops = |after: Duration| {
-            self.close_at(clock::now().boot.plus(after));
-            let verdict = self.egress.verdict(&frame_from(address));
-            verdict
-                .map(|verdict| verdict == DROP)
-                .map_err(failed("testing its BPF program"))
-        };
-        // The gate must be closed when the lease ends, and open before. The second test is repeated, because this
-        // thread may be delayed until the lease has ended.
-        if drops(Duration::ZERO)? && !(drops(CLOCK_TOLERANCE)? && drops(CLOCK_TOLERANCE)?) {
-            return Ok(());
+        let is_closed_at_lease_end = self.drops_with_lease_left(address, Duration::ZERO)?;
+        if !is_closed_at_lease_end {
+            return Err(Error::GateClock);
         }
-        Err(Error::GateClock)
+        // This test is repeated, because this thread may be delayed until the lease has ended.
+        let closes_early = self.drops_with_lease_left(address, CLOCK_TOLERANCE)?
+            && self.drops_with_lease_left(address, CLOCK_TOLERANCE)?;
+        if closes_early {
+            return Err(Error::GateClock);
+        }
+        Ok(())
+    }
+
+    /// Lets the lease end after `lease_left`, and returns whether the gate would drop a packet from the address now.
+    fn drops_with_lease_left(&self, address: IpAddr, lease_left: Duration) -> Result<bool> {
+        self.close_at(clock::now().boot.plus(lease_left));
+        let verdict = self.egress.verdict(&frame_from(address));
+        Ok(verdict.map_err(failed("testing its BPF program"))? == DROP)
     }
 
     /// Sets the time from which the VIPs are silenced. Zero means that there is nothing to silence.
@@ -99,8 +105,12 @@ impl Gate {
     /// `addresses` of `load`.
     pub(crate) fn cover_vip(&self, position: usize, interface: Option<u32>) -> Result<()> {
         self.set_interface(position, interface);
-        let mut hooks = interface.into_iter().flat_map(hooks_of);
-        hooks.try_for_each(|hook| self.attach(hook))
+        if let Some(interface) = interface {
+            for hook in hooks_of(interface) {
+                self.attach(hook)?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes sure that no VIP can send through an interface that is not its own. Linux answers ARP for an address on
@@ -120,16 +130,7 @@ impl Gate {
             Direction::Ingress => &self.ingress,
             Direction::Egress => &self.egress,
         };
-        let attach = || {
-            let mut attached = hook.attached()?;
-            if !attached.contains(&program.id) {
-                // An earlier agent's gate is replaced atomically, so that no packet passes unfiltered.
-                hook.attach(program, hook.gate()?.as_ref())?;
-                attached = hook.attached()?;
-            }
-            io::Result::Ok(attached.first() == Some(&program.id))
-        };
-        match attach() {
+        match attach_if_missing(hook, program) {
             Ok(true) => Ok(()),
             // Another program runs first, and could accept a packet before the gate sees it.
             Ok(false) => Err(Error::GateNotFirst { index: hook.interface }),
@@ -138,6 +139,17 @@ impl Gate {
             Err(error) => Err(failed("attaching its BPF program, which needs Linux 6.6")(error)),
         }
     }
+}
+
+/// Attaches the program unless the hook has it. Returns true if it is the first program on the hook.
+fn attach_if_missing(hook: Hook, program: &Program) -> io::Result<bool> {
+    let mut attached = hook.attached()?;
+    if !attached.contains(&program.id) {
+        // An earlier agent's gate is replaced atomically, so that no packet passes unfiltered.
+        hook.attach(program, hook.gate()?.as_ref())?;
+        attached = hook.attached()?;
+    }
+    Ok(attached.first() == Some(&program.id))
 }
 
 /// Removes the gate of this or an earlier agent from an interface.

@@ -163,7 +163,8 @@ impl Assembler {
         } else {
             target << 4 | source
         };
-        let ([a, b], [c, d, e, f]) = (offset.to_ne_bytes(), value.to_ne_bytes());
+        let [a, b] = offset.to_ne_bytes();
+        let [c, d, e, f] = value.to_ne_bytes();
         self.code.push([operation, registers, a, b, c, d, e, f]);
     }
 

@@ -29,13 +29,14 @@ impl ContainerSource {
     /// Loads the rules if they are needed and missing. Returns why running containers have to do without them.
     pub(super) async fn repair(&mut self, survey: &Survey) -> Option<String> {
         // A NAT rule turns on connection tracking, which a machine without containers should not pay for.
-        let forwards = || std::fs::read("/proc/sys/net/ipv4/ip_forward").is_ok_and(|it| it != b"0\n");
+        let forwards = || std::fs::read("/proc/sys/net/ipv4/ip_forward").is_ok_and(|setting| setting != b"0\n");
         let rules = rules(survey);
         if rules.is_empty() || survey.container_interfaces.is_empty() || !forwards() {
             return None;
         }
         self.skip = self.skip.saturating_sub(1);
-        if rules != self.rules || (self.skip == 0 && (self.error.is_some() || count_loaded() != Some(rules.len()))) {
+        let may_be_missing = || self.error.is_some() || count_loaded() != Some(rules.len());
+        if rules != self.rules || (self.skip == 0 && may_be_missing()) {
             let script = format!(
                 "add table ip {TABLE}; delete table ip {TABLE}; table ip {TABLE} {{ chain container_source {{ \
                  type nat hook postrouting priority 99; {} }}; }}",
@@ -43,22 +44,22 @@ impl ContainerSource {
             );
             let loaded = run(&["nft".to_owned(), script], &Environment::default(), NFT_WITHIN).await;
             self.skip = if loaded.is_ok() { 0 } else { BACKOFF };
-            (self.rules, self.error) = (rules, loaded.err().map(|error| error.sentence()));
+            self.rules = rules;
+            self.error = loaded.err().map(|error| error.sentence());
         }
         self.error
             .clone()
-            .filter(|_| survey.container_interfaces.iter().any(|it| it.has_link))
+            .filter(|_| survey.container_interfaces.iter().any(|interface| interface.has_link))
     }
 }
 
 /// Returns a rule for each IPv4 VIP. It matches what arrives on a bridge or veth interface that is not a VIP's own.
 fn rules(survey: &Survey) -> Vec<String> {
-    let others = String::from_iter(
-        survey
-            .vip_interfaces
-            .iter()
-            .map(|index| format!("meta iif != {index} ")),
-    );
+    let others: String = survey
+        .vip_interfaces
+        .iter()
+        .map(|index| format!("meta iif != {index} "))
+        .collect();
     let vips = survey
         .routes
         .vips

@@ -47,14 +47,14 @@ impl Gateways {
             };
             let link = known
                 .get(gateway)
-                .filter(|it| it.neighbours.is_on(attachment) && it.source == *source);
+                .filter(|link| link.neighbours.is_on(attachment) && link.source == *source);
             links.extend(link.cloned().or_else(open).map(|link| (*gateway, link)));
         }
     }
 
     /// Succeeds if one of the gateways answers.
     pub(super) async fn ask(&self, gateways: &[Gateway], within: Duration) -> Result<()> {
-        let addresses = Vec::from_iter(gateways.iter().map(|it| it.address.to_string()));
+        let addresses: Vec<String> = gateways.iter().map(|gateway| gateway.address.to_string()).collect();
         let doing = format!("asking {} for its MAC address", addresses.join(" and "));
         let link = |gateway| {
             self.0
@@ -63,7 +63,11 @@ impl Gateways {
                 .get(gateway)
                 .cloned()
         };
-        let asked = Vec::from_iter(gateways.iter().filter_map(link).map(|link| Box::pin(link.ask())));
+        let asked: Vec<_> = gateways
+            .iter()
+            .filter_map(link)
+            .map(|link| Box::pin(link.ask()))
+            .collect();
         if asked.is_empty() {
             return Err(Error::Unhealthy {
                 what: format!("{doing}: cannot open a packet socket on its interface"),

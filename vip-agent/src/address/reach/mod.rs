@@ -189,7 +189,9 @@ impl Checker {
             Subject::Target(ReachTarget::Ping(host)) => limited(within, "ping", ping::ping((host, 0))).await,
             Subject::Target(ReachTarget::Sip(target)) => probe(&Health::Sip(target), environment, within).await,
             Subject::Target(ReachTarget::Command(words)) => probe(&Health::Command(words), environment, within).await,
-            Subject::LocalProbe(it) | Subject::OutsideProbe { probe: it, .. } => self.reach_pbx(&it, within).await,
+            Subject::LocalProbe(health) | Subject::OutsideProbe { probe: health, .. } => {
+                self.reach_pbx(&health, within).await
+            }
         };
         let _ = self.inputs.send(match result.as_ref().err().and_then(refusal) {
             Some(why) => Input::Refused { job: id, why },
@@ -229,12 +231,11 @@ impl Checker {
     /// Reports for `period` which other hosts send requests to the probe's port, and which are answered. Each interface
     /// gets a thread of its own, because the runtime's threads would delay the agent's exit.
     fn watch_traffic(&self, probe: &UnitProbe, period: Duration) {
-        for interface in BTreeSet::from_iter(self.vip_interfaces.borrow().clone()) {
-            let (probe, inputs, own) = (
-                probe.clone(),
-                self.inputs.clone(),
-                [&self.nodes[..], &self.vips].concat(),
-            );
+        let interfaces: BTreeSet<u32> = self.vip_interfaces.borrow().iter().copied().collect();
+        for interface in interfaces {
+            let probe = probe.clone();
+            let inputs = self.inputs.clone();
+            let own = [&self.nodes[..], &self.vips].concat();
             std::thread::spawn(move || {
                 let report = |host, is_answer| {
                     if !own.contains(&host) {
@@ -263,7 +264,8 @@ impl Checker {
 
     /// Surveys the routes and interfaces after each change of the network, and keeps the containers' NAT rules loaded.
     async fn watch_network(self: Arc<Self>, sockets: Vec<Netlink>) {
-        let (mut containers, mut reported) = (ContainerSource::default(), None);
+        let mut containers = ContainerSource::default();
+        let mut reported = None;
         loop {
             // Restore the routes first, so that the survey does not report them as missing.
             let is_complete = self.keep_routes().await;

@@ -20,12 +20,11 @@ pub(super) async fn ping(host: impl ToSocketAddrs) -> Result<()> {
         doing: "ping".to_owned(),
         source,
     };
-    let echoes = Vec::from_iter(
-        lookup_host(host)
-            .await
-            .map_err(failed)?
-            .map(|address| Box::pin(echo(address))),
-    );
+    let echoes: Vec<_> = lookup_host(host)
+        .await
+        .map_err(failed)?
+        .map(|address| Box::pin(echo(address)))
+        .collect();
     if echoes.is_empty() {
         return Err(failed(io::Error::other("the host has no address")));
     }
@@ -45,10 +44,8 @@ async fn echo(address: SocketAddr) -> io::Result<()> {
     let mut request = [&[request_type, 0, 0, 0][..], &clock::now().boot.0.to_le_bytes()].concat();
     let checksum = frames::checksum(&request);
     request[2..4].copy_from_slice(&checksum.to_be_bytes());
-    let (mut buffer, mut repeat) = (
-        [0; 128],
-        tokio::time::interval_at(tokio::time::Instant::now() + REPEAT_EVERY, REPEAT_EVERY),
-    );
+    let mut buffer = [0; 128];
+    let mut repeat = tokio::time::interval_at(tokio::time::Instant::now() + REPEAT_EVERY, REPEAT_EVERY);
     socket.send(&request).await?;
     loop {
         let length = tokio::select! {

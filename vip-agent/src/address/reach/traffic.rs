@@ -59,7 +59,8 @@ pub(super) fn watch(
     socket.attach_filter(&port.filter(interface))?;
     socket.set_read_timeout(Some(Duration::from_millis(200)))?;
     for _ in 0..period.as_secs() {
-        let (end, mut reported) = (clock::now().boot.plus(Duration::from_secs(1)), HashSet::new());
+        let end = clock::now().boot.plus(Duration::from_secs(1));
+        let mut reported = HashSet::new();
         for _ in (0..PACKETS_MAX).take_while(|_| clock::now().boot < end) {
             let mut packet = [0; CAPTURED_BYTES];
             let length = match socket.read(&mut packet) {
@@ -122,10 +123,8 @@ impl Port {
             return None;
         }
         // Cut the segment at the length in the IP header, because Ethernet pads a short packet.
-        let (client, segment) = (
-            if is_answer { to } else { from },
-            packet.get(header..length.min(packet.len()))?,
-        );
+        let client = if is_answer { to } else { from };
+        let segment = packet.get(header..length.min(packet.len()))?;
         let counts = match self.protocol {
             libc::IPPROTO_UDP => is_sip(segment.get(8..)?, is_answer),
             _ => self.follow_tcp(client, segment, is_answer)?,
@@ -137,10 +136,8 @@ impl Port {
     /// acknowledgement of the client's last request that is not a reset. Returns `None` if the segment is too short, or
     /// no request awaits an answer.
     fn follow_tcp(&mut self, client: SocketAddr, segment: &[u8], is_answer: bool) -> Option<bool> {
-        let (number, [words, flags]) = (
-            |at| bytes_at(segment, at).map(u32::from_be_bytes),
-            bytes_at(segment, 12)?,
-        );
+        let number = |at| bytes_at(segment, at).map(u32::from_be_bytes);
+        let [words, flags] = bytes_at(segment, 12)?;
         if is_answer {
             let is_acknowledged =
                 flags & RST == 0 && number(8)?.wrapping_sub(*self.requests.get(&client)?).cast_signed() > 0;
@@ -159,12 +156,10 @@ fn is_sip(message: &[u8], is_answer: bool) -> bool {
     let text = String::from_utf8_lossy(message);
     let first = text.lines().next().unwrap_or_default();
     let is_request = first.ends_with(" SIP/2.0") && !first.starts_with("ACK ");
-    !text.contains("<sip:holdfast@")
-        && if is_answer {
-            first.starts_with("SIP/2.0 ")
-        } else {
-            is_request
-        }
+    let is_response = first.starts_with("SIP/2.0 ");
+    let is_expected_kind = if is_answer { is_response } else { is_request };
+    let is_own_probe = text.contains("<sip:holdfast@");
+    is_expected_kind && !is_own_probe
 }
 
 #[cfg(test)]
