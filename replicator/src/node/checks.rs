@@ -54,7 +54,8 @@ impl Checks {
     }
 
     pub(super) fn on_peer_result(&mut self, from: NodeId, part: stream::CheckPart) {
-        let (id, index) = (part.id, LogIndex(part.index));
+        let id = part.id;
+        let index = LogIndex(part.index);
         let found = if part.error.is_empty() {
             decode_result(part).ok_or_else(|| "its answer is malformed".to_owned())
         } else {
@@ -129,9 +130,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.core.end_section();
         }
         self.checks.count += 1;
-        // The time keeps ids from repeating after a restart.
-        let id =
-            self.config.id.0 << ASKER_SHIFT | (self.now.boot_ms & 0xffff_ffff) << 20 | self.checks.count & 0xf_ffff;
+        // The id combines this node's id, the time and a counter. The time keeps ids from repeating after a restart.
+        let asker_bits = self.config.id.0 << ASKER_SHIFT;
+        let time_bits = (self.now.boot_ms & 0xffff_ffff) << 20;
+        let count_bits = self.checks.count & 0xf_ffff;
+        let id = asker_bits | time_bits | count_bits;
         let is_data = matches!(part, CheckPart::Data { .. });
         let index = self.sequence_internal(vec![Effect::Check { id, part }]);
         let index = index.ok_or(CheckError::LogFull)?;

@@ -100,15 +100,17 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if !self.has_role() || !self.core.is_leader() || self.core.is_transferring() || self.switchover.is_some() {
             return;
         }
-        let (now_ms, facts) = (self.now.boot_ms, self.placement_facts());
+        let now_ms = self.now.boot_ms;
+        let facts = self.placement_facts();
         let decision = place(&facts);
         let is_active = matches!(self.role, Role::Active { .. });
         if is_active && self.own_findings().grade() < Grade::Failed {
             self.served_ms = now_ms;
         }
-        let (Action::Move { to }, reason) = (decision.action, decision.reason) else {
+        let Action::Move { to } = decision.action else {
             return;
         };
+        let reason = decision.reason;
         let why = match reason {
             Reason::Fault(finding) => self.describe(finding),
             _ => released::sentence(reason).to_owned(),
@@ -124,9 +126,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.lose_role();
         } else if is_active {
             tracing::warn!(why, "the active role moves to another node");
-            self.moves.failback_ms = (reason == Reason::Failback)
-                .then_some(now_ms)
-                .or(self.moves.failback_ms);
+            if reason == Reason::Failback {
+                self.moves.failback_ms = Some(now_ms);
+            }
             // Count the switchover as failed until it succeeds, so that the pause applies however it ends.
             self.moves.note_outcome(false, now_ms);
             self.begin_switchover(to, why, facts, None);
@@ -156,7 +158,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// this node has just won an election and has not served, the message lets its successor continue the same failover
     /// (see `raft::core::relay`).
     fn transfer_leadership(&mut self, to: placement::Node, reason: String, facts: &Facts) {
-        let (now_ms, heard_ms) = (self.now.boot_ms, self.previous_leader_heard_ms);
+        let now_ms = self.now.boot_ms;
+        let heard_ms = self.previous_leader_heard_ms;
         let relay = self.core.relay(now_ms, self.config.vip_wait_ms);
         let handover = stream::Handover {
             term: self.core.term(),

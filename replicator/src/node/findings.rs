@@ -42,7 +42,8 @@ pub(super) fn placement_node(id: u64) -> placement::Node {
 impl<D: Disk, M: Meta> Node<D, M> {
     /// Brings the findings about all nodes up to date, and tells the peers this node's own.
     pub(super) fn observe_nodes(&mut self) {
-        let (now_ms, own) = (self.now.boot_ms, self.config.id);
+        let now_ms = self.now.boot_ms;
+        let own = self.config.id;
         self.observe_lease();
         let findings = self.own_findings();
         self.core.set_findings(findings);
@@ -56,7 +57,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             };
             self.observed.has_changed |= self.observed.timelines[node.index()].observe(findings, now_ms);
         }
-        let (term, since) = (self.core.term(), self.observed.vacant_since);
+        let term = self.core.term();
+        let since = self.observed.vacant_since;
         let is_vacant = self.core.is_leader() && !self.has_role();
         self.observed.vacant_since = is_vacant.then(|| {
             since
@@ -68,7 +70,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Returns true if the lease is running short while one standby is gone. Moving the role would not help: as the
     /// active node, the remaining standby would depend on the same link.
     fn waits_for_only_standby(&self) -> bool {
-        let (core, now_ms) = (&self.core, self.now.boot_ms);
+        let core = &self.core;
+        let now_ms = self.now.boot_ms;
         let is_gone = |NodeId(id)| {
             core.findings_of(id, now_ms).contains(Finding::Unreachable)
                 && !core.relayed(id).is_some_and(|report| report.connected)
@@ -79,7 +82,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Tracks for how long this leader has lacked the lease, or the VIP that it should hold.
     fn observe_lease(&mut self) {
         let waits_for_standby = self.waits_for_only_standby();
-        let (now_ms, observed) = (self.now.boot_ms, &mut self.observed);
+        let now_ms = self.now.boot_ms;
+        let observed = &mut self.observed;
         let should_hold_vip = self.config.has_vip
             && !self.agent.vip_in_use
             && self.agent.connected
@@ -137,7 +141,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Returns the facts as of the last `observe_nodes`.
     pub(super) fn placement_facts(&self) -> Facts {
-        let (now_ms, own) = (self.now.boot_ms, placement_node(self.config.id.0));
+        let now_ms = self.now.boot_ms;
+        let own = placement_node(self.config.id.0);
         let mut orders = self.agent.orders;
         orders.failback_after_ms = self.agent.failback_after_ms.or(orders.failback_after_ms);
         orders.drain = self.agent.drained.then(|| orders.drain.unwrap_or(u64::MAX));
@@ -170,10 +175,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
             .filter(|_| self.core.follows_other())
             .map(placement_node)
         {
-            (facts.orders.drain, facts.vetoes, facts.history) = Default::default();
-            facts.role = match facts.node(leader).findings.contains_key(&Finding::Unreachable) {
-                true => placement::Role::NoLeader,
-                false => placement::Role::Active(leader),
+            // These describe the active node, and a follower knows them only for itself.
+            facts.orders.drain = None;
+            facts.vetoes = Vetoes::default();
+            facts.history = placement::History::default();
+            let is_leader_unreachable = facts.node(leader).findings.contains_key(&Finding::Unreachable);
+            facts.role = if is_leader_unreachable {
+                placement::Role::NoLeader
+            } else {
+                placement::Role::Active(leader)
             };
         }
         facts
@@ -206,7 +216,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
     }
 
     fn facts_about(&self, node: placement::Node) -> NodeFacts {
-        let (core, id, timeline) = (&self.core, node.id(), &self.observed.timelines[node.index()]);
+        let core = &self.core;
+        let id = node.id();
+        let timeline = &self.observed.timelines[node.index()];
         if id != self.config.id.0 {
             // For a peer that this node cannot reach, the third node's report is added.
             let facts = timeline.facts(self.now.boot_ms);
@@ -241,7 +253,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Returns true if the peers seem able to commit without this node's disk.
     pub(super) fn do_peer_disks_suffice(&self) -> bool {
-        let (core, now_ms) = (&self.core, self.now.boot_ms);
+        let core = &self.core;
+        let now_ms = self.now.boot_ms;
         core.are_peers_healthy(now_ms) || core.go_on_alone(now_ms, self.sequencer.is_full())
     }
 

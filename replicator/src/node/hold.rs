@@ -52,7 +52,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Applies the rules in this module's header. The node calls this at each tick before `update_disk_trouble`, so
     /// that rule 3 takes effect before the disk is judged.
     pub(super) fn update_stall(&mut self) {
-        let (stall_ms, health) = (self.config.disk_stall_ms, &self.shared.health);
+        let stall_ms = self.config.disk_stall_ms;
+        let health = &self.shared.health;
         let fault = health.trouble(stall_ms).map(|trouble| trouble.fault);
         let is_stalled_here = matches!(fault, Some(Fault::Stalled | Fault::Mute));
         let waits_for_own_disk = health.has_read_older_than(stall_ms) || (is_stalled_here && self.sequencer.is_full());
@@ -61,8 +62,10 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
         // Measure how long entries have waited for a commit. Without a lease, the network may be the cause, so that
         // time does not count.
-        let (stall, core) = (&mut self.stall, &mut self.core);
-        let has_advanced = std::mem::replace(&mut stall.committed, core.committed()) != core.committed();
+        let stall = &mut self.stall;
+        let core = &mut self.core;
+        let has_advanced = stall.committed != core.committed();
+        stall.committed = core.committed();
         let has_lease = self.now.boot_ms < core.lease_until_ms();
         let is_waiting = has_lease && !has_advanced && core.committed() < core.last();
         stall.waited_ms = if is_waiting {
@@ -74,14 +77,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
         // Rules 4 and 5: step down if this node's disk keeps the cluster from committing.
         let is_blocked = is_waiting && is_stalled_here;
-        stall.blocked_alone_ms = match is_blocked && core.could_peers_continue() {
-            true => stall.blocked_alone_ms + self.config.tick_ms,
-            false => 0,
+        stall.blocked_alone_ms = if is_blocked && core.could_peers_continue() {
+            stall.blocked_alone_ms + self.config.tick_ms
+        } else {
+            0
         };
         let hold_is_over = stall.waited_ms >= GIVE_UP_MIN_MS.max(self.config.grace_ms + self.config.hold_ms + stall_ms);
-        if stall.blocked_alone_ms >= stall_ms + PEER_REPORT_MS
-            || (is_blocked && hold_is_over && core.survivor().is_none())
-        {
+        let blocks_healthy_peers = stall.blocked_alone_ms >= stall_ms + PEER_REPORT_MS;
+        let is_blocked_after_hold = is_blocked && hold_is_over && core.survivor().is_none();
+        if blocks_healthy_peers || is_blocked_after_hold {
             tracing::warn!(
                 "this node's disk does not respond; it gives up the leadership so that the others can go on"
             );
@@ -98,7 +102,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
         // Rule 2: when a move first seems possible, append an empty entry to test the standbys' disks.
         let could_move = has_role && do_peers_suffice;
-        if !std::mem::replace(&mut stall.could_move, could_move) && could_move {
+        let could_move_before = std::mem::replace(&mut stall.could_move, could_move);
+        if could_move && !could_move_before {
             core.begin_section_now();
             // The pause is long enough for the entry to be committed, or to count as late below.
             self.moves.postpone(self.now.boot_ms + 2 * COMMIT_LATE_MS);
@@ -125,7 +130,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
     /// Runs or stops the clock by which requests expire. With a hold configured, it runs only while requests can be
     /// answered, so that none fails during the hold.
     pub(super) fn update_deadline_clock(&self, lease_until_ms: u64) {
-        let (clock, now_ms) = (&self.shared.gate.deadlines, self.now.boot_ms);
+        let clock = &self.shared.gate.deadlines;
+        let now_ms = self.now.boot_ms;
         match self.role {
             _ if self.config.hold_ms == 0 => {}
             Role::Active { .. } | Role::HandOver { .. } => clock.run_until(now_ms, lease_until_ms),

@@ -5,7 +5,8 @@
 /// A lack of progress for this long is reported.
 const NO_PROGRESS_MS: u64 = 5_000;
 /// The lower and the upper bound of `Lag::fluctuation_ms`.
-const FLUCTUATION_MS: (u64, u64) = (3_000, 30_000);
+const FLUCTUATION_MIN_MS: u64 = 3_000;
+const FLUCTUATION_MAX_MS: u64 = 30_000;
 /// A lag of up to this many bytes is normal under load.
 const NEAR_BYTES: u64 = 4 << 20;
 /// Writes count as stopped once the leader's log has not grown for this long.
@@ -17,15 +18,20 @@ pub struct Lag {
     pub bytes: u64,
     /// The time at which the node fell behind, or `None` if it is not behind.
     pub since_ms: Option<u64>,
-    /// The peak of the lag, and its time.
-    peak: (u64, u64),
-    /// The smallest lag since the peak, and the time at which the lag last shrank.
-    low: (u64, u64),
+    /// The peak of the lag, from which the speed of the catch-up is measured.
+    peak_bytes: u64,
+    peak_ms: u64,
+    /// The smallest lag since the peak.
+    low_bytes: u64,
+    /// The time at which the lag last shrank.
+    shrank_ms: u64,
     /// Nonzero if the lag has dipped and then reached a new peak, so that it seems to fluctuate. Another dip then
     /// counts as progress only when that peak is this old.
     fluctuation_ms: u64,
-    /// The end of this node's log, and the time at which it last changed.
-    own_end: (u64, u64),
+    /// The end of this node's log.
+    own_end: u64,
+    /// The time at which `own_end` last changed.
+    own_end_changed_ms: u64,
     leader_end: LeaderEnd,
 }
 
@@ -45,30 +51,41 @@ impl Lag {
             return;
         }
         if self.since_ms.is_none() {
-            (self.since_ms, self.low.1) = (Some(now_ms), now_ms);
-            self.own_end = (last, now_ms);
+            self.since_ms = Some(now_ms);
+            self.shrank_ms = now_ms;
+            self.own_end = last;
+            self.own_end_changed_ms = now_ms;
         }
-        if last != self.own_end.0 {
-            self.own_end = (last, now_ms);
+        if last != self.own_end {
+            self.own_end = last;
+            self.own_end_changed_ms = now_ms;
         }
         self.bytes = bytes;
         // A new peak restarts the estimate. If the lag had dipped before, that dip was no real progress.
-        if bytes >= self.peak.0 {
-            if self.low.0 < self.peak.0 {
+        if bytes >= self.peak_bytes {
+            if self.low_bytes < self.peak_bytes {
                 self.fluctuation_ms =
-                    (2 * now_ms.saturating_sub(self.peak.1)).clamp(FLUCTUATION_MS.0, FLUCTUATION_MS.1);
+                    (2 * now_ms.saturating_sub(self.peak_ms)).clamp(FLUCTUATION_MIN_MS, FLUCTUATION_MAX_MS);
             }
-            (self.peak, self.low.0) = ((bytes, now_ms), bytes);
-        } else if bytes < self.low.0 {
-            self.low.0 = bytes;
+            self.restart_estimate(now_ms, bytes);
+        } else if bytes < self.low_bytes {
+            self.low_bytes = bytes;
             // No mere fluctuation halves a large lag.
-            if now_ms >= self.peak.1 + self.fluctuation_ms || bytes < self.peak.0 / 2 {
-                (self.fluctuation_ms, self.low.1) = (0, now_ms);
+            if now_ms >= self.peak_ms + self.fluctuation_ms || bytes < self.peak_bytes / 2 {
+                self.fluctuation_ms = 0;
+                self.shrank_ms = now_ms;
             }
-        } else if bytes > self.low.0.saturating_mul(2) {
+        } else if bytes > self.low_bytes.saturating_mul(2) {
             // Much has been written in the meantime, so the estimate restarts from here.
-            (self.peak, self.low.0) = ((bytes, now_ms), bytes);
+            self.restart_estimate(now_ms, bytes);
         }
+    }
+
+    /// Makes the current lag the peak.
+    fn restart_estimate(&mut self, now_ms: u64, bytes: u64) {
+        self.peak_bytes = bytes;
+        self.peak_ms = now_ms;
+        self.low_bytes = bytes;
     }
 
     /// Records the last index of the leader's log. Call this after `observe`.
@@ -83,9 +100,10 @@ impl Lag {
                 since_ms: now_ms,
                 lag_bytes: self.bytes,
             };
-        } else if now_ms >= end.since_ms + STOPPED_MS && self.peak.1 <= end.since_ms {
-            self.peak = (end.lag_bytes, end.since_ms);
-            self.low.0 = self.bytes;
+        } else if now_ms >= end.since_ms + STOPPED_MS && self.peak_ms <= end.since_ms {
+            self.peak_bytes = end.lag_bytes;
+            self.peak_ms = end.since_ms;
+            self.low_bytes = self.bytes;
             self.fluctuation_ms = 0;
         }
     }
@@ -97,8 +115,8 @@ impl Lag {
 
     /// Estimates the time until the lag is gone. Returns zero if there is no estimate yet.
     pub fn left_ms(&self, now_ms: u64) -> u64 {
-        let (peak, since_ms) = self.peak;
-        let (gained, took_ms) = (peak.saturating_sub(self.bytes), now_ms.saturating_sub(since_ms));
+        let gained = self.peak_bytes.saturating_sub(self.bytes);
+        let took_ms = now_ms.saturating_sub(self.peak_ms);
         if gained == 0 || self.fluctuation_ms > 0 {
             return 0;
         }
@@ -108,12 +126,12 @@ impl Lag {
 
     /// Returns for how long the lag has not shrunk, or zero if it shrank recently.
     pub fn still_ms(&self, now_ms: u64) -> u64 {
-        self.reportable_ms_since(self.low.1, now_ms)
+        self.reportable_ms_since(self.shrank_ms, now_ms)
     }
 
     /// Returns for how long no entries have arrived, or zero if some arrived recently.
     pub fn silent_ms(&self, now_ms: u64) -> u64 {
-        self.reportable_ms_since(self.own_end.1, now_ms)
+        self.reportable_ms_since(self.own_end_changed_ms, now_ms)
     }
 
     /// Returns the time since `moment_ms` if the node is behind and that time is long enough to report. Otherwise it

@@ -80,7 +80,9 @@ pub(crate) fn changed_between<D: Disk>(
     last: LogIndex,
     max_bytes: usize,
 ) -> Changed {
-    let (mut found, mut seen, mut bytes) = (Changed::default(), HashSet::new(), 0);
+    let mut found = Changed::default();
+    let mut seen = HashSet::new();
+    let mut bytes = 0;
     let first = log.first_index().max(from).0.max(last.0.saturating_sub(ENTRIES_MAX));
     let mut high = last.0 + 1;
     while high > first && bytes < max_bytes {

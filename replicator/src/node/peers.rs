@@ -19,7 +19,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
                 tracing::info!(peer = self.name(peer), "connected");
                 self.core.reached(peer.0);
                 let view = self.peer_view(peer);
-                (view.up, view.down) = (true, None);
+                view.up = true;
+                view.down = None;
                 self.update_founding();
             }
             PeerEvent::Disconnected { why } => self.on_disconnected(peer, why),
@@ -33,7 +34,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Records what a peer reports about itself when a connection opens, and checks its store id.
     fn on_handshake(&mut self, peer: NodeId, handshake: Handshake) {
-        let (store_id, joined) = (handshake.store_id.as_str(), handshake.joined.0);
+        let store_id = handshake.store_id.as_str();
+        let joined = handshake.joined.0;
         if handshake.history != 0 {
             self.core.data_elsewhere = true;
             self.shared.lineage.is_at(&self.name(peer));
@@ -69,7 +71,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Records a lost or failed connection. Only the first failure in a series is logged, and its time is kept.
     fn on_disconnected(&mut self, peer: NodeId, why: String) {
-        let (name, now_ms) = (self.name(peer), self.now.boot_ms);
+        let name = self.name(peer);
+        let now_ms = self.now.boot_ms;
         let view = self.peer_view(peer);
         match &mut view.down {
             Some((known, _)) if !view.up => *known = why,

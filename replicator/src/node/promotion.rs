@@ -58,7 +58,7 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.role = role;
         // A leader that has had a role in this term may have had the VIP, so it must not relay (see
         // `raft::core::relay`).
-        if (previous, role) != (Role::None, Role::None) {
+        if previous != Role::None || role != Role::None {
             self.core.note_role();
         }
 
@@ -96,25 +96,19 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Begins the active role in this term. `start_facts` has the facts on which this node decided to take it.
     fn promote(&mut self, term: u64, start_facts: Option<placement::Facts>) {
-        let (now_ms, given_by) = (self.now.boot_ms, self.core.given_by());
+        let now_ms = self.now.boot_ms;
+        let given_by = self.core.given_by();
+        let relay = given_by.and_then(|(_, handover)| handover.relay);
         self.vip_not_before_ms = now_ms.saturating_add(self.core.address_wait_ms(self.config.vip_wait_ms));
 
         // For status, the outage began when the previous leader reported the end of its service, or else when that
         // leader was last heard.
         let outage = self.core.handover_outage();
         let (began_ms, detected_ms) = outage.unwrap_or((self.previous_leader_heard_ms, self.core.campaign_ms));
-        let relay = given_by.and_then(|(_, handover)| handover.relay);
 
         // Find out whether a fault has brought the role here. `place` takes that into account before the next move. An
         // older release sends only a sentence instead of its facts.
-        let role = start_facts.as_ref().map(|facts| facts.role);
-        let is_chosen = matches!(
-            role,
-            Some(placement::Role::Vacant {
-                claim: Claim::Chosen,
-                ..
-            })
-        );
+        let is_chosen = start_facts.as_ref().is_some_and(is_chosen_by_previous_leader);
         let handover = given_by.map(|(_, handover)| handover).filter(|_| is_chosen);
         let handover_facts =
             handover.and_then(|handover| serde_json::from_str::<placement::Facts>(&handover.facts).ok());
@@ -254,4 +248,15 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.parked.fail_all();
         self.cancel_switchover(SwitchoverError::RoleLost);
     }
+}
+
+/// Returns true if the facts show a leader that its predecessor has chosen, as opposed to one that won an election.
+fn is_chosen_by_previous_leader(facts: &placement::Facts) -> bool {
+    matches!(
+        facts.role,
+        placement::Role::Vacant {
+            claim: Claim::Chosen,
+            ..
+        }
+    )
 }

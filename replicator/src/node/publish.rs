@@ -19,29 +19,35 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if self.core.follows_other() {
             self.previous_leader_heard_ms = self.core.leader_heard_ms;
         }
+        if self.has_urgent_change() || self.now.boot_ms >= self.view.at_ms + self.publish_interval_ms() {
+            self.publish_now();
+        }
+    }
+
+    /// Returns true if the published view is out of date in a way that must not wait for the interval.
+    fn has_urgent_change(&self) -> bool {
         let shown = &self.view;
-        if shown.role != self.role
+        shown.role != self.role
             || self.observed.has_changed
             || shown.reign != self.epoch
             || shown.has_settled != self.core.has_settled()
             || shown.leader != self.known_leader()
             || shown.lease_until_ms != self.shared.gate.lease_until_ms()
             || shown.handover.is_some() != self.switchover.is_some()
-            || self.now.boot_ms
-                >= shown.at_ms
-                    + if self.is_idle() {
-                        IDLE_PUBLISH_EVERY_MS
-                    } else {
-                        PUBLISH_EVERY_MS
-                    }
-        {
-            self.publish_now();
+    }
+
+    fn publish_interval_ms(&self) -> u64 {
+        if self.is_idle() {
+            IDLE_PUBLISH_EVERY_MS
+        } else {
+            PUBLISH_EVERY_MS
         }
     }
 
     /// Returns true if the published view shows a settled cluster and only time has passed since.
     fn is_idle(&self) -> bool {
-        let (shown, core) = (&self.view, &self.core);
+        let shown = &self.view;
+        let core = &self.core;
         let is_settled = |(id, view): (&u64, &PeerView)| {
             let state = core.peer(*id).and_then(|peer| peer.state);
             let is_same = state.is_some_and(|state| {
@@ -66,7 +72,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Measures how far this node is behind the leader, and how far applying is behind this node's log.
     fn update_lag(&mut self) {
-        let (now_ms, last) = (self.now.boot_ms, self.core.last());
+        let now_ms = self.now.boot_ms;
+        let last = self.core.last();
         let leader = self.core.leader().and_then(|id| self.core.peer(id)?.state);
         let ahead = leader.filter(|leader| leader.last_index > last);
         self.lag
@@ -85,10 +92,13 @@ impl<D: Disk, M: Meta> Node<D, M> {
         self.act_on_relations();
         for (id, view) in &mut self.peers {
             let Some(peer) = self.core.peer(*id) else { continue };
-            (view.heard_ms, view.forgot) = (peer.heard_ms, peer.forgot);
+            view.heard_ms = peer.heard_ms;
+            view.forgot = peer.forgot;
             view.stall = self.core.stall(*id);
             if let Some(state) = peer.state {
-                (view.last_index, view.eligible, view.forgetful) = (state.last_index, state.eligible, state.forgetful);
+                view.last_index = state.last_index;
+                view.eligible = state.eligible;
+                view.forgetful = state.forgetful;
                 view.stop_order = state.stop_order;
             }
         }
@@ -103,7 +113,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             Some(running) => Some(running.facts.clone()),
             None => (!self.withdrawn).then(|| self.published_facts()),
         };
-        let (core, store) = (&self.core, &self.shared.store);
+        let core = &self.core;
+        let store = &self.shared.store;
         let switchover = self.switchover.as_ref().map(|running| {
             let to = self.name(NodeId(running.state.to));
             format!("{:?} to {to}", running.state.step).to_lowercase()

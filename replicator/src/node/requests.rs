@@ -85,7 +85,8 @@ impl<O: OldEntries> Propose for Proposer<'_, O> {
             return self.core.propose(data);
         };
         let index = self.core.propose(data.clone())?;
-        let (op, term) = (op.clone(), Term(self.core.term()));
+        let op = op.clone();
+        let term = Term(self.core.term());
         actions.push(Action::Observe(Observation::Sequenced { op, index, term, data }));
         Some(index)
     }
@@ -160,7 +161,9 @@ impl<D: Disk, M: Meta> Node<D, M> {
             if let Some(failover) = self.failover.as_mut().filter(|_| !self.config.has_vip) {
                 failover.precedes_pbx = true;
             }
-            (self.config.needs_agent, self.config.has_vip, self.config.vip_wait_ms) = (true, true, wait_ms);
+            self.config.needs_agent = true;
+            self.config.has_vip = true;
+            self.config.vip_wait_ms = wait_ms;
             self.core.set_vip_after_lease(wait_ms);
         }
 
@@ -176,7 +179,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.core.priority = facts.priority.max(DEFAULT_PRIORITY);
             self.core.set_vip_ungated(facts.vip_ungated);
         }
-        self.observed.has_changed |= (self.agent.orders, self.agent.drained) != (facts.orders, facts.drained);
+        let have_orders_changed = self.agent.orders != facts.orders || self.agent.drained != facts.drained;
+        self.observed.has_changed |= have_orders_changed;
         self.agent = facts;
     }
 
@@ -208,7 +212,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
             self.submit(request);
         }
         // The sequencer has its own queue of requests that wait for room.
-        let (term, mut needing_keys) = (Term(self.core.term()), Vec::new());
+        let term = Term(self.core.term());
+        let mut needing_keys = Vec::new();
         let mut proposer = Proposer {
             core: &mut self.core,
             observer: self.config.observe.then_some(&mut self.actions),

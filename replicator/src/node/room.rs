@@ -17,7 +17,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let reserve = self.shared.log_bytes;
         // Overwrites may use half of the reserve, but must stay clear of the quarter at which applying stops.
         let overwrite_reserve = (reserve / 2).max(reserve / 4 + self.config.limits.in_flight_bytes);
-        let (core, applied) = (&mut self.core, self.probe.applied);
+        let core = &mut self.core;
+        let applied = self.probe.applied;
         core.store_free = space.above(reserve);
         core.store_spare = space.above(overwrite_reserve);
         self.room = core.least_room((core.store_free, applied), |state| state.store_free);

@@ -144,7 +144,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
 
     /// Sends the entries that are due to the standbys, or all of them if `at_once` is set.
     pub(super) fn release_entries(&mut self, at_once: bool) {
-        let (core, actions) = (&self.core, &mut self.actions);
+        let core = &self.core;
+        let actions = &mut self.actions;
         let confirmed = |peer: NodeId| {
             let (received, durable) = core.confirmed_by(peer.0);
             Confirmed { received, durable }
@@ -206,7 +207,8 @@ impl<D: Disk, M: Meta> Node<D, M> {
         let Some(last) = entries.last().map(|entry| entry.index) else {
             return;
         };
-        let (bytes, queued) = (queued_bytes(&entries), &self.shared.apply_queued);
+        let bytes = queued_bytes(&entries);
+        let queued = &self.shared.apply_queued;
         // If the worker's queue is full, the entries are dropped from memory, and the worker reads them from the log.
         let work = if queued.load(Ordering::Acquire) + bytes > self.config.limits.apply_queue_bytes {
             ApplyWork::UpTo(last)

@@ -33,16 +33,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
             let effects = vec![Effect::Delete {
                 key: key::own(key::SURVIVOR),
             }];
-            if core
-                .propose(
-                    Entry {
-                        term: Term(core.term()),
-                        effects,
-                    }
-                    .encode(),
-                )
-                .is_some()
-            {
+            let entry = Entry {
+                term: Term(core.term()),
+                effects,
+            };
+            if core.propose(entry.encode()).is_some() {
                 self.survivor_deletion_term = core.term();
             }
         }

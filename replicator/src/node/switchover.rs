@@ -162,7 +162,8 @@ impl Switchover {
 
         // An agent that was connected during this switchover may be restarting, and gets time to return.
         if agent.connected {
-            (self.agent_seen, self.agent_absent_since_ms) = (true, None);
+            self.agent_seen = true;
+            self.agent_absent_since_ms = None;
         } else {
             self.agent_absent_since_ms.get_or_insert(facts.now_ms);
         }
@@ -191,7 +192,8 @@ impl Switchover {
     }
 
     fn enter(&mut self, step: Step, facts: &Facts<'_>) {
-        (self.step, self.step_since_ms) = (step, facts.now_ms);
+        self.step = step;
+        self.step_since_ms = facts.now_ms;
     }
 }
 

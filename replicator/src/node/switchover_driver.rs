@@ -116,12 +116,11 @@ impl<D: Disk, M: Meta> Node<D, M> {
         if !matches!(self.role, Role::Active { .. }) {
             return Err(SwitchoverError::NotActive);
         }
-        let find = |name: &str| match self.config.names.iter().find(|(_, known)| *known == name) {
-            None => Err(SwitchoverError::UnknownNode(name.to_owned())),
-            Some((id, _)) if *id == self.config.id => Err(SwitchoverError::AlreadyActive(name.to_owned())),
-            Some((id, _)) => Ok(placement_node(id.0)),
+        let to = match name {
+            Some(name) => Some(self.standby_named(name)?),
+            None => None,
         };
-        let to = name.map(find).transpose()?;
+
         // Ask `place` with current findings and with the order added, as for any other move.
         self.observe_nodes();
         let mut facts = self.placement_facts();
@@ -136,14 +135,27 @@ impl<D: Disk, M: Meta> Node<D, M> {
         }
     }
 
+    /// Looks up the target that an operator has named, which must be one of the peers.
+    fn standby_named(&self, name: &str) -> Result<placement::Node, SwitchoverError> {
+        match self.config.names.iter().find(|(_, known)| *known == name) {
+            None => Err(SwitchoverError::UnknownNode(name.to_owned())),
+            Some((id, _)) if *id == self.config.id => Err(SwitchoverError::AlreadyActive(name.to_owned())),
+            Some((id, _)) => Ok(placement_node(id.0)),
+        }
+    }
+
     /// Returns the reason to report when `place` has rejected this peer as the target.
     fn refusal(&self, id: u64, findings: Findings) -> Unfit {
-        let lag = || self.core.has_all(id, &self.core.peer(id)?.state?).err();
-        match () {
-            () if findings.contains(Finding::Unreachable) => Unfit::NotReached,
-            () if findings.contains(Finding::Divergent) => Unfit::Differs,
-            () if findings.contains(Finding::NeverServes) => Unfit::NeverServes,
-            () => lag().unwrap_or(Unfit::NotEligible),
+        if findings.contains(Finding::Unreachable) {
+            Unfit::NotReached
+        } else if findings.contains(Finding::Divergent) {
+            Unfit::Differs
+        } else if findings.contains(Finding::NeverServes) {
+            Unfit::NeverServes
+        } else {
+            let state = self.core.peer(id).and_then(|peer| peer.state);
+            let lag = state.and_then(|state| self.core.has_all(id, &state).err());
+            lag.unwrap_or(Unfit::NotEligible)
         }
     }
 

@@ -198,14 +198,17 @@ impl<D: Disk, M: Meta> ApplyWorker<D, M> {
             return Ok(false);
         }
         let entries = self.loaded.make_contiguous();
-        let count = batch_len_by_zeros(&entries[..batch_len_by_count(entries)])
-            .min(usize::try_from(room).unwrap_or(usize::MAX));
+        let count = batch_len_by_count(entries);
+        let count = batch_len_by_zeros(&entries[..count]);
+        let count = count.min(usize::try_from(room).unwrap_or(usize::MAX));
         let answer = |part| {
             // The result of a check is progress, so the timer for a stalled disk starts again.
             health.begin(Work::Apply);
             report(Report::CheckResult(part));
         };
-        let (shared, batch_queued_bytes, is_last) = (&self.shared, self.loaded_bytes, self.queue.is_empty());
+        let shared = &self.shared;
+        let batch_queued_bytes = self.loaded_bytes;
+        let is_last = self.queue.is_empty();
         let pause = &mut || {
             // The worker pauses only if nothing waits for it. Entries that were read back from the log count as no
             // bytes, and are always a backlog.
@@ -240,7 +243,8 @@ fn large_bytes(entries: &[Committed]) -> usize {
 
 /// Returns how many of the entries fit into one batch by their number, and by the size of the large ones.
 fn batch_len_by_count(entries: &[Committed]) -> usize {
-    let (mut others, mut large) = (0, 0);
+    let mut others = 0;
+    let mut large = 0;
     let is_last = |entry: &Committed| {
         others += usize::from(entry.data.len() < WRITE_MIN_BYTES);
         large += large_bytes(std::slice::from_ref(entry));

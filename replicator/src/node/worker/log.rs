@@ -142,7 +142,8 @@ impl<D: Disk, M: Meta> LogWorker<D, M> {
             Err(LogError::Full) if self.checkpoints_at_end < CHECKPOINTS_AT_END => {
                 self.checkpoints_at_end += u32::from(self.is_ending);
                 health.continue_or_begin(Work::Room);
-                (self.batch, self.is_blocked) = (Some(batch), true);
+                self.batch = Some(batch);
+                self.is_blocked = true;
                 LogOutcome::NeedsCheckpoint
             }
             Err(error) => {
