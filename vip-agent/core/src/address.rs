@@ -147,8 +147,8 @@ const PROBES_BEFORE_ADD: u32 = 3;
 pub(super) const CONTESTED_MAX: Duration = Duration::from_secs(3);
 /// Every node probes for the VIP: the active node to find a conflict, and the standbys to see that it answers.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
-/// How often the VIP is read. A notification from the kernel causes a read at
-/// once, so this interval only covers the changes that it does not report.
+/// How often the VIP is read. A notification from the kernel causes a read at once, so this interval only covers the
+/// changes that it does not report.
 const READ_EVERY: Duration = Duration::from_millis(500);
 /// How often working routes are checked, likewise for the changes that the kernel does not report.
 const SOURCE_EVERY: Duration = Duration::from_secs(5);

@@ -3,7 +3,7 @@
 //! | Signal | The PBX and the VIP |
 //! |---|---|
 //! | Stop | They are given up gracefully, and the daemon switches over at once. |
-//! | Restart, or a stop during maintenance | They are left to the next agent. A switchover or kill under way is finished. |
+//! | Restart, or a stop during maintenance | The next agent adopts them. A switchover or kill under way is finished. |
 
 use super::Core;
 use crate::clock::BootMs;

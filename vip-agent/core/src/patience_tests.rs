@@ -1,4 +1,5 @@
-//! What the agent waits for: the calls of an overloaded PBX, a start that makes progress, and a host that has a new VIP.
+//! What the agent waits for: the calls of an overloaded PBX, a start that makes progress, and a host that has a new
+//! VIP.
 
 use super::world::{World, unit};
 use super::*;

@@ -1,5 +1,5 @@
-//! Property tests: the invariants in `World::assert_duty_invariants` and `World::assert_step_invariants` hold at every step, whatever the daemon
-//! reports and however time passes.
+//! Property tests: the invariants in `World::assert_duty_invariants` and `World::assert_step_invariants` hold at every
+//! step, whatever the daemon reports and however time passes.
 
 use proptest::prelude::*;
 

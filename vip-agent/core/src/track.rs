@@ -439,7 +439,8 @@ impl UnitTracker {
         self.episode.death = check.death.take();
         let seen = self.combine(now.boot, job, check);
         if !self.excuse_by_intervention(now, &seen) {
-            // `hear_seen` counts a failed probe, and `tolerate_overload` takes that back if the unit is only overloaded.
+            // `hear_seen` counts a failed probe, and `tolerate_overload` takes that back if the unit is only
+            // overloaded.
             self.hear_seen(now, seen, notices);
             self.tolerate_overload(now, has_calls, are_calls_unknown);
         }

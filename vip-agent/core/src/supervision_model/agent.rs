@@ -1,4 +1,5 @@
-//! Carries out the core's verbs on the modelled services, in the same steps as `vip-agent`, and with a delay before each.
+//! Carries out the core's verbs on the modelled services, in the same steps as `vip-agent`, and with a delay before
+//! each.
 
 use std::collections::BTreeSet;
 

@@ -55,8 +55,8 @@ impl Gate {
         }
         addresses.iter().try_for_each(|address| gate.check_clock(*address))?;
 
-        // `check_clock` has overwritten the end of the lease, so set the real one last. If that of an earlier gate cannot be
-        // read, close this gate at once.
+        // `check_clock` has overwritten the end of the lease, so set the real one last. If that of an earlier gate
+        // cannot be read, close this gate at once.
         let earlier = interfaces
             .iter()
             .filter_map(|index| egress_of(*index).gate().ok().flatten());

@@ -176,8 +176,8 @@ impl Assembler {
         self.emit(CALL, 0, 0, 0, helper);
     }
 
-    /// Appends a conditional jump to the next `resolve_jumps`. Depending on `condition`, it compares the register `left` with
-    /// the register `right` or with `value`.
+    /// Appends a conditional jump to the next `resolve_jumps`. Depending on `condition`, it compares the register
+    /// `left` with the register `right` or with `value`.
     fn jump(&mut self, condition: u8, left: u8, right: u8, value: i32) {
         self.jumps.push(self.code.len());
         self.emit(condition, left, right, 0, value);
@@ -244,7 +244,8 @@ impl Assembler {
         self.exit(PASS);
     }
 
-    /// Makes the IP header readable. A driver may leave it outside the part of the packet that `jump_unless_equal` can read.
+    /// Makes the IP header readable. A driver may leave it outside the part of the packet that `jump_unless_equal` can
+    /// read.
     fn pull_headers(&mut self) {
         for ethernet_and_ip_bytes in [14 + 20, 14 + 40] {
             self.emit(COPY, 1, PACKET, 0, 0);
