@@ -20,9 +20,9 @@ use holdfast_storage::types::{BLOCK, Ino, LogIndex, Term};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The number of metadata keys in one part.
-const KEYS: u32 = 4096;
+const KEYS_PER_PART: u32 = 4096;
 /// The number of files that are listed at once. A store can have millions.
-const FILES: usize = 4096;
+const FILES_PER_LISTING: usize = 4096;
 
 /// What the operator has asked the check to do.
 #[derive(Clone, Copy, Debug, Default)]
@@ -112,12 +112,12 @@ pub async fn run(env: &impl Environment, observer: &impl Observer, scope: Scope)
         poll: Poll::patient(env),
         summary: Summary::default(),
         progress: Progress::default(),
-        verified: 0,
+        repaired_at_recompute: 0,
     };
     let done = if scope.quick {
-        check.digests().await
+        check.compare_digests().await
     } else {
-        check.everything().await
+        check.compare_everything().await
     };
     if scope.repair {
         check.finish_repair(done.is_ok()).await;
@@ -135,11 +135,11 @@ struct Check<'a, E, O> {
     summary: Summary,
     progress: Progress,
     /// The value of `summary.repaired` when the digests were last recomputed.
-    verified: u64,
+    repaired_at_recompute: u64,
 }
 
 impl<E: Environment, O: Observer> Check<'_, E, O> {
-    async fn digests(&mut self) -> Result<(), IntegrityError> {
+    async fn compare_digests(&mut self) -> Result<(), IntegrityError> {
         let answers = self.poll.digests().await?;
         self.summary.at_index = self.poll.at_index;
         if let Some(difference) = compare::digests(&answers) {
@@ -149,21 +149,21 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         Ok(())
     }
 
-    async fn everything(&mut self) -> Result<(), IntegrityError> {
-        self.metadata().await?;
+    async fn compare_everything(&mut self) -> Result<(), IntegrityError> {
+        self.compare_metadata().await?;
         // Recompute the digests before comparing the data. That takes long, and stale digests would report a difference
         // all that time.
         if self.summary.repaired > 0 {
             self.recompute_digests().await;
         }
-        self.data().await
+        self.compare_data().await
     }
 
     /// Brings the digests up to date after a check with repair. If they still differ although every difference was
     /// repaired, reports that a resync is needed. `is_done` is true if the check ended without an error.
     async fn finish_repair(&mut self, is_done: bool) {
         // Compare the digests even if nothing new was repaired, because an earlier repair may have been interrupted.
-        if self.summary.repaired == self.verified && self.digest_difference().await.is_none() {
+        if self.summary.repaired == self.repaired_at_recompute && self.digest_difference().await.is_none() {
             return;
         }
         let is_complete = self.recompute_digests().await && is_done && self.summary.stopped_after.is_none();
@@ -182,7 +182,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
     /// Makes all members recompute their digests, and returns true if all did. A store that was changed outside the log
     /// has a stale digest.
     async fn recompute_digests(&mut self) -> bool {
-        self.verified = self.summary.repaired;
+        self.repaired_at_recompute = self.summary.repaired;
         let order = RepairOrder {
             term: Term(self.env.view().term),
             verify: true,
@@ -199,10 +199,10 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
     }
 
     /// Compares all metadata keys, part by part. This node's answer decides where each part ends.
-    async fn metadata(&mut self) -> Result<(), IntegrityError> {
+    async fn compare_metadata(&mut self) -> Result<(), IntegrityError> {
         let mut from = Bytes::new();
         loop {
-            let answers = self.part(keys_from(&from, KEYS)).await?;
+            let answers = self.ask_and_wait(keys_from(&from, KEYS_PER_PART)).await?;
             let own = match answers.get(&self.env.id()).ok_or(IntegrityError::RoleLost)? {
                 Ok(own) => own,
                 Err(error) => return Err(error.clone().on(self.env.name(self.env.id()))),
@@ -211,9 +211,11 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
             // The sizes of sparse files can add up to more than any integer.
             self.progress.bytes_total = self.progress.bytes_total.saturating_add(own.sizes);
             self.report_unreadable_keys(&from, &answers).await;
-            let seen: BTreeSet<_> = compare::found(&answers).map(|(_, found)| of_keys(found)).collect();
+            let seen: BTreeSet<_> = compare::found(&answers)
+                .map(|(_, found)| compared_fields(found))
+                .collect();
             if seen.len() > 1 {
-                self.key_by_key(from, &own.next).await?;
+                self.compare_key_by_key(from, &own.next).await?;
             }
             self.report_progress().await;
             if own.next.is_empty() {
@@ -224,16 +226,16 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
     }
 
     /// Compares the single keys of a part whose hashes differ. An empty `end` stands for the end of all keys.
-    async fn key_by_key(&mut self, mut from: Bytes, end: &Bytes) -> Result<(), IntegrityError> {
+    async fn compare_key_by_key(&mut self, mut from: Bytes, end: &Bytes) -> Result<(), IntegrityError> {
         loop {
             let part = keys_from(&from, LISTED);
-            let (differences, next) = compare::keys(&self.part(part.clone()).await?);
-            let (obstacles, again) = self.repair(&differences, part).await?;
-            let (still, seen_to) = compare::keys(&again);
+            let (differences, next) = compare::keys(&self.ask_and_wait(part.clone()).await?);
+            let (obstacles, after_repair) = self.repair(&differences, part).await?;
+            let (remaining, seen_to) = compare::keys(&after_repair);
             for difference in &differences {
                 // Names that were created meanwhile may have pushed the key out of the part.
                 let is_seen = seen_to.as_ref().is_none_or(|end| difference.place < *end);
-                let is_repaired = is_seen && compare::is_repaired(difference, &again, &still);
+                let is_repaired = is_seen && compare::is_repaired(difference, &after_repair, &remaining);
                 let outcome = self.outcome(difference, is_repaired, &obstacles);
                 self.report(Subject::Key(difference.place.clone()), difference, outcome)
                     .await;
@@ -246,15 +248,15 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
     }
 
     /// Compares the data of all files. Several ranges are in flight, so that no disk waits for another node's answer.
-    async fn data(&mut self) -> Result<(), IntegrityError> {
+    async fn compare_data(&mut self) -> Result<(), IntegrityError> {
         let (mut walk, mut unlisted) = (Walk::default(), Some(Bytes::new()));
         let (mut in_flight, mut window) = (VecDeque::new(), Window::default());
-        let (mut count, most) = (0, self.scope.ranges_max);
+        let (mut count, ranges_max) = (0, self.scope.ranges_max);
         loop {
             // Ask for as many further ranges as the window allows.
             let mut ranges = Vec::new();
             while ranges.len() < window.room(in_flight.len())
-                && (most == 0 || count < most)
+                && (ranges_max == 0 || count < ranges_max)
                 && let Some(range) = self.next_range(&mut walk, &mut unlisted).await?
             {
                 count += 1;
@@ -268,12 +270,12 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
             }
             // Then wait for the oldest question. If none is in flight, no range is left to compare.
             let Some((range, question, asked_ms)) = in_flight.pop_front() else {
-                self.summary.stopped_after = (most > 0 && count >= most).then_some(count);
+                self.summary.stopped_after = (ranges_max > 0 && count >= ranges_max).then_some(count);
                 return Ok(());
             };
             let answers = self.answers(question).await?;
             window.answered(self.env.now_ms() - asked_ms);
-            self.blocks(&range, &answers).await?;
+            self.compare_blocks(&range, &answers).await?;
             let found = || compare::found(&answers).map(|(_, found)| found);
             self.summary.bytes += found().map(|found| found.count).max().unwrap_or(0);
             walk.skip(range.ino, found().map(|found| found.next_data).min().unwrap_or(0));
@@ -294,14 +296,14 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
             let Some(from) = unlisted.take() else {
                 return Ok(None);
             };
-            let listed = self.observer.list_files(from, FILES).await?;
+            let listed = self.observer.list_files(from, FILES_PER_LISTING).await?;
             walk.add(listed.files);
             *unlisted = listed.next;
         }
     }
 
     /// Reports the differences in one range of a file, after repairing them if that is wanted.
-    async fn blocks(&mut self, range: &Range, answers: &Answers) -> Result<(), IntegrityError> {
+    async fn compare_blocks(&mut self, range: &Range, answers: &Answers) -> Result<(), IntegrityError> {
         for error in self.errors(answers) {
             let split = compare::faults(answers, |found| found.sums.clone());
             let subject = Subject::UnreadableData(range.ino, range.offset, error);
@@ -309,10 +311,12 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         }
         let first = (range.ino, range.offset / BLOCK);
         let differences = compare::blocks(answers, first);
-        let (obstacles, again) = self.repair(&differences, range.part()).await?;
-        let still = compare::blocks(&again, first);
+        let (obstacles, after_repair) = self.repair(&differences, range.part()).await?;
+        let remaining = compare::blocks(&after_repair, first);
         for run in compare::runs(&differences) {
-            let is_repaired = run.iter().all(|block| compare::is_repaired(block, &again, &still));
+            let is_repaired = run
+                .iter()
+                .all(|block| compare::is_repaired(block, &after_repair, &remaining));
             let outcome = self.outcome(&run[0], is_repaired, &obstacles);
             let subject = Subject::Blocks {
                 first: run[0].place,
@@ -334,7 +338,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
             return Ok(Default::default());
         }
         let obstacles = order_repairs(self.env, self.poll.at_index, differences).await;
-        Ok((obstacles, self.part(part).await?))
+        Ok((obstacles, self.ask_and_wait(part).await?))
     }
 
     /// Returns the outcome to report for a difference, and counts it if it was repaired.
@@ -354,7 +358,7 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
     }
 
     /// Asks all replicas about one part, and waits for their answers.
-    async fn part(&mut self, part: CheckPart) -> Result<Answers, IntegrityError> {
+    async fn ask_and_wait(&mut self, part: CheckPart) -> Result<Answers, IntegrityError> {
         let question = self.ask(part).await?;
         self.answers(question).await
     }
@@ -384,8 +388,12 @@ impl<E: Environment, O: Observer> Check<'_, E, O> {
         let errors = self.errors(answers);
         if !errors.is_empty() {
             let subject = Subject::UnreadableKeys(from.clone(), errors);
-            self.emit(subject, compare::faults(answers, of_keys), Outcome::NotAttempted)
-                .await;
+            self.emit(
+                subject,
+                compare::faults(answers, compared_fields),
+                Outcome::NotAttempted,
+            )
+            .await;
         }
     }
 
@@ -420,6 +428,6 @@ fn keys_from(from: &Bytes, limit: u32) -> CheckPart {
 }
 
 /// Returns the fields that must be equal in all answers about a part of the metadata.
-fn of_keys(found: &Found) -> (u64, Vec<u8>, Bytes) {
+fn compared_fields(found: &Found) -> (u64, Vec<u8>, Bytes) {
     (found.count, found.hash.clone(), found.next.clone())
 }

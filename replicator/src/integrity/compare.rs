@@ -130,20 +130,22 @@ pub fn blocks(answers: &Answers, (ino, first): BlockId) -> Vec<Difference<BlockI
 
 /// Splits differences into runs of consecutive blocks on which the nodes disagree in the same way.
 pub(super) fn runs(differences: &[Difference<BlockId>]) -> Vec<&[Difference<BlockId>]> {
-    let follows = |one: &Difference<BlockId>, two: &Difference<BlockId>| {
-        one.place.1 + 1 == two.place.1 && one.groups() == two.groups() && one.corrupt() == two.corrupt()
+    let follows = |previous: &Difference<BlockId>, next: &Difference<BlockId>| {
+        previous.place.1 + 1 == next.place.1
+            && previous.groups() == next.groups()
+            && previous.corrupt() == next.corrupt()
     };
     differences.chunk_by(follows).collect()
 }
 
-/// Returns the sets of nodes that agree, and the divergent node, when some nodes answered with an error. `of` selects
+/// Returns the sets of nodes that agree, and the divergent node, when some nodes answered with an error. `compared` selects
 /// what is compared. Each node with an error is a set of its own, and is the divergent node if the other two agree.
-pub(super) fn faults<T: Ord>(answers: &Answers, of: impl Fn(&Found) -> T) -> (Vec<Vec<NodeId>>, Option<NodeId>) {
+pub(super) fn faults<T: Ord>(answers: &Answers, compared: impl Fn(&Found) -> T) -> (Vec<Vec<NodeId>>, Option<NodeId>) {
     let mut groups = BTreeMap::<T, Vec<NodeId>>::new();
     let mut failed = Vec::new();
     for (node, found) in answers {
         match found {
-            Ok(found) => groups.entry(of(found)).or_default().push(*node),
+            Ok(found) => groups.entry(compared(found)).or_default().push(*node),
             Err(_) => failed.push(*node),
         }
     }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// The most corrupt blocks that are remembered. There may be more.
-const LEFT_MAX: usize = 10_000;
+const REMEMBERED_BLOCKS_MAX: usize = 10_000;
 /// Failed repairs are retried once in this many rounds.
 const RETRY_ROUNDS: u64 = 30;
 /// The most blocks that one round retries, so that newly found ones do not wait long.
@@ -29,7 +29,7 @@ pub struct Damage {
     /// The blocks whose state is not known yet. The next round examines them.
     undecided: BTreeSet<BlockId>,
     /// The block of `left` that was retried last.
-    retried: Option<BlockId>,
+    last_retried: Option<BlockId>,
     rounds: u64,
     /// True if the current round also retries blocks of `left`.
     is_retrying: bool,
@@ -41,7 +41,7 @@ impl Damage {
 
     /// Puts blocks into the next round.
     pub fn defer(&mut self, blocks: &[BlockId]) {
-        let room = LEFT_MAX.saturating_sub(self.undecided.len());
+        let room = REMEMBERED_BLOCKS_MAX.saturating_sub(self.undecided.len());
         self.undecided.extend(blocks.iter().take(room));
     }
 
@@ -55,7 +55,7 @@ impl Damage {
         met.retain(|block| !self.left.contains_key(block));
         met.extend(std::mem::take(&mut self.undecided));
         if self.is_retrying {
-            met.extend(self.next_left(RETRY_BLOCKS));
+            met.extend(self.next_to_retry(RETRY_BLOCKS));
         }
         met.sort_unstable();
         met.dedup();
@@ -69,12 +69,12 @@ impl Damage {
 
     /// Returns up to `most` of the blocks that are still corrupt. It continues after the block that was retried last,
     /// and wraps around.
-    fn next_left(&mut self, most: usize) -> Vec<BlockId> {
+    fn next_to_retry(&mut self, most: usize) -> Vec<BlockId> {
         let after = |block: BlockId| (Bound::Excluded(block), Bound::Unbounded);
-        let later = self.retried.map(|block| self.left.range(after(block)));
+        let later = self.last_retried.map(|block| self.left.range(after(block)));
         let all = later.into_iter().flatten().chain(&self.left);
         let next: Vec<_> = all.map(|(block, _)| *block).take(most.min(self.left.len())).collect();
-        self.retried = next.last().copied();
+        self.last_retried = next.last().copied();
         next
     }
 
@@ -89,7 +89,7 @@ impl Damage {
                 "repaired corrupt blocks on this disk from a peer"
             );
         }
-        let room = LEFT_MAX.saturating_sub(self.left.len());
+        let room = REMEMBERED_BLOCKS_MAX.saturating_sub(self.left.len());
         self.left.extend(repaired.left.clone().into_iter().take(room));
         // A block is logged when it is found, not at every retry.
         if repaired.left.len() > known
@@ -166,13 +166,13 @@ mod tests {
 
     #[test]
     fn each_block_that_is_left_is_retried_in_its_turn() {
-        assert!(Damage::default().next_left(2).is_empty());
+        assert!(Damage::default().next_to_retry(2).is_empty());
         let mut damage = with_left(5);
-        assert_eq!(damage.next_left(2), [at(1), at(2)]);
+        assert_eq!(damage.next_to_retry(2), [at(1), at(2)]);
         damage.left.remove(&at(2));
-        assert_eq!(damage.next_left(2), [at(3), at(4)]);
-        assert_eq!(damage.next_left(2), [at(5), at(1)]);
-        assert_eq!(damage.next_left(9), [at(3), at(4), at(5), at(1)]);
+        assert_eq!(damage.next_to_retry(2), [at(3), at(4)]);
+        assert_eq!(damage.next_to_retry(2), [at(5), at(1)]);
+        assert_eq!(damage.next_to_retry(9), [at(3), at(4), at(5), at(1)]);
     }
 
     #[test]

@@ -80,8 +80,8 @@ pub(super) async fn order_repairs<P: Repairable>(
     let mut obstacles = Vec::new();
     for batch in differences.chunks(BATCH) {
         for (node, order) in plan(env, as_of, batch, &mut obstacles) {
-            let left = deliver(env, node, order).await.unwrap_or_else(|error| vec![error]);
-            obstacles.extend(left.into_iter().map(|error| error.on(env.name(node))));
+            let undone = deliver(env, node, order).await.unwrap_or_else(|error| vec![error]);
+            obstacles.extend(undone.into_iter().map(|error| error.on(env.name(node))));
         }
     }
     obstacles.sort_unstable();
@@ -143,7 +143,7 @@ pub(super) async fn deliver(
 
 /// Repairs the local replica as the active node has ordered. Returns why parts of the order were left undone.
 pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec<IntegrityError>, IntegrityError> {
-    let (mut corrupt, mut divergent, mut keys, mut left) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut corrupt, mut divergent, mut keys, mut undone) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     // Fetch everything first. Whatever no peer supplies is reported and left out.
     let fetched = join_all(order.blocks.iter().map(|fix| fetch_fix(env, fix))).await;
     for (fix, block) in order.blocks.iter().zip(fetched) {
@@ -151,13 +151,13 @@ pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec
         match block {
             Some(block) if fix.is_corrupt => corrupt.push(block),
             Some(block) => divergent.push(block),
-            None => left.push(IntegrityError::BlockNotSupplied { ino, number }),
+            None => undone.push(IntegrityError::BlockNotSupplied { ino, number }),
         }
     }
     for key in join_all(order.keys.iter().map(|fix| fetch_key(env, fix))).await {
         match key {
             Some(key) => keys.push(key),
-            None => left.push(IntegrityError::ValueNotSupplied),
+            None => undone.push(IntegrityError::ValueNotSupplied),
         }
     }
     // The three kinds are written separately, because any node may replace corrupt blocks, but only a standby may
@@ -176,7 +176,7 @@ pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec
         outcomes.extend(written.ok_or(IntegrityError::RoleChanged)?);
     }
     if outcomes.contains(&Mended::DoesNotHold) {
-        left.push(IntegrityError::WriteLost);
+        undone.push(IntegrityError::WriteLost);
         report_lost_write(env);
     }
     let repaired = outcomes.iter().filter(|outcome| **outcome == Mended::Done).count();
@@ -190,7 +190,7 @@ pub async fn carry_out(env: &impl Environment, order: RepairOrder) -> Result<Vec
     if order.verify {
         env.verify_digest().await?;
     }
-    Ok(left)
+    Ok(undone)
 }
 
 /// Marks the disk as failed, because it did not store a repaired block.

@@ -14,10 +14,10 @@ use holdfast_storage::types::LogIndex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica that is silent for this long takes no further part.
-const PATIENCE_MS: u64 = 10_000;
+const ANSWER_WITHIN_MS: u64 = 10_000;
 /// The wait for a disconnected replica. It is short, because a read of a corrupt block waits for the result of the
 /// poll.
-const SHORT_PATIENCE_MS: u64 = 1_000;
+const SHORT_WAIT_MS: u64 = 1_000;
 const RETRY_MS: u64 = 200;
 
 /// A series of questions. A node that fails to answer one is not awaited for the later ones.
@@ -99,7 +99,7 @@ impl<'a, E: Environment> Poll<'a, E> {
     /// Appends the question to the log. If the lease has expired or the log is full, it retries for a while. Several
     /// questions may be in flight, and their answers arrive in order.
     pub(super) async fn ask(&self, part: CheckPart) -> Result<Question<E::Answers>, IntegrityError> {
-        let until_ms = self.env.now_ms() + PATIENCE_MS;
+        let until_ms = self.env.now_ms() + ANSWER_WITHIN_MS;
         loop {
             let error = match self.env.ask(part.clone()).await {
                 Ok((index, answers)) => return Ok(Question { index, part, answers }),
@@ -118,7 +118,7 @@ impl<'a, E: Environment> Poll<'a, E> {
     /// The question is repeated for a while if a node is replaying its log or lags. A patient poll also repeats it once
     /// for a silent node, whose answer may have been lost with a connection.
     pub(super) async fn answers(&mut self, mut question: Question<E::Answers>) -> Result<Answers, IntegrityError> {
-        let until_ms = self.env.now_ms() + PATIENCE_MS;
+        let until_ms = self.env.now_ms() + ANSWER_WITHIN_MS;
         let mut is_last_try = !self.is_patient;
         loop {
             let (mut answers, silent) = self.collect(&mut question).await?;
@@ -128,8 +128,8 @@ impl<'a, E: Environment> Poll<'a, E> {
                 .filter(|(_, error)| error.is_temporary())
                 .collect();
             // Two digests that differ must be reported whatever the third node will answer, so do not wait for it.
-            let is_alarm = is_digest(&question.part) && hashes_differ(&answers);
-            let waits_for_unready = !unready.is_empty() && !is_alarm && self.env.now_ms() < until_ms;
+            let digests_differ = is_digest(&question.part) && hashes_differ(&answers);
+            let waits_for_unready = !unready.is_empty() && !digests_differ && self.env.now_ms() < until_ms;
             if (silent.is_empty() || is_last_try) && !waits_for_unready {
                 answers.retain(|node, _| !unready.contains_key(node));
                 self.missing.extend(unready);
@@ -156,8 +156,8 @@ impl<'a, E: Environment> Poll<'a, E> {
         let (mut answers, mut silent) = (Answers::new(), BTreeMap::new());
         let mut heard_ms = self.env.now_ms();
         while !awaited.is_empty() {
-            let patience_ms = self.patience_ms(&question.part, &awaited, &answers);
-            match self.env.next_answer(&mut question.answers, SHORT_PATIENCE_MS).await {
+            let wait_ms = self.wait_ms(&question.part, &awaited, &answers);
+            match self.env.next_answer(&mut question.answers, SHORT_WAIT_MS).await {
                 Heard::Answer(node, found) => {
                     heard_ms = self.env.now_ms();
                     awaited.remove(&node);
@@ -168,9 +168,9 @@ impl<'a, E: Environment> Poll<'a, E> {
                     }
                 }
                 Heard::Closed => return Err(IntegrityError::RoleLost),
-                Heard::Nothing if self.env.now_ms() < heard_ms + patience_ms => {}
+                Heard::Nothing if self.env.now_ms() < heard_ms + wait_ms => {}
                 Heard::Nothing => {
-                    let (index, seconds) = (question.index, patience_ms / 1000);
+                    let (index, seconds) = (question.index, wait_ms / 1000);
                     for node in std::mem::take(&mut awaited) {
                         if self.absent.contains(&node) {
                             self.missing.insert(node, IntegrityError::Disconnected);
@@ -185,20 +185,20 @@ impl<'a, E: Environment> Poll<'a, E> {
     }
 
     /// Returns how long to wait for the `awaited` nodes after the last answer.
-    fn patience_ms(&self, part: &CheckPart, awaited: &BTreeSet<NodeId>, answers: &Answers) -> u64 {
+    fn wait_ms(&self, part: &CheckPart, awaited: &BTreeSet<NodeId>, answers: &Answers) -> u64 {
         let mut gone = self.absent.clone();
         if is_digest(part) {
             // A comparison of digests waits only briefly if two of them already differ, or for a node that has
             // disconnected since the poll began.
             if hashes_differ(answers) {
-                return SHORT_PATIENCE_MS;
+                return SHORT_WAIT_MS;
             }
             gone.extend(disconnected(self.env));
         }
         if awaited.is_subset(&gone) {
-            SHORT_PATIENCE_MS
+            SHORT_WAIT_MS
         } else {
-            PATIENCE_MS
+            ANSWER_WITHIN_MS
         }
     }
 }

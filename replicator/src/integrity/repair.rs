@@ -47,7 +47,7 @@ impl Repaired {
         }
     }
 
-    fn note(&mut self, block: BlockId, outcome: Mended) {
+    fn record_outcome(&mut self, block: BlockId, outcome: Mended) {
         match outcome {
             Mended::Done => self.count += 1,
             Mended::Sound => {}
@@ -109,7 +109,7 @@ async fn repair_by_checksum(env: &impl Environment, blocks: &[BlockId], repaired
         match env.write(Write::Corrupt(None, supplied)).await {
             Some(outcomes) => {
                 for (block, outcome) in requested.into_iter().zip(outcomes) {
-                    repaired.note(block, outcome);
+                    repaired.record_outcome(block, outcome);
                 }
             }
             None => repaired.fail(&requested, &IntegrityError::Halted),

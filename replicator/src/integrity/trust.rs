@@ -123,7 +123,7 @@ impl Trust {
         };
         let mut trust = Self::default();
         match decoded {
-            Some((of, stored)) if of == history => trust = stored,
+            Some((stored_history, stored)) if stored_history == history => trust = stored,
             Some(_) => {}
             None => {
                 tracing::error!(

@@ -5,7 +5,7 @@ use holdfast_storage::types::Ino;
 use std::collections::VecDeque;
 
 /// The bytes in one range. Each replica's apply thread pauses while it reads them.
-pub(super) const BYTES: u64 = 4 << 20;
+pub(super) const RANGE_BYTES: u64 = 4 << 20;
 
 /// The position of a check in the data of all files.
 #[derive(Default)]
@@ -17,7 +17,7 @@ pub(super) struct Walk {
     /// The offset of the next range in the current file.
     offset: u64,
     /// The bytes of the files that are done, including holes.
-    passed: u64,
+    finished_bytes: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Range {
         CheckPart::Data {
             ino: self.ino,
             offset: self.offset,
-            len: BYTES,
+            len: RANGE_BYTES,
         }
     }
 }
@@ -51,16 +51,16 @@ impl Walk {
             match self.file {
                 Some((ino, size)) if self.offset < size => {
                     let offset = self.offset;
-                    self.offset = offset.saturating_add(BYTES);
+                    self.offset = offset.saturating_add(RANGE_BYTES);
                     return Some(Range {
                         ino,
                         offset,
-                        len: BYTES.min(size - offset),
-                        before: self.passed.saturating_add(offset),
+                        len: RANGE_BYTES.min(size - offset),
+                        before: self.finished_bytes.saturating_add(offset),
                     });
                 }
-                behind => {
-                    self.passed = self.passed.saturating_add(behind.map_or(0, |(_, size)| size));
+                finished => {
+                    self.finished_bytes = self.finished_bytes.saturating_add(finished.map_or(0, |(_, size)| size));
                     (self.file, self.offset) = (self.files.pop_front(), 0);
                     self.file?;
                 }
@@ -71,8 +71,8 @@ impl Walk {
     /// Skips a hole: no replica has data in this file before the offset `data`. It does nothing if the walk has left
     /// the file.
     pub(super) fn skip(&mut self, ino: Ino, data: u64) {
-        if self.file.is_some_and(|(at, _)| at == ino) {
-            self.offset = self.offset.max(data / BYTES * BYTES);
+        if self.file.is_some_and(|(current, _)| current == ino) {
+            self.offset = self.offset.max(data / RANGE_BYTES * RANGE_BYTES);
         }
     }
 }
@@ -98,24 +98,31 @@ mod tests {
 
     #[test]
     fn each_part_of_each_file_comes_once() {
-        let mut walk = of(&[(A, BYTES + 1), (Ino(8), 0)]);
-        assert_eq!(rest(&mut walk), [(A, 0, BYTES, 0), (A, BYTES, 1, BYTES)]);
+        let mut walk = of(&[(A, RANGE_BYTES + 1), (Ino(8), 0)]);
+        assert_eq!(
+            rest(&mut walk),
+            [(A, 0, RANGE_BYTES, 0), (A, RANGE_BYTES, 1, RANGE_BYTES)]
+        );
         assert_eq!(walk.next(), None);
         walk.add(vec![(B, 5)]);
-        assert_eq!(rest(&mut walk), [(B, 0, 5, BYTES + 1)]);
+        assert_eq!(rest(&mut walk), [(B, 0, 5, RANGE_BYTES + 1)]);
     }
 
     #[test]
-    fn holes_are_left_out_in_their_own_file_alone() {
+    fn a_hole_is_skipped_only_in_its_own_file() {
         let mut walk = of(&[(A, u64::MAX), (B, 5)]);
         walk.next();
         walk.next();
-        walk.skip(A, BYTES / 2);
-        assert_eq!(walk.next().map(|range| range.offset), Some(2 * BYTES), "never back");
-        walk.skip(B, 100 * BYTES);
-        assert_eq!(walk.next().map(|range| range.offset), Some(3 * BYTES));
-        walk.skip(A, 50 * BYTES + 3);
-        assert_eq!(walk.next().map(|range| range.offset), Some(50 * BYTES));
+        walk.skip(A, RANGE_BYTES / 2);
+        assert_eq!(
+            walk.next().map(|range| range.offset),
+            Some(2 * RANGE_BYTES),
+            "never back"
+        );
+        walk.skip(B, 100 * RANGE_BYTES);
+        assert_eq!(walk.next().map(|range| range.offset), Some(3 * RANGE_BYTES));
+        walk.skip(A, 50 * RANGE_BYTES + 3);
+        assert_eq!(walk.next().map(|range| range.offset), Some(50 * RANGE_BYTES));
         walk.skip(A, u64::MAX);
         // The last part of the longest file that there can be, then the other.
         let left = rest(&mut walk);

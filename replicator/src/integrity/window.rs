@@ -4,17 +4,17 @@
 //! is in flight.
 
 /// The largest window. Half of it keeps the fastest disk busy while the next questions go through the logs.
-const MOST: usize = 32;
-const LEAST: usize = 2;
+const SIZE_MAX: usize = 32;
+const SIZE_MIN: usize = 2;
 /// An answer that takes longer shrinks the window. A replica reads all requested ranges before it applies later
 /// entries, so a long queue would delay a new active node.
 const LATE_MS: u64 = 250;
 
 pub(super) struct Window {
     /// The number of ranges that the slowest disk answers in time.
-    parts: usize,
+    size: usize,
     /// The log index of the last question.
-    index: u64,
+    last_index: u64,
     /// True if no other entry came between the last two questions. Otherwise clients are writing, and the check must
     /// leave the apply threads free for them.
     is_alone: bool,
@@ -23,8 +23,8 @@ pub(super) struct Window {
 impl Default for Window {
     fn default() -> Self {
         Self {
-            parts: LEAST,
-            index: 0,
+            size: SIZE_MIN,
+            last_index: 0,
             is_alone: false,
         }
     }
@@ -34,24 +34,24 @@ impl Window {
     /// Returns how many ranges to ask for now. It waits until half of the window is free, so that the questions go out
     /// in groups that share one sync of the logs.
     pub(super) fn room(&self, in_flight: usize) -> usize {
-        let parts = if self.is_alone { self.parts } else { 1 };
-        if in_flight > parts / 2 { 0 } else { parts - in_flight }
+        let size = if self.is_alone { self.size } else { 1 };
+        if in_flight > size / 2 { 0 } else { size - in_flight }
     }
 
     /// Records that a question was appended at this log index.
     pub(super) fn asked(&mut self, index: u64) {
-        self.is_alone = index == self.index + 1;
-        self.index = index;
+        self.is_alone = index == self.last_index + 1;
+        self.last_index = index;
     }
 
     /// Records that a question was answered after this time.
     pub(super) fn answered(&mut self, took_ms: u64) {
-        let parts = if took_ms > LATE_MS {
-            self.parts - 1
+        let size = if took_ms > LATE_MS {
+            self.size - 1
         } else {
-            self.parts + 1
+            self.size + 1
         };
-        self.parts = parts.clamp(LEAST, MOST);
+        self.size = size.clamp(SIZE_MIN, SIZE_MAX);
     }
 }
 
@@ -66,7 +66,7 @@ mod tests {
         let (mut window, mut asked_ms, mut most) = (Window::default(), VecDeque::new(), 0);
         for now_ms in (0..1000).map(|part| part * part_ms) {
             for _ in 0..window.room(asked_ms.len()) {
-                window.asked(window.index + between + 1);
+                window.asked(window.last_index + between + 1);
                 asked_ms.push_back(now_ms);
             }
             most = most.max(asked_ms.len());
@@ -76,20 +76,20 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_disk_has_little_before_it() {
-        assert_eq!(most(1, 0), MOST);
+    fn a_slow_disk_gets_a_small_window() {
+        assert_eq!(most(1, 0), SIZE_MAX);
         // The window grows until the first answer is late, and can double in that time.
         for part_ms in [10, 20, 40, 80, 160, 250] {
             let most = most(part_ms, 0);
             assert!(
-                most >= LEAST && most as u64 * part_ms <= 2 * (LATE_MS + part_ms),
+                most >= SIZE_MIN && most as u64 * part_ms <= 2 * (LATE_MS + part_ms),
                 "{most} of {part_ms} ms"
             );
         }
     }
 
     #[test]
-    fn beside_other_writes_it_is_one_at_a_time() {
+    fn during_other_writes_only_one_range_is_in_flight() {
         assert_eq!(most(1, 1), 1);
     }
 }

@@ -54,7 +54,7 @@ impl Snapshot {
     pub fn adoption(&self, from: NodeId, status: &NodeStatus) -> Option<Adoption> {
         let theirs = status.members.as_ref()?;
         let later = (theirs.revision > self.members.revision).then_some(Adoption::Later);
-        let serving = || later.or_else(|| self.has_others_elsewhere(theirs).then_some(Adoption::Serving));
+        let serving = || later.or_else(|| self.differs_for_other_nodes(theirs).then_some(Adoption::Serving));
         match (self.is_empty(), is_empty(status)) {
             (false, true) => later.filter(|_| self.has_only_moved(from, theirs) && self.serves_without(from)),
             // `holdfast recover` may have been run on the peer by mistake, so the third node must not contradict it.
@@ -109,7 +109,7 @@ impl Snapshot {
 
     /// Returns true if `theirs` differs from this node's membership for some other node. This node's own row is
     /// ignored, because a node knows its own address best.
-    fn has_others_elsewhere(&self, theirs: &Members) -> bool {
+    fn differs_for_other_nodes(&self, theirs: &Members) -> bool {
         let mut rows = self.nodes().zip(&theirs.nodes);
         rows.any(|((node, ours), theirs)| ours != theirs && node != self.id)
     }
@@ -117,7 +117,7 @@ impl Snapshot {
     /// True if this node is empty and must adopt the source's addresses before it is resynced.
     pub fn must_adopt_before_resync(&self, source: NodeId) -> bool {
         let theirs = self.answer(source).and_then(|status| status.members.as_ref());
-        self.is_empty() && theirs.is_some_and(|theirs| self.has_others_elsewhere(theirs))
+        self.is_empty() && theirs.is_some_and(|theirs| self.differs_for_other_nodes(theirs))
     }
 
     /// Checks that this node may be the source of a resync. The third node must have the same membership. Otherwise the

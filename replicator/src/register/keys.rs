@@ -75,19 +75,19 @@ pub fn observe(copy: &Orders, node: &str, key: &str, replicates: bool) -> Vec<Re
     if Key::RetiredKey(Pair(node, key)).get(copy).is_some() {
         return Vec::new();
     }
-    let is_due = |((of, old), state): &((String, String), KeyState)| {
-        replicates && of == node && old != key && *state == KeyState::Replaced
+    let is_due = |((owner, old), state): &((String, String), KeyState)| {
+        replicates && owner == node && old != key && *state == KeyState::Replaced
     };
-    let mut due = BTreeSet::from_iter(former_keys(copy).into_iter().filter(is_due).map(|((_, old), _)| old));
+    let mut to_retire = BTreeSet::from_iter(former_keys(copy).into_iter().filter(is_due).map(|((_, old), _)| old));
     let recorded = Key::EarlierKeys(node).in_force(copy).map_or("", |order| &order.value);
     let used = current_key(copy, node).into_iter().chain(recorded.split_whitespace());
     let earlier = Vec::from_iter(used.filter(|old| *old != key).take(EARLIER_KEYS_MAX));
     // When a replaced key is retired, so are all keys that the node used before.
-    if !due.is_empty() {
-        due.extend(earlier.iter().map(|old| (*old).to_owned()));
+    if !to_retire.is_empty() {
+        to_retire.extend(earlier.iter().map(|old| (*old).to_owned()));
     }
     let retire = |old: String| (Key::RetiredKey(Pair(node, &old)).to_string(), node.to_owned());
-    let mut records = Vec::from_iter(due.into_iter().map(retire));
+    let mut records = Vec::from_iter(to_retire.into_iter().map(retire));
     if current_key(copy, node) != Some(key) {
         records.extend((!earlier.is_empty()).then(|| (Key::EarlierKeys(node).to_string(), earlier.join(" "))));
         records.push((Key::CurrentKey(node).to_string(), key.to_owned()));

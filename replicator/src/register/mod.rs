@@ -133,11 +133,11 @@ async fn exchange(node: &impl Environment, sent: &Orders, wanted: usize) -> Resu
         return ask(node.own_name()).await.map(|()| Vec::new()).map_err(|why| vec![why]);
     }
     let names = std::iter::once(node.own_name()).chain(node.peer_names());
-    let mut asked = Vec::from_iter(names.map(|name| Box::pin(ask(name))));
+    let mut in_flight = Vec::from_iter(names.map(|name| Box::pin(ask(name))));
     let (mut stored, mut failures) = (0, Vec::new());
-    while stored < wanted && !asked.is_empty() {
-        let (answer, _, rest) = select_all(asked).await;
-        asked = rest;
+    while stored < wanted && !in_flight.is_empty() {
+        let (answer, _, rest) = select_all(in_flight).await;
+        in_flight = rest;
         stored += usize::from(answer.is_ok());
         failures.extend(answer.err());
     }
@@ -292,8 +292,8 @@ pub async fn read_before_start(node: &impl Environment) -> bool {
         .peer_names()
         .into_iter()
         .map(|peer| Box::pin(read_peer(peer)).left_future());
-    let ways = Vec::from_iter(reads.chain([Box::pin(give_up).right_future()]));
-    select_all(ways).await.0
+    let outcomes = Vec::from_iter(reads.chain([Box::pin(give_up).right_future()]));
+    select_all(outcomes).await.0
 }
 
 /// Merges one peer's whole copy. Returns false if it does not answer.
@@ -400,14 +400,14 @@ pub fn records(report: &AgentReport, node: &str, is_active: bool) -> impl Iterat
     let own = Record::Agent(node).to_string();
     // The agent of an older release, which reports no findings, carries out orders without recording them. Clear its
     // record, or a newer agent would later carry out those orders again.
-    let void = report.findings.is_none().then(|| (own.clone(), String::new()));
+    let cleared = report.findings.is_none().then(|| (own.clone(), String::new()));
     let allowed = report
         .records
         .clone()
         .into_iter()
         .filter(move |(key, _)| is_active || *key == own);
     allowed
-        .chain(void)
+        .chain(cleared)
         .map(|(key, value)| (Key::Record(&key).to_string(), value))
 }
 

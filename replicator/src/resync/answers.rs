@@ -114,13 +114,17 @@ impl BlockAnswers {
         })
     }
 
-    /// Reads the next blocks for the session `of`, and returns what the caller must do.
-    pub fn step<D: Disk, M: Meta>(&mut self, reader: &Reader<D, M>, of: &Session) -> Result<BlockStep, StoreError> {
+    /// Reads the next blocks for this session, and returns what the caller must do.
+    pub fn step<D: Disk, M: Meta>(
+        &mut self,
+        reader: &Reader<D, M>,
+        session: &Session,
+    ) -> Result<BlockStep, StoreError> {
         let Some(range) = self.ranges.front_mut() else {
             return Ok(BlockStep::Done);
         };
         let end = range.end.min(range.first + BLOCKS_MAX);
-        let blocks = reader.blocks(Ino(range.ino), range.first..end, &of.torn)?;
+        let blocks = reader.blocks(Ino(range.ino), range.first..end, &session.torn)?;
         let corrupt: Vec<_> = blocks.damaged().map(|number| (blocks.ino, number)).collect();
         if !std::mem::take(&mut self.has_just_repaired) && !self.has_repair_failed && !corrupt.is_empty() {
             return Ok(BlockStep::Repair(corrupt));

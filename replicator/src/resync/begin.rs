@@ -11,7 +11,7 @@ use holdfast_storage::store::identity::Identity;
 
 /// Begins or continues the resync of the store of the node `own`.
 ///
-/// `sound` is true if the store's checksums are known to match its files. Otherwise they are recomputed, and `told`
+/// `has_valid_checksums` is true if the store's checksums are known to match its files. Otherwise they are recomputed, and `report_progress`
 /// receives the number of files read so far and their total.
 ///
 /// The store keeps its last consistent state while more than `reserve` bytes are free. A divergent store keeps nothing,
@@ -21,9 +21,16 @@ pub fn begin_receiving<D: Disk, M: Meta>(
     identity: &Identity,
     own: NodeId,
     reserve: u64,
-    sound: bool,
-    told: &mut dyn FnMut(u64, u64),
+    has_valid_checksums: bool,
+    report_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Target<D, M>, StoreError> {
     let is_divergent = Trust::load(&disk, history(&meta)?, own)?.divergent.node == Some(own);
-    begin_resync(disk, meta, identity, sound, (!is_divergent).then_some(reserve), told)
+    begin_resync(
+        disk,
+        meta,
+        identity,
+        has_valid_checksums,
+        (!is_divergent).then_some(reserve),
+        report_progress,
+    )
 }

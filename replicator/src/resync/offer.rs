@@ -25,7 +25,7 @@ pub fn is_offer(status: &NodeStatus, own: NodeId) -> bool {
 /// start.
 #[derive(Default)]
 pub struct OfferWatch {
-    looks: u32,
+    consecutive_offers: u32,
 }
 
 impl OfferWatch {
@@ -34,10 +34,14 @@ impl OfferWatch {
         // Only the operator may discard a store that a forced recovery has superseded, and a failed disk cannot take a
         // resync.
         let is_offered = !offers.is_empty() && lineage.outlived().is_none() && !view.out;
-        self.looks = if is_offered { self.looks.saturating_add(1) } else { 0 };
+        self.consecutive_offers = if is_offered {
+            self.consecutive_offers.saturating_add(1)
+        } else {
+            0
+        };
         // If this node knows the peer by another store, neither of them can decide whose data is correct.
-        let is_strange = |node: &NodeId| view.peers.get(&node.0).is_some_and(|peer| peer.strange);
-        offers.retain(|node| self.looks >= 2 && !is_strange(node));
+        let has_unexpected_store = |node: &NodeId| view.peers.get(&node.0).is_some_and(|peer| peer.strange);
+        offers.retain(|node| self.consecutive_offers >= 2 && !has_unexpected_store(node));
         offers
     }
 }

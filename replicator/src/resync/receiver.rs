@@ -200,7 +200,7 @@ impl<D: Disk> Receiver<D> {
     pub fn step(&mut self, target: &mut Target<D, impl Meta>, event: Event) -> Result<Action, StoreError> {
         match std::mem::replace(&mut self.state, State::Idle) {
             State::Idle => self.ask_next(target, None, Vec::new()),
-            State::WaitingForRoom { left_ms } => self.look_for_room(target, left_ms),
+            State::WaitingForRoom { left_ms } => self.check_for_room(target, left_ms),
             State::Asking { peer, mut refusals } => match self.begin(target, peer, event) {
                 Ok(begun) => Ok(self.begin_pass(peer, &begun)),
                 Err(Stop::Fatal(error)) => Err(error),
@@ -304,7 +304,7 @@ impl<D: Disk> Receiver<D> {
     }
 
     /// Begins the next pass if the disk has room again or the pause is over. Otherwise it keeps waiting.
-    fn look_for_room(&mut self, target: &Target<D, impl Meta>, left_ms: u64) -> Result<Action, StoreError> {
+    fn check_for_room(&mut self, target: &Target<D, impl Meta>, left_ms: u64) -> Result<Action, StoreError> {
         let left_ms = left_ms.saturating_sub(ROOM_EVERY_MS);
         // If the free space is unknown, the next pass reports why.
         if has_room(target, self.reserve).unwrap_or(true) {
@@ -448,9 +448,9 @@ impl<D: Disk> Receiver<D> {
         }))
     }
 
-    /// Interrupts the pass unless more than `kept` bytes are free.
-    fn require_room(&self, target: &Target<D, impl Meta>, kept: u64) -> Result<(), Stop> {
-        if has_room(target, kept)? {
+    /// Interrupts the pass unless more than `keep_free` bytes are free.
+    fn require_room(&self, target: &Target<D, impl Meta>, keep_free: u64) -> Result<(), Stop> {
+        if has_room(target, keep_free)? {
             return Ok(());
         }
         let (free, reserve) = (target.space()?.free, self.reserve);
@@ -458,10 +458,10 @@ impl<D: Disk> Receiver<D> {
     }
 }
 
-fn has_room<D: Disk>(target: &Target<D, impl Meta>, kept: u64) -> Result<bool, StoreError> {
+fn has_room<D: Disk>(target: &Target<D, impl Meta>, keep_free: u64) -> Result<bool, StoreError> {
     // If space is short, drop the state that was kept from before the resync, instead of making the resync wait.
     make_room_for_resync(target)?;
-    Ok(target.space()?.above(kept) > 0)
+    Ok(target.space()?.above(keep_free) > 0)
 }
 
 /// The blocks that were requested and have not arrived, by inode, in the order in which they must arrive.
@@ -470,10 +470,10 @@ pub struct Missing(pub VecDeque<(u64, Range<u64>)>);
 impl Missing {
     /// Returns false if these are not the next blocks.
     pub fn take(&mut self, ino: u64, first: u64, count: u64) -> bool {
-        let Some((of, next)) = self.0.front_mut() else {
+        let Some((expected_ino, next)) = self.0.front_mut() else {
             return false;
         };
-        if *of != ino || next.start != first || count == 0 || count > next.end - next.start {
+        if *expected_ino != ino || next.start != first || count == 0 || count > next.end - next.start {
             return false;
         }
         next.start += count;

@@ -361,7 +361,7 @@ mod tests {
     use crate::node::tests::resynced_node;
 
     #[test]
-    fn only_what_forgets_nothing_is_covered() {
+    fn a_receiver_is_covered_only_if_it_loses_nothing_confirmed() {
         let given_up = |term, index| GivenUp {
             store: "aa".into(),
             last: (Term(term), LogIndex(index)),
