@@ -140,9 +140,13 @@ impl Receiver {
 
     /// Locks and opens the store, and marks it as being resynced.
     ///
-    /// `sound` is `Handle::is_sound` of the replica that ran on the store. If the checksums must be recomputed, `told`
+    /// `has_valid_checksums` is `Handle::is_sound` of the replica that ran on the store. If the checksums must be recomputed, `report_progress`
     /// receives the number of files read so far and their total.
-    pub fn open(options: &Options, sound: bool, told: &mut dyn FnMut(u64, u64)) -> Result<Self, ReplicaError> {
+    pub fn open(
+        options: &Options,
+        has_valid_checksums: bool,
+        report_progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<Self, ReplicaError> {
         let lock = own_store::lock(options)?;
         let disk = own_store::open_disk(options)?;
         let identity = Identity::read(&disk)?.ok_or_else(|| StoreError::Identity {
@@ -153,7 +157,14 @@ impl Receiver {
         let meta = Rocks::create(&options.store.join("meta"))?;
         let (store, own) = ((disk.clone(), meta), options.own().0);
         Ok(Self {
-            target: begin_receiving(store, &identity, own, options.log_bytes, sound, told)?,
+            target: begin_receiving(
+                store,
+                &identity,
+                own,
+                options.log_bytes,
+                has_valid_checksums,
+                report_progress,
+            )?,
             disk,
             identity,
             options: options.clone(),

@@ -20,7 +20,7 @@ const STALLED_MS: u64 = 5_000;
 const MANY_PASSES: u32 = 4;
 /// The remaining time is estimated from the recent pace, over a period of between once and twice this length. The pace
 /// since the start would mislead, because data that this node already has is passed very quickly.
-const PACE_MS: u64 = 15_000;
+const PACE_PERIOD_MS: u64 = 15_000;
 
 /// What this node could offer if the other two were lost during the resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub struct Progress {
     /// All inode numbers are below this. It is 0 if the source's release does not report it.
     inodes: u64,
     /// The share of this pass that is done, from 0 to 1.
-    passed: f64,
+    share_done: f64,
     /// The bytes that have arrived.
     pub bytes: u64,
     /// The number of passes so far, including this one. Each later pass fetches what was changed during the one before.
@@ -61,7 +61,7 @@ pub struct Progress {
     pub unmounted: bool,
     fallback: Fallback,
     /// The CLOCK_BOOTTIME of the last progress.
-    moved_ms: u64,
+    progressed_ms: u64,
     began_unix_ms: u64,
     /// The progress at two recent moments, the earlier one first. The pace is measured from the earlier one.
     marks: [(u64, u64); 2],
@@ -75,7 +75,7 @@ impl Default for Shown {
         let now_ms = boottime_ms();
         Self(Mutex::new(Progress {
             preparing: Some((0, 0)),
-            moved_ms: now_ms,
+            progressed_ms: now_ms,
             marks: [(now_ms, 0); 2],
             began_unix_ms: unix_ms(),
             ..Progress::default()
@@ -97,7 +97,7 @@ impl Shown {
         let mut inner = self.inner();
         change(&mut inner);
         inner.trouble = None;
-        inner.moved(boottime_ms());
+        inner.record_progress(boottime_ms());
     }
 
     /// Records that a source has agreed to a pass. That does not show that data will arrive, so a blocked resync stays
@@ -107,12 +107,12 @@ impl Shown {
         let now_ms = boottime_ms();
         source.clone_into(&mut inner.source);
         (inner.keys, inner.keys_total) = (0, keys);
-        (inner.position, inner.inodes, inner.passed) = (None, inodes, 0.0);
+        (inner.position, inner.inodes, inner.share_done) = (None, inodes, 0.0);
         inner.marks = [(now_ms, 0); 2];
         inner.preparing = None;
         if inner.trouble.is_none() {
             inner.passes += 1;
-            inner.moved_ms = now_ms;
+            inner.progressed_ms = now_ms;
         }
     }
 
@@ -161,7 +161,7 @@ impl Progress {
     /// ends the pass.
     pub fn has(&mut self, keys: u64, to: &[u8]) {
         let position = position(to, self.inodes);
-        let of_the_rest = match self.position.replace(position) {
+        let share_of_rest = match self.position.replace(position) {
             _ if to.is_empty() => 1.0,
             Some(before) if position > before => (position - before) as f64 / (ALL.max(position) - before) as f64,
             // The position does not advance within one long file, so estimate from the number of keys. Do the same for
@@ -171,7 +171,7 @@ impl Progress {
                 _ => 0.0,
             },
         };
-        self.passed += (1.0 - self.passed) * of_the_rest;
+        self.share_done += (1.0 - self.share_done) * share_of_rest;
         self.keys = self.keys.saturating_add(keys);
     }
 
@@ -186,7 +186,7 @@ impl Progress {
         match self.inodes {
             // Without the number of inodes, count keys. Their total is only an estimate, and may be too low.
             0 => (self.keys, self.keys_total.max(self.keys)),
-            _ => ((self.passed * ALL as f64).round() as u64, ALL),
+            _ => ((self.share_done * ALL as f64).round() as u64, ALL),
         }
     }
 
@@ -196,9 +196,9 @@ impl Progress {
     }
 
     /// Records the time of some progress, and starts a new period for the pace when one is due.
-    fn moved(&mut self, now_ms: u64) {
-        self.moved_ms = now_ms;
-        if now_ms >= self.marks[1].0 + PACE_MS {
+    fn record_progress(&mut self, now_ms: u64) {
+        self.progressed_ms = now_ms;
+        if now_ms >= self.marks[1].0 + PACE_PERIOD_MS {
             self.marks = [self.marks[1], (now_ms, self.done().0)];
         }
     }
@@ -208,15 +208,15 @@ impl Progress {
     fn left_ms(&self, now_ms: u64) -> u64 {
         let (done, all) = self.done();
         let (since_ms, before) = self.marks[0];
-        let (came, took) = (done.saturating_sub(before), now_ms.saturating_sub(since_ms));
-        if done.saturating_mul(100) < all || came == 0 {
+        let (gained, took_ms) = (done.saturating_sub(before), now_ms.saturating_sub(since_ms));
+        if done.saturating_mul(100) < all || gained == 0 {
             return 0;
         }
-        (took as f64 * (all - done) as f64 / came as f64) as u64
+        (took_ms as f64 * (all - done) as f64 / gained as f64) as u64
     }
 
     /// Returns the remaining time as the end of a sentence, or an empty string if it is unknown.
-    fn left(&self, now_ms: u64) -> String {
+    fn remaining_text(&self, now_ms: u64) -> String {
         match self.left_ms(now_ms) {
             0 => String::new(),
             ms => format!(", about {} left", words::seconds(ms)),
@@ -243,30 +243,30 @@ impl Progress {
     /// Describes the resync for the operator.
     pub fn notice(&self) -> Notice {
         let now_ms = boottime_ms();
-        let still_ms = now_ms.saturating_sub(self.moved_ms);
+        let stalled_ms = now_ms.saturating_sub(self.progressed_ms);
         let advice = "The resync continues automatically, even after an interruption. Keep both other nodes running until this node has caught up.";
         let (what, serious) = match (&self.trouble, self.preparing) {
             (Some(why), _) => (
-                format!("the resync has been blocked for {}: {why}", words::seconds(still_ms)),
+                format!("the resync has been blocked for {}: {why}", words::seconds(stalled_ms)),
                 true,
             ),
             (None, Some((read, files))) => {
-                let still = if still_ms >= STALLED_MS {
-                    format!("; the current file has taken {}", words::seconds(still_ms))
+                let still = if stalled_ms >= STALLED_MS {
+                    format!("; the current file has taken {}", words::seconds(stalled_ms))
                 } else {
                     String::new()
                 };
-                let left = self.left(now_ms);
+                let left = self.remaining_text(now_ms);
                 let what = format!("preparing the resync by reading the local files: {read} of {files}{left}{still}");
                 (what, false)
             }
             (None, None) => {
-                let stalled = if still_ms >= STALLED_MS {
-                    format!("; nothing has arrived for {}", words::seconds(still_ms))
+                let stalled = if stalled_ms >= STALLED_MS {
+                    format!("; nothing has arrived for {}", words::seconds(stalled_ms))
                 } else {
                     String::new()
                 };
-                let left = self.left(now_ms);
+                let left = self.remaining_text(now_ms);
                 let pass = match self.passes {
                     0 | 1 => String::new(),
                     pass => format!(" (pass {pass}: the previous one took longer than the log reaches back)"),
@@ -277,7 +277,7 @@ impl Progress {
                     self.share() * 100.0,
                     words::bytes(self.bytes),
                 );
-                (what, still_ms >= STALLED_MS)
+                (what, stalled_ms >= STALLED_MS)
             }
         };
         let what = match self.fallback {
@@ -317,7 +317,7 @@ mod tests {
     use holdfast_storage::types::Ino;
 
     #[test]
-    fn it_says_how_far_it_is_and_how_long_it_takes() {
+    fn the_share_done_and_the_remaining_time_are_reported() {
         let progress = Progress {
             source: "n1".into(),
             keys: 250,
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn how_far_it_is_goes_by_the_files_whose_data_have_come() {
+    fn the_position_follows_the_inode_numbers() {
         let position = |key: &[u8]| position(key, 1000);
         assert_eq!(position(&key::sums(Ino(500), 9)), DATA / 2);
         let order = [
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn it_moves_evenly_through_one_long_file_and_through_the_last_of_many() {
+    fn progress_is_even_in_one_long_file_and_in_the_last_of_many() {
         let long: fn(u64) -> key::Key = |piece| key::sums(Ino(2), piece * 64);
         let last: fn(u64) -> key::Key = |piece| key::sums(Ino(6400 + piece * 64), 0);
         for (to, inodes, keys_total) in [(long, 3, 6405), (last, 12_800, 25_600)] {
@@ -373,7 +373,7 @@ mod tests {
             };
             for piece in 1..=50 {
                 progress.has(64, &to(piece));
-                progress.moved(piece * 1000);
+                progress.record_progress(piece * 1000);
             }
             let (share, left_ms) = (progress.share(), progress.left_ms(50_000));
             assert!((0.4..0.55).contains(&share), "{share} of {inodes}");
@@ -385,14 +385,14 @@ mod tests {
 
     /// A resync that continues after an interruption passes the data that it already has at once.
     #[test]
-    fn the_rest_is_reckoned_from_the_last_pace() {
+    fn the_remaining_time_follows_the_recent_pace() {
         let mut progress = Progress {
             keys_total: 1000,
             ..Progress::default()
         };
         let pace = |progress: &mut Progress, now_ms, keys| {
             progress.keys = keys;
-            progress.moved(now_ms);
+            progress.record_progress(now_ms);
             progress.left_ms(now_ms)
         };
         assert_eq!(pace(&mut progress, 1000, 500), 1000);
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_agrees_and_sends_nothing_ends_no_trouble() {
+    fn a_resync_stays_blocked_until_data_arrives() {
         let shown = Shown::default();
         shown.begins("n1", 100, 0);
         shown.trouble("the connection was cut".into());
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn passes_that_do_not_end_are_said() {
+    fn many_passes_are_reported_with_advice() {
         let shown = Shown::default();
         for _ in 0..MANY_PASSES {
             shown.begins("n1", 100, 0);
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn it_says_whether_a_consistent_state_is_kept() {
+    fn the_notice_reports_whether_a_consistent_state_is_kept() {
         let what = |fallback| {
             let progress = Progress {
                 fallback,
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_why_it_stands_still_is_said() {
+    fn the_reason_for_a_blocked_resync_is_reported() {
         let shown = Shown::default();
         shown.trouble("no node is active".into());
         let notice = shown.get().notice();

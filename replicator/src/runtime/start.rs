@@ -196,7 +196,7 @@ impl Replica {
         let watched = ticks.clone();
         threads::spawn("hf-watchdog", move || watchdog::run(&watched, &stopped))?;
         let (to_driver, control) = mpsc::unbounded_channel();
-        let (view, shown) = watch::channel(node.view().clone());
+        let (view, view_receiver) = watch::channel(node.view().clone());
         let node = Arc::new(Mutex::new(Some(node)));
         let setup = driver::Setup {
             node: node.clone(),
@@ -210,7 +210,7 @@ impl Replica {
         Ok(Self {
             driver: driver::spawn(setup, local, listener)?,
             store_id: shared.store_id.clone(),
-            handle: Handle::new(to_driver, node, shared, Watch::new(shown)),
+            handle: Handle::new(to_driver, node, shared, Watch::new(view_receiver)),
             reach,
             threads,
             watchdog,

@@ -59,13 +59,13 @@ impl Threads {
         let (to_probe, probe_requests) = sync_channel(1);
         let (to_keys, keys_work) = crossbeam_channel::unbounded();
         let (to_entries, entries_work) = channel();
-        let (sent, requests) = (reports.clone(), to_checkpoint.clone());
-        let log = spawn("hf-log", move || run_log(log, &log_work, &requests, &sent))?;
-        let sent = reports.clone();
-        let apply = spawn("hf-apply", move || run_apply(apply, &apply_work, &sent))?;
-        let (sent, trims) = (reports.clone(), to_log.clone());
+        let (to_node, requests) = (reports.clone(), to_checkpoint.clone());
+        let log = spawn("hf-log", move || run_log(log, &log_work, &requests, &to_node))?;
+        let to_node = reports.clone();
+        let apply = spawn("hf-apply", move || run_apply(apply, &apply_work, &to_node))?;
+        let (to_node, trims) = (reports.clone(), to_log.clone());
         let checkpoint = spawn("hf-checkpoint", move || {
-            run_checkpoints(checkpoint, &checkpoint_requests, &trims, &sent);
+            run_checkpoints(checkpoint, &checkpoint_requests, &trims, &to_node);
         })?;
         // Each kind of read has its own threads, so that none waits for another's disk access.
         let read_keys = |reader: &Reader<_, _>, wanted| reader.read_keys(&wanted);

@@ -7,37 +7,37 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// The marker file that names a store on a separate volume. It is next to the configuration, outside that volume.
-const MARK: &str = "store-volume";
+const MARKER_FILE: &str = "store-volume";
 
-/// Returns true if the store is on another volume than `beside`, the directory of the configuration.
-fn is_apart(store: &Path, beside: &Path) -> io::Result<bool> {
-    Ok(store.metadata()?.dev() != beside.metadata()?.dev())
+/// Returns true if the store is on another volume than `config_dir`, the directory of the configuration.
+fn is_on_separate_volume(store: &Path, config_dir: &Path) -> io::Result<bool> {
+    Ok(store.metadata()?.dev() != config_dir.metadata()?.dev())
 }
 
 /// Records whether an open store is on a separate volume.
-pub(crate) fn remember(store: &Path, beside: &Path) {
-    let mark = beside.join(MARK);
+pub(crate) fn remember(store: &Path, config_dir: &Path) {
+    let marker = config_dir.join(MARKER_FILE);
     let text = format!("{}\n", store.display());
-    let noted = is_apart(store, beside).and_then(|is_apart| {
-        if is_apart && !is_noted(store, &mark) {
-            holdfast_config::atomic_file::write(&mark, text.as_bytes(), 0o644)?;
+    let recorded = is_on_separate_volume(store, config_dir).and_then(|is_on_separate_volume| {
+        if is_on_separate_volume && !is_recorded(store, &marker) {
+            holdfast_config::atomic_file::write(&marker, text.as_bytes(), 0o644)?;
         }
         Ok(())
     });
-    if let Err(error) = noted {
-        tracing::warn!(%error, path = %mark.display(), "cannot record that the store is on a separate volume; a start without that volume mounted will not be detected");
+    if let Err(error) = recorded {
+        tracing::warn!(%error, path = %marker.display(), "cannot record that the store is on a separate volume; a start without that volume mounted will not be detected");
     }
 }
 
 /// Returns true if the marker file names this store.
-fn is_noted(store: &Path, mark: &Path) -> bool {
-    std::fs::read_to_string(mark).is_ok_and(|text| Path::new(text.trim_end()) == store)
+fn is_recorded(store: &Path, marker: &Path) -> bool {
+    std::fs::read_to_string(marker).is_ok_and(|text| Path::new(text.trim_end()) == store)
 }
 
 /// Refuses to create a store in this directory if its volume is not mounted.
-pub(crate) fn refuse_unmounted(store: &Path, beside: &Path) -> Result<(), StoreError> {
-    let mark = beside.join(MARK);
-    if !is_noted(store, &mark) || is_apart(store, beside).unwrap_or(false) {
+pub(crate) fn refuse_unmounted(store: &Path, config_dir: &Path) -> Result<(), StoreError> {
+    let marker = config_dir.join(MARKER_FILE);
+    if !is_recorded(store, &marker) || is_on_separate_volume(store, config_dir).unwrap_or(false) {
         return Ok(());
     }
     Err(StoreError::Identity {
@@ -46,8 +46,8 @@ pub(crate) fn refuse_unmounted(store: &Path, beside: &Path) -> Result<(), StoreE
             "there is no store here, and the directory is on the same volume as {}, but this node's store was on a \
              separate volume. Mount that volume, and add `RequiresMountsFor=` to the unit so that it is mounted \
              first. To create a new store here instead, remove {}",
-            beside.display(),
-            mark.display()
+            config_dir.display(),
+            marker.display()
         ),
     })
 }
@@ -58,19 +58,19 @@ mod tests {
 
     #[test]
     fn a_missing_volume_is_detected_only_if_the_store_had_its_own() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (store, beside) = (folder.path().join("store"), folder.path().join("etc"));
-        for path in [&store, &beside] {
+        let directory = tempfile::tempdir().expect("a folder");
+        let (store, config_dir) = (directory.path().join("store"), directory.path().join("etc"));
+        for path in [&store, &config_dir] {
             std::fs::create_dir(path).expect("makes it");
         }
-        remember(&store, &beside);
-        refuse_unmounted(&store, &beside).expect("it never had one");
-        std::fs::write(beside.join(MARK), format!("{}\n", store.display())).expect("writes");
-        let said = refuse_unmounted(&store, &beside)
+        remember(&store, &config_dir);
+        refuse_unmounted(&store, &config_dir).expect("it never had one");
+        std::fs::write(config_dir.join(MARKER_FILE), format!("{}\n", store.display())).expect("writes");
+        let said = refuse_unmounted(&store, &config_dir)
             .expect_err("its volume isn't there")
             .to_string();
         assert!(said.contains("Mount that volume"), "{said}");
-        std::fs::write(beside.join(MARK), "/elsewhere\n").expect("writes");
-        refuse_unmounted(&store, &beside).expect("that was another store");
+        std::fs::write(config_dir.join(MARKER_FILE), "/elsewhere\n").expect("writes");
+        refuse_unmounted(&store, &config_dir).expect("that was another store");
     }
 }

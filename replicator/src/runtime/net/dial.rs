@@ -15,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 const ATTEMPT_EVERY: Duration = Duration::from_millis(50);
 /// All attempts but the first are given up after this time, so that only a few reach the peer when the network returns.
-const ATTEMPT_LONGEST: Duration = Duration::from_millis(200);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Makes one attempt to connect from the address `bind`.
 pub(super) async fn once(bind: IpAddr, peer: SocketAddr) -> io::Result<TcpStream> {
@@ -33,21 +33,21 @@ pub(super) async fn once(bind: IpAddr, peer: SocketAddr) -> io::Result<TcpStream
 /// limit.
 pub(super) async fn eagerly(bind: IpAddr, peer: SocketAddr) -> io::Result<TcpStream> {
     let attempts = async {
-        let mut open = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut next = interval(ATTEMPT_EVERY);
         next.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The first attempt stays open, for a path with a long round trip.
-        let mut longest = super::greeting::LONGEST;
+        let mut time_limit = super::greeting::TIMEOUT;
         loop {
             tokio::select! {
                 biased;
-                Some(ended) = open.next() => match ended {
+                Some(ended) = in_flight.next() => match ended {
                     Ok(Err(error)) if is_outage(&error) => {}
                     Ok(connected) => return connected,
                     // This attempt has timed out.
                     Err(_) => {}
                 },
-                _ = next.tick() => open.push(timeout(std::mem::replace(&mut longest, ATTEMPT_LONGEST), once(bind, peer))),
+                _ = next.tick() => in_flight.push(timeout(std::mem::replace(&mut time_limit, ATTEMPT_TIMEOUT), once(bind, peer))),
             }
         }
     };

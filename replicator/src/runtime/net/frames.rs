@@ -16,18 +16,18 @@ pub(super) fn invalid(why: impl std::fmt::Display) -> io::Error {
 #[derive(Default)]
 pub(super) struct Batch {
     /// The frame heads and the small pieces of payload that have not been written yet.
-    small: BytesMut,
+    buffer: BytesMut,
     /// The bytes written since this task last yielded.
     written: usize,
 }
 
 /// Pieces of at least this size are written without copying. Smaller ones are buffered.
-const GATHER_BELOW: usize = 16 << 10;
+const BUFFER_BELOW: usize = 16 << 10;
 /// The limit of the buffer. Urgent messages can overtake only what is not buffered yet.
-const GATHER_MAX: usize = 256 << 10;
+const BUFFER_MAX: usize = 256 << 10;
 /// The writer yields after this many bytes. The connections share a thread with the loop, for which every client waits.
 /// A socket that accepts a peer's whole backlog would otherwise block the loop while it is encrypted.
-const TURN: usize = 256 << 10;
+const YIELD_AFTER_BYTES: usize = 256 << 10;
 
 impl Batch {
     /// Adds a frame. It may be written in part or not at all until `flush` is called.
@@ -38,38 +38,38 @@ impl Batch {
         payload: &[Bytes],
     ) -> io::Result<()> {
         let len = payload.iter().map(Bytes::len).sum();
-        self.small.extend_from_slice(&frame_head(frame, len));
+        self.buffer.extend_from_slice(&frame_head(frame, len));
         for piece in payload {
-            if piece.len() < GATHER_BELOW {
-                self.small.extend_from_slice(piece);
+            if piece.len() < BUFFER_BELOW {
+                self.buffer.extend_from_slice(piece);
             } else {
                 // The buffered bytes precede this piece in the stream, so they are written first.
                 self.write(stream).await?;
-                self.write_in_turns(stream, piece).await?;
+                self.write_yielding(stream, piece).await?;
             }
         }
-        if self.small.len() >= GATHER_MAX {
+        if self.buffer.len() >= BUFFER_MAX {
             self.write(stream).await?;
         }
         Ok(())
     }
 
     async fn write(&mut self, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        if !self.small.is_empty() {
-            let mut small = std::mem::take(&mut self.small);
-            self.write_in_turns(stream, &small).await?;
-            small.clear();
-            self.small = small;
+        if !self.buffer.is_empty() {
+            let mut buffer = std::mem::take(&mut self.buffer);
+            self.write_yielding(stream, &buffer).await?;
+            buffer.clear();
+            self.buffer = buffer;
         }
         Ok(())
     }
 
-    /// Writes the bytes, and yields to the other tasks after every `TURN` bytes.
-    async fn write_in_turns(&mut self, stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-        for part in bytes.chunks(TURN) {
+    /// Writes the bytes, and yields to the other tasks after every `YIELD_AFTER_BYTES` bytes.
+    async fn write_yielding(&mut self, stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+        for part in bytes.chunks(YIELD_AFTER_BYTES) {
             stream.write_all(part).await?;
             self.written += part.len();
-            if self.written >= TURN {
+            if self.written >= YIELD_AFTER_BYTES {
                 self.written = 0;
                 tokio::task::yield_now().await;
             }
@@ -86,7 +86,7 @@ impl Batch {
 
 /// A frame's buffer starts at this size and doubles as bytes arrive, so a declared length alone allocates no more. A
 /// typical frame fits in the first step.
-const STEP: usize = (1 << 20) + (128 << 10);
+const READ_STEP_BYTES: usize = (1 << 20) + (128 << 10);
 
 /// Reads the next frame. An end of the stream is `UnexpectedEof`, even between frames.
 pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Frame, Bytes)> {
@@ -109,7 +109,7 @@ pub(super) async fn read_within(
     let mut bytes = BytesMut::new();
     while bytes.len() < header + payload {
         let have = bytes.len();
-        let step = (header + payload).min((2 * have).max(STEP)) - have;
+        let step = (header + payload).min((2 * have).max(READ_STEP_BYTES)) - have;
         // The buffer is not zeroed first, because that took 6 % of a busy standby's loop time.
         bytes.reserve(step);
         let mut left = (&mut bytes).limit(step);
@@ -146,6 +146,10 @@ mod tests {
         let entries = vec![Bytes::from(vec![7; 1 << 20]); 8];
         let write = async { Batch::default().put(&mut stream, &Frame::default(), &entries).await };
         local.run_until(write).await.unwrap();
-        assert!(turns.get() >= 8 * (1 << 20) / TURN, "{} turns", turns.get());
+        assert!(
+            turns.get() >= 8 * (1 << 20) / YIELD_AFTER_BYTES,
+            "{} turns",
+            turns.get()
+        );
     }
 }

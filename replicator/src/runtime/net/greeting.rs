@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// The largest handshake header, in bytes. A handshake has no payload.
 const HELLO_MAX: usize = 16 << 10;
 /// The time limit for a handshake.
-pub(super) const LONGEST: Duration = Duration::from_secs(2);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 fn hello(local: &Local, own: Introduction) -> Frame {
     let hello = Hello {
@@ -69,7 +69,7 @@ pub fn agreed(own: Speaker<'_>, theirs: Speaker<'_>) -> Result<u32, String> {
     if own.protocol.abs_diff(theirs.protocol) <= 1 {
         return Ok(own.protocol.min(theirs.protocol));
     }
-    let says = |who: Speaker<'_>| {
+    let describe = |who: Speaker<'_>| {
         format!(
             "{} speaks version {} of the stream (holdfast {})",
             who.node, who.protocol, who.version
@@ -78,14 +78,14 @@ pub fn agreed(own: Speaker<'_>, theirs: Speaker<'_>) -> Result<u32, String> {
     let unreleased = std::cmp::max_by_key(own, theirs, |who| who.protocol.abs_diff(PROTOCOL));
     Err(format!(
         "{}, and {}. Every release speaks version {PROTOCOL}: install a released build on {}",
-        says(theirs),
-        says(own),
+        describe(theirs),
+        describe(own),
         unreleased.node
     ))
 }
 
 /// Returns the protocol version that this node and the sender of `hello` use, or why they have none in common.
-fn both<'a>(local: &'a Local, hello: &'a Hello) -> Result<u32, String> {
+fn agreed_version<'a>(local: &'a Local, hello: &'a Hello) -> Result<u32, String> {
     let own = Speaker {
         node: &local.node,
         protocol: local.protocol,
@@ -100,13 +100,13 @@ fn both<'a>(local: &'a Local, hello: &'a Hello) -> Result<u32, String> {
 }
 
 /// Returns the reason to refuse a handshake, if any. `certified` is the name in the peer's certificate.
-fn fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String> {
+fn refusal_reason(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String> {
     identity_fault(local, hello, certified).or_else(|| removal(local, hello))
 }
 
 /// Returns why the peer is not who it claims to be, or is no node of this cluster.
 fn identity_fault(local: &Local, hello: &Hello, certified: Option<&str>) -> Option<String> {
-    if let Err(why) = both(local, hello) {
+    if let Err(why) = agreed_version(local, hello) {
         return Some(why);
     }
     if hello.cluster_id != local.cluster_id {
@@ -158,12 +158,12 @@ fn another_history(local: &Local, hello: &Hello) -> Option<String> {
 }
 
 /// Reads the peer's handshake. `refused` is called if a refusal arrives instead.
-async fn hello_of(stream: &mut (impl AsyncRead + Unpin), refused: impl FnOnce(&Refused)) -> io::Result<Hello> {
+async fn read_hello(stream: &mut (impl AsyncRead + Unpin), refused: impl FnOnce(&Refused)) -> io::Result<Hello> {
     match frames::read_within(stream, HELLO_MAX, 0).await?.0.body {
         Some(Body::Hello(hello)) => Ok(hello),
-        Some(Body::Refused(told)) => {
-            refused(&told);
-            Err(invalid(format!("the peer refused the connection: {}", told.why)))
+        Some(Body::Refused(refusal)) => {
+            refused(&refusal);
+            Err(invalid(format!("the peer refused the connection: {}", refusal.why)))
         }
         _ => Err(invalid("the peer did not start with a handshake")),
     }
@@ -177,7 +177,7 @@ async fn send(stream: &mut (impl AsyncWrite + Unpin), frame: &Frame) -> io::Resu
 
 /// Returns the reason to refuse a peer at the wrong address. A replaced or moved machine may still run elsewhere with
 /// that name's certificate.
-fn elsewhere(local: &Local, hello: &Hello, from: IpAddr) -> Option<String> {
+fn wrong_address(local: &Local, hello: &Hello, from: IpAddr) -> Option<String> {
     let configured = local.reach.address(hello.id)?.ip();
     (configured != from.to_canonical()).then(|| {
         format!(
@@ -202,17 +202,17 @@ pub(super) async fn accept(
     local: &Local,
     caller: Caller<'_>,
 ) -> io::Result<Hello> {
-    let theirs = hello_of(stream, |_| {}).await?;
-    let (fault, elsewhere) = (
-        fault(local, &theirs, Some(caller.name)),
-        elsewhere(local, &theirs, caller.address),
+    let theirs = read_hello(stream, |_| {}).await?;
+    let (fault, address_fault) = (
+        refusal_reason(local, &theirs, Some(caller.name)),
+        wrong_address(local, &theirs, caller.address),
     );
     let is_removed = local.peers.iter().any(|peer| peer.id == theirs.id) && local.reach.address(theirs.id).is_none();
     // Decide whether the caller is a former member. A key that is only marked as replaced still works at the configured
     // address.
     let replaced = match caller.key {
         KeyState::Valid => is_removed,
-        KeyState::Replaced => is_removed || elsewhere.is_some(),
+        KeyState::Replaced => is_removed || address_fault.is_some(),
         KeyState::Retired => true,
     };
     // A node that serves alone tells this one to stand down only after it has compared when both sides have served. It
@@ -236,7 +236,7 @@ pub(super) async fn accept(
     // The history is checked last and only if nothing else refuses the caller, because that check can stop this node.
     let why = fault
         .or_else(|| (caller.key == KeyState::Retired).then(|| retirement(caller.name)))
-        .or(elsewhere)
+        .or(address_fault)
         .or_else(|| another_history(local, &theirs));
     let own = local.lineage.answer(&introduction(&theirs));
     if let Some(why) = why {
@@ -266,7 +266,7 @@ pub(super) async fn open(
     send(stream, &hello(local, local.lineage.introduction())).await?;
     // A refusal describes the peer's history too, and may tell this node to stand down. It can be believed, because TLS
     // has already verified the peer's certificate.
-    let theirs = hello_of(stream, |refused| {
+    let theirs = read_hello(stream, |refused| {
         let theirs = Introduction {
             history: refused.history,
             succeeds: refused.succeeds.clone(),
@@ -279,10 +279,10 @@ pub(super) async fn open(
         }
     })
     .await?;
-    if let Some(why) = fault(local, &theirs, Some(expected)).or_else(|| another_history(local, &theirs)) {
+    if let Some(why) = refusal_reason(local, &theirs, Some(expected)).or_else(|| another_history(local, &theirs)) {
         return Err(invalid(why));
     }
-    if let Ok(speaks) = both(local, &theirs)
+    if let Ok(speaks) = agreed_version(local, &theirs)
         && theirs.protocol != local.protocol
     {
         let (peer, version) = (&theirs.node, &theirs.version);
@@ -310,13 +310,13 @@ mod tests {
     }
 
     #[test]
-    fn the_lower_of_two_neighbouring_versions_is_spoken() {
+    fn the_lower_of_two_neighbouring_versions_is_used() {
         let pairs = [(5, 5), (5, 4), (5, 6)];
         assert_eq!(pairs.map(|(own, theirs)| between(own, theirs)), [Ok(5), Ok(4), Ok(5)]);
     }
 
     #[test]
-    fn others_are_refused_with_both_versions_and_a_way() {
+    fn other_versions_are_refused_with_advice() {
         for (own, theirs, way) in [
             (2, 4, "install a released build on n2"),
             (4, 2, "install a released build on n1"),

@@ -1,7 +1,7 @@
 //! Accepts peers' connections and reads what they send.
 
 use super::tls::node_name;
-use super::{Local, ToLoop, frames, greeting, in_words, parts};
+use super::{Local, ToLoop, describe_error, frames, greeting, parts};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::node::lineage::Lineage;
@@ -21,29 +21,29 @@ use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 
 /// The most concurrent handshakes from the peers' addresses. Further connections are closed at once.
-const GREETING_MAX: usize = 32;
+const PEER_HANDSHAKES_MAX: usize = 32;
 /// The most concurrent handshakes from other addresses. They are refused with a reason, so that an operator notices a
 /// wrong address, but they cannot lock out the peers.
-const STRANGERS_MAX: usize = 4;
+const OTHER_HANDSHAKES_MAX: usize = 4;
 /// The bytes that are read and decrypted at once. By default rustls reads only 4 KiB at a time.
 const READ_BYTES: usize = 256 << 10;
 
 /// Limits the log to one message an hour for each address and reason. A refused node retries twice a second, possibly
 /// for days.
 #[derive(Default)]
-struct Told(HashMap<(IpAddr, String), u64>);
+struct LoggedRefusals(HashMap<(IpAddr, String), u64>);
 
-const TOLD_EVERY_MS: u64 = 3_600_000;
-const TOLD_MAX: usize = 64;
+const LOG_EVERY_MS: u64 = 3_600_000;
+const LOGGED_MAX: usize = 64;
 
-impl Told {
+impl LoggedRefusals {
     /// Returns true if this refusal should be logged now, and records that it was.
     fn is_new(&mut self, from: IpAddr, why: &str, now_ms: u64) -> bool {
         let refusal = (from, why.to_owned());
-        if self.0.get(&refusal).is_some_and(|at_ms| now_ms < at_ms + TOLD_EVERY_MS) {
+        if self.0.get(&refusal).is_some_and(|at_ms| now_ms < at_ms + LOG_EVERY_MS) {
             return false;
         }
-        if self.0.len() >= TOLD_MAX {
+        if self.0.len() >= LOGGED_MAX {
             self.0.clear();
         }
         self.0.insert(refusal, now_ms);
@@ -57,8 +57,8 @@ type Callers = HashMap<u64, Rc<Notify>>;
 /// Accepts connections for as long as the loop runs.
 pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Callers, to_loop: ToLoop) {
     let permits = |count| Arc::new(tokio::sync::Semaphore::new(count));
-    let (greeting, strangers) = (permits(GREETING_MAX), permits(STRANGERS_MAX));
-    let told = Rc::new(RefCell::new(Told::default()));
+    let (peer_permits, other_permits) = (permits(PEER_HANDSHAKES_MAX), permits(OTHER_HANDSHAKES_MAX));
+    let logged = Rc::new(RefCell::new(LoggedRefusals::default()));
     loop {
         let (stream, address) = tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -72,8 +72,8 @@ pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Ca
             },
             () = to_loop.closed() => return,
         };
-        let is_peers = local.reach.now().is_peer_address(address.ip().to_canonical());
-        let permits = if is_peers { &greeting } else { &strangers };
+        let is_from_peer = local.reach.now().is_peer_address(address.ip().to_canonical());
+        let permits = if is_from_peer { &peer_permits } else { &other_permits };
         let Ok(permit) = permits.clone().try_acquire_owned() else {
             continue;
         };
@@ -82,12 +82,14 @@ pub(crate) async fn listen(listener: TcpListener, local: Arc<Local>, callers: Ca
             local.clone(),
             to_loop.clone(),
         );
-        let (told, callers) = (told.clone(), callers.clone());
+        let (logged, callers) = (logged.clone(), callers.clone());
         tokio::task::spawn_local(async move {
             if let Err(error) = serve(stream, acceptor, &local, &callers, to_loop, permit).await
-                && told.borrow_mut().is_new(address.ip(), &in_words(&error), boottime_ms())
+                && logged
+                    .borrow_mut()
+                    .is_new(address.ip(), &describe_error(&error), boottime_ms())
             {
-                tracing::warn!(%address, error = in_words(&error), "a connection on the replication port was closed");
+                tracing::warn!(%address, error = describe_error(&error), "a connection on the replication port was closed");
             }
         });
     }
@@ -110,13 +112,15 @@ async fn serve(
         let certificate = stream.get_ref().1.peer_certificates().and_then(|all| all.first());
         let caller = greeting::Caller {
             name: &certificate.and_then(node_name).unwrap_or_else(|| "nobody".into()),
-            key: certificate.map_or(KeyState::Valid, |it| local.reach.now().tls.retired.state(it)),
+            key: certificate.map_or(KeyState::Valid, |certificate| {
+                local.reach.now().tls.retired.state(certificate)
+            }),
             address: peer_address,
         };
         let hello = greeting::accept(&mut stream, local, caller).await?;
         io::Result::Ok((stream, hello))
     };
-    let (stream, hello) = tokio::time::timeout(greeting::LONGEST, greet).await??;
+    let (stream, hello) = tokio::time::timeout(greeting::TIMEOUT, greet).await??;
     // The permit limits only handshakes, not established connections.
     drop(permit);
     let from = hello.id;

@@ -31,7 +31,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Describes an error for an operator, in the status and the log.
-fn in_words(error: &std::io::Error) -> String {
+fn describe_error(error: &std::io::Error) -> String {
     match error.kind() {
         // The message from rustls is written for programmers.
         std::io::ErrorKind::UnexpectedEof => "the peer closed the connection".into(),

@@ -10,7 +10,7 @@
 use super::frames::Batch;
 use super::parts::{self, PART_BYTES, PARTS_LEVEL};
 use super::reach::Reachable;
-use super::{Local, Remote, ToLoop, dial, greeting, in_words, pacing};
+use super::{Local, Remote, ToLoop, describe_error, dial, greeting, pacing};
 use crate::id::NodeId;
 use crate::node::PeerEvent;
 use crate::raft::wire::{self, PeerMessage};
@@ -130,7 +130,7 @@ pub(super) fn tune(stream: &TcpStream) -> io::Result<()> {
 
 /// Waits between two attempts. An incoming connection from the peer shortens the wait, but not to zero, or two nodes
 /// that refuse each other would spin.
-async fn rest(pause: Duration, called: &Notify) {
+async fn wait_before_retry(pause: Duration, called: &Notify) {
     tokio::time::sleep(RETRY_FIRST).await;
     let _ = tokio::time::timeout(pause.saturating_sub(RETRY_FIRST), called.notified()).await;
 }
@@ -149,7 +149,7 @@ struct Dialer {
 
 impl Dialer {
     /// Sends an event to the loop. Returns false if the loop has ended.
-    async fn tell(&self, event: PeerEvent) -> bool {
+    async fn report(&self, event: PeerEvent) -> bool {
         self.to_loop.send((NodeId(self.remote.id), event)).await.is_ok()
     }
 
@@ -160,11 +160,11 @@ impl Dialer {
         } else {
             dial::once(self.local.bind, destination).await
         };
-        self.greet(stream?).await
+        self.shake_hands(stream?).await
     }
 
     /// Runs TLS and the handshake on a new connection, and reports the handshake to the loop.
-    async fn greet(&self, stream: TcpStream) -> io::Result<Stream> {
+    async fn shake_hands(&self, stream: TcpStream) -> io::Result<Stream> {
         tune(&stream)?;
         let name = ServerName::try_from(self.remote.name.clone()).map_err(super::frames::invalid)?;
         let connector = TlsConnector::from(self.local.reach.now().tls.client.clone());
@@ -172,7 +172,7 @@ impl Dialer {
         stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
         let hello = greeting::open(&mut stream, &self.local, &self.remote.name).await?;
         self.features.set(hello.features);
-        self.tell(super::handshake(hello)).await;
+        self.report(super::handshake(hello)).await;
         Ok(stream)
     }
 
@@ -180,15 +180,15 @@ impl Dialer {
     async fn replacement(&self, old: BorrowedFd<'_>, destination: SocketAddr) -> Stream {
         let opened_ms = boottime_ms();
         let is_stalled = || dial::unacknowledged_for(old) >= Some(Duration::from_millis(STALLED_MS));
-        let mut looks = 0;
+        let mut stalled_checks = 0;
         loop {
             // The checks are aligned to the clock, so the links to both peers share their wake-ups.
-            let next_look = Duration::from_millis(STALLED_MS - boottime_ms() % STALLED_MS);
-            let is_called = tokio::time::timeout(next_look, self.called.notified()).await.is_ok();
-            looks = if is_stalled() { looks + 1 } else { 0 };
+            let next_check = Duration::from_millis(STALLED_MS - boottime_ms() % STALLED_MS);
+            let is_called = tokio::time::timeout(next_check, self.called.notified()).await.is_ok();
+            stalled_checks = if is_stalled() { stalled_checks + 1 } else { 0 };
             // One check is not enough, because the data may have been sent just now, after an idle time. It is enough
             // if the peer has just reconnected, which confirms an outage.
-            if looks < if is_called { 1 } else { 2 } {
+            if stalled_checks < if is_called { 1 } else { 2 } {
                 continue;
             }
             // Dial until the peer answers, unless the old connection recovers first.
@@ -204,7 +204,7 @@ impl Dialer {
             if let Ok(stream) = dialed
                 && (was_outage || !is_new)
                 && is_stalled()
-                && let Ok(Ok(stream)) = tokio::time::timeout(greeting::LONGEST, self.greet(stream)).await
+                && let Ok(Ok(stream)) = tokio::time::timeout(greeting::TIMEOUT, self.shake_hands(stream)).await
             {
                 return stream;
             }
@@ -216,8 +216,8 @@ impl Dialer {
 }
 
 /// Waits until the condition holds, by polling it.
-async fn until(is_so: impl Fn() -> bool) {
-    while !is_so() {
+async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
         tokio::time::sleep(RETRY_FIRST).await;
     }
 }
@@ -243,7 +243,7 @@ impl Link {
         loop {
             let destination = self.reach.address(peer);
             let is_eager = boottime_ms() < eager_until_ms;
-            let why = match tokio::time::timeout(greeting::LONGEST, dialer.connect(destination, is_eager)).await {
+            let why = match tokio::time::timeout(greeting::TIMEOUT, dialer.connect(destination, is_eager)).await {
                 Ok(Ok(stream)) => {
                     pause = RETRY_FIRST;
                     self.up.set(true);
@@ -252,27 +252,27 @@ impl Link {
                     eager_until_ms = boottime_ms() + EAGER_MS;
                     match ended {
                         Ok(()) => return,
-                        Err(error) => in_words(&error),
+                        Err(error) => describe_error(&error),
                     }
                 }
-                Ok(Err(error)) => in_words(&error),
+                Ok(Err(error)) => describe_error(&error),
                 Err(_) => {
                     if is_eager {
                         pause = RETRY_FIRST;
                     }
-                    format!("no answer within {} s", greeting::LONGEST.as_secs())
+                    format!("no answer within {} s", greeting::TIMEOUT.as_secs())
                 }
             };
             // Drop everything that was queued for the broken connection.
             while self.urgent_messages.try_recv().is_ok() {}
             self.discard_entries();
-            if !dialer.tell(PeerEvent::Disconnected { why }).await {
+            if !dialer.report(PeerEvent::Disconnected { why }).await {
                 return;
             }
             pause = tokio::select! {
                 // A peer that has moved is tried at its new address at once.
                 () = self.reach.moved(peer, destination) => RETRY_FIRST,
-                () = rest(pause, &dialer.called) => (pause * 2).min(RETRY_MAX),
+                () = wait_before_retry(pause, &dialer.called) => (pause * 2).min(RETRY_MAX),
             };
         }
     }
@@ -288,7 +288,7 @@ impl Link {
     /// Like `serve`, but continues on a new connection if this one has stalled in an outage.
     async fn serve_and_replace(&mut self, mut stream: Stream, destination: Option<SocketAddr>) -> io::Result<()> {
         let dialer = self.dialer.clone();
-        while dialer.tell(PeerEvent::Connected).await {
+        while dialer.report(PeerEvent::Connected).await {
             // `serve` takes the stream, so keep a second descriptor through which its socket can be watched.
             let old = stream.get_ref().0.as_fd().try_clone_to_owned()?;
             let address = stream.get_ref().0.peer_addr()?;
@@ -365,20 +365,20 @@ impl Link {
     /// Writes `first` and all queued messages, then flushes once. If the link has a rate limit, it flushes after each
     /// message and splits large ones, so that no buffer fills ahead of a heartbeat.
     async fn write(&mut self, stream: &mut (impl AsyncWrite + Unpin), first: PeerMessage) -> io::Result<()> {
-        let (mut next, is_remote) = (Some(first), self.reach.is_limited(self.dialer.remote.id));
+        let (mut next, is_limited_link) = (Some(first), self.reach.is_limited(self.dialer.remote.id));
         while let Some(message) = next {
             if !message.may_pass() {
                 self.bytes.set(self.bytes.get().saturating_sub(message.size()));
             }
             if !self.is_stale(&message) {
                 let (frame, payload) = wire::encode(&message);
-                if is_remote && message.size() > 2 * PART_BYTES && self.dialer.features.get() >= PARTS_LEVEL {
+                if is_limited_link && message.size() > 2 * PART_BYTES && self.dialer.features.get() >= PARTS_LEVEL {
                     self.write_parts(stream, parts::split(&frame, &payload)).await?;
                 } else {
                     self.batch.put(stream, &frame, &payload).await?;
                 }
             }
-            if is_remote {
+            if is_limited_link {
                 self.batch.flush(stream).await?;
             }
             next = self.next();

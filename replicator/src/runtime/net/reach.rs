@@ -56,7 +56,7 @@ impl Reachable {
         let reach = self.0.borrow();
         reach
             .rate_limit
-            .is_some_and(|limit| reach.places.get(&peer).is_some_and(|it| it.ip() == limit.peer))
+            .is_some_and(|limit| reach.places.get(&peer).is_some_and(|known| known.ip() == limit.peer))
     }
 
     /// Keeps a connection's rate at the current limit. It completes only with an error.
@@ -72,8 +72,8 @@ impl Reachable {
     }
 
     /// Waits until the settings meet the condition. It never completes once the sender is gone.
-    async fn until(&mut self, is_so: impl FnMut(&Arc<Reach>) -> bool) {
-        if self.0.wait_for(is_so).await.is_err() {
+    async fn until(&mut self, condition: impl FnMut(&Arc<Reach>) -> bool) {
+        if self.0.wait_for(condition).await.is_err() {
             std::future::pending::<()>().await;
         }
     }
